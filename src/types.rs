@@ -75,6 +75,9 @@ impl Level {
     /// Large payloads lie on the disk, and do not count in the limit on memory.
     pub const STORED: Self = Self(4);
 
+    /// Jobs say how their command is run, and stdout is told from stderr.
+    pub const COMMANDS: Self = Self(5);
+
     /// The highest that this program knows.
     pub const NEWEST: Self = Self::STORED;
 

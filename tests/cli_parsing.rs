@@ -21,6 +21,7 @@ use raftq::forms::values::{self, Addresses, Peers};
 use raftq::jobs::after::{AfterFailed, JobIds};
 use raftq::jobs::command::Limits;
 use raftq::jobs::job::{AttemptView, BODY_BYTES_MAX, Body, JobView, Status};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::{Options, Tags};
 use raftq::types::{Fence, JobId, Millis, NodeId, QueueName, Tag, UniqueKey, WorkerId};
 use raftq::wire::message::{Code, Refusal};
@@ -391,6 +392,7 @@ fn job() -> JobView {
         interrupted: 0,
         past: Vec::new(),
         body: None,
+        layout: Layout::NONE,
     }
 }
 

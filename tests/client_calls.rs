@@ -20,6 +20,7 @@ use raftq::client::client::{CallOptions, Client};
 use raftq::client::error::Error;
 use raftq::client::job::Job;
 use raftq::jobs::job::{JobView, Status};
+use raftq::jobs::layout::Layout;
 use raftq::types::{ClusterId, Fence, Index, JobId, Millis, NodeId, QueueName, Term, WorkerId};
 use raftq::wire::frame::{Frame, IGNORABLE};
 use raftq::wire::hello::Reject;
@@ -67,6 +68,7 @@ fn view(id: JobId, status: Status) -> JobView {
         interrupted: 0,
         past: Vec::new(),
         body: None,
+        layout: Layout::NONE,
     }
 }
 

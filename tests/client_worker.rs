@@ -86,6 +86,8 @@ impl World {
                     fence: Fence(fence),
                     timeout_ms: None,
                     body,
+                    setup: None,
+                    clean: false,
                 };
                 known.assigned.insert(Fence(fence), assignment);
             }

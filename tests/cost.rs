@@ -15,6 +15,7 @@ use std::hint::black_box;
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::command::{Registration, StatusUpdate};
 use raftq::jobs::job::{Assignment, Body, NewJob, Serves, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::queue::machine::Machine;
 use raftq::raft::core::{Boot, Config as RaftConfig, Role};
 use raftq::raft::message::{Configuration, HardState, Voter};
@@ -253,6 +254,7 @@ fn every_job_is_run_and_reported() {
                     output: Bytes::new(),
                     output_cut: false,
                     error: None,
+                    layout: Layout::NONE,
                 },
             };
             let reports = Request::BatchUpdateJobStatus(given.iter().map(report).collect());

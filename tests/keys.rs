@@ -24,6 +24,7 @@ use harness::{Cluster, until};
 use raftq::client::client::{CallOptions, Client};
 use raftq::jobs::command::{Registration, StatusUpdate};
 use raftq::jobs::job::{Serves, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
 use raftq::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Reply, Request};
@@ -187,6 +188,7 @@ fn worker_reports_only_the_jobs_that_it_was_given() {
         output: bytes::Bytes::new(),
         output_cut: false,
         error: None,
+        layout: Layout::NONE,
     };
     let report = Request::UpdateJobStatus(StatusUpdate { job: id, fence: jobs[0].fence, verdict });
     let answered = |client| match call(client, report.clone()) {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftq::jobs::intake::Intake;
 use raftq::jobs::job::{JobView, Status};
+use raftq::jobs::layout::Layout;
 use raftq::pack::PackError;
 use raftq::pack::unpack::{ALLOWANCE_BYTES, List, Structs, unpack};
 use raftq::storage::disk::{Disk, DiskFile};
@@ -135,6 +136,7 @@ fn lean_job(queue: QueueName) -> JobView {
         interrupted: 0,
         past: Vec::new(),
         body: None,
+        layout: Layout::NONE,
     }
 }
 

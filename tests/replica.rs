@@ -21,6 +21,7 @@ use raftq::jobs::change::{Position, What};
 use raftq::jobs::command::{Command, Limits, Registration, Release, Stamped, StatusUpdate};
 use raftq::jobs::cron::{Missed, NewCron};
 use raftq::jobs::job::{Body, NewJob, Serves, Status, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
 use raftq::queue::codec;
 use raftq::queue::machine::Machine;
@@ -311,6 +312,7 @@ fn done(output: &[u8]) -> Verdict {
         output: Bytes::copy_from_slice(output),
         output_cut: false,
         error: None,
+        layout: Layout::NONE,
     }
 }
 

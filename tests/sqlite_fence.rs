@@ -27,6 +27,7 @@ use raftq::client::client::CallOptions;
 use raftq::client::job::{Job, new_id};
 use raftq::jobs::command::StatusUpdate;
 use raftq::jobs::job::{JobView, Status, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::types::{JobId, WorkerId};
 use raftq::wire::message::{Code, Filter, Reply, Request, WorkerView};
 use rusqlite::Connection;
@@ -159,6 +160,7 @@ fn late_report(client: &Client, job: &JobView) -> Option<Code> {
         output: Bytes::from_static(b"late"),
         output_cut: false,
         error: None,
+        layout: Layout::NONE,
     };
     let update = StatusUpdate { job: job.id, fence: job.fence.unwrap(), verdict };
     let request = Request::BatchUpdateJobStatus(vec![update]);

@@ -11,6 +11,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use raftq::jobs::command::{Release, StatusUpdate};
 use raftq::jobs::job::{Assignment, Body, JobView, NewJob, Serves, Status, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
 use raftq::pack::{self, PackError};
 use raftq::raft::message::{Entry, EntryKind, Message};
@@ -133,6 +134,7 @@ fn job(id: u8, output: usize, body: Option<Body>) -> JobView {
         interrupted: 0,
         past: Vec::new(),
         body,
+        layout: Layout::NONE,
     }
 }
 
@@ -172,6 +174,8 @@ fn reserved_jobs_too_large_for_a_frame_are_the_first_by_fence() {
         fence: Fence(fence),
         timeout_ms: None,
         body: Body::Payload(vec![0; 1 << 20].into()),
+        setup: None,
+        clean: false,
     };
     let Reply::Reserved(read) = reread(&Reply::Reserved((1..=8).rev().map(assignment).collect()))
     else {
@@ -261,6 +265,7 @@ fn lists_at_their_bound_pass_and_one_more_is_refused_by_name() {
             output: Bytes::new(),
             output_cut: false,
             error: None,
+            layout: Layout::NONE,
         },
     };
     let updates = |count| Request::BatchUpdateJobStatus(vec![update.clone(); count]);
@@ -343,6 +348,7 @@ fn output_above_the_bound_is_refused_and_error_text_is_cut() {
             output: vec![0; output].into(),
             output_cut: false,
             error: Some(error),
+            layout: Layout::NONE,
         };
         Request::UpdateJobStatus(StatusUpdate { job: JobId::default(), fence: Fence(1), verdict })
     };

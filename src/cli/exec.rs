@@ -19,7 +19,9 @@ use crate::client::context::Context;
 use crate::client::handler::{End, Handler};
 use crate::client::worker::LeaseHook;
 use crate::jobs::job::{EXIT_TRY_LATER, Verdict};
+use crate::jobs::layout::Layout;
 use crate::jobs::reason::roughly;
+use crate::jobs::setup::Setup;
 use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
 use crate::worker::protocol::Start;
@@ -146,7 +148,8 @@ impl Exec {
             timeout_ms: context.timeout().map(clock::whole_ms),
             argv: self.argv.to_vec(),
             queue: context.queue().clone(),
-            stdin: Some(payload),
+            setup: Setup { stdin: Some(payload), ..Setup::default() },
+            clean: false,
         });
         let told = match select(told, context.cancelled().boxed()).await {
             Either::Left((told, _)) => told,
@@ -215,5 +218,6 @@ fn put_off(why: &str) -> Verdict {
         output: Bytes::new(),
         output_cut: false,
         error: Some(format!("not begun: {why}")),
+        layout: Layout::NONE,
     }
 }

@@ -237,6 +237,8 @@ mod tests {
             fence: Fence(7),
             timeout_ms: None,
             body: Body::Payload(bytes::Bytes::new()),
+            setup: None,
+            clean: false,
         };
         let (context, hold) = Context::new(&assignment, wake);
         (context, hold, woken)

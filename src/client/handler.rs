@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 
 use crate::client::context::Context;
 use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Verdict};
+use crate::jobs::layout::Layout;
 use crate::types::QueueName;
 use crate::wire::refusal::cut;
 
@@ -111,7 +112,7 @@ fn verdict(handled: Result<Bytes, String>) -> Verdict {
         Ok(output) => (true, output, None),
         Err(error) => (false, Bytes::new(), Some(cut(&error, ERROR_BYTES_MAX).to_owned())),
     };
-    Verdict { completed, exit_code: None, output, output_cut: false, error }
+    Verdict { completed, exit_code: None, output, output_cut: false, error, layout: Layout::NONE }
 }
 
 fn panic_text(panic: &(dyn Any + Send)) -> String {
@@ -136,6 +137,8 @@ mod tests {
             fence: Fence(7),
             timeout_ms: None,
             body,
+            setup: None,
+            clean: false,
         }
     }
 

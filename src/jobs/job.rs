@@ -1,13 +1,16 @@
 //! A job as its users see it: what they submit, what they get back, and the words for its state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::after::Members;
 use crate::jobs::intake::Progress;
+use crate::jobs::layout::{Layout, Stream};
 use crate::jobs::options::{Options, known};
+use crate::jobs::setup::Setup;
 use crate::pack::unpack::list;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 
@@ -19,7 +22,7 @@ pub const BODY_BYTES_MAX: usize = 1 << 20;
 /// The words of one command, at most.
 pub const COMMAND_WORDS_MAX: usize = 1024;
 
-/// The bytes of output kept of one attempt, at most: the last ones.
+/// The bytes of output kept of one attempt, at most: stdout and stderr together.
 pub const OUTPUT_BYTES_MAX: usize = 16 << 10;
 
 /// The bytes of the error text of a failed job, at most; what is longer is cut.
@@ -161,12 +164,31 @@ pub struct Verdict {
     pub completed: bool,
     /// The exit code of a command; `None` for a payload, a signal, or a command that never started.
     pub exit_code: Option<i32>,
-    /// The last bytes of output, at most [`OUTPUT_BYTES_MAX`].
+    /// What is kept of stdout and stderr, in the order in which it came; at most [`OUTPUT_BYTES_MAX`].
     pub output: Bytes,
-    /// Whether output before those bytes was dropped.
+    /// Whether the attempt printed more than that.
     pub output_cut: bool,
     /// Why it failed, at most [`ERROR_BYTES_MAX`].
     pub error: Option<String>,
+    /// Which bytes of the output are stderr. Of [`Level::COMMANDS`]: it is the last element, and left out where it is empty.
+    #[serde(default, skip_serializing_if = "Layout::is_empty")]
+    pub layout: Layout,
+}
+
+impl Verdict {
+    /// Makes the verdict on an attempt that failed without an exit code or output. A long error is cut.
+    #[must_use]
+    pub fn failed(mut error: String) -> Self {
+        error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+        Self {
+            completed: false,
+            exit_code: None,
+            output: Bytes::new(),
+            output_cut: false,
+            error: Some(error),
+            layout: Layout::NONE,
+        }
+    }
 }
 
 /// A job as it is told to users: the whole of it.
@@ -190,6 +212,9 @@ pub struct JobView {
     pub output: Bytes,
     /// See [`Verdict::output_cut`].
     pub output_cut: bool,
+    /// See [`Verdict::layout`].
+    #[serde(default, skip_serializing_if = "Layout::is_empty")]
+    pub layout: Layout,
     /// Why it failed or was cancelled.
     pub error: Option<String>,
     /// When it was submitted, on the log's clock.
@@ -222,6 +247,27 @@ pub struct JobView {
     pub past: Vec<AttemptView>,
     /// What it is; left out of lists.
     pub body: Option<Body>,
+}
+
+impl JobView {
+    /// Returns its result: the output without stderr. All of it, if its worker did not tell the streams apart.
+    #[must_use]
+    pub fn stdout(&self) -> Bytes {
+        self.layout.only(Stream::Stdout, &self.output)
+    }
+
+    /// Returns the rest of its output: stderr, and the notices of what is left out.
+    #[must_use]
+    pub fn stderr(&self) -> Bytes {
+        self.layout.only(Stream::Stderr, &self.output)
+    }
+
+    /// Tells whether [`JobView::stdout`] is less than what the job printed there.
+    #[must_use]
+    pub fn is_stdout_cut(&self) -> bool {
+        self.output_cut
+            && (self.layout.has_gap(Stream::Stdout) || !self.layout.has_gap(Stream::Stderr))
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
@@ -262,8 +308,22 @@ pub struct Assignment {
     /// How long this attempt may take, in milliseconds; the worker ends it then, and reports that it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
+    /// How its command is run; `None`: as any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub setup: Option<Arc<Setup>>,
+    /// It is a command of a cluster whose commands start in a clean environment by default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clean: bool,
     /// What to run or to handle.
     pub body: Body,
+}
+
+impl Assignment {
+    /// Returns the time between `SIGTERM` and `SIGKILL`, if the job names one.
+    #[must_use]
+    pub fn kill_after(&self) -> Option<Duration> {
+        self.setup.as_ref()?.kill_after()
+    }
 }
 
 /// What kind of jobs a worker takes.

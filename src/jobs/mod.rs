@@ -19,9 +19,11 @@ pub mod cron_spec;
 pub mod find;
 pub mod intake;
 pub mod job;
+pub mod layout;
 pub mod options;
 pub mod reason;
 pub mod rules;
 #[cfg(feature = "server")]
 pub mod secret;
+pub mod setup;
 pub mod status;

@@ -9,6 +9,7 @@ use crate::jobs::job::{
     Assignment, AttemptView, Body, ERROR_BYTES_MAX, JobView, NewJob, OUTPUT_BYTES_MAX, Status,
     Verdict,
 };
+use crate::jobs::layout::Layout;
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::reason::Chosen;
 use crate::queue::digest::{Content, Fold};
@@ -465,6 +466,7 @@ impl Job {
             interrupted: self.extra.as_ref().map_or(0, |extra| extra.interrupted),
             past: self.past_views(whole),
             body: None,
+            layout: Layout::NONE,
         }
     }
 
@@ -490,6 +492,8 @@ impl Job {
             fence,
             timeout_ms: self.options().timeout_ms,
             body: self.unpack(whole),
+            setup: None,
+            clean: false,
         }
     }
 

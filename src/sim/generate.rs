@@ -11,6 +11,7 @@ use crate::jobs::command::{
     SubmitOutcome, UpdateOutcome,
 };
 use crate::jobs::job::{Body, JobView, NewJob, Serves, Status, Verdict};
+use crate::jobs::layout::Layout;
 use crate::jobs::options::Tags;
 use crate::queue::machine::Machine;
 use crate::sim::history::Record;
@@ -222,6 +223,7 @@ impl World {
             output: Bytes::from(self.rng.u32(..).to_string()),
             output_cut: false,
             error: None,
+            layout: Layout::NONE,
         };
         let (completed, result) = (verdict.completed, result_of(Some(0), &verdict.output));
         let update = StatusUpdate { job, fence, verdict };

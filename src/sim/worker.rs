@@ -12,6 +12,7 @@ use crate::client::moment::Moment;
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{Assignment, Serves, Verdict};
+use crate::jobs::layout::Layout;
 use crate::jobs::options::Tags;
 use crate::replica::view::Notice;
 use crate::sim::calling::{Calling, Done, Sending, Up};
@@ -414,6 +415,7 @@ impl Worker {
             output: Bytes::from(format!("{fence}-{}", self.rng.u32(..))),
             output_cut: false,
             error: None,
+            layout: Layout::NONE,
         }
     }
 

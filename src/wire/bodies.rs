@@ -12,6 +12,7 @@ use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
+use crate::jobs::layout::Layout;
 use crate::jobs::options::Tags;
 use crate::jobs::rules::QueueChange;
 use crate::pack::unpack::list;
@@ -233,7 +234,8 @@ pub(super) struct UpdateBody {
 
 impl From<&StatusUpdate> for UpdateBody {
     fn from(update: &StatusUpdate) -> Self {
-        let Verdict { completed, exit_code, output, output_cut, error } = update.verdict.clone();
+        let Verdict { completed, exit_code, output, output_cut, error, .. } =
+            update.verdict.clone();
         let StatusUpdate { job, fence, .. } = *update;
         Self { job, fence, completed, exit_code, output, output_cut, error }
     }
@@ -245,7 +247,8 @@ impl UpdateBody {
         check_count(name, "bytes of output", self.output.len(), OUTPUT_BYTES_MAX)?;
         let Self { job, fence, completed, exit_code, output, output_cut, error } = self;
         let error = error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned());
-        let verdict = Verdict { completed, exit_code, output, output_cut, error };
+        let verdict =
+            Verdict { completed, exit_code, output, output_cut, error, layout: Layout::NONE };
         Ok(StatusUpdate { job, fence, verdict })
     }
 }

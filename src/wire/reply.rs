@@ -9,6 +9,7 @@ use crate::jobs::access::TokenView;
 use crate::jobs::cron::CronView;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Status};
+use crate::jobs::layout::Layout;
 use crate::pack::unpack::list;
 use crate::types::{JobId, NodeId, Term};
 use crate::wire::bodies::HoldBody;
@@ -447,6 +448,7 @@ fn without_body(job: &JobView) -> JobView {
         interrupted: job.interrupted,
         past: Vec::new(),
         body: None,
+        layout: Layout::NONE,
     }
 }
 

@@ -16,6 +16,7 @@ use rustix::process::{
 };
 
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict};
+use crate::jobs::layout::Layout;
 use crate::jobs::rules::in_words;
 use crate::types::Fence;
 use crate::worker::bell::Bell;
@@ -300,7 +301,14 @@ fn verdict_of(status: ExitStatus, tail: Tail) -> Verdict {
     match (status.code(), status.signal()) {
         (Some(0), _) => {
             let (output, output_cut) = tail;
-            Verdict { completed: true, exit_code: Some(0), output, output_cut, error: None }
+            Verdict {
+                completed: true,
+                exit_code: Some(0),
+                output,
+                output_cut,
+                error: None,
+                layout: Layout::NONE,
+            }
         }
         (Some(EXIT_TRY_LATER), _) => {
             let error = format!("asked to be tried again later: exited with code {EXIT_TRY_LATER}");
@@ -315,7 +323,7 @@ fn verdict_of(status: ExitStatus, tail: Tail) -> Verdict {
 fn failed(exit_code: Option<i32>, tail: Tail, error: String) -> Verdict {
     let (output, output_cut) = tail;
     let error = Some(cut_text(&error, ERROR_BYTES_MAX).into());
-    Verdict { completed: false, exit_code, output, output_cut, error }
+    Verdict { completed: false, exit_code, output, output_cut, error, layout: Layout::NONE }
 }
 
 fn killed_by(signal: i32) -> String {

@@ -226,6 +226,8 @@ mod tests {
             fence: Fence(fence),
             timeout_ms: None,
             body: Body::Command(vec!["true".into()]),
+            setup: None,
+            clean: false,
         }
     }
 

@@ -172,7 +172,7 @@ fn is_for_now(number: i32) -> bool {
 fn take_step(start: &Start, around: &Surroundings) -> io::Result<(Child, PipeReader, PipeReader)> {
     let (output, stdout) = io::pipe()?;
     let (status, stderr) = io::pipe()?;
-    let stdin = start.stdin.as_deref().map(input).transpose()?;
+    let stdin = start.setup.stdin.as_deref().map(input).transpose()?;
     // The value below holds the pipes' other ends; it is gone with this function, so that the end of the pipes can come.
     let mut step = std::process::Command::new(ITSELF);
     let user = around.user.as_ref();

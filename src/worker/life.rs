@@ -9,7 +9,7 @@ use async_std::channel::{Receiver, Sender};
 use async_std::{future, task};
 
 use crate::jobs::command::{Release, StatusUpdate};
-use crate::jobs::job::{Assignment, Body, Verdict};
+use crate::jobs::job::{Assignment, Verdict};
 use crate::replica::view::{Deaths, Notice};
 use crate::types::{Fence, Incarnation, Term};
 use crate::wire::message::Refusal;
@@ -404,24 +404,15 @@ impl Life {
     }
 
     fn begin(&mut self, assignment: Assignment) {
-        let Assignment { id: job, attempt, fence, body, timeout_ms, queue } = assignment;
-        match body {
-            Body::Command(argv) => {
-                self.last_begun = Moment::now();
-                let start = Start { fence, job, attempt, timeout_ms, argv, queue, stdin: None };
-                self.order(Order::Start(start));
-            }
-            Body::Payload(_) => {
-                self.holdings.ended(fence);
-                let verdict = Verdict {
-                    completed: false,
-                    exit_code: None,
-                    output: bytes::Bytes::new(),
-                    output_cut: false,
-                    error: Some("a built-in worker runs commands, and this is a payload".into()),
-                };
-                self.outbox.report(StatusUpdate { job, fence, verdict });
-            }
+        let Assignment { id: job, fence, .. } = assignment;
+        if let Some(start) = Start::of(assignment, None) {
+            self.last_begun = Moment::now();
+            self.order(Order::Start(start));
+        } else {
+            self.holdings.ended(fence);
+            let verdict =
+                Verdict::failed("a built-in worker runs commands, and this is a payload".into());
+            self.outbox.report(StatusUpdate { job, fence, verdict });
         }
     }
 

@@ -154,13 +154,14 @@ fn is_passing(code: Code) -> bool {
 
 fn size(update: &StatusUpdate) -> usize {
     let error = update.verdict.error.as_ref().map_or(0, String::len);
-    update.verdict.output.len() + error + REPORT_OVERHEAD_BYTES
+    update.verdict.output.len() + update.verdict.layout.memory() + error + REPORT_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::jobs::job::Verdict;
+    use crate::jobs::layout::Layout;
     use crate::wire::message::Request;
 
     fn update(fence: u64, bytes: usize) -> StatusUpdate {
@@ -170,6 +171,7 @@ mod tests {
             output: vec![b'x'; bytes].into(),
             output_cut: false,
             error: None,
+            layout: Layout::NONE,
         };
         StatusUpdate { job: JobId([1; 16]), fence: Fence(fence), verdict }
     }

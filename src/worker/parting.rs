@@ -114,6 +114,7 @@ fn load(path: &Path) -> io::Result<Option<Parting>> {
 mod tests {
     use super::*;
     use crate::jobs::job::Verdict;
+    use crate::jobs::layout::Layout;
     use crate::types::{Fence, JobId};
 
     fn parting() -> Parting {
@@ -123,6 +124,7 @@ mod tests {
             output: bytes::Bytes::from_static(b"\xffdone\n"),
             output_cut: false,
             error: None,
+            layout: Layout::NONE,
         };
         let update = StatusUpdate { job: JobId([3; 16]), fence: Fence(4097), verdict };
         Parting::new(Some(Incarnation(7)), vec![update]).unwrap()

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::job::Verdict;
+use crate::jobs::job::{Assignment, Body, Verdict};
+use crate::jobs::setup::Setup;
 use crate::types::{Fence, JobId, QueueName};
 use crate::worker::clock::Moment;
 
@@ -87,8 +88,29 @@ pub struct Start {
     pub argv: Vec<String>,
     /// Its queue, for the command's environment.
     pub queue: QueueName,
-    /// What it reads on its standard input; `None`: nothing.
-    pub stdin: Option<Bytes>,
+    /// How it is run. The input of `worker --exec` is a payload, and may be as large as one.
+    pub setup: Setup,
+    /// See [`Assignment::clean`].
+    pub clean: bool,
+}
+
+impl Start {
+    /// Makes the start of a command job or, with `exec`, of that command with the job's payload as its input. `None`: the
+    /// job's body is of the other kind.
+    #[must_use]
+    pub fn of(assignment: Assignment, exec: Option<&[String]>) -> Option<Self> {
+        let Assignment { id: job, queue, attempt, fence, timeout_ms, setup, clean, body } =
+            assignment;
+        let asked = setup.as_deref().unwrap_or(Setup::NONE);
+        let (argv, setup, clean) = match (body, exec) {
+            (Body::Command(argv), None) => (argv, asked.clone(), clean),
+            (Body::Payload(payload), Some(argv)) => {
+                (argv.to_vec(), Setup { stdin: Some(payload), ..asked.for_payload() }, false)
+            }
+            (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
+        };
+        Some(Self { fence, job, attempt, timeout_ms, argv, queue, setup, clean })
+    }
 }
 
 /// What a guard tells its node.
@@ -227,7 +249,8 @@ mod tests {
             timeout_ms: Some(9),
             argv,
             queue: QueueName::default(),
-            stdin: Some(Bytes::from_static(b"in")),
+            setup: Setup { stdin: Some(Bytes::from_static(b"in")), ..Setup::default() },
+            clean: true,
         })
     }
 

@@ -81,6 +81,7 @@ pub const KILLED_BY: &str = "killed by signal ";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::layout::Layout;
     use crate::types::{Fence, JobId};
 
     fn failed(exit_code: Option<i32>, error: &str) -> Verdict {
@@ -91,6 +92,7 @@ mod tests {
             output,
             output_cut: false,
             error: Some(error.into()),
+            layout: Layout::NONE,
         }
     }
 

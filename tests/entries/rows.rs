@@ -7,6 +7,7 @@ use raftq::jobs::command::{Command, Outcome, Release, StatusUpdate};
 use raftq::jobs::cron::{Missed, NewCron};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Verdict, WORKER_SLOTS_MAX};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Options;
 use raftq::jobs::rules::QueueChange;
 use raftq::types::{CronName, Incarnation, QueueName, UniqueKey};
@@ -251,6 +252,7 @@ fn completed(node: &Node, number: u64) -> StatusUpdate {
         output: vec![7; 8 << 10].into(),
         output_cut: false,
         error: None,
+        layout: Layout::NONE,
     };
     StatusUpdate { job: id(number), fence, verdict }
 }

@@ -11,6 +11,7 @@ use raftq::jobs::command::{
 use raftq::jobs::cron::{CronChange, Missed, NewCron};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::{Options as Asked, Tags};
 use raftq::jobs::rules::{QueueChange, Rate, Retain};
 use raftq::queue::codec;
@@ -227,6 +228,7 @@ fn update(number: u64, fence: Fence, completed: bool) -> StatusUpdate {
         output: Bytes::from_static(b"said\n"),
         output_cut: false,
         error: (!completed).then(|| "exit code 1".into()),
+        layout: Layout::NONE,
     };
     StatusUpdate { job: id(number), fence, verdict }
 }

@@ -7,6 +7,7 @@ use raftq::jobs::command::{
 use raftq::jobs::job::{
     BODY_BYTES_MAX, Body, ERROR_BYTES_MAX, NewJob, OUTPUT_BYTES_MAX, Serves, Status, Verdict,
 };
+use raftq::jobs::layout::Layout;
 use raftq::queue::resident::weight;
 use raftq::types::{Fence, Incarnation, Index, JobId, Millis};
 
@@ -277,6 +278,7 @@ fn report_with_long_output_and_error_is_cut() {
         output: output.into(),
         output_cut: false,
         error: Some("é".repeat(ERROR_BYTES_MAX)),
+        layout: Layout::NONE,
     };
     rig.report(StatusUpdate { job: id(1), fence, verdict });
     let view = rig.machine.view(id(1)).unwrap();

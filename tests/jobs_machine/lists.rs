@@ -3,6 +3,7 @@
 use raftq::jobs::command::{Command, Stamped, StatusUpdate};
 use raftq::jobs::find::Text;
 use raftq::jobs::job::{NewJob, OUTPUT_BYTES_MAX, Status, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::{Options, Tags};
 use raftq::queue::list::{Filter, LIST_BYTES_MAX, LOOKED_MAX};
 use raftq::types::{Fence, JobId, Millis, Tag};
@@ -87,6 +88,7 @@ fn list_page_with_large_outputs_ends_early() {
             output: vec![b'x'; OUTPUT_BYTES_MAX].into(),
             output_cut: false,
             error: None,
+            layout: Layout::NONE,
         };
         let fence = Fence::new(index, number - 1);
         rig.report(StatusUpdate { job: id(number), fence, verdict });

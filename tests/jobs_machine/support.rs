@@ -7,6 +7,7 @@ use raftq::jobs::command::{
     Stamped, StatusUpdate, SubmitOutcome, UpdateOutcome,
 };
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
 use raftq::queue::machine::{Applied, Machine};
 use raftq::types::{Fence, Incarnation, JobId, Millis, QueueName, WorkerId};
@@ -73,6 +74,7 @@ pub(crate) fn verdict(completed: bool) -> Verdict {
         output: Bytes::from_static(b"said\n"),
         output_cut: false,
         error: (!completed).then(|| "exit code 1".into()),
+        layout: Layout::NONE,
     }
 }
 

@@ -11,6 +11,7 @@ use raftq::client::error::Error;
 use raftq::client::worker::Worker;
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::job::{Assignment, Serves, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
 use raftq::sim::job_model::{Op, Reported};
 use raftq::types::{Fence, Incarnation, JobId, Millis, QueueName, WorkerId};
@@ -278,8 +279,14 @@ impl Late {
             Err(error) => (String::new(), Some(error)),
         };
         let result = result_of(None, output.as_bytes(), error.as_deref());
-        let verdict =
-            Verdict { completed, exit_code: None, output: output.into(), output_cut: false, error };
+        let verdict = Verdict {
+            completed,
+            exit_code: None,
+            output: output.into(),
+            output_cut: false,
+            error,
+            layout: Layout::NONE,
+        };
         let update = StatusUpdate { job: assignment.id, fence, verdict };
         let call_us = record.now_us();
         let answer = self.call(Request::UpdateJobStatus(update)).await;

@@ -8,6 +8,7 @@ use raftq::jobs::command::{Command, Registration, Release, Stamped, StatusUpdate
 use raftq::jobs::cron::{CronChange, NewCron};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
 use raftq::jobs::rules::QueueChange;
 use raftq::jobs::secret;
@@ -110,6 +111,7 @@ fn requests() -> Vec<Request> {
         output: bytes::Bytes::new(),
         output_cut: false,
         error: None,
+        layout: Layout::NONE,
     };
     let update = StatusUpdate { job: id, fence, verdict };
     let payload = NewJob { body: Body::Payload(bytes::Bytes::from_static(b"x")), ..job(1) };

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use raftq::jobs::job::{Body, NewJob};
+use raftq::jobs::layout::Layout;
 use raftq::net::inbox::{
     Ask, PROPOSALS_MAX, ReplyTo, SUBMITS_SHARED_BYTES_MAX, SUBMITS_SHARED_MAX,
 };
@@ -349,6 +350,7 @@ fn reader_that_does_not_read_is_cut_off() {
         interrupted: 0,
         past: Vec::new(),
         body: Some(payload(1, 1 << 20).body),
+        layout: Layout::NONE,
     };
     for _ in 0..24 {
         waiter(node.read()).answer(Reply::Job(Box::new(view.clone())).into());

@@ -11,6 +11,7 @@ use raftq::jobs::command::{
 use raftq::jobs::cron::{CronChange, Missed, NewCron};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::rules::{QueueChange, Rate, Retain};
 use raftq::raft::configuration;
@@ -123,6 +124,7 @@ fn completed() -> Verdict {
         output: Bytes::from_static(b"\xff\xfe raw"),
         output_cut: false,
         error: None,
+        layout: Layout::NONE,
     }
 }
 
@@ -133,6 +135,7 @@ fn failed() -> Verdict {
         output: Bytes::new(),
         output_cut: true,
         error: Some("exited with code -7".into()),
+        layout: Layout::NONE,
     }
 }
 

@@ -18,6 +18,7 @@ use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::cron::{CronChange, CronView, Missed, NewCron};
 use raftq::jobs::intake::{Intake, PERCENT_MAX, Progress, ProgressReport};
 use raftq::jobs::job::{Assignment, AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::{DURATION_MS_MAX, Options, PRIORITY_MAX, RETRIES_MAX, Tags};
 use raftq::jobs::rules::{LIMIT_MAX, QueueChange, RATE_COUNT_MAX, Rate, Retain};
 use raftq::raft::message::{
@@ -131,7 +132,14 @@ pub(crate) fn update() -> impl Strategy<Value = StatusUpdate> {
         |(job, fence, (completed, exit_code, output, output_cut, error))| StatusUpdate {
             job,
             fence: Fence(fence),
-            verdict: Verdict { completed, exit_code, output, output_cut, error },
+            verdict: Verdict {
+                completed,
+                exit_code,
+                output,
+                output_cut,
+                error,
+                layout: Layout::NONE,
+            },
         },
     )
 }
@@ -349,6 +357,7 @@ fn view(with_body: bool) -> impl Strategy<Value = JobView> {
                 interrupted: attempt % 2,
                 past: if with_body { past } else { Vec::new() },
                 body,
+                layout: Layout::NONE,
             }
         },
     )
@@ -524,6 +533,8 @@ fn assignments() -> impl Strategy<Value = Vec<Assignment>> {
             fence: Fence(fence),
             timeout_ms: None,
             body,
+            setup: None,
+            clean: false,
         };
         jobs.map(assignment).collect()
     })

@@ -11,6 +11,7 @@ use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::cron::{CronChange, CronView, Missed, NewCron};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Assignment, AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
+use raftq::jobs::layout::Layout;
 use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::rules::{QueueChange, Rate, Retain};
 use raftq::raft::message::{
@@ -140,6 +141,7 @@ fn view(id: JobId, status: Status) -> JobView {
         interrupted: 0,
         past: Vec::new(),
         body: None,
+        layout: Layout::NONE,
     }
 }
 
@@ -150,6 +152,7 @@ fn verdict(completed: bool) -> Verdict {
         output: Bytes::from_static(b"sent"),
         output_cut: false,
         error: (!completed).then(|| "mailbox full".into()),
+        layout: Layout::NONE,
     }
 }
 
@@ -823,6 +826,8 @@ fn workers() -> Vec<(&'static str, u32, Any)> {
                 fence: Fence(53_248),
                 timeout_ms: None,
                 body: payload(),
+                setup: None,
+                clean: false,
             }])),
         ),
         ("UPDATE_JOB_STATUS", 23, Any::Request(Request::UpdateJobStatus(update(true)))),

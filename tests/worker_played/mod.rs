@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use raftq::jobs::job::Verdict;
+use raftq::jobs::setup::Setup;
 use raftq::types::{Fence, JobId, QueueName};
 use raftq::worker::clock::Moment;
 use raftq::worker::protocol::{Event, Order, Start, read_frame, write_frame};
@@ -22,7 +23,16 @@ pub const LONG: Duration = Duration::from_secs(600);
 /// A command that reads nothing, in its first attempt.
 pub fn plain(fence: u64, argv: Vec<String>) -> Start {
     let (fence, job, queue) = (Fence(fence), JobId([7; 16]), QueueName::default());
-    Start { fence, job, attempt: 1, timeout_ms: None, argv, queue, stdin: None }
+    Start {
+        fence,
+        job,
+        attempt: 1,
+        timeout_ms: None,
+        argv,
+        queue,
+        setup: Setup::default(),
+        clean: false,
+    }
 }
 
 /// A guard, played with by hand as its node would.

@@ -248,6 +248,8 @@ impl World {
             fence: Fence(fence),
             timeout_ms: None,
             body: Body::Command(vec!["sh".into(), "-c".into(), script]),
+            setup: None,
+            clean: false,
         }
     }
 

@@ -9,6 +9,7 @@ use crate::client::context::Abandoned;
 use crate::client::duty::{Ask, CALL_TIME, Duty, Order, Running};
 use crate::client::moment::Moment;
 use crate::jobs::job::Verdict;
+use crate::jobs::layout::Layout;
 use crate::jobs::rules::in_words;
 use crate::types::Fence;
 use crate::wire::message::Request;
@@ -39,6 +40,7 @@ impl Duty {
                 output: Bytes::new(),
                 output_cut: false,
                 error: Some(error),
+                layout: Layout::NONE,
             };
             self.ended(fence, verdict, now);
         }

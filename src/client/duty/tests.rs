@@ -6,6 +6,7 @@ use super::*;
 use crate::client::error::Story;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Body, Status};
+use crate::jobs::layout::Layout;
 use crate::types::{Incarnation, Millis, Term};
 use crate::wire::message::{Refusal, Withdrawn};
 
@@ -38,12 +39,21 @@ fn assignment(fence: u64) -> Assignment {
         fence: Fence(fence),
         timeout_ms: None,
         body: Body::Payload(Bytes::new()),
+        setup: None,
+        clean: false,
     }
 }
 
 fn done() -> Verdict {
     let output = Bytes::from_static(b"done");
-    Verdict { completed: true, exit_code: None, output, output_cut: false, error: None }
+    Verdict {
+        completed: true,
+        exit_code: None,
+        output,
+        output_cut: false,
+        error: None,
+        layout: Layout::NONE,
+    }
 }
 
 fn ack() -> Reply {

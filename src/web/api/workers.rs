@@ -18,6 +18,7 @@ use crate::jobs::job::{
     Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX,
     WORKER_SLOTS_MAX,
 };
+use crate::jobs::layout::Layout;
 use crate::jobs::options::Tags;
 use crate::net::asking;
 use crate::net::page::Response;
@@ -181,7 +182,7 @@ struct AssignedShape {
 
 impl From<&Assignment> for AssignedShape {
     fn from(assignment: &Assignment) -> Self {
-        let Assignment { id, queue, attempt, fence, timeout_ms, body } = assignment;
+        let Assignment { id, queue, attempt, fence, timeout_ms, body, .. } = assignment;
         // Every payload has the same key, so that a worker need not look which it is; one that is no text has both.
         Self {
             id: id.to_string(),
@@ -314,6 +315,7 @@ impl EndBody {
             output: output.slice(dropped..),
             output_cut: dropped > 0,
             error: self.error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned()),
+            layout: Layout::NONE,
         };
         Ok(StatusUpdate { job, fence, verdict })
     }

@@ -1,0 +1,255 @@
+//! Which bytes of an output are stdout and which are stderr (`wire-spec.md` §11).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Bytes of one encoded span, at most: enough for a span of 64 MiB.
+const SPAN_BYTES_MAX: usize = 4;
+
+/// Spans without bytes in one layout, at most: a gap in each stream whose notice had no room.
+const EMPTY_SPANS_MAX: usize = 2;
+
+/// What a layout counts beside its bytes, in limits that all nodes hold alike.
+const LAYOUT_BYTES: usize = 64;
+
+/// One of the two streams that a command prints to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stream {
+    /// Standard output: the result.
+    Stdout,
+    /// Standard error.
+    Stderr,
+}
+
+impl Stream {
+    /// Returns its usual name.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Stdout => "stdout",
+            Self::Stderr => "stderr",
+        }
+    }
+}
+
+/// What a run of bytes in an output is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Span {
+    /// The command printed them to this stream.
+    Printed(Stream),
+    /// The worker's notice that a part of this stream is left out here.
+    Gap(Stream),
+}
+
+impl Span {
+    /// Returns the stream on which it is shown. A notice is never part of the result.
+    #[must_use]
+    pub fn shown_on(self) -> Stream {
+        match self {
+            Self::Printed(stream) => stream,
+            Self::Gap(_) => Stream::Stderr,
+        }
+    }
+
+    fn code(self) -> usize {
+        match self {
+            Self::Printed(Stream::Stdout) => 0,
+            Self::Printed(Stream::Stderr) => 1,
+            Self::Gap(Stream::Stdout) => 2,
+            Self::Gap(Stream::Stderr) => 3,
+        }
+    }
+
+    fn from_code(code: usize) -> Self {
+        let stream = if code & 1 == 0 { Stream::Stdout } else { Stream::Stderr };
+        if code & 2 == 0 { Self::Printed(stream) } else { Self::Gap(stream) }
+    }
+}
+
+/// The spans of an output in order, each encoded as `length * 4 + kind` in LEB128.
+///
+/// Whatever the spans do not cover is stdout. So most outputs need no layout, and it is one word where there is none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Layout(Option<Arc<Box<[u8]>>>);
+
+impl Layout {
+    /// The layout of an output that is all stdout, or whose streams were not told apart.
+    pub const NONE: Self = Self(None);
+
+    /// Makes a layout of spans and their lengths; neighbours of one kind are joined.
+    #[must_use]
+    pub fn new(spans: impl IntoIterator<Item = (Span, usize)>) -> Self {
+        let counts = |(span, len): &(Span, usize)| *len > 0 || matches!(span, Span::Gap(_));
+        let mut spans = spans.into_iter().filter(counts).peekable();
+        let mut encoded = Vec::new();
+        while let Some((span, mut len)) = spans.next() {
+            while let Some((_, more)) = spans.next_if(|(next, _)| *next == span) {
+                len += more;
+            }
+            if span != Span::Printed(Stream::Stdout) || spans.peek().is_some() {
+                put_number(&mut encoded, len << 2 | span.code());
+            }
+        }
+        Self::from_bytes(&encoded)
+    }
+
+    /// Takes the encoded form as it is; [`Layout::fits`] checks it.
+    #[must_use]
+    pub fn from_bytes(encoded: &[u8]) -> Self {
+        Self((!encoded.is_empty()).then(|| Arc::new(Box::from(encoded))))
+    }
+
+    /// Returns the encoded form.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |encoded| encoded)
+    }
+
+    /// Tells whether it has no spans.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Returns about how many bytes it takes, in memory or in a frame.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.0.as_ref().map_or(0, |encoded| LAYOUT_BYTES + encoded.len())
+    }
+
+    /// Tells whether it is well formed, covers no more than an output of this length, and is hardly longer than that.
+    #[must_use]
+    pub fn fits(&self, output_bytes: usize) -> bool {
+        let (mut rest, mut left) = (self.as_bytes(), output_bytes);
+        while !rest.is_empty() {
+            match take_span(&mut rest).and_then(|(_, len)| left.checked_sub(len)) {
+                Some(less) => left = less,
+                None => return false,
+            }
+        }
+        self.as_bytes().len() <= output_bytes + EMPTY_SPANS_MAX
+    }
+
+    /// Cuts an output into its spans. They add up to the output, even if the layout does not fit it.
+    pub fn split<'a>(&'a self, mut output: &'a [u8]) -> impl Iterator<Item = (Span, &'a [u8])> {
+        let mut rest = self.as_bytes();
+        std::iter::from_fn(move || {
+            let last =
+                (!output.is_empty()).then_some((Span::Printed(Stream::Stdout), output.len()));
+            let (span, len) = take_span(&mut rest).or(last)?;
+            let (bytes, later) = output.split_at(len.min(output.len()));
+            output = later;
+            Some((span, bytes))
+        })
+    }
+
+    /// Returns the part of an output that is shown on one stream.
+    #[must_use]
+    pub fn only(&self, stream: Stream, output: &Bytes) -> Bytes {
+        if self.is_empty() && stream == Stream::Stdout {
+            return output.clone();
+        }
+        let spans = self.split(output).filter(|(span, _)| span.shown_on() == stream);
+        spans.flat_map(|(_, bytes)| bytes).copied().collect()
+    }
+
+    /// Returns the layout of an output without its first `skipped` bytes.
+    #[must_use]
+    pub fn after(&self, mut skipped: usize) -> Self {
+        Self::new(self.spans().filter_map(|(span, len)| {
+            let gone = len.min(skipped);
+            skipped -= gone;
+            (gone == 0 || gone < len).then_some((span, len - gone))
+        }))
+    }
+
+    /// Tells whether a part of this stream is left out.
+    #[must_use]
+    pub fn has_gap(&self, stream: Stream) -> bool {
+        self.spans().any(|(span, _)| span == Span::Gap(stream))
+    }
+
+    fn spans(&self) -> impl Iterator<Item = (Span, usize)> {
+        let mut rest = self.as_bytes();
+        std::iter::from_fn(move || take_span(&mut rest))
+    }
+}
+
+impl Serialize for Layout {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.as_bytes())
+    }
+}
+
+impl<'de> Deserialize<'de> for Layout {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Bytes::deserialize(deserializer).map(|encoded| Self::from_bytes(&encoded))
+    }
+}
+
+fn put_number(encoded: &mut Vec<u8>, mut number: usize) {
+    loop {
+        let [low, ..] = number.to_le_bytes();
+        number >>= 7;
+        if number == 0 {
+            return encoded.push(low);
+        }
+        encoded.push(low | 0x80);
+    }
+}
+
+/// Takes the first span off encoded ones; `None` at their end, or if they are malformed.
+fn take_span(encoded: &mut &[u8]) -> Option<(Span, usize)> {
+    let last = encoded.iter().take(SPAN_BYTES_MAX).position(|byte| byte & 0x80 == 0)?;
+    let (digits, rest) = encoded.split_at_checked(last + 1)?;
+    *encoded = rest;
+    let number = digits.iter().rev().fold(0, |high, byte| high << 7 | usize::from(byte & 0x7f));
+    Some((Span::from_code(number), number >> 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    const OUT: Span = Span::Printed(Stream::Stdout);
+    const ERR: Span = Span::Printed(Stream::Stderr);
+
+    #[test]
+    fn layout_has_the_bytes_of_the_specification() {
+        assert_eq!(Layout::new([(OUT, 2), (ERR, 40), (OUT, 2)]).as_bytes(), [0x08, 0xa1, 0x01]);
+        assert_eq!(Layout::new([(OUT, 2), (ERR, 0), (OUT, 9)]), Layout::NONE);
+    }
+
+    #[test]
+    fn malformed_or_oversized_layout_does_not_fit() {
+        assert!(Layout::from_bytes(&[0x09]).fits(2));
+        for encoded in [&[0x0d][..], &[0x80], &[0x80, 0x80, 0x80, 0x80, 0], &[0; 5]] {
+            assert!(!Layout::from_bytes(encoded).fits(2), "{encoded:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn each_byte_keeps_its_kind(spans in vec((0..4_u8, 1..200_usize), 0..20), skip in 0..999_usize) {
+            let output: Vec<u8> = spans.iter().flat_map(|(code, len)| [*code].repeat(*len)).collect();
+            let kind = |code: &u8| Span::from_code(usize::from(*code));
+            let rest = &output[skip.min(output.len())..];
+            let layout = Layout::new(spans.iter().map(|(code, len)| (kind(code), *len))).after(skip);
+            prop_assert!(layout.fits(rest.len()));
+            for (span, bytes) in layout.split(rest) {
+                prop_assert!(bytes.iter().all(|code| kind(code) == span));
+            }
+        }
+
+        #[test]
+        fn no_layout_loses_output(encoded in vec(any::<u8>(), 0..20), output in vec(any::<u8>(), 0..99)) {
+            let layout = Layout::from_bytes(&encoded);
+            let joined: Vec<u8> = layout.split(&output).flat_map(|it| it.1).copied().collect();
+            prop_assert_eq!(joined, output);
+        }
+    }
+}
