@@ -26,6 +26,8 @@ usage: scripts/cluster.sh N                start N nodes (1 to 7) and return whe
   raftq ARG...      the program itself, asking this cluster: raftq submit --wait -- echo hello
   clean             delete the state of a stopped cluster: its jobs are lost
 
+Commands start in the directory in which the cluster was first started, with the PATH of that shell.
+
 environment:
   BASE_PORT         port of node 1 (default 7101), the others follow
   CLUSTER_DIR       where the state is kept (default .cluster in the repository)
@@ -121,6 +123,7 @@ ask() {
 # --- the state -----------------------------------------------------------------------------------
 # $CLUSTER_DIR/raftq-cluster   the mark, and the lock
 # $CLUSTER_DIR/{size,base_port,flags,addrs,program}
+# $CLUSTER_DIR/command_{dir,path}  where the cluster was first started, and the PATH there: commands get both
 # $CLUSTER_DIR/tls/            certificates, if it has any; own/ has that of whoever asks it
 # $CLUSTER_DIR/nodeN/{data/,log,pid}; pid is for people, the script asks the system
 
@@ -368,6 +371,8 @@ record() {
     for id in $(seq 1 "$1"); do list=$list${list:+,}127.0.0.1:$((port + id - 1)); done
     printf '%s\n' "$port" >"$CLUSTER_DIR/base_port"
     printf '%s\n' "$list" >"$CLUSTER_DIR/addrs"
+    printf '%s\n' "$PWD" >"$CLUSTER_DIR/command_dir"
+    printf '%s\n' "$PATH" >"$CLUSTER_DIR/command_path"
     # The size comes last, and at once: without it there is no cluster.
     printf '%s\n' "$1" >"$CLUSTER_DIR/size.new"
     mv -f "$CLUSTER_DIR/size.new" "$CLUSTER_DIR/size"
@@ -375,7 +380,7 @@ record() {
 
 # Starts the process of node $1; readiness is waited for elsewhere.
 launch() {
-    local id=$1 dir i fd peers='' flags
+    local id=$1 dir i fd peers='' flags command_dir command_path
     dir=$(node_dir "$id")
     { mkdir -p "$dir" && : >>"$dir/log" && : >"$dir/pid" && printf '%s\n' "$BIN" >"$CLUSTER_DIR/program"; } ||
         die 1 "$dir cannot be written; node $id was not started"
@@ -391,9 +396,19 @@ launch() {
     # shellcheck disable=SC2086 # NODE_FLAGS is a list of words
     set -- "$@" $flags
     set +f
+    command_dir=$(saved command_dir) command_path=$(saved command_path)
+    # Another user has a home of their own, and may not be allowed in here.
+    case $flags in *--run-as*) command_dir='' command_path='' ;; esac
+    if [ -n "$command_dir" ] && [ ! -d "$command_dir" ]; then
+        say "cluster.sh: $command_dir is gone; name another directory for commands in $CLUSTER_DIR/command_dir"
+        command_dir=''
+    fi
     # A session of its own, so that neither ctrl-c at the script nor the end of its terminal reaches it.
     (
         unset RAFTQ_ADDRS
+        # As variables, not flags: NODE_FLAGS win over them, and an older program ignores them.
+        [ -z "$command_dir" ] || export RAFTQ_COMMAND_DIR=$command_dir
+        [ -z "$command_path" ] || export RAFTQ_COMMAND_PATH=$command_path
         # Neither the lock nor what the caller has open is for the node and its jobs.
         for fd in /proc/self/fd/*; do
             [ "${fd##*/}" -le 2 ] || eval "exec ${fd##*/}>&-"

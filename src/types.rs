@@ -79,7 +79,7 @@ impl Level {
     pub const COMMANDS: Self = Self(5);
 
     /// The highest that this program knows.
-    pub const NEWEST: Self = Self::STORED;
+    pub const NEWEST: Self = Self::COMMANDS;
 
     /// Returns the one after this one.
     #[must_use]

@@ -487,3 +487,25 @@ fn wrong_words_are_refused_with_the_way_out() {
     }
     assert!(place.ok(&["help"]).contains("pause ID"));
 }
+
+#[test]
+fn node_restarted_from_elsewhere_has_the_first_directory_and_path_for_commands() {
+    let place = Place::new();
+    place.ok(&["1"]);
+    let path = std::env::var("PATH").unwrap();
+    let mut restart = place.command(&["restart", "1"]);
+    assert!(
+        restart
+            .current_dir("/")
+            .env("PATH", format!("{path}:/other"))
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    let environ = fs::read(format!("/proc/{}/environ", place.pid(1))).unwrap();
+    let has =
+        |variable: String| environ.split(|byte| *byte == 0).any(|it| it == variable.as_bytes());
+    assert!(has(format!("RAFTQ_COMMAND_DIR={}", place.dir.canonicalize().unwrap().display())));
+    assert!(has(format!("RAFTQ_COMMAND_PATH={path}")));
+}

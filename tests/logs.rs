@@ -261,9 +261,9 @@ fn flood_of_output_grows_no_memory_and_a_slow_reader_hears_what_is_missing() {
     let job = cluster.json(&["get", &id]);
     assert_eq!(job["output_cut"], true);
     let kept = cluster.raftq(&["logs", &id]);
-    assert_eq!(kept.stdout.len(), 16 << 10);
+    assert!((12 << 10..=16 << 10).contains(&kept.stdout.len()));
     assert!(kept.stdout.ends_with(b"end\n"));
-    assert!(String::from_utf8_lossy(&kept.stderr).contains("the last 16 KiB are kept"));
+    assert!(String::from_utf8_lossy(&kept.stderr).contains("only a part is kept"));
 }
 
 #[test]

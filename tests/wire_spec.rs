@@ -106,7 +106,7 @@ fn no_hex_block_escapes_the_test() {
 /// Every number that stands in a table of limits is the code's.
 #[test]
 fn limits_equal_the_code() {
-    use raftq::jobs::{access, change, cron, cron_spec, find, intake, job, options, rules};
+    use raftq::jobs::{access, change, cron, cron_spec, find, intake, job, options, rules, setup};
     use raftq::pack;
     use raftq::queue::list;
     use raftq::replica::{history, reads};
@@ -117,6 +117,11 @@ fn limits_equal_the_code() {
 
     let code: Vec<(&str, u64)> = vec![
         ("PREAMBLE_BYTES", PREAMBLE.len() as u64),
+        ("CHDIR_BYTES_MAX", setup::CHDIR_BYTES_MAX as u64),
+        ("ENV_COUNT_MAX", setup::ENV_COUNT_MAX as u64),
+        ("ENV_BYTES_MAX", setup::ENV_BYTES_MAX as u64),
+        ("STDIN_BYTES_MAX", setup::STDIN_BYTES_MAX as u64),
+        ("KILL_AFTER_MS_MAX", setup::KILL_AFTER_MS_MAX),
         ("HEADER_BYTES", HEADER_BYTES as u64),
         ("BODY_BYTES_MAX", BODY_BYTES_MAX as u64),
         ("HELLO_BYTES_MAX", frame::HELLO_BYTES_MAX as u64),

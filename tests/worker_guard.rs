@@ -123,10 +123,11 @@ fn command_killed_by_a_signal_fails_with_its_name() {
 }
 
 #[test]
-fn output_over_the_limit_keeps_the_end_and_is_marked_cut() {
+fn output_over_the_limit_keeps_both_ends_and_is_marked_cut() {
     let script = "i=0; while [ $i -lt 3000 ]; do echo line-$i; i=$((i+1)); done";
     let verdict = Guard::new("cut").run(&["sh", "-c", script]);
-    assert_eq!(verdict.output.len(), OUTPUT_BYTES_MAX);
+    assert!(verdict.output.len() <= OUTPUT_BYTES_MAX);
+    assert!(text(&verdict).starts_with("line-0\n"));
     assert!(text(&verdict).ends_with("line-2998\nline-2999\n"));
     assert!(verdict.output_cut);
 }

@@ -29,6 +29,7 @@ use crate::cli::why::WhyArgs;
 use crate::cli::worker::WorkerArgs;
 use crate::cli::workers::WorkersArgs;
 use crate::forms::values::{self, Addresses};
+use crate::worker::surroundings::CommandDefaults;
 use crate::worker::user::User;
 
 const EXAMPLES: &str = "\
@@ -101,6 +102,8 @@ pub struct GlobalArgs {
 
 /// Options of `guard`.
 #[derive(Clone, Debug, Args)]
+// The environment speaks to a node only, which hands it on as flags: `worker --exec` keeps its own directory.
+#[command(mut_args(|arg| arg.env(None)))]
 pub struct GuardArgs {
     /// As whom commands run.
     #[arg(long)]
@@ -113,6 +116,10 @@ pub struct GuardArgs {
     /// The files with the authority, and with the certificate of the node.
     #[arg(long, num_args = 2)]
     pub certificates: Vec<PathBuf>,
+
+    /// What commands find.
+    #[command(flatten)]
+    pub defaults: CommandDefaults,
 }
 
 /// The verbs.

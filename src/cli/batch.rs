@@ -12,6 +12,7 @@ use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::keys::Keys;
 use crate::cli::out::Out;
 use crate::cli::progress::Count;
+use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
 use crate::cli::submit::{self, SubmitArgs};
 use crate::cli::workers::{self, Need};
@@ -47,8 +48,10 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
     let mut file = open(source)?;
     times::hold_now();
     // Said once here, not for each line.
-    args.options.options().map_err(Failure::usage)?;
-    let defaults = Defaults { queue: args.queue.clone(), options: args.options.clone() };
+    let options =
+        resolve(args.options.clone(), source != Path::new("-")).map_err(Failure::usage)?;
+    options.options().map_err(Failure::usage)?;
+    let defaults = Defaults { queue: args.queue.clone(), options };
     if args.atomic {
         return run_atomic(&file, &defaults, args, session, out);
     }

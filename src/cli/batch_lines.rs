@@ -3,6 +3,7 @@
 use std::io::{BufRead, Read};
 
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
 use crate::forms::job_options::JobOptions;
 use crate::forms::new_job;
@@ -45,7 +46,7 @@ pub fn parse_line(number: u64, text: &[u8], defaults: &Defaults) -> Result<Optio
     if let Some(fault) = form_fault(text) {
         return Err(fault.into());
     }
-    let asked = new_job::read(text)?;
+    let asked = resolve(new_job::read(text)?, false)?;
     let wait = asked.wait;
     let id = asked.id.unwrap_or_else(Session::new_id);
     let job = new_job::job(asked, id, &defaults.queue, &defaults.options)?;

@@ -8,10 +8,11 @@ use serde::Serialize;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::out::{Column, Out, Table};
+use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
 use crate::cli::submit;
 use crate::cli::workers::{self, Need};
-use crate::forms::cron::CronShape;
+use crate::forms::cron::{AskedShape, CronShape};
 use crate::forms::job_options::JobOptions;
 use crate::forms::new_job;
 use crate::forms::number::Number;
@@ -196,7 +197,8 @@ struct AddedShape<'a> {
 
 fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
-    let options = args.options.options().map_err(Failure::usage)?;
+    let asked = resolve(args.options.clone(), args.payload.is_none());
+    let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
     let body = body(args)?;
     let cron = NewCron {
         name: args.name.clone(),
@@ -328,7 +330,7 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
 /// Writes what its jobs ask for, as JSON has it; nothing if that is nothing.
 fn asks_for(cron: &CronView) -> String {
     let options = cron.options.as_deref();
-    options.and_then(|it| serde_json::to_string(it).ok()).unwrap_or_default()
+    options.and_then(|it| serde_json::to_string(&AskedShape::from(it)).ok()).unwrap_or_default()
 }
 
 /// The object of a change.

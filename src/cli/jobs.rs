@@ -17,6 +17,7 @@ use crate::forms::words::{moment, or_nothing, plain};
 use crate::forms::{times, values};
 use crate::jobs::find;
 use crate::jobs::job::{JobView, Status};
+use crate::jobs::terminal::readable;
 use crate::types::{JobId, Millis, QueueName, Tag, WorkerId};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
@@ -546,11 +547,9 @@ fn describe(job: &JobView, when: &str, out: &mut Out) -> Result<(), Failure> {
         }
     }
     if !job.output.is_empty() {
-        let cut = if job.output_cut { " (its last 16 KiB)" } else { "" };
+        let cut = if job.output_cut { " (shortened)" } else { "" };
         out.line(&format!("output{cut}:"))?;
-        for line in String::from_utf8_lossy(&job.output).lines() {
-            let shown: String =
-                line.chars().map(|c| if c.is_control() && c != '\t' { '?' } else { c }).collect();
+        for shown in readable(&job.output, out.colours()).lines() {
             out.line(&format!("  {shown}"))?;
         }
     }

@@ -8,18 +8,19 @@ use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::client::output::Heard;
 use crate::forms::number::Number;
+use crate::forms::shape::base64_unless_text;
 use crate::forms::words::plain;
 use crate::jobs::job::Status;
 use crate::types::JobId;
 
 const EXAMPLES: &str = "\
 Examples:
-  raftq logs ID               what the job has printed so far, or the end of it
+  raftq logs ID               what the job has printed so far, stdout and stderr
   raftq logs -f ID            go on until it ends, through all its attempts
   raftq logs -f ID > out.txt  its bytes alone; all else goes to stderr
 
-A node keeps the last 256 KiB of what each of its commands prints while it runs; of a job that has ended the last \
-16 KiB are kept. Whoever reads more slowly than a command prints is told how many bytes are missing. With -f the \
+A node keeps the last 256 KiB of what each of its commands prints while it runs; of a job that has ended \
+16 KiB are kept, from its beginning and its end. Whoever reads more slowly than a command prints is told how many bytes are missing. With -f the \
 exit code is that of wait: 8 if the job failed or was cancelled.";
 
 /// Options of `logs`.
@@ -47,6 +48,8 @@ struct PartShape {
     #[serde(skip_serializing_if = "Option::is_none")]
     output: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    output_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     dropped: Option<Number>,
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<&'static str>,
@@ -61,6 +64,7 @@ pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut reader = session.output(args.id, args.follow);
     let mut attempt = 0;
     let mut was_told = false;
+    let mut unfinished = Vec::new();
     loop {
         let heard = match session.heard(&mut reader) {
             Ok(Some(heard)) => heard,
@@ -83,6 +87,11 @@ pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
             // What came before it on the other stream is to stand before it.
             out.flush()?;
             narrate(&format!("raftq: {text}"));
+        }
+        if session.json()
+            && let Some(part) = printed_part(&mut unfinished, &heard, attempt)
+        {
+            out.json(&part)?;
         }
         if let Heard::Attempt { attempt: begun, .. } = &heard {
             attempt = *begun;
@@ -115,7 +124,7 @@ fn remark(heard: &Heard, before: u32) -> Option<String> {
             Some("a worker of one's own runs it: its output is to be seen when it has ended".into())
         }
         Heard::Dropped(count) => Some(format!("... {} bytes dropped", grouped(*count))),
-        Heard::End => Some("the last 16 KiB are kept:".into()),
+        Heard::End => Some("only a part is kept, 16 KiB at most:".into()),
         Heard::Lost { addr, why } => {
             Some(format!("lost {addr}: {}; asking the others", plain(why)))
         }
@@ -135,6 +144,24 @@ fn ended_in_words(status: Status) -> &'static str {
     }
 }
 
+/// Makes the object of what was printed. The first bytes of a character, three at most, wait in `unfinished` for the rest.
+fn printed_part(unfinished: &mut Vec<u8>, heard: &Heard, attempt: u32) -> Option<PartShape> {
+    let mut bytes = std::mem::take(unfinished);
+    if let Heard::Bytes(more) = heard {
+        bytes.extend_from_slice(more);
+        let last = bytes.utf8_chunks().last().map(|chunk| chunk.invalid()).unwrap_or_default();
+        if str::from_utf8(last).is_err_and(|error| error.error_len().is_none()) {
+            *unfinished = bytes.split_off(bytes.len() - last.len());
+        }
+    }
+    (!bytes.is_empty()).then(|| PartShape {
+        attempt,
+        output: Some(String::from_utf8_lossy(&bytes).into_owned()),
+        output_base64: base64_unless_text(&bytes),
+        ..PartShape::default()
+    })
+}
+
 fn part(heard: &Heard, attempt: u32) -> Option<PartShape> {
     let part = PartShape { attempt, ..PartShape::default() };
     match heard {
@@ -143,13 +170,9 @@ fn part(heard: &Heard, attempt: u32) -> Option<PartShape> {
             fence: Some(Number(fence.0)),
             ..part
         }),
-        Heard::Bytes(bytes) => {
-            let output = Some(String::from_utf8_lossy(bytes).into_owned());
-            Some(PartShape { output, ..part })
-        }
         Heard::Dropped(count) => Some(PartShape { dropped: Some(Number(*count)), ..part }),
         Heard::Over(status) => Some(PartShape { status: Some(status.as_str()), ..part }),
-        Heard::Waits | Heard::Later | Heard::End | Heard::Lost { .. } => None,
+        Heard::Bytes(_) | Heard::Waits | Heard::Later | Heard::End | Heard::Lost { .. } => None,
     }
 }
 
@@ -178,6 +201,22 @@ fn grouped(count: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn half_a_character_waits_for_its_rest_or_for_the_end() {
+        let mut unfinished = Vec::new();
+        let mut hear = |heard| {
+            printed_part(&mut unfinished, &heard, 1)
+                .map(|it| (it.output.unwrap(), it.output_base64))
+        };
+        assert_eq!(hear(Heard::Bytes(b"caf\xc3"[..].into())), Some(("caf".into(), None)));
+        assert_eq!(hear(Heard::Bytes(b"\xa9"[..].into())), Some(("é".into(), None)));
+        assert_eq!(hear(Heard::Bytes(b"\xe9"[..].into())), None);
+        assert_eq!(
+            hear(Heard::Over(Status::Completed)),
+            Some(("\u{fffd}".into(), Some("6Q==".into())))
+        );
+    }
 
     #[test]
     fn numbers_are_grouped_by_three_digits() {

@@ -51,6 +51,7 @@ mod owned_files;
 pub mod progress;
 pub mod queues;
 pub mod reads;
+mod resolve;
 pub mod run;
 pub mod saying;
 pub mod screen;

@@ -13,6 +13,7 @@ use crate::jobs::options::Tags;
 use crate::node::config::{Config, Elsewhere};
 use crate::node::process;
 use crate::types::{NodeId, Tag};
+use crate::worker::surroundings::CommandDefaults;
 use crate::worker::user::User;
 
 const EXAMPLES: &str = "\
@@ -164,6 +165,10 @@ pub struct NodeArgs {
     #[arg(long, value_name = "SIZE", default_value = "4GiB", value_parser = values::size, allow_hyphen_values = true)]
     #[arg(help_heading = "Limits of the cluster")]
     pub resident_max: u64,
+
+    /// What commands find.
+    #[command(flatten)]
+    pub commands: CommandDefaults,
 }
 
 /// Turns the options into a node's configuration, field by field; nothing is checked here.
@@ -182,6 +187,7 @@ pub fn config(args: NodeArgs) -> Config {
         trust_local: args.trust_local,
         tls: args.tls,
         run_as: args.run_as,
+        commands: args.commands,
         open_metrics: args.open_metrics,
         log_keep_bytes: args.log_keep,
         // Log is let go of by whole files and behind a snapshot: to keep little, both must be small.

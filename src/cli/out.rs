@@ -1,30 +1,41 @@
 //! What goes to stdout: lines, bytes, JSON objects and aligned tables.
 
 use std::fmt::Write as _;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 
 use rustix::fs::{FileType, OFlags};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::forms::words::plain;
+use crate::jobs::terminal::Colours;
 
 /// The way to stdout, buffered; [`Out::flush`] before anything is waited for.
 pub struct Out {
     sink: Box<dyn Write>,
+    colours: Colours,
 }
 
 impl Out {
     /// Opens stdout.
     #[must_use]
     pub fn stdout() -> Self {
-        Self::to(Box::new(BufWriter::new(io::stdout())))
+        let is_wanted = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+        let colours =
+            if is_wanted && io::stdout().is_terminal() { Colours::Kept } else { Colours::Dropped };
+        Self { sink: Box::new(BufWriter::new(io::stdout())), colours }
     }
 
     /// Writes to something else: tests read it back.
     #[must_use]
     pub fn to(sink: Box<dyn Write>) -> Self {
-        Self { sink }
+        Self { sink, colours: Colours::Dropped }
+    }
+
+    /// Returns what becomes of the colours in a job's output here.
+    #[must_use]
+    pub fn colours(&self) -> Colours {
+        self.colours
     }
 
     /// Writes a line.

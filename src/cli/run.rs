@@ -19,7 +19,7 @@ use crate::cli::{
 };
 #[cfg(feature = "tls")]
 use crate::cli::{cert, join};
-use crate::worker::launch::Surroundings;
+use crate::worker::surroundings::Surroundings;
 use crate::worker::{guard, launch};
 
 /// Runs the program with these arguments (the first is its own name).
@@ -49,6 +49,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
                 certificates: args.certificates.clone().try_into().ok(),
                 user: args.run_as.clone(),
                 open_files: args.open_files,
+                defaults: args.defaults.clone(),
             })
         }
         Verb::Node(args) => {

@@ -5,7 +5,7 @@ use clap::Args;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::out::Out;
 use crate::cli::session::Session;
-use crate::cli::submit::print_output;
+use crate::cli::submit::print_result;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::Status;
 use crate::types::{Fence, JobId};
@@ -35,7 +35,7 @@ pub struct ProgressArgs {
 #[command(
     after_help = "The bytes are printed as they are, and nothing else. Exit code 0 if the job has completed, 8 if it failed or \
     was cancelled, 6 if it has not ended (raftq wait ID waits for it), 3 if it does not exist. Of a command's \
-    output the last 16 KiB are kept; a result of a worker's handler is whole or none."
+    output it is stdout alone, and above 16 KiB its beginning and its end; a result of a worker's handler is whole or none."
 )]
 pub struct ResultArgs {
     /// The job.
@@ -77,7 +77,7 @@ pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {
     let job = session.get(args.id)?;
     match job.status {
         Status::Completed => {
-            print_output(&job, session.json(), out)?;
+            print_result(&job, session.json(), out)?;
             out.flush().map(|()| Exit::Ok)
         }
         Status::Failed | Status::Cancelled => {

@@ -17,6 +17,7 @@ use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT};
 use crate::jobs::reason::roughly;
 use crate::jobs::rules::in_words as span_in_words;
+use crate::jobs::setup::Setup;
 use crate::types::{JobId, Millis};
 
 /// Options of `show`.
@@ -93,7 +94,7 @@ pub fn body_in_words(job: &JobView) -> String {
 }
 
 /// Options that [`options_in_words`] has words for, and those that [`in_words`] tells. Others are shown as they are.
-const IN_WORDS: [&str; 16] = [
+const IN_WORDS: [&str; 18] = [
     "priority",
     "delay_ms",
     "at_ms",
@@ -110,6 +111,8 @@ const IN_WORDS: [&str; 16] = [
     "batch",
     "hold",
     "interruptions",
+    "kill_after_ms",
+    "stdin_bytes",
 ];
 
 /// Says what a job asks for, a name and a value each; nothing where it is what any job gets.
@@ -148,6 +151,7 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         (count, None) => times(count),
         (count, Some(max)) => format!("{}, {max} allowed", times(count)),
     };
+    let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
     let mut words = vec![
         (
             "priority",
@@ -162,6 +166,8 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         ("in batch", in_batch),
         ("batch", batch),
         ("given back", interrupted),
+        ("kill after", span(setup.kill_after_ms)),
+        ("stdin", setup.stdin.as_ref().map(|it| format!("{} bytes", it.len())).unwrap_or_default()),
     ];
     let others = options.rows().filter(|(name, differs, _)| *differs && !IN_WORDS.contains(name));
     words.extend(others.map(|(name, _, value)| (name, value.to_string())));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use clap::Args;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::out::{Out, stdout_may_be_closed};
+use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
 use crate::cli::workers::{self, Need};
 use crate::cli::{jobs, keys};
@@ -21,6 +22,7 @@ use crate::forms::shape::{JobShape, SubmittedShape};
 use crate::forms::times;
 use crate::forms::words::quote;
 use crate::jobs::job::{BODY_BYTES_MAX, Body, JobView, NewJob, Status};
+use crate::jobs::layout::Stream;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::Submitted;
 
@@ -32,6 +34,7 @@ Examples:
   raftq submit --in 10m --retries 3 -- ./fetch   in ten minutes; four tries
   raftq submit --at 03:00 --ttl 1h -- ./backup   at three, or not at all by four
   raftq submit --tag gpu --priority 9 -- ./run   on a node with --tag gpu, soon
+  raftq submit --chdir . --env CC -- make        in this directory, with your $CC
   raftq submit --after $A,$B -- ./merge          once both have completed
   raftq submit --batch jobs.jsonl --atomic       all of them or none
   raftq submit --batch jobs.jsonl                a job a line, an id a line:
@@ -78,7 +81,7 @@ pub struct SubmitArgs {
     #[arg(long, value_name = "ID", conflicts_with = "batch")]
     pub id: Option<JobId>,
 
-    /// Wait until the job has ended and print its output instead of its id; exit code 8 if it failed.
+    /// Wait until the job has ended and print its stdout and stderr instead of its id; exit code 8 if it failed.
     #[arg(long)]
     pub wait: bool,
 
@@ -134,9 +137,10 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let deadline = Deadline::after(session.limit());
     let id = args.id.unwrap_or_else(Session::new_id);
-    let options = args.asked().options().map_err(Failure::usage)?;
+    let asked = resolve(args.asked(), args.payload.is_none());
+    let options = asked.and_then(|asked| asked.options()).map_err(Failure::usage)?;
     let job = NewJob { id, queue: args.queue.clone(), body: body(args)?, options };
-    if let Some(fault) = fault(&job.body) {
+    if let Some(fault) = fault(&job.body).or_else(|| job.body.misfit(job.options.as_ref()?)) {
         return Err(Failure::usage(fault));
     }
     let needs: BTreeSet<Need> = Need::of(&job).into_iter().collect();
@@ -233,19 +237,54 @@ pub fn once_taken(failure: Failure) -> Failure {
     }
 }
 
-/// Prints what a job left behind: its output as it is, or one JSON object.
+/// Prints what a job left behind: its stdout and its stderr, each to ours, or one JSON object.
 ///
 /// # Errors
 /// A [`Failure`] of stdout, that names the job.
 pub fn print_output(job: &JobView, json: bool, out: &mut Out) -> Result<(), Failure> {
-    let printed = if json { out.json(&JobShape::from(job)) } else { out.bytes(&job.output) };
+    let printed = if json { out.json(&JobShape::from(job)) } else { print_streams(job, out) };
+    end_of_output(job, printed, job.output_cut && !json, out)
+}
+
+/// Prints the result of a job: its stdout alone, or one JSON object.
+///
+/// # Errors
+/// A [`Failure`] of stdout, that names the job.
+pub fn print_result(job: &JobView, json: bool, out: &mut Out) -> Result<(), Failure> {
+    let printed = if json { out.json(&JobShape::from(job)) } else { out.bytes(&job.stdout()) };
+    end_of_output(job, printed, job.is_stdout_cut() && !json, out)
+}
+
+fn print_streams(job: &JobView, out: &mut Out) -> Result<(), Failure> {
+    for (span, bytes) in job.layout.split(&job.output) {
+        match span.shown_on() {
+            Stream::Stdout => out.bytes(bytes)?,
+            Stream::Stderr => {
+                // Both may lead to one terminal or file, where their order shows.
+                out.flush()?;
+                io::stderr().write_all(bytes).ok();
+            }
+        }
+    }
+    Ok(())
+}
+
+fn end_of_output(
+    job: &JobView,
+    printed: Result<(), Failure>,
+    is_cut: bool,
+    out: &mut Out,
+) -> Result<(), Failure> {
     printed.and_then(|()| out.flush()).map_err(|failure| {
         let why = format!("its output was not printed: {}", failure.message);
         Failure { message: format!("{}; {why}", jobs::describe_end(job)), ..failure }
     })?;
-    if job.output_cut && !json {
-        let id = job.id;
-        narrate(&format!("raftq: only the last 16 KiB of the output of job {id} are kept"));
+    if is_cut {
+        let what = if job.is_stdout_cut() { "output" } else { "stderr" };
+        narrate(&format!(
+            "raftq: only a part of the {what} of job {} is kept: 16 KiB at most",
+            job.id
+        ));
     }
     Ok(())
 }

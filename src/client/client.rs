@@ -412,8 +412,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the result of a job that has completed: what its worker's handler returned, or the last bytes that
-    /// its command printed.
+    /// Returns the result of a job that has completed: what its worker's handler returned, or what is kept of
+    /// its command's stdout.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if there is no such job (any more), and with `FAILED_PRECONDITION` if it
@@ -421,7 +421,7 @@ impl Client {
     pub async fn result(&self, id: JobId) -> Result<Bytes, Error> {
         let job = self.get(id).await?;
         let text = match (job.status, &job.error) {
-            (Status::Completed, _) => return Ok(job.output),
+            (Status::Completed, _) => return Ok(job.stdout()),
             (Status::Pending | Status::Running, _) => {
                 format!("job {id} has no result yet: it is {}", job.status.as_str())
             }

@@ -10,6 +10,7 @@ use crate::client::error::Error;
 use crate::jobs::after::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::{Options, Tags};
+use crate::jobs::setup::Setup;
 use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// A job to submit.
@@ -172,6 +173,43 @@ impl Job {
     #[must_use]
     pub fn in_batch(mut self, callback: JobId) -> Self {
         self.options.batch = Some(callback);
+        self
+    }
+
+    /// Has its command start in this directory; a relative one is relative to the node's directory for commands.
+    #[must_use]
+    pub fn chdir(self, dir: impl Into<String>) -> Self {
+        self.with_setup(|setup| setup.chdir = Some(dir.into()))
+    }
+
+    /// Gives its command a variable. Whoever may see the job sees the value.
+    #[must_use]
+    pub fn env(self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.with_setup(|setup| drop(setup.env.insert(name.into(), value.into())))
+    }
+
+    /// Gives its command this long to clean up between `SIGTERM` and `SIGKILL`.
+    #[must_use]
+    pub fn kill_after(self, grace: Duration) -> Self {
+        self.with_setup(|setup| setup.kill_after_ms = Some(clock::whole_ms(grace)))
+    }
+
+    /// Names the exit codes with which it has completed, in place of 0.
+    #[must_use]
+    pub fn ok_codes(self, codes: impl IntoIterator<Item = u8>) -> Self {
+        self.with_setup(|setup| setup.ok_codes.extend(codes))
+    }
+
+    /// Gives its command an input of at most [`STDIN_BYTES_MAX`](crate::jobs::setup::STDIN_BYTES_MAX) bytes.
+    #[must_use]
+    pub fn stdin(self, input: impl Into<Bytes>) -> Self {
+        self.with_setup(|setup| setup.stdin = Some(input.into()))
+    }
+
+    fn with_setup(mut self, change: impl FnOnce(&mut Setup)) -> Self {
+        let mut setup = self.options.setup.take().map(Arc::unwrap_or_clone).unwrap_or_default();
+        change(&mut setup);
+        self.options.setup = setup.shared();
         self
     }
 

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use crate::forms::number::Number;
+use crate::forms::shape::SetupShape;
 use crate::jobs::cron::CronView;
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
@@ -25,11 +26,29 @@ pub struct CronShape<'a> {
     fired: Number,
     skipped: Number,
     #[serde(skip_serializing_if = "Option::is_none")]
-    options: Option<&'a Options>,
+    options: Option<AskedShape>,
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<&'a [String]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_bytes: Option<Number>,
+}
+
+/// What its jobs ask for.
+#[derive(Debug, Serialize)]
+pub struct AskedShape {
+    #[serde(flatten)]
+    others: Options,
+    #[serde(flatten)]
+    setup: Option<SetupShape>,
+}
+
+impl From<&Options> for AskedShape {
+    fn from(options: &Options) -> Self {
+        Self {
+            others: Options { setup: None, ..options.clone() },
+            setup: options.setup.clone().map(SetupShape),
+        }
+    }
 }
 
 impl<'a> From<&'a CronView> for CronShape<'a> {
@@ -56,7 +75,7 @@ impl<'a> From<&'a CronView> for CronShape<'a> {
             last_error: cron.last_error.as_deref(),
             fired: Number(cron.fired),
             skipped: Number(cron.skipped),
-            options: cron.options.as_deref(),
+            options: cron.options.as_deref().map(AskedShape::from),
             command,
             payload_bytes,
         }

@@ -1,13 +1,17 @@
 //! The options of a job, each declared once: a flag of the command line, and the same name in a line of a batch.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use clap::Args;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
+use crate::forms::variable::Variable;
 use crate::forms::words::quote;
 use crate::forms::{times, values};
 use crate::jobs::after::{AfterFailed, JobIds};
@@ -16,6 +20,7 @@ use crate::jobs::options::{
     PRIORITY_MAX, RETRIES_MAX, Tags,
 };
 use crate::jobs::rules::in_words;
+use crate::jobs::setup::{Setup, variable_fault};
 use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// What a job asks for; `None` where nothing was said.
@@ -105,6 +110,39 @@ pub struct JobOptions {
     #[serde(deserialize_with = "said")]
     pub in_batch: Option<JobId>,
 
+    /// The directory in which the command starts, on the node that runs it; . is where you are [default: the node's
+    /// directory for commands].
+    #[arg(long, value_name = "DIR")]
+    pub chdir: Option<String>,
+
+    /// A variable for the command; NAME alone passes on your own value. May be given several times. Whoever may see the job
+    /// sees the value.
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    #[serde(deserialize_with = "variables")]
+    pub env: Option<Vec<Variable>>,
+
+    /// How long the command has to clean up between SIGTERM and SIGKILL, 1h at most [default: 5s].
+    #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
+    #[serde(alias = "kill_after", deserialize_with = "said")]
+    pub kill_after: Option<Pause>,
+
+    /// The exit codes with which the job has completed, such as 0,1 for grep [default: 0].
+    #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
+    #[serde(alias = "ok_codes", deserialize_with = "all_said")]
+    pub ok_codes: Option<Vec<ExitCodes>>,
+
+    /// What the command reads on stdin: a file or (-) your own stdin, read now; 64 KiB at most. In a line of a batch "stdin"
+    /// is the text itself, and "stdin-file" a file.
+    #[arg(long = "stdin", value_name = "FILE|-")]
+    pub stdin_file: Option<PathBuf>,
+    /// The input itself.
+    #[arg(skip)]
+    pub stdin: Option<Bytes>,
+    /// An input that is no text.
+    #[arg(skip)]
+    #[serde(alias = "stdin_base64")]
+    pub stdin_base64: Option<String>,
+
     /// It is the callback of a batch: only `batch open` says so.
     #[arg(skip)]
     #[serde(skip)]
@@ -134,7 +172,7 @@ pub struct JobOptions {
 }
 
 impl JobOptions {
-    /// Fills in what was not said. A line that says when does not get another when.
+    /// Fills in what was not said. A line that says when does not get another when; its variables are added to the others.
     #[must_use]
     pub fn or(self, defaults: &Self) -> Self {
         let says_when = self.delay.is_some() || self.at.is_some();
@@ -155,6 +193,16 @@ impl JobOptions {
             after: self.after.or_else(|| defaults.after.clone()),
             after_failed: self.after_failed.or(defaults.after_failed),
             in_batch: self.in_batch.or(defaults.in_batch),
+            chdir: self.chdir.or_else(|| defaults.chdir.clone()),
+            env: defaults
+                .env
+                .clone()
+                .into_iter()
+                .chain(self.env)
+                .reduce(|all, own| [all, own].concat()),
+            kill_after: self.kill_after.or(defaults.kill_after),
+            ok_codes: self.ok_codes.or_else(|| defaults.ok_codes.clone()),
+            stdin: self.stdin.or_else(|| defaults.stdin.clone()),
             hold: self.hold || defaults.hold,
             ..self
         }
@@ -200,8 +248,33 @@ impl JobOptions {
             batch: self.in_batch,
             hold: self.hold,
             interruptions: self.interruptions.map(|times| times.0),
+            setup: self.setup()?.shared(),
         };
         options.fault().map_or(Ok(Options::shared(options)), Err)
+    }
+
+    /// Collects how the command is run. A node does this too, so no file and no variable of this process is read.
+    fn setup(&self) -> Result<Setup, String> {
+        if self.stdin_file.is_some() {
+            return Err(
+                "stdin-file is for the command line: send the input as stdin or stdin-base64"
+                    .into(),
+            );
+        }
+        let mut env = BTreeMap::new();
+        for Variable { name, value } in self.env.iter().flatten() {
+            let value = value
+                .clone()
+                .ok_or_else(|| format!("env: {name} has no value: write {name}=VALUE"))?;
+            env.insert(name.clone(), value);
+        }
+        Ok(Setup {
+            chdir: self.chdir.clone(),
+            env,
+            kill_after_ms: self.kill_after.map(|pause| pause.0),
+            ok_codes: self.ok_codes.iter().flatten().flat_map(|codes| &codes.0).copied().collect(),
+            stdin: self.stdin.clone(),
+        })
     }
 
     /// Writes the flags that ask for the same, each with a space before it.
@@ -228,6 +301,11 @@ impl JobOptions {
         self.after.iter().flatten().for_each(|id| flag("after", Some(id)));
         flag("after-failed", shown(&self.after_failed));
         flag("in-batch", shown(&self.in_batch));
+        flag("chdir", shown(&self.chdir));
+        self.env.iter().flatten().for_each(|variable| flag("env", Some(variable)));
+        flag("kill-after", shown(&self.kill_after));
+        self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
+        flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
         flags
     }
 }
@@ -322,6 +400,25 @@ impl Display for Span {
     }
 }
 
+/// Exit codes with commas between them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExitCodes(pub Vec<u8>);
+
+impl FromStr for ExitCodes {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let codes: Option<_> = text.split(',').map(|code| code.trim().parse().ok()).collect();
+        codes.map(Self).ok_or("exit codes are 0 to 255, with commas between them: 0,1")
+    }
+}
+
+impl Display for ExitCodes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(u8::to_string).collect::<Vec<_>>().join(","))
+    }
+}
+
 /// A point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct At(pub Millis);
@@ -366,6 +463,29 @@ where
         text.parse().map_err(|why| D::Error::custom(format!("`{text}`: {why}")))
     };
     words.into_iter().map(parse).collect::<Result<_, _>>().map(Some)
+}
+
+/// Reads variables: an object, or one or several as the command line has them.
+fn variables<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Vec<Variable>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected an object of texts, or a list of NAME=VALUE")]
+    enum Written {
+        One(String),
+        Many(Vec<String>),
+        Object(BTreeMap<String, Word>),
+    }
+    let pair = |(name, value): (String, Word)| {
+        let value = value.text();
+        variable_fault(&name, &value).map_or(Ok(Variable { name, value: Some(value) }), Err)
+    };
+    let variables = Option::<Written>::deserialize(deserializer)?.map(|written| match written {
+        Written::One(text) => text.parse().map(|variable| vec![variable]),
+        Written::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
+        Written::Object(pairs) => pairs.into_iter().map(pair).collect(),
+    });
+    variables.transpose().map_err(D::Error::custom)
 }
 
 /// A value of a line. Fractions and numbers beyond these would not be read as they are written: they have to be texts.

@@ -2,7 +2,7 @@
 //! pages.
 //!
 //! - Read: [`job_options`] (what a job asks for, a flag and a key each), [`new_job`] (a job as an object in JSON), [`values`]
-//!   (durations, sizes, addresses), [`times`] (points in time), [`rules`] (of a queue).
+//!   (durations, sizes, addresses), [`times`] (points in time), [`rules`] (of a queue), [`variable`] (for a command).
 //! - [`ticket`] is how a machine gets its certificate.
 //! - Written: [`shape`] has the JSON objects, with [`cron`], [`change`] and [`why`]; [`timeline`] is what happened to a job,
 //!   [`words`] are times and texts, [`behind`] tells how far a node is that catches up, [`number`] keeps large numbers exact.
@@ -19,5 +19,6 @@ pub mod ticket;
 pub mod timeline;
 pub mod times;
 pub mod values;
+pub mod variable;
 pub mod why;
 pub mod words;

@@ -45,7 +45,15 @@ pub fn job(
         return Err(fault);
     }
     let queue = asked.queue.take().unwrap_or_else(|| queue.clone());
+    if let Some(text) = asked.stdin_base64.take()
+        && asked.stdin.replace(decoded(&text)?).is_some()
+    {
+        return Err("both stdin and stdin-base64: a command has one input".into());
+    }
     let options = asked.or(defaults).options()?;
+    if let Some(fault) = options.as_ref().and_then(|options| body.misfit(options)) {
+        return Err(fault);
+    }
     Ok(NewJob { id, queue, body, options })
 }
 

@@ -12,8 +12,9 @@ use crate::forms::timeline::{Event, error_and_note, timeline};
 use crate::jobs::after::{JobIds, Members};
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{Body, JobView, Serves};
-use crate::jobs::options::{Options, Shown, Tags};
+use crate::jobs::options::{Options, Shown, Tags, setup_rows};
 use crate::jobs::rules::{Rate, Retain};
+use crate::jobs::setup::Setup;
 use crate::types::JobId;
 use crate::wire::message::{ClusterStatus, LogLine, NodeStatus, QueueView, Submitted, WorkerView};
 
@@ -30,6 +31,13 @@ pub struct JobShape {
     output: String,
     #[serde(skip_serializing_if = "is_false")]
     output_cut: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_base64: Option<String>,
+    stdout: String,
+    #[serde(skip_serializing_if = "is_false")]
+    stdout_cut: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stdout_base64: Option<String>,
     error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<String>,
@@ -86,13 +94,14 @@ impl JobShape {
 }
 
 impl From<&JobView> for JobShape {
-    /// Output that is not UTF-8 is shown with replacement characters; `output_cut` is there only
-    /// when the start of the output was dropped. A job in a list has no attempts but the last one, and so
+    /// Output that is not UTF-8 is shown with replacement characters, and exactly in Base64; `output_cut` is there only
+    /// when a part of the output was dropped. A job in a list has no attempts but the last one, and so
     /// no timeline.
     fn from(job: &JobView) -> Self {
         let options = job.options.as_deref().unwrap_or(Options::NONE);
         let is_after = !options.after.is_empty();
         let (error, note) = error_and_note(job);
+        let stdout = job.stdout();
         Self {
             id: job.id.to_string(),
             queue: job.queue.to_string(),
@@ -103,6 +112,10 @@ impl From<&JobView> for JobShape {
             exit_code: job.exit_code,
             output: String::from_utf8_lossy(&job.output).into_owned(),
             output_cut: job.output_cut,
+            output_base64: base64_unless_text(&job.output),
+            stdout: String::from_utf8_lossy(&stdout).into_owned(),
+            stdout_cut: job.is_stdout_cut(),
+            stdout_base64: base64_unless_text(&stdout),
             error,
             note,
             created_ms: Number(job.created_ms.0),
@@ -119,6 +132,23 @@ impl From<&JobView> for JobShape {
             body: None,
             timeline: None,
         }
+    }
+}
+
+/// Writes bytes in Base64 if a JSON string cannot hold them as they are.
+#[must_use]
+pub fn base64_unless_text(bytes: &[u8]) -> Option<String> {
+    std::str::from_utf8(bytes).is_err().then(|| BASE64_STANDARD.encode(bytes))
+}
+
+/// A setup with the keys that it has in [`JobShape`].
+#[derive(Clone, Debug)]
+pub struct SetupShape(pub Arc<Setup>);
+
+impl Serialize for SetupShape {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let asked = setup_rows(&self.0).filter(|(_, differs, _)| *differs);
+        serializer.collect_map(asked.map(|(name, _, value)| (name, OptionShape(value))))
     }
 }
 
@@ -166,6 +196,8 @@ impl Serialize for OptionShape<'_> {
             Shown::Number(number) => Number(*number).serialize(serializer),
             Shown::Text(text) => serializer.serialize_str(text),
             Shown::Tags(tags) => names(tags).serialize(serializer),
+            Shown::Variables(env) => env.serialize(serializer),
+            Shown::Codes(codes) => codes.serialize(serializer),
             Shown::Job(id) => serializer.collect_str(id),
             Shown::Jobs(ids) => ids_of(ids).serialize(serializer),
         }

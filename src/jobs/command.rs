@@ -87,10 +87,12 @@ impl Command {
                 add.cron.options.as_ref().map_or(Level::FIRST, |options| options.level())
             }
             Self::ChangeKeys(_) | Self::By(..) => Level::KEYS,
+            Self::UpdateJobStatus(update) => update.verdict.level(),
+            Self::BatchUpdateJobStatus(updates) => {
+                updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
+            }
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
-            | Self::UpdateJobStatus(_)
-            | Self::BatchUpdateJobStatus(_)
             | Self::CancelJob(_)
             | Self::ReleaseJob(_)
             | Self::WorkerLost(_)

@@ -109,7 +109,7 @@ impl NewCron {
                 "the jobs of a cron are tied to no others: no after, batch or hold".into(),
             );
         }
-        self.body.fault().or_else(|| options.fault())
+        self.body.fault().or_else(|| options.fault()).or_else(|| self.body.misfit(options))
     }
 
     /// Returns about how many bytes of memory it takes.

@@ -1,7 +1,6 @@
 //! A job as its users see it: what they submit, what they get back, and the words for its state.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -76,6 +75,15 @@ impl Body {
         self.len() == 0
     }
 
+    /// Says why a job with this body cannot have these options.
+    #[must_use]
+    pub fn misfit(&self, options: &Options) -> Option<String> {
+        match self {
+            Self::Command(_) => None,
+            Self::Payload(_) => options.setup.as_ref()?.payload_fault(),
+        }
+    }
+
     /// Says why this is no body of a job, in words for the one who submitted it.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
@@ -144,7 +152,7 @@ impl NewJob {
     pub fn fault(&self) -> Option<String> {
         self.body.fault().or_else(|| {
             let options = self.options.as_ref()?;
-            options.fault().or_else(|| {
+            options.fault().or_else(|| self.body.misfit(options)).or_else(|| {
                 let id = self.id;
                 let is_own = options.after.contains(id);
                 let own = is_own.then(|| format!("job {id} cannot be after itself: a cycle"));
@@ -176,6 +184,12 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    /// Returns the level from which on it may be proposed.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        if self.layout.is_empty() { Level::FIRST } else { Level::COMMANDS }
+    }
+
     /// Makes the verdict on an attempt that failed without an exit code or output. A long error is cut.
     #[must_use]
     pub fn failed(mut error: String) -> Self {
@@ -316,14 +330,6 @@ pub struct Assignment {
     pub clean: bool,
     /// What to run or to handle.
     pub body: Body,
-}
-
-impl Assignment {
-    /// Returns the time between `SIGTERM` and `SIGKILL`, if the job names one.
-    #[must_use]
-    pub fn kill_after(&self) -> Option<Duration> {
-        self.setup.as_ref()?.kill_after()
-    }
 }
 
 /// What kind of jobs a worker takes.

@@ -1,4 +1,4 @@
-//! Which bytes of an output are stdout and which are stderr (`wire-spec.md` §11).
+//! Which bytes of an output are stdout and which are stderr (`wire-spec.md` §12).
 
 use std::sync::Arc;
 

@@ -2,6 +2,7 @@
 //!
 //! - [`job`]: a job as it is submitted and as it is shown, with its [`status`]; [`options`]: what it can ask for; [`after`]: the jobs that it
 //!   waits for, and batches.
+//! - [`setup`]: how its command is run; [`layout`]: which of its output is stderr; [`terminal`]: that output as text.
 //! - [`command`]: what the log can hold, and what each command came to.
 //! - [`rules`]: what people decide about a queue; [`intake`]: about a worker, and how far a job says that it is.
 //! - [`cron`] and [`cron_spec`]: jobs that are submitted again and again, and when.
@@ -27,3 +28,4 @@ pub mod rules;
 pub mod secret;
 pub mod setup;
 pub mod status;
+pub mod terminal;

@@ -1,5 +1,6 @@
 //! What a job may ask for beside being run: when, before whom, where, for how long and how often.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::after::{AFTER_MAX, AfterFailed, JobIds};
+use crate::jobs::setup::{Setup, known_setup};
 use crate::pack::unpack::list;
 use crate::types::{JobId, Level, Millis, Tag, UniqueKey};
 
@@ -43,15 +45,18 @@ macro_rules! options {
         #[serde(default)]
         pub struct Options {
             $($(#[$doc])* pub $name: $type,)*
+            /// How its command is run; apart from the rest, for few jobs have one. Of [`Level::COMMANDS`].
+            pub setup: Option<Arc<Setup>>,
         }
 
         impl Options {
             /// The options of a job that asks for nothing.
-            pub const NONE: &Self = &Self { $($name: $none,)* };
+            pub const NONE: &Self = &Self { $($name: $none,)* setup: None };
 
             /// Returns each option by its name, whether it differs from what any job gets, and its value.
             pub fn rows(&self) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
-                [$((stringify!($name), self.$name != Self::NONE.$name, self.$name.shown()),)*].into_iter()
+                let own = [$((stringify!($name), self.$name != Self::NONE.$name, self.$name.shown()),)*];
+                own.into_iter().chain(self.setup.as_deref().into_iter().flat_map(setup_rows))
             }
         }
 
@@ -60,11 +65,14 @@ macro_rules! options {
         impl Serialize for Options {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 let none = Self::NONE;
-                let count = 0 $(+ usize::from(self.$name != none.$name))*;
+                let count = usize::from(self.setup.is_some()) $(+ usize::from(self.$name != none.$name))*;
                 let mut map = serializer.serialize_map(Some(count))?;
                 $(if self.$name != none.$name {
                     map.serialize_entry(stringify!($name), &self.$name)?;
                 })*
+                if let Some(setup) = &self.setup {
+                    map.serialize_entry("setup", setup)?;
+                }
                 map.end()
             }
         }
@@ -76,6 +84,8 @@ macro_rules! options {
         #[serde(remote = "Options", default = "Options::default", deny_unknown_fields)]
         struct KnownOptions {
             $($name: $type,)*
+            #[serde(deserialize_with = "known_setup")]
+            setup: Option<Arc<Setup>>,
         }
     };
 }
@@ -181,7 +191,7 @@ impl Options {
         if self.backoff_max_ms < self.backoff_ms {
             return Some("the longest backoff is shorter than the first one".into());
         }
-        self.tags.fault()
+        self.tags.fault().or_else(|| self.setup.as_ref()?.fault())
     }
 
     /// Returns the bytes that tell these options from others; none for the default.
@@ -200,13 +210,25 @@ impl Options {
     #[must_use]
     pub fn memory(&self) -> usize {
         let key = self.unique.as_ref().map_or(0, |key| key.as_str().len() + 16);
-        OPTIONS_BYTES + self.tags.memory() + key + self.after.memory()
+        OPTIONS_BYTES + self.tags.memory() + key + self.after.memory() + self.setup_memory()
+    }
+
+    /// Returns the part of that which is the setup.
+    #[must_use]
+    pub fn setup_memory(&self) -> usize {
+        self.setup.as_ref().map_or(0, |setup| setup.memory())
     }
 
     /// Returns the level from which on they mean something.
     #[must_use]
     pub fn level(&self) -> Level {
-        if self.interruptions.is_some() { Level::INTERRUPTIONS } else { Level::FIRST }
+        if self.setup.is_some() {
+            Level::COMMANDS
+        } else if self.interruptions.is_some() {
+            Level::INTERRUPTIONS
+        } else {
+            Level::FIRST
+        }
     }
 
     /// Tells whether the job has to do with other ones.
@@ -229,6 +251,20 @@ impl Options {
     }
 }
 
+/// Returns the parts of a setup as [`Options::rows`] does; of the input only its length.
+pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
+    let Setup { chdir, env, kill_after_ms, ok_codes, stdin } = setup;
+    let stdin_bytes = stdin.as_ref().map_or(0, |stdin| stdin.len() as u64);
+    let rows = [
+        ("chdir", chdir.is_some(), chdir.as_deref().map_or(Shown::Nothing, Shown::Text)),
+        ("env", !env.is_empty(), Shown::Variables(env)),
+        ("kill_after_ms", kill_after_ms.is_some(), kill_after_ms.shown()),
+        ("ok_codes", !ok_codes.is_empty(), Shown::Codes(ok_codes)),
+        ("stdin_bytes", stdin.is_some(), Shown::Number(stdin_bytes)),
+    ];
+    rows.into_iter()
+}
+
 /// The value of an option, for whoever shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown<'a> {
@@ -246,6 +282,10 @@ pub enum Shown<'a> {
     Job(JobId),
     /// Jobs.
     Jobs(&'a JobIds),
+    /// Variables with their values.
+    Variables(&'a BTreeMap<String, String>),
+    /// Exit codes.
+    Codes(&'a BTreeSet<u8>),
 }
 
 /// What can be the value of an option.
@@ -295,6 +335,12 @@ impl fmt::Display for Shown<'_> {
             Self::Text(text) => f.write_str(text),
             Self::Tags(tags) => {
                 f.write_str(&list(tags.as_slice().iter().map(ToString::to_string).collect()))
+            }
+            Self::Variables(env) => f.write_str(&list(
+                env.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+            )),
+            Self::Codes(codes) => {
+                f.write_str(&list(codes.iter().map(ToString::to_string).collect()))
             }
             Self::Job(id) => id.fmt(f),
             Self::Jobs(ids) => {
@@ -417,6 +463,7 @@ mod tests {
             batch: Some(JobId([7; 16])),
             hold: true,
             interruptions: Some(2),
+            setup: Setup { ok_codes: [0, 1].into(), ..Setup::default() }.shared(),
         };
         assert_eq!(rmp_serde::from_slice::<Options>(&options.to_bytes()).unwrap(), options);
         let one = Options { retries: 1, ..Options::default() };

@@ -390,7 +390,9 @@ fn interrupted(times: u32, lasted_ms: u64, limit: Option<u32>) -> String {
     let after = roughly(lasted_ms);
     let often = match times {
         1 => format!("It was interrupted once, after {after}"),
-        times => format!("It was interrupted {times} times, the last time after {after}"),
+        times => format!(
+            "It was interrupted {times} times, the last time after {after}: it needs longer than its workers stay up"
+        ),
     };
     match limit {
         None => format!("{often}."),

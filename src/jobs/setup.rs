@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::{Error, MapAccess, Visitor};
@@ -71,12 +70,6 @@ impl Setup {
         (self != *Self::NONE).then(|| Arc::new(self))
     }
 
-    /// Returns the time to clean up, if the job names one.
-    #[must_use]
-    pub fn kill_after(&self) -> Option<Duration> {
-        self.kill_after_ms.map(Duration::from_millis)
-    }
-
     /// Tells whether a command that exits with this code has completed.
     #[must_use]
     pub fn is_ok(&self, code: i32) -> bool {
@@ -133,7 +126,8 @@ impl Setup {
         if self.kill_after_ms.is_some_and(|ms| ms > KILL_AFTER_MS_MAX) {
             return Some("kill-after: at most 1h".into());
         }
-        self.env.iter().find_map(|(name, value)| variable_fault(name, value))
+        let fault = self.env.iter().find_map(|(name, value)| variable_fault(name, value));
+        fault.map(|why| format!("env: {why}"))
     }
 
     /// Returns about how many bytes it takes, in memory or in a frame.
@@ -165,7 +159,7 @@ pub fn variable_fault(name: &str, value: &str) -> Option<String> {
         return None;
     };
     let quoted: String = name.chars().take(QUOTED_CHARS_MAX).collect();
-    Some(format!("env: {quoted:?} {why}"))
+    Some(format!("{quoted:?} {why}"))
 }
 
 /// Written as options are: always a map, of what differs from the default.
@@ -184,6 +178,31 @@ impl Serialize for Setup {
         }
         entries!(chdir, env, kill_after_ms, ok_codes, stdin)
     }
+}
+
+/// The form of a setup that is acted on: a key that this program does not know is refused.
+#[derive(Deserialize)]
+#[serde(remote = "Setup", default = "Setup::default", deny_unknown_fields)]
+struct KnownSetup {
+    chdir: Option<String>,
+    #[serde(deserialize_with = "variables")]
+    env: BTreeMap<String, String>,
+    kill_after_ms: Option<u64>,
+    ok_codes: BTreeSet<u8>,
+    stdin: Option<Bytes>,
+}
+
+/// Reads a setup that is acted on.
+///
+/// # Errors
+/// As any value, and for a key that this program does not know.
+pub(crate) fn known_setup<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Arc<Setup>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(transparent)]
+    struct Known(#[serde(with = "KnownSetup")] Setup);
+    Ok(Option::<Known>::deserialize(deserializer)?.and_then(|Known(setup)| setup.shared()))
 }
 
 /// Reads variables, and stops at [`ENV_COUNT_MAX`]: each takes far more memory than bytes on the wire.

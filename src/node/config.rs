@@ -11,6 +11,7 @@ use crate::jobs::command::Limits;
 use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::jobs::options::Tags;
 use crate::types::NodeId;
+use crate::worker::surroundings::CommandDefaults;
 use crate::worker::user::User;
 
 /// Voters of one cluster, at most: more cost more and survive little more.
@@ -43,6 +44,8 @@ pub struct Config {
     pub tls: Option<PathBuf>,
     /// As whom commands run; `None`: as the node.
     pub run_as: Option<User>,
+    /// The directory and the variables of its commands.
+    pub commands: CommandDefaults,
     /// Its metrics are shown without a token.
     pub open_metrics: bool,
     /// Log kept on disk behind a snapshot, in bytes.
@@ -107,6 +110,9 @@ impl Config {
                 "--run-as {user}: only root can run commands as somebody else. Start the node as root, or with --slots 0, \
                  and as {user}: raftq worker --exec"
             ));
+        }
+        if let Some(fault) = self.commands.fault() {
+            return Err(fault);
         }
         if let Some(fault) = self.tags.fault() {
             return Err(format!("--tag: {fault}"));
@@ -239,6 +245,7 @@ mod tests {
             trust_local: false,
             tls: None,
             run_as: None,
+            commands: CommandDefaults::default(),
             open_metrics: false,
             log_keep_bytes: 64 << 20,
             segment_bytes: 16 << 20,

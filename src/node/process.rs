@@ -444,6 +444,7 @@ fn start_worker(
     if let Some(user) = config.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw()) {
         guard_args.extend(["--run-as".into(), user.uid().to_string()]);
     }
+    guard_args.extend(config.commands.flags());
     if let Some(files) = files::limit_found() {
         guard_args.extend(["--open-files".into(), files.to_string()]);
     }

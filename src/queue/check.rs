@@ -135,7 +135,7 @@ impl Machine {
                 .map(|body| resident::job_content(&job.queue, job.kind, &body, asked));
             job.content = content.unwrap_or(job.content);
             if let Some(ending) = job.ending.as_mut().map(Arc::make_mut) {
-                ending.content = resident::ending_content(&ending.output, ending.error.as_deref());
+                ending.content = resident::ending_content(&ending.printed, ending.error.as_deref());
             }
             rebuilt.insert(job);
         }

@@ -16,6 +16,7 @@ use crate::jobs::after::Members;
 use crate::jobs::command::Limits;
 use crate::jobs::cron::NewCron;
 use crate::jobs::job::Serves;
+use crate::jobs::layout::Layout;
 use crate::jobs::options::{Options, Tags, known_value};
 use crate::jobs::reason::Chosen;
 use crate::pack::unpack::list;
@@ -134,6 +135,9 @@ pub(in crate::queue) struct Header {
     pub(in crate::queue) dead_dropped: u64,
     pub(in crate::queue) crons_fired: u64,
     pub(in crate::queue) digests: Vec<(Index, Digest)>,
+    /// Of [`Level::COMMANDS`]. It is the last element, and left out where it is false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::queue) starts_clean: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -261,6 +265,9 @@ pub(in crate::queue) struct EndingRecord<'a> {
     pub(in crate::queue) output: &'a Bytes,
     #[serde(borrow)]
     pub(in crate::queue) error: Option<&'a str>,
+    /// Of [`Level::COMMANDS`]. It is the last element, and left out where it is empty.
+    #[serde(default, skip_serializing_if = "Layout::is_empty")]
+    pub(in crate::queue) layout: Layout,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -336,6 +343,7 @@ impl Machine {
             dead_dropped: self.dead_dropped,
             crons_fired: self.crons_fired,
             digests: self.digests(),
+            starts_clean: self.starts_clean,
         };
         let trailer = Trailer {
             jobs: self.jobs.len() as u64,
@@ -523,7 +531,8 @@ fn job_out<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
             reported: ending.reported,
             exit_code: ending.exit_code,
             output_cut: ending.output_cut,
-            output: Bytes::new(&ending.output),
+            output: Bytes::new(ending.output()),
+            layout: ending.layout(),
             error: ending.error.as_deref(),
         }),
         extra: job.extra.as_deref().map(|extra| Box::new(extra_out(extra))),

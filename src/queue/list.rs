@@ -6,7 +6,7 @@ use crate::queue::machine::Machine;
 use crate::queue::resident::{Job, Kind};
 use crate::types::{JobId, Millis, QueueName, Tag, WorkerId};
 
-/// The bytes of outputs and errors in one page, at most; a page that would have more ends earlier
+/// The bytes of outputs, errors and setups in one page, at most; a page that would have more ends earlier
 /// and says that there is more. So a page always fits a frame.
 pub const LIST_BYTES_MAX: u64 = 1 << 20;
 
@@ -163,7 +163,7 @@ fn page<'a>(filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Page {
             takes = filter.finds(job);
         }
         if takes {
-            bytes += job.told_bytes();
+            bytes += job.told_bytes() + job.options().setup_memory() as u64;
             let over = bytes > LIST_BYTES_MAX && !page.jobs.is_empty();
             if page.jobs.len() >= filter.limit || over {
                 page.next = next;

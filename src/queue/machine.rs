@@ -40,6 +40,9 @@ pub struct Machine {
     pub(in crate::queue) applied: Index,
     /// What commands may ask for and change, from the entry on that raised it.
     pub(in crate::queue) level: Level,
+    /// Commands start in a clean environment by default. Only in a cluster that was founded at [`Level::COMMANDS`] or above:
+    /// the jobs and crons of one that rose to it may rely on what they inherit from its nodes.
+    pub(in crate::queue) starts_clean: bool,
     pub(in crate::queue) now: Millis,
     pub(in crate::queue) limits: Limits,
     /// The place in commit order of the next job submitted.
@@ -149,6 +152,7 @@ impl Machine {
         Self {
             applied: Index(0),
             level: Level::FIRST,
+            starts_clean: false,
             now: Millis(0),
             limits: Limits::default(),
             next_sequence: 1,
@@ -262,6 +266,7 @@ impl Machine {
     pub fn apply_level(&mut self, index: Index, level: Level) {
         assert!(level >= self.level, "the level falls from {} to {level} at {index}", self.level);
         self.found_keys(level);
+        self.starts_clean |= self.level == Level::FIRST && level >= Level::COMMANDS;
         self.level = level;
         self.apply_noop(index);
     }
@@ -526,12 +531,12 @@ impl Machine {
             worker.running.range((Bound::Excluded(after), Bound::Unbounded)).take(max)
         {
             let job = self.jobs.get(id).expect("a job that runs is there");
-            bytes = bytes.saturating_add(job.body.len());
+            bytes = bytes.saturating_add(job.body.len() + job.options().setup_memory());
             if bytes > bytes_max && !assignments.is_empty() {
                 break;
             }
             let Some(whole) = body(job) else { return (assignments, false) };
-            assignments.push(job.assignment(*fence, whole));
+            assignments.push(job.assignment(*fence, whole, self.starts_clean));
         }
         (assignments, true)
     }
@@ -560,7 +565,7 @@ impl Machine {
             attempts_max,
             workers_max,
         } = self.limits;
-        Fold::new(b'm')
+        Fold::new(if self.starts_clean { b'M' } else { b'm' })
             .index(self.applied)
             .millis(self.now)
             .u64(self.next_sequence)

@@ -124,12 +124,39 @@ pub struct Ending {
     pub exit_code: Option<i32>,
     /// See [`Verdict::output_cut`].
     pub output_cut: bool,
-    /// See [`Verdict::output`].
-    pub output: Box<[u8]>,
+    /// [`Verdict::output`], then [`Verdict::layout`]: in one piece, so that an ending without a layout pays nothing for it.
+    pub printed: Box<[u8]>,
+    /// How many of those bytes are the layout.
+    pub layout_bytes: u16,
     /// Why it failed or was cancelled.
     pub error: Option<Box<str>>,
     /// The hash of all that is long in here.
     pub content: Content,
+}
+
+impl Ending {
+    /// Returns its output.
+    #[must_use]
+    pub fn output(&self) -> &[u8] {
+        let len = self.printed.len().saturating_sub(usize::from(self.layout_bytes));
+        self.printed.get(..len).unwrap_or_default()
+    }
+
+    /// Returns the layout of its output.
+    #[must_use]
+    pub fn layout(&self) -> Layout {
+        Layout::from_bytes(self.printed.get(self.output().len()..).unwrap_or_default())
+    }
+}
+
+/// Makes [`Ending::printed`] and [`Ending::layout_bytes`]. A layout that does not fit is dropped.
+pub(in crate::queue) fn printed(output: &[u8], layout: &Layout) -> (Box<[u8]>, u16) {
+    match u16::try_from(layout.as_bytes().len()) {
+        Ok(len @ 1..) if layout.fits(output.len()) => {
+            ([output, layout.as_bytes()].concat().into(), len)
+        }
+        Ok(_) | Err(_) => (Box::from(output), 0),
+    }
 }
 
 /// How an attempt ended, before the job's indexes give it its place.
@@ -141,9 +168,11 @@ pub struct End {
     pub reported: bool,
     /// See [`Verdict::exit_code`].
     pub exit_code: Option<i32>,
-    /// The last bytes of output, at most [`OUTPUT_BYTES_MAX`].
-    pub output: Box<[u8]>,
-    /// Whether output before those was dropped.
+    /// See [`Ending::printed`].
+    pub printed: Box<[u8]>,
+    /// See [`Ending::layout_bytes`].
+    pub layout_bytes: u16,
+    /// See [`Verdict::output_cut`].
     pub output_cut: bool,
     /// Why, at most [`ERROR_BYTES_MAX`].
     pub error: Option<Box<str>>,
@@ -154,11 +183,15 @@ impl End {
     #[must_use]
     pub fn reported(verdict: &Verdict) -> Self {
         let surplus = verdict.output.len().saturating_sub(OUTPUT_BYTES_MAX);
+        let layout = if surplus == 0 { &verdict.layout } else { &verdict.layout.after(surplus) };
+        let (printed, layout_bytes) =
+            printed(verdict.output.get(surplus..).unwrap_or_default(), layout);
         Self {
             status: if verdict.completed { Status::Completed } else { Status::Failed },
             reported: true,
             exit_code: verdict.exit_code,
-            output: Box::from(verdict.output.get(surplus..).unwrap_or_default()),
+            printed,
+            layout_bytes,
             output_cut: verdict.output_cut || surplus > 0,
             error: verdict.error.as_deref().map(|error| Box::from(cut(error, ERROR_BYTES_MAX))),
         }
@@ -171,7 +204,8 @@ impl End {
             status,
             reported: false,
             exit_code: None,
-            output: Box::default(),
+            printed: Box::default(),
+            layout_bytes: 0,
             output_cut: false,
             error: Some(Box::from(cut(reason, ERROR_BYTES_MAX))),
         }
@@ -180,14 +214,15 @@ impl End {
     /// Gives it its place and time.
     #[must_use]
     pub fn at(self, order: u64, finished_ms: Millis) -> Ending {
-        let content = ending_content(&self.output, self.error.as_deref());
+        let content = ending_content(&self.printed, self.error.as_deref());
         Ending {
             order,
             finished_ms,
             reported: self.reported,
             exit_code: self.exit_code,
             output_cut: self.output_cut,
-            output: self.output,
+            printed: self.printed,
+            layout_bytes: self.layout_bytes,
             error: self.error,
             content,
         }
@@ -227,10 +262,10 @@ fn output_of(ending: &Arc<Ending>) -> Bytes {
     struct Output(Arc<Ending>);
     impl AsRef<[u8]> for Output {
         fn as_ref(&self) -> &[u8] {
-            &self.0.output
+            self.0.output()
         }
     }
-    if ending.output.is_empty() {
+    if ending.printed.is_empty() {
         return Bytes::new();
     }
     Bytes::from_owner(Output(Arc::clone(ending)))
@@ -428,7 +463,7 @@ impl Job {
     #[must_use]
     pub fn told_bytes(&self) -> u64 {
         self.ending.as_ref().map_or(0, |ending| {
-            (ending.output.len() + ending.error.as_ref().map_or(0, |error| error.len())) as u64
+            (ending.printed.len() + ending.error.as_ref().map_or(0, |error| error.len())) as u64
         })
     }
 
@@ -466,7 +501,7 @@ impl Job {
             interrupted: self.extra.as_ref().map_or(0, |extra| extra.interrupted),
             past: self.past_views(whole),
             body: None,
-            layout: Layout::NONE,
+            layout: ending.map_or(Layout::NONE, Ending::layout),
         }
     }
 
@@ -482,9 +517,10 @@ impl Job {
         past.map(Past::view).collect()
     }
 
-    /// Makes what a worker needs to begin it, under the fencing token of its last assignment.
+    /// Makes what a worker needs to begin it, under the fencing token of its last assignment. `clean`: the
+    /// cluster's commands start in a clean environment.
     #[must_use]
-    pub fn assignment(&self, fence: Fence, whole: Whole<'_>) -> Assignment {
+    pub fn assignment(&self, fence: Fence, whole: Whole<'_>, clean: bool) -> Assignment {
         Assignment {
             id: self.id,
             queue: self.queue.clone(),
@@ -492,8 +528,8 @@ impl Job {
             fence,
             timeout_ms: self.options().timeout_ms,
             body: self.unpack(whole),
-            setup: None,
-            clean: false,
+            setup: self.options().setup.clone(),
+            clean: clean && self.kind == Kind::Command,
         }
     }
 
@@ -530,6 +566,9 @@ impl Job {
                 .u64(u64::from(ending.exit_code.unwrap_or_default().cast_unsigned()))
                 .id(&ending.content.0),
         };
+        if let Some(ending) = self.ending.as_ref().filter(|ending| ending.layout_bytes != 0) {
+            fold.u8(b'l').u64(u64::from(ending.layout_bytes));
+        }
         if let Some(extra) = &self.extra {
             fold.id(&extra.record().0);
         }
@@ -585,5 +624,6 @@ mod tests {
     fn job_stays_within_one_cache_line_pair_of_the_allocator() {
         // With the two counters of its `Arc` this is a chunk of 128 bytes; a million jobs feel it.
         assert!(size_of::<Job>() <= 112, "{}", size_of::<Job>());
+        assert!(size_of::<Ending>() <= 80, "{}", size_of::<Ending>());
     }
 }

@@ -186,6 +186,7 @@ impl Restore {
         self.machine = Some(Machine {
             applied: header.applied,
             level,
+            starts_clean: header.starts_clean,
             now: header.now,
             limits: header.limits,
             next_sequence: header.next_sequence,
@@ -624,14 +625,19 @@ fn ending_in(it: &EndingRecord<'_>) -> Result<Ending, ImageError> {
     if it.output.len() > OUTPUT_BYTES_MAX || error_bytes > ERROR_BYTES_MAX {
         return Err(contradiction("an output or an error that is too long"));
     }
+    if !it.layout.fits(it.output.len()) {
+        return Err(contradiction("a layout that does not fit its output"));
+    }
+    let (printed, layout_bytes) = resident::printed(it.output, &it.layout);
     Ok(Ending {
         order: it.order,
         finished_ms: it.finished_ms,
         reported: it.reported,
         exit_code: it.exit_code,
         output_cut: it.output_cut,
-        output: Box::from(it.output.as_ref()),
         error: it.error.map(Box::from),
-        content: resident::ending_content(it.output, it.error),
+        content: resident::ending_content(&printed, it.error),
+        printed,
+        layout_bytes,
     })
 }

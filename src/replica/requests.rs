@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::jobs::change::Position;
 use crate::jobs::command::{Command, NotTaken, Registration, StatusUpdate, SubmitOutcome};
 use crate::jobs::job::{Body, NewJob};
+use crate::jobs::layout::Layout;
 use crate::queue::resident::Job;
 use crate::raft::core::Role;
 use crate::replica::core::Replica;
@@ -353,8 +354,14 @@ impl<W> Replica<W> {
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         self.drafts.updates.requests.push(Report { waiter, count: updates.len() });
-        for update in updates {
+        let level = self.raft.configuration().level;
+        for mut update in updates {
+            // A report is never refused for the level: its output is then kept as one stream.
+            if update.verdict.level() > level {
+                update.verdict.layout = Layout::NONE;
+            }
             let bytes = update.verdict.output.len()
+                + update.verdict.layout.memory()
                 + update.verdict.error.as_ref().map_or(0, String::len)
                 + ITEM_OVERHEAD_BYTES;
             self.drafts.updates.add(update, bytes, arrived);

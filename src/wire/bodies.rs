@@ -230,25 +230,27 @@ pub(super) struct UpdateBody {
     pub(super) output_cut: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
+    #[serde(default, skip_serializing_if = "Layout::is_empty")]
+    pub(super) layout: Layout,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
     fn from(update: &StatusUpdate) -> Self {
-        let Verdict { completed, exit_code, output, output_cut, error, .. } =
+        let Verdict { completed, exit_code, output, output_cut, error, layout } =
             update.verdict.clone();
         let StatusUpdate { job, fence, .. } = *update;
-        Self { job, fence, completed, exit_code, output, output_cut, error }
+        Self { job, fence, completed, exit_code, output, output_cut, error, layout }
     }
 }
 
 impl UpdateBody {
-    /// Refuses output above the bound, and cuts an error text that is above it.
+    /// Refuses output above the bound, cuts an error text that is above it, and drops a layout that does not fit.
     pub(super) fn checked(self, name: &'static str) -> Result<StatusUpdate, WireError> {
         check_count(name, "bytes of output", self.output.len(), OUTPUT_BYTES_MAX)?;
-        let Self { job, fence, completed, exit_code, output, output_cut, error } = self;
+        let Self { job, fence, completed, exit_code, output, output_cut, error, layout } = self;
+        let layout = if layout.fits(output.len()) { layout } else { Layout::NONE };
         let error = error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned());
-        let verdict =
-            Verdict { completed, exit_code, output, output_cut, error, layout: Layout::NONE };
+        let verdict = Verdict { completed, exit_code, output, output_cut, error, layout };
         Ok(StatusUpdate { job, fence, verdict })
     }
 }

@@ -41,7 +41,7 @@ pub enum Source {
     Elsewhere,
     /// With a worker that is part of no node: it is to be seen when the attempt has ended.
     Later,
-    /// In the job, which has ended: the end of its last attempt's output.
+    /// In the job, which has ended: what is kept of its last attempt's output.
     Kept,
 }
 
@@ -72,7 +72,7 @@ pub struct Output {
     /// Nothing more comes of this attempt after these bytes.
     #[serde(default, skip_serializing_if = "is_false")]
     pub over: bool,
-    /// Only the end is kept: where it stands in the whole is not known, and `from` says nothing.
+    /// Only a part is kept: where it stands in the whole is not known, and `from` says nothing.
     #[serde(default, skip_serializing_if = "is_false")]
     pub cut: bool,
 }

@@ -9,7 +9,6 @@ use crate::jobs::access::TokenView;
 use crate::jobs::cron::CronView;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Status};
-use crate::jobs::layout::Layout;
 use crate::pack::unpack::list;
 use crate::types::{JobId, NodeId, Term};
 use crate::wire::bodies::HoldBody;
@@ -391,14 +390,16 @@ fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
 
 fn job_bytes_max(job: &JobView) -> usize {
     let note = job.progress.as_ref().map_or(0, |progress| progress.note.len());
-    let texts = job.output.len() + job.error.as_ref().map_or(0, String::len) + note;
+    let texts =
+        job.output.len() + job.layout.memory() + job.error.as_ref().map_or(0, String::len) + note;
     let options = job.options.as_ref().map_or(0, |options| options_bytes_max(options));
     let past: usize = job.past.iter().map(|past| ITEM_OVERHEAD_BYTES + past.error.len()).sum();
     ITEM_OVERHEAD_BYTES + texts + options + past + job.body.as_ref().map_or(0, body_bytes_max)
 }
 
 fn assignment_bytes_max(job: &Assignment) -> usize {
-    ITEM_OVERHEAD_BYTES + body_bytes_max(&job.body)
+    let setup = job.setup.as_ref().map_or(0, |setup| setup.memory());
+    ITEM_OVERHEAD_BYTES + setup + body_bytes_max(&job.body)
 }
 
 fn line_bytes_max(line: &LogLine) -> usize {
@@ -448,7 +449,7 @@ fn without_body(job: &JobView) -> JobView {
         interrupted: job.interrupted,
         past: Vec::new(),
         body: None,
-        layout: Layout::NONE,
+        layout: job.layout.clone(),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn options_bytes_max(options: &Options) -> usize {
     let tags: usize = options.tags.as_slice().iter().map(|tag| tag.as_str().len() + 2).sum();
     let key = options.unique.as_ref().map_or(0, |key| key.as_str().len() + 3);
     let after = options.after.as_slice().len() * JOB_ID_BYTES;
-    OPTIONS_BYTES + tags + key + after
+    OPTIONS_BYTES + tags + key + after + options.setup_memory()
 }
 
 /// Returns how many bytes a body takes, at most, with the heads of its words.
@@ -58,7 +58,7 @@ pub(crate) fn body_bytes_max(body: &Body) -> usize {
 #[must_use]
 pub fn update_bytes_max(update: &StatusUpdate) -> usize {
     let error = update.verdict.error.as_ref().map_or(0, String::len);
-    JOB_OVERHEAD_BYTES + update.verdict.output.len() + error
+    JOB_OVERHEAD_BYTES + update.verdict.output.len() + update.verdict.layout.memory() + error
 }
 
 impl Request {

@@ -1,8 +1,6 @@
 //! One command from start to verdict, on a thread of its own in the guard.
 
-use std::fs::File;
-use std::io::{self, PipeReader, Read};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
@@ -18,14 +16,18 @@ use rustix::process::{
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict};
 use crate::jobs::layout::Layout;
 use crate::jobs::rules::in_words;
+use crate::jobs::setup::Setup;
 use crate::types::Fence;
 use crate::worker::bell::Bell;
 use crate::worker::clock::Moment;
-use crate::worker::launch::{Surroundings, Unbegun, cut_text, launch};
+use crate::worker::excerpt::{Excerpt, Kept};
+use crate::worker::launch::{Unbegun, cut_text, launch};
 use crate::worker::linger::{Ended, see_off};
 use crate::worker::outputs::{Outputs, Sink};
+use crate::worker::pipes::Pipes;
 use crate::worker::protocol::{Event, Start};
 use crate::worker::signalled::{KILLED_BY, was_asked_to_end};
+use crate::worker::surroundings::Surroundings;
 use crate::worker::table::{Shared, Taken, Which};
 
 /// How long output is read after a command has ended, at most: a process that escaped the kill may
@@ -37,9 +39,6 @@ const DRAIN_STEP: Duration = Duration::from_millis(5);
 
 /// How often a process is looked at for whose end no descriptor was left.
 const END_STEP: Duration = Duration::from_millis(20);
-
-/// Bytes of output read at once.
-const READ_BYTES: usize = 64 << 10;
 
 /// The way of what a command prints, and of what is to be told of it, to the node.
 pub(super) struct Way {
@@ -79,12 +78,13 @@ pub(super) fn run(start: &Start, around: &Surroundings, table: &Shared, way: &Wa
     let outcome = match launch(start, around, table) {
         Ok((child, output)) => {
             if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
-                table.lock().limit(fence, Moment::now().after(timeout));
+                let kill_after = start.setup.kill_after_ms.map(Duration::from_millis);
+                table.lock().limit(fence, Moment::now().after(timeout), kill_after);
                 // The guard's loop does not know yet when to look again.
                 way.bell.ring();
             }
             way.tell(Event::Started { fence, pid: child.id() });
-            attend(fence, child, output, table, way)
+            attend(start, child, output, table, way)
         }
         Err(Unbegun::Impossible(error)) => unbegun(error),
         Err(Unbegun::Unfit(why)) => {
@@ -107,7 +107,7 @@ pub(super) fn run(start: &Start, around: &Surroundings, table: &Shared, way: &Wa
 }
 
 fn unbegun(error: String) -> Outcome {
-    Outcome { verdict: failed(None, Tail::default(), error), is_cut: false }
+    Outcome { verdict: Verdict::failed(error), is_cut: false }
 }
 
 /// A command that ended by its own choice before the guard's signal reached it is no taken one,
@@ -133,25 +133,19 @@ fn ended(fence: Fence, outcome: Outcome, taken: Option<Taken>, timeout_ms: u64) 
 }
 
 /// Stays with a running command until it, its group and what left that are gone.
-fn attend(
-    fence: Fence,
-    mut child: Child,
-    output: PipeReader,
-    table: &Shared,
-    way: &Way,
-) -> Outcome {
-    let group = Pid::from_child(&child);
-    let mut output = Output::new(output, way);
+fn attend(start: &Start, mut child: Child, pipes: Pipes, table: &Shared, way: &Way) -> Outcome {
+    let (fence, group) = (start.fence, Pid::from_child(&child));
+    let mut output = Output { pipes, excerpt: Excerpt::default(), way };
     output.read_until(&End::of(group));
     let left = see_off(fence, &mut output, table);
     let status = table.lock().reap(fence, &mut child);
     drain(fence, group, &mut output, table, &left);
     let verdict = match status {
-        Ok(status) => verdict_of(status, way.sink.tail()),
-        Err(error) => {
-            failed(None, way.sink.tail(), format!("cannot wait for the command: {error}"))
-        }
+        Ok(status) => verdict_of(status, &start.setup),
+        Err(error) => Verdict::failed(format!("cannot wait for the command: {error}")),
     };
+    let Kept { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
+    let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict };
     if was_asked_to_end(&verdict) && table.lock().taken(fence).is_none() {
         way.bell.await_signal();
     }
@@ -177,14 +171,17 @@ fn tell_of(left: &Ended, fence: Fence, mut verdict: Verdict) -> Verdict {
 fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left: &Ended) {
     let end = Moment::now().after(DRAIN);
     // Mostly nobody is left, and what is in the pipe is all: nobody has to be looked for then.
-    while output.open && output.has_more() && Moment::now() < end {
+    // Each pipe is read however late it is: a guard that was held up must not lose the last words.
+    let mut due = output.pipes.descriptors().count();
+    while output.pipes.are_open() && output.has_more() && (due > 0 || Moment::now() < end) {
+        due = due.saturating_sub(1);
         output.read();
     }
     let mut orphans = if left.is_nobody() { 0 } else { table.sweep(Which::Of(fence)) };
     loop {
         // The number may belong to a new group by now: asking it harms nobody.
         let group_lives = test_kill_process_group(group).is_ok();
-        if !output.open && orphans == 0 && !group_lives {
+        if !output.pipes.are_open() && orphans == 0 && !group_lives {
             return;
         }
         if Moment::now() >= end {
@@ -192,7 +189,7 @@ fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left
             return;
         }
         orphans = table.sweep(Which::Of(fence));
-        if output.open {
+        if output.pipes.are_open() {
             output.step(None, Some(DRAIN_STEP));
         } else if orphans > 0 {
             std::thread::sleep(DRAIN_STEP);
@@ -220,18 +217,12 @@ impl End {
 
 /// What a command writes, as it comes.
 pub(super) struct Output<'a> {
-    pipe: File,
-    open: bool,
+    pipes: Pipes,
+    excerpt: Excerpt,
     way: &'a Way,
-    chunk: Vec<u8>,
 }
 
-impl<'a> Output<'a> {
-    fn new(pipe: PipeReader, way: &'a Way) -> Self {
-        let pipe = File::from(OwnedFd::from(pipe));
-        Self { pipe, open: true, way, chunk: vec![0; READ_BYTES] }
-    }
-
+impl Output<'_> {
     /// Reads until a process has ended, whether or not the pipe has.
     fn read_until(&mut self, end: &End) {
         while !self.step(Some(end), None) {}
@@ -241,15 +232,11 @@ impl<'a> Output<'a> {
     pub(super) fn step(&mut self, end: Option<&End>, patience: Option<Duration>) -> bool {
         let descriptor = end.and_then(|end| end.descriptor.as_ref());
         let unwatched = end.filter(|end| end.descriptor.is_none());
-        let patience = match unwatched {
-            Some(_) => Some(patience.map_or(END_STEP, |patience| patience.min(END_STEP))),
-            None => patience,
-        };
-        let mut fds = Vec::with_capacity(2);
-        fds.extend(descriptor.map(|process| PollFd::new(process, PollFlags::IN)));
-        if self.open {
-            fds.push(PollFd::new(&self.pipe, PollFlags::IN));
-        }
+        let limits = [patience, unwatched.map(|_| END_STEP), self.pipes.patience()];
+        let patience = limits.into_iter().flatten().min();
+        let watched = descriptor.map(AsFd::as_fd).into_iter().chain(self.pipes.descriptors());
+        let mut fds: Vec<_> =
+            watched.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
         let patience = patience.and_then(|span| Timespec::try_from(span).ok());
         match poll(&mut fds, patience.as_ref()) {
             Ok(_) => {}
@@ -261,69 +248,57 @@ impl<'a> Output<'a> {
                 return end.is_none_or(End::has_come);
             }
         }
-        let ready = |fd: Option<&PollFd<'_>>| fd.is_some_and(|fd| !fd.revents().is_empty());
-        let ended = descriptor.is_some() && ready(fds.first());
-        let readable = self.open && ready(fds.last());
+        let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
+        let ended = descriptor.is_some() && ready.next() == Some(true);
+        let readable = ready.any(|is_ready| is_ready);
+        self.pipes.settle();
         if readable {
             self.read();
         }
         ended || unwatched.is_some_and(End::has_come)
     }
 
-    /// Tells whether the pipe has something, or has ended.
+    /// Tells whether a pipe has something, or has ended.
     fn has_more(&self) -> bool {
-        let mut fds = [PollFd::new(&self.pipe, PollFlags::IN)];
+        let mut fds: Vec<_> = self
+            .pipes
+            .descriptors()
+            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
+            .collect();
         poll(&mut fds, Some(&Timespec::default())).is_ok_and(|count| count > 0)
     }
 
     /// Reads once from a pipe that has something, or has ended.
     fn read(&mut self) {
-        match self.pipe.read(&mut self.chunk) {
-            Ok(0) => self.open = false,
-            Ok(count) => {
-                let seen = self.way.sink.push(self.chunk.get(..count).unwrap_or_default());
-                // Without room it is not told: the node asks again, and the command does not wait for that.
-                seen.into_iter().for_each(|seen| self.way.offer(seen));
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => {
-                log::warn!("cannot read a command's output: {error}");
-                self.open = false;
-            }
-        }
+        self.pipes.read(|stream, bytes| {
+            self.excerpt.push(stream, bytes);
+            // Without room it is not told: the node asks again, and the command does not wait for that.
+            self.way.sink.push(bytes).into_iter().for_each(|seen| self.way.offer(seen));
+        });
     }
 }
 
-/// The last bytes of output, and whether there were more before them.
-type Tail = (Bytes, bool);
-
-fn verdict_of(status: ExitStatus, tail: Tail) -> Verdict {
-    match (status.code(), status.signal()) {
-        (Some(0), _) => {
-            let (output, output_cut) = tail;
-            Verdict {
-                completed: true,
-                exit_code: Some(0),
-                output,
-                output_cut,
-                error: None,
-                layout: Layout::NONE,
-            }
-        }
+/// Judges how a command has ended; its output is still to be added.
+fn verdict_of(status: ExitStatus, setup: &Setup) -> Verdict {
+    let exit_code = status.code();
+    let error = match (exit_code, status.signal()) {
+        (Some(code), _) if setup.is_ok(code) => None,
+        (Some(0), _) => Some("exited with code 0, which is not among its ok-codes".into()),
         (Some(EXIT_TRY_LATER), _) => {
-            let error = format!("asked to be tried again later: exited with code {EXIT_TRY_LATER}");
-            failed(Some(EXIT_TRY_LATER), tail, error)
+            Some(format!("asked to be tried again later: exited with code {EXIT_TRY_LATER}"))
         }
-        (Some(code), _) => failed(Some(code), tail, format!("exited with code {code}")),
-        (None, Some(signal)) => failed(None, tail, killed_by(signal)),
-        (None, None) => failed(None, tail, format!("ended strangely: {status}")),
+        (Some(code), _) => Some(format!("exited with code {code}")),
+        (None, Some(signal)) => Some(killed_by(signal)),
+        (None, None) => Some(format!("ended strangely: {status}")),
+    };
+    Verdict {
+        completed: error.is_none(),
+        exit_code,
+        output: Bytes::new(),
+        output_cut: false,
+        error,
+        layout: Layout::NONE,
     }
-}
-
-fn failed(exit_code: Option<i32>, tail: Tail, error: String) -> Verdict {
-    let (output, output_cut) = tail;
-    let error = Some(cut_text(&error, ERROR_BYTES_MAX).into());
-    Verdict { completed: false, exit_code, output, output_cut, error, layout: Layout::NONE }
 }
 
 fn killed_by(signal: i32) -> String {

@@ -21,15 +21,15 @@ use crate::worker::bell::{Bell, Ringing, hang};
 use crate::worker::clock::Moment;
 use crate::worker::command::{self, Way};
 use crate::worker::huge_pages;
-use crate::worker::launch::Surroundings;
 use crate::worker::outputs::Outputs;
 use crate::worker::protocol::{Event, Frames, Look, Order, Start, write_frame};
+use crate::worker::surroundings::Surroundings;
 use crate::worker::table::{Shared, Taken, Which};
 
 /// How long a command that is ended by order has between `SIGTERM` and `SIGKILL`, unless the order says otherwise.
 pub const KILL_GRACE: Duration = Duration::from_secs(5);
 
-/// How long a command that took too long has after `SIGTERM` before `SIGKILL`.
+/// How long a command that took too long has after `SIGTERM` before `SIGKILL`, unless its job says otherwise.
 pub const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
 
 /// What its process is called.

@@ -5,38 +5,40 @@
 //! its guard even if nobody is left to end it. What a command starts is not tied in this way: whoever outlives it is
 //! found by its mark.
 //!
-//! Its standard error is at first a pipe to the guard, which is closed by the `exec` that succeeds, and else brings the
+//! Its standard error is at first a socket to the guard, which is closed by the `exec` that succeeds, and else brings the
 //! reason.
 
 use std::env;
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{self, PipeReader, Read, Seek, Write};
+use std::io::{self, Read, Write};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 use std::process::{Child, ExitCode, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use nix::errno::Errno;
-use nix::unistd::execv;
-use rustix::fs::{MemfdFlags, memfd_create};
+use nix::unistd::execve;
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getpid, getppid, getrlimit, set_parent_process_death_signal,
-    setrlimit,
+    Pid, Resource, Rlimit, Signal, chdir, getpid, getppid, getrlimit,
+    set_parent_process_death_signal, setrlimit,
 };
 use rustix::stdio::{dup2_stderr, stderr, stdout};
 use signal_hook::consts::SIGPIPE;
 
 use crate::types::Fence;
+use crate::worker::handover::{self, in_memory};
 use crate::worker::huge_pages;
 use crate::worker::mark::Mark;
-use crate::worker::proc::{
-    self, ENV_ADDRS, ENV_ATTEMPT, ENV_CA, ENV_CERT, ENV_FENCE, ENV_JOB_ID, ENV_QUEUE, ENV_TOKEN,
-};
+use crate::worker::pipes::Pipes;
+use crate::worker::proc::{self, ENV_FENCE, ENV_TOKEN};
 use crate::worker::protocol::Start;
+use crate::worker::surroundings::{Environment, Surroundings, identity};
 use crate::worker::table::Shared;
 use crate::worker::unstarted::{Place, explain};
 use crate::worker::user::User;
@@ -61,11 +63,11 @@ const EXIT_FAILED: u8 = 127;
 /// The byte before the number of the system's error with which an `exec` failed. No text begins with it.
 const ERRNO_FOLLOWS: u8 = 0;
 
+/// The same for the change into the command's directory.
+const CHDIR_ERRNO_FOLLOWS: u8 = 1;
+
 /// Bytes of the reason for which a command did not begin, at most.
 const REASON_BYTES_MAX: u64 = 1024;
-
-/// Where programs are looked for when the environment has no `PATH`, as the C library has it.
-const PATH_DEFAULT: &str = "/bin:/usr/bin";
 
 /// The bytes of a program's name that are quoted in an error, at most.
 const PROGRAM_BYTES_QUOTED: usize = 256;
@@ -73,35 +75,6 @@ const PROGRAM_BYTES_QUOTED: usize = 256;
 /// Bytes of one argument, its closing zero included, that Linux gives to a program at most
 /// (`MAX_ARG_STRLEN`, 32 pages; only machines with larger pages take more).
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
-
-/// What a guard tells every command.
-#[derive(Clone, Debug, Default)]
-pub struct Surroundings {
-    /// The nodes of the cluster, for `RAFTQ_ADDRS`.
-    pub addrs: Option<String>,
-    /// The files with the authority and with the certificate of the node, for commands of its own user.
-    pub certificates: Option<[PathBuf; 2]>,
-    /// The user as whom commands run; `None`: the node's.
-    pub user: Option<User>,
-    /// The soft limit on open files that the node found and has raised for itself: commands have it as it was.
-    pub open_files: Option<u64>,
-}
-
-impl Surroundings {
-    /// Says why a program could not be started.
-    fn reason(&self, error: &io::Error, argv: &[String]) -> String {
-        let folder = match &self.user {
-            Some(user) => user.home().to_owned(),
-            None => env::current_dir().unwrap_or_default(),
-        };
-        let path = env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into());
-        let place = Place { folder: &folder, path: &path, is_anothers: self.user.is_some() };
-        match explain(error, argv, place) {
-            Some(why) => format!("{error}: {why}"),
-            None => reason(error, argv),
-        }
-    }
-}
 
 /// The word in place of a user, or of a limit, if commands have the node's.
 const SAME: &str = "-";
@@ -121,7 +94,7 @@ pub(super) fn launch(
     start: &Start,
     around: &Surroundings,
     table: &Shared,
-) -> Result<(Child, PipeReader), Unbegun> {
+) -> Result<(Child, Pipes), Unbegun> {
     if table.lock().taken(start.fence).is_some() {
         return Err(Unbegun::Impossible("not started".into()));
     }
@@ -129,10 +102,12 @@ pub(super) fn launch(
         return Err(Unbegun::Impossible("cannot start an empty command".into()));
     };
     let program = cut_text(program, PROGRAM_BYTES_QUOTED);
-    let (mut child, output, mut status) = match take_step(start, around) {
+    let found = around.of(start);
+    let reason = |error: &io::Error| reason_in(error, &start.argv, &found, around.user.is_some());
+    let (mut child, output, status) = match take_step(start, around, &found) {
         Ok(begun) => begun,
         Err(error) => {
-            let text = format!("cannot start '{program}': {}", around.reason(&error, &start.argv));
+            let text = format!("cannot start '{program}': {}", reason(&error));
             // A word that no program can be given, or too many of them. All else is for want of something here.
             let is_its_own = matches!(
                 error.kind(),
@@ -143,10 +118,16 @@ pub(super) fn launch(
     };
     table.lock().started(start.fence, Pid::from_child(&child));
     let mut why = Vec::new();
-    let heard = status.by_ref().take(REASON_BYTES_MAX).read_to_end(&mut why);
+    let heard = match status.take(REASON_BYTES_MAX).read_to_end(&mut why) {
+        // It ended before it took what was handed over: that is an end like any other.
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(why.len()),
+        heard => heard,
+    };
     let error = match (heard, why.as_slice()) {
         (Ok(_), []) => return Ok((child, output)),
-        (Ok(_), [ERRNO_FOLLOWS, number @ ..]) if let Ok(number) = number.try_into() => {
+        (Ok(_), [ERRNO_FOLLOWS | CHDIR_ERRNO_FOLLOWS, number @ ..])
+            if let Ok(number) = number.try_into() =>
+        {
             io::Error::from_raw_os_error(i32::from_be_bytes(number))
         }
         (Ok(_), text) => io::Error::other(String::from_utf8_lossy(text).trim().to_owned()),
@@ -155,7 +136,15 @@ pub(super) fn launch(
     if let Err(error) = table.lock().reap(start.fence, &mut child) {
         log::warn!("cannot wait for a command that did not begin: {error}");
     }
-    let text = format!("cannot start '{program}': {}", around.reason(&error, &start.argv));
+    let text = if why.first() == Some(&CHDIR_ERRNO_FOLLOWS) {
+        let folder = folder_of(&found).display().to_string();
+        let folder = cut_text(&folder, PROGRAM_BYTES_QUOTED);
+        format!(
+            "cannot start '{program}' in the directory {folder}: {error}: it is needed on every node that may run the job"
+        )
+    } else {
+        format!("cannot start '{program}': {}", reason(&error))
+    };
     let is_its_own = error.raw_os_error().is_some_and(|number| !is_for_now(number));
     Err(if is_its_own { Unbegun::Impossible(text) } else { Unbegun::Unfit(text) })
 }
@@ -167,20 +156,21 @@ fn is_for_now(number: i32) -> bool {
     passing.contains(&Errno::from_raw(number))
 }
 
-/// Starts the step between. Returns it with what the command will print, and with the pipe that has the reason if it
+/// Starts the step between. Returns it with what the command will print, and with the socket that has the reason if it
 /// does not come to that.
-fn take_step(start: &Start, around: &Surroundings) -> io::Result<(Child, PipeReader, PipeReader)> {
-    let (output, stdout) = io::pipe()?;
-    let (status, stderr) = io::pipe()?;
-    let stdin = start.setup.stdin.as_deref().map(input).transpose()?;
-    // The value below holds the pipes' other ends; it is gone with this function, so that the end of the pipes can come.
+fn take_step(
+    start: &Start,
+    around: &Surroundings,
+    found: &Environment,
+) -> io::Result<(Child, Pipes, UnixStream)> {
+    let (output, stdout, stderr) = Pipes::open()?;
+    let (status, to_guard) = UnixStream::pair()?;
+    handover::send(&status, stderr, found)?;
+    let stdin =
+        start.setup.stdin.as_deref().map(|bytes| in_memory("raftq-stdin", bytes)).transpose()?;
+    // The value below holds the other ends; it is gone with this function, so that the end of the pipes can come.
     let mut step = std::process::Command::new(ITSELF);
     let user = around.user.as_ref();
-    match (user, &around.certificates) {
-        (Some(user), _) => drop(step.current_dir(user.home()).envs(user.environment())),
-        (None, Some([ca, own])) => drop(step.env(ENV_CA, ca).env(ENV_CERT, own)),
-        (None, None) => {}
-    }
     let child = step
         .arg0("raftq")
         .arg(VERB)
@@ -189,26 +179,27 @@ fn take_step(start: &Start, around: &Surroundings) -> io::Result<(Child, PipeRea
         .arg(user.map_or(SAME.into(), |user| user.uid().to_string()))
         .arg(around.open_files.map_or(SAME.into(), |files| files.to_string()))
         .args(&start.argv)
-        .env(ENV_JOB_ID, start.job.to_string())
-        .env(ENV_ATTEMPT, start.attempt.to_string())
-        .env(ENV_FENCE, start.fence.to_string())
-        .env(ENV_QUEUE, start.queue.as_str())
+        .envs(identity(start))
         .env_remove(ENV_TOKEN)
-        .envs(around.addrs.as_ref().map(|addrs| (ENV_ADDRS, addrs)))
         .stdin(stdin.map_or_else(Stdio::null, Stdio::from))
         .stdout(stdout)
-        .stderr(stderr)
+        .stderr(OwnedFd::from(to_guard))
         .process_group(0)
         .spawn()?;
     Ok((child, output, status))
 }
 
-/// Makes a file in memory of what a command reads: unlike a pipe it needs nobody who writes.
-fn input(bytes: &[u8]) -> io::Result<File> {
-    let mut file = File::from(memfd_create("raftq-stdin", MemfdFlags::CLOEXEC)?);
-    file.write_all(bytes)?;
-    file.rewind()?;
-    Ok(file)
+/// Says why a program could not be started where it was to run.
+fn reason_in(error: &io::Error, argv: &[String], found: &Environment, is_anothers: bool) -> String {
+    let place = Place { folder: &folder_of(found), path: found.path(), is_anothers };
+    match explain(error, argv, place) {
+        Some(why) => format!("{error}: {why}"),
+        None => reason(error, argv),
+    }
+}
+
+fn folder_of(found: &Environment) -> PathBuf {
+    absolute(&found.dir).or_else(|_empty| env::current_dir()).unwrap_or_default()
 }
 
 /// Says why a program could not be started; of arguments that are too long, which limit they are above.
@@ -271,6 +262,7 @@ fn become_command(
     argv: &[OsString],
 ) -> io::Result<()> {
     let mut status = File::from(fcntl_dupfd_cloexec(stderr(), 3)?);
+    let (own_stderr, found) = handover::receive(&status)?;
     // Looked up while errors are still heard.
     let user = match user.to_string_lossy() {
         same if same == SAME => None,
@@ -287,7 +279,7 @@ fn become_command(
     // The standard library ignores this signal, and what is ignored stays so for the next program; a handler does not.
     signal_hook::flag::register(SIGPIPE, Arc::new(AtomicBool::new(false)))?;
     // From here on nobody but the command writes to its standard error.
-    dup2_stderr(stdout())?;
+    dup2_stderr(own_stderr)?;
     offer_to_oom_killer();
     let fence = env::var(ENV_FENCE).ok().and_then(|fence| fence.parse().ok()).map(Fence);
     let mark = fence.map(|fence| Mark { guard: proc::own_number(), fence });
@@ -297,13 +289,25 @@ fn become_command(
         huge_pages::turn_on();
     }
     // The kernel forgets the signal when a process becomes another user's. As that one it is too late for all above.
-    let errno = match user.map_or(Ok(()), |user| user.become_it(stdout())) {
+    let (what, errno) = match user.map_or(Ok(()), |user| user.become_it([stdout(), stderr()])) {
         Ok(()) if !die_with(guard)? => return Ok(()),
-        Ok(()) => execute(&words),
-        Err(errno) => errno,
+        // Only now, so that the command gets into no directory that its user may not enter.
+        Ok(()) => match enter(&found.dir) {
+            Ok(()) => (ERRNO_FOLLOWS, execute(&words, &found)),
+            Err(errno) => (CHDIR_ERRNO_FOLLOWS, errno),
+        },
+        Err(errno) => (ERRNO_FOLLOWS, errno),
     };
     let [a, b, c, d] = (errno as i32).to_be_bytes();
-    status.write_all(&[ERRNO_FOLLOWS, a, b, c, d])
+    status.write_all(&[what, a, b, c, d])
+}
+
+/// Changes into a directory, unless its path is empty.
+fn enter(dir: &Path) -> Result<(), Errno> {
+    if dir.as_os_str().is_empty() {
+        return Ok(());
+    }
+    chdir(dir).map_err(|errno| Errno::from_raw(errno.raw_os_error()))
 }
 
 /// Sets the soft limit on open files. Some programs go through all that they may have open, and some can use none above 1,024.
@@ -331,9 +335,15 @@ fn offer_to_oom_killer() {
 }
 
 /// Replaces this process by a program, which is looked up as the C library's `posix_spawnp` does it. Returns why not.
-fn execute(words: &[CString]) -> Errno {
+fn execute(words: &[CString], found: &Environment) -> Errno {
+    let joined =
+        found.variables.iter().map(|(name, value)| [name.as_bytes(), value.as_bytes()].join(&b'='));
+    let Ok(variables) = joined.map(CString::new).collect::<Result<Vec<_>, _>>() else {
+        return Errno::EINVAL;
+    };
     let Some(program) = words.first() else { return Errno::ENOENT };
-    let execute = |path: &OsStr| match CString::new(path.as_bytes()).map(|path| execv(&path, words))
+    let execute = |path: &OsStr| match CString::new(path.as_bytes())
+        .map(|path| execve(&path, words, &variables))
     {
         Ok(Err(errno)) => errno,
         Ok(Ok(never)) => match never {},
@@ -343,10 +353,9 @@ fn execute(words: &[CString]) -> Errno {
     if name.is_empty() || name.as_bytes().contains(&b'/') {
         return execute(name);
     }
-    let path = env::var_os("PATH").unwrap_or_else(|| PATH_DEFAULT.into());
     let elsewhere = [Errno::ENOENT, Errno::ENOTDIR, Errno::ENODEV, Errno::ESTALE, Errno::ETIMEDOUT];
     let mut last = Errno::ENOENT;
-    for folder in env::split_paths(&path) {
+    for folder in env::split_paths(found.path()) {
         let errno = execute(Path::new(&folder).join(name).as_os_str());
         if errno == Errno::EACCES {
             // It may be in another folder as well; if not, that it is here and may not be run says more.
@@ -370,7 +379,7 @@ mod tests {
 
     #[test]
     fn program_that_is_nowhere_or_no_program_is_refused_as_the_system_does() {
-        let of = |name: &str| execute(&[CString::new(name).unwrap()]);
+        let of = |name: &str| execute(&[CString::new(name).unwrap()], &Environment::default());
         assert_eq!(of(""), Errno::ENOENT);
         assert_eq!(of("no-such-program"), Errno::ENOENT);
         assert_eq!(of("/etc/passwd/x"), Errno::ENOTDIR);

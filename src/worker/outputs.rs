@@ -1,4 +1,4 @@
-//! What commands print, as the guard keeps it: the last bytes of each, for its verdict and for those who look on.
+//! What commands print, as the guard keeps it: the last bytes of each, for those who look on.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,7 @@ use crate::worker::protocol::{Event, Look, Piece};
 pub const LIVE_OUTPUT_BYTES: usize = 256 << 10;
 
 /// Bytes of output that the commands of one guard keep together, at most, beside the [`OUTPUT_BYTES_MAX`] which each
-/// has for its verdict. Past it a command keeps what it has kept so far, and drops sooner.
+/// has in any case. Past it a command keeps what it has kept so far, and drops sooner.
 pub const LIVE_OUTPUT_TOTAL_BYTES: usize = 64 << 20;
 
 /// Bytes of output in one answer, at most; whoever wants more looks again.
@@ -99,12 +99,6 @@ impl Ring {
         let bytes: Vec<u8> = self.bytes.iter().skip(skipped).take(bytes_max).copied().collect();
         (from, Bytes::from(bytes))
     }
-
-    /// Copies its last [`OUTPUT_BYTES_MAX`] bytes; whether there were more before them.
-    fn tail(&self) -> (Bytes, bool) {
-        let cut = self.end > OUTPUT_BYTES_MAX as u64;
-        (self.read(self.end.saturating_sub(OUTPUT_BYTES_MAX as u64), OUTPUT_BYTES_MAX).1, cut)
-    }
 }
 
 impl Drop for Ring {
@@ -178,11 +172,6 @@ impl Sink {
         let mut printed = self.lock();
         printed.ring.push(bytes);
         printed.answers()
-    }
-
-    /// Returns the last [`OUTPUT_BYTES_MAX`] bytes, and whether there were more before them.
-    pub(super) fn tail(&self) -> (Bytes, bool) {
-        self.lock().ring.tail()
     }
 }
 
@@ -282,18 +271,6 @@ mod tests {
     }
 
     #[test]
-    fn tail_keeps_the_last_bytes_and_says_when_it_cut() {
-        let all = vec![b'a'; OUTPUT_BYTES_MAX];
-        let (tail, cut) = ring(&[&all[1..], b"b"]).tail();
-        assert_eq!((tail.len(), tail.last(), cut), (OUTPUT_BYTES_MAX, Some(&b'b'), false));
-        let (tail, cut) = ring(&[&all, b"bz"]).tail();
-        assert_eq!(
-            (tail.len(), &tail[tail.len() - 3..], cut),
-            (OUTPUT_BYTES_MAX, &b"abz"[..], true)
-        );
-    }
-
-    #[test]
     fn ring_of_any_pushes_has_the_last_bytes_within_its_bound() {
         let mut rng = fastrand::Rng::with_seed(7);
         for _ in 0..50 {
@@ -329,7 +306,7 @@ mod tests {
         assert!(taken.0.load(Ordering::Relaxed) <= LIVE_OUTPUT_TOTAL_BYTES);
         assert_eq!(rings[full - 1].bytes.len(), LIVE_OUTPUT_BYTES);
         let last = rings.pop().unwrap();
-        assert_eq!((last.bytes.len(), last.tail().0.len()), (OUTPUT_BYTES_MAX, OUTPUT_BYTES_MAX));
+        assert_eq!(last.bytes.len(), OUTPUT_BYTES_MAX);
         drop((rings, last));
         assert_eq!(taken.0.load(Ordering::Relaxed), 0);
     }

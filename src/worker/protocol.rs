@@ -113,6 +113,14 @@ impl Start {
     }
 }
 
+impl Assignment {
+    /// Returns the grace of an [`Order::Kill`], if the job names one.
+    #[must_use]
+    pub fn kill_after(&self) -> Option<Duration> {
+        self.setup.as_ref()?.kill_after_ms.map(Duration::from_millis)
+    }
+}
+
 /// What a guard tells its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::process::{Child, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, waitpid,
@@ -98,6 +99,8 @@ struct Command {
     kill_at: Option<Moment>,
     /// When it has taken too long; `None` before its program runs.
     times_out_at: Option<Moment>,
+    /// How long it has to clean up then, if its job says so.
+    kill_after: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -196,9 +199,15 @@ impl Table {
     }
 
     /// Notes until when a command may run that has begun.
-    pub(super) fn limit(&mut self, fence: Fence, times_out_at: Moment) {
+    pub(super) fn limit(
+        &mut self,
+        fence: Fence,
+        times_out_at: Moment,
+        kill_after: Option<Duration>,
+    ) {
         if let Some(command) = self.commands.get_mut(&fence) {
             command.times_out_at = Some(times_out_at);
+            command.kill_after = kill_after;
         }
     }
 
@@ -230,6 +239,7 @@ impl Table {
         for command in self.commands.values_mut() {
             if command.times_out_at.is_some_and(|at| at <= now) {
                 command.times_out_at = None;
+                let kill_at = command.kill_after.map_or(kill_at, |grace| now.after(grace));
                 command.take(Taken::TimedOut, kill_at);
             }
         }
@@ -372,7 +382,6 @@ fn signal_group(group: Pid, signal: Signal) {
 #[cfg(test)]
 mod tests {
     use std::os::unix::process::{CommandExt, ExitStatusExt};
-    use std::time::Duration;
 
     use super::*;
 
@@ -419,7 +428,7 @@ mod tests {
         let late = Moment::now().after(Duration::from_secs(600));
         table.time_out(late, late);
         assert_eq!(table.taken(fence), None, "it has not begun");
-        table.limit(fence, late);
+        table.limit(fence, late, None);
         table.time_out(late, late);
         assert_eq!(table.taken(fence), Some(Taken::TimedOut));
     }

@@ -64,7 +64,8 @@ impl Place<'_> {
             let file = self.folder.join(program);
             return file.exists().then_some(file);
         }
-        let files = env::split_paths(self.path).map(|folder| folder.join(program));
+        let files =
+            env::split_paths(self.path).map(|folder| self.folder.join(folder).join(program));
         files.filter(|_| !program.is_empty()).find(|file| file.is_file())
     }
 

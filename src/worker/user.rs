@@ -2,7 +2,7 @@
 //! keys are not in their reach.
 
 use std::fmt;
-use std::os::fd::AsFd;
+use std::os::fd::BorrowedFd;
 use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -45,6 +45,13 @@ impl fmt::Display for User {
 }
 
 impl User {
+    /// Finds the user of this process. One that the machine does not list, as in some containers, goes by its number.
+    pub(super) fn own() -> Self {
+        let (uid, gid) = (Uid::effective().as_raw(), Gid::effective().as_raw());
+        let name = uid.to_string();
+        name.parse().unwrap_or(Self { name, uid, gid, home: "/".into() })
+    }
+
     /// Returns its number.
     #[must_use]
     pub fn uid(&self) -> u32 {
@@ -66,9 +73,11 @@ impl User {
     ///
     /// # Errors
     /// What the system says: only root may.
-    pub(super) fn become_it(&self, output: impl AsFd) -> Result<(), Errno> {
-        fchown(output, Some(self.uid), Some(self.gid))
-            .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or_default()))?;
+    pub(super) fn become_it(&self, outputs: [BorrowedFd<'_>; 2]) -> Result<(), Errno> {
+        for output in outputs {
+            fchown(output, Some(self.uid), Some(self.gid))
+                .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or_default()))?;
+        }
         let name = std::ffi::CString::new(self.name.as_str()).map_err(|_zero| Errno::EINVAL)?;
         let gid = Gid::from_raw(self.gid);
         initgroups(&name, gid)?;

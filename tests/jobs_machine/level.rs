@@ -2,15 +2,17 @@
 
 use raftq::jobs::command::{Command, Stamped, SubmitOutcome};
 use raftq::jobs::job::{NewJob, Status};
+use raftq::jobs::layout::{Layout, Span, Stream};
 use raftq::jobs::options::Options;
 use raftq::jobs::reason::Reason;
+use raftq::jobs::setup::Setup;
 use raftq::queue::codec;
 use raftq::queue::image::{IMAGE_VERSION, ImageError};
 use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
-use raftq::types::{JobId, Level, Millis};
+use raftq::types::{Fence, Incarnation, JobId, Level, Millis};
 
-use crate::support::{Rig, command, id};
+use crate::support::{Rig, command, id, update, worker};
 
 fn raise(rig: &mut Rig, level: Level) {
     rig.machine.apply_level(rig.machine.applied_index().next(), level);
@@ -173,4 +175,50 @@ fn weights_are_those_of_the_first_release() {
     let options = Options { retries: 3, ..Options::default() };
     rig.submit(NewJob { options: Options::shared(options), ..command(2) });
     assert_eq!(rig.machine.resident_bytes() - empty, 2 * (288 + 6) + 128 + 168);
+}
+
+/// The jobs and crons of a cluster that was upgraded may rely on what they inherit from its nodes.
+#[test]
+fn commands_start_clean_only_in_a_cluster_that_was_founded_so() {
+    for (founded, is_clean) in
+        [(Level::FIRST, false), (Level::STORED, false), (Level::COMMANDS, true)]
+    {
+        let mut rig = Rig::new();
+        (founded.0..=Level::NEWEST.0).for_each(|level| raise(&mut rig, Level(level)));
+        rig.register_commands("w", 4);
+        rig.submit(command(1));
+        rig.assign_one(1, "w", 1);
+        let restored = restore(rig.machine.records()).unwrap();
+        let assigned = restored.assignments(&worker("w"), Incarnation(1), Fence(0), 1);
+        assert_eq!(assigned[0].clean, is_clean, "founded at {founded}");
+    }
+}
+
+#[test]
+fn setup_and_layout_survive_the_log_and_an_image() {
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::COMMANDS);
+    rig.register_commands("w", 4);
+    let setup = Setup {
+        chdir: Some("/srv".into()),
+        env: [("A".into(), "a".into())].into(),
+        kill_after_ms: Some(0),
+        ok_codes: [0, 255].into(),
+        stdin: Some("in".into()),
+    };
+    let options = Options::shared(Options { setup: setup.shared(), ..Options::default() });
+    let job = NewJob { options, ..command(1) };
+    rig.submit(job.clone());
+    let mut report = update(1, rig.assign_one(1, "w", 1), true);
+    report.verdict.output = "errout".into();
+    report.verdict.layout = Layout::new([(Span::Printed(Stream::Stderr), 3)]);
+    rig.report(report.clone());
+    let restored = restore(rig.machine.records()).unwrap();
+    assert_eq!(restored, rig.machine);
+    assert_eq!(restored.view(id(1)).unwrap().stdout(), "out");
+    for command in [Command::SubmitJob(vec![job]), Command::BatchUpdateJobStatus(vec![report])] {
+        assert_eq!(command.level(), Level::COMMANDS);
+        let stamped = Stamped { now: Millis(1), command };
+        assert_eq!(codec::decode(&codec::encode(&stamped)), Ok(stamped));
+    }
 }

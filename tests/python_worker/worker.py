@@ -73,10 +73,7 @@ def end(job):
     say("end", job)
     what = job.payload.decode()
     if what == "raise":
-        error = ValueError("no such mailbox")
-        if hasattr(error, "add_note"):  # since Python 3.11
-            error.add_note("while sending to mx1")
-        raise error
+        raise ValueError("no such mailbox")
     if what == "exit":
         sys.exit("no more")
     if what == "fail twice" and job.attempt < 3:

@@ -1,5 +1,6 @@
 //! When the cluster's level rises, and what is refused before.
 
+use raftq::jobs::layout::{Span, Stream};
 use raftq::jobs::options::Options;
 use raftq::raft::configuration::encode;
 
@@ -163,4 +164,23 @@ fn entry_that_is_not_understood_ends_the_node_by_name() {
     }
     let why = output.unknown.unwrap();
     assert!(why.contains("a newer raftq") && why.contains("99"), "{why}");
+}
+
+/// An older program could not read the entry, and to refuse the report would have the job run again.
+#[test]
+fn report_is_proposed_without_its_layout_until_the_level_has_risen() {
+    let mut world = leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
+    let layout = Layout::new([(Span::Printed(Stream::Stderr), 1)]);
+    let report = |layout| StatusUpdate {
+        job: job(1).id,
+        fence: Fence(1),
+        verdict: Verdict { layout, ..done(b"ab") },
+    };
+    for (waiter, proposed) in [(1, Layout::NONE), (2, layout.clone())] {
+        world.turn(vec![world.ask(waiter, Request::UpdateJobStatus(report(layout.clone())))]);
+        world.turns(5);
+        let entry = codec::decode(&world.log.last().unwrap().data).unwrap();
+        assert_eq!(entry.command, Command::BatchUpdateJobStatus(vec![report(proposed)]));
+        world.turns(4500);
+    }
 }

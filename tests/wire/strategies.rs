@@ -18,9 +18,10 @@ use raftq::jobs::command::{Registration, Release, StatusUpdate};
 use raftq::jobs::cron::{CronChange, CronView, Missed, NewCron};
 use raftq::jobs::intake::{Intake, PERCENT_MAX, Progress, ProgressReport};
 use raftq::jobs::job::{Assignment, AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
-use raftq::jobs::layout::Layout;
+use raftq::jobs::layout::{Layout, Span, Stream};
 use raftq::jobs::options::{DURATION_MS_MAX, Options, PRIORITY_MAX, RETRIES_MAX, Tags};
 use raftq::jobs::rules::{LIMIT_MAX, QueueChange, RATE_COUNT_MAX, Rate, Retain};
+use raftq::jobs::setup::Setup;
 use raftq::raft::message::{
     AppendOutcome, Configuration, Entry, EntryKind, Message, SnapshotMeta, Voter,
 };
@@ -135,10 +136,10 @@ pub(crate) fn update() -> impl Strategy<Value = StatusUpdate> {
             verdict: Verdict {
                 completed,
                 exit_code,
+                layout: Layout::new([(Span::Printed(Stream::Stderr), output.len() / 2)]),
                 output,
                 output_cut,
                 error,
-                layout: Layout::NONE,
             },
         },
     )
@@ -176,6 +177,11 @@ fn options() -> impl Strategy<Value = Option<Arc<Options>>> {
                     unique: key.0,
                     unique_for_ms: key.1,
                     interruptions: (retries > 0).then_some(retries),
+                    setup: Setup {
+                        kill_after_ms: ttl_ms.map(|ms| ms % 60_000),
+                        ..Setup::default()
+                    }
+                    .shared(),
                     ..Options::default()
                 }
             },

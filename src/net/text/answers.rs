@@ -10,6 +10,7 @@ use async_std::task::spawn_blocking;
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{JobView, Serves, Status};
 use crate::jobs::options::{Options, Tags};
+use crate::jobs::terminal::{Colours, readable};
 use crate::net::http;
 use crate::net::inbox::{Ask, ReplyTo};
 use crate::net::shared::Ctx;
@@ -479,7 +480,7 @@ fn dead(look: &Look, limit: usize) -> String {
 /// The output, each line behind a bar, so that no line of it can be taken for one of ours.
 fn output(job: &JobView) -> String {
     let shown: String =
-        String::from_utf8_lossy(&job.output).chars().take(OUTPUT_CHARS_MAX).collect();
+        readable(&job.output, Colours::Dropped).chars().take(OUTPUT_CHARS_MAX).collect();
     shown.lines().map(|line| format!("| {}\n", plain(line, OUTPUT_CHARS_MAX))).collect()
 }
 

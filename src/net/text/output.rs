@@ -1,10 +1,11 @@
 //! The command `output` of text mode: what is kept of what a job printed.
 
+use crate::jobs::terminal::{Colours, readable};
 use crate::net::text::local::{Answered, local, not_here};
 use crate::replica::view::Look;
 use crate::types::JobId;
 
-/// Shows the end of the output of a job that has ended, as this node knows it.
+/// Shows the output of a job that has ended, as this node knows it.
 pub(super) fn answer(look: &Look, id: JobId) -> Answered {
     let Some(job) = look.machine.job(id) else { return Err(not_here(look, id)) };
     let job = job.view_here(false);
@@ -16,11 +17,9 @@ pub(super) fn answer(look: &Look, id: JobId) -> Answered {
             job.status.as_str()
         ));
     }
-    let cut = if job.output_cut { "# what came before is not kept\n" } else { "" };
+    let cut = if job.output_cut { "# only a part is kept\n" } else { "" };
     let mut text = local(look) + cut;
-    // Nothing in it may move the cursor of a terminal.
-    let shown = |c: char| if c.is_control() && c != '\t' && c != '\n' { '?' } else { c };
-    text.extend(String::from_utf8_lossy(&job.output).chars().map(shown));
+    text.push_str(&readable(&job.output, Colours::Dropped));
     if !text.ends_with('\n') {
         text.push('\n');
     }

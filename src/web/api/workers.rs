@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock;
 use crate::forms::new_job::decoded;
 use crate::forms::number::Number;
-use crate::forms::shape::{BodyShape, WorkerShape};
+use crate::forms::shape::{BodyShape, SetupShape, WorkerShape};
 use crate::forms::values;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::intake::Intake;
@@ -177,12 +177,15 @@ struct AssignedShape {
     fence: Number,
     timeout_ms: Option<Number>,
     #[serde(flatten)]
+    setup: Option<SetupShape>,
+    #[serde(flatten)]
     body: BodyShape,
 }
 
 impl From<&Assignment> for AssignedShape {
     fn from(assignment: &Assignment) -> Self {
-        let Assignment { id, queue, attempt, fence, timeout_ms, body, .. } = assignment;
+        let Assignment { id, queue, attempt, fence, timeout_ms, body, setup, clean: _ } =
+            assignment;
         // Every payload has the same key, so that a worker need not look which it is; one that is no text has both.
         Self {
             id: id.to_string(),
@@ -190,6 +193,7 @@ impl From<&Assignment> for AssignedShape {
             attempt: *attempt,
             fence: Number(fence.0),
             timeout_ms: timeout_ms.map(Number),
+            setup: setup.clone().map(SetupShape),
             body: BodyShape::from(body),
         }
     }

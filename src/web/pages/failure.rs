@@ -1,8 +1,8 @@
 //! Why a job failed, in a line, and which failures are alike.
 
+use crate::jobs::terminal::{Colours, readable};
 use crate::queue::resident::Job;
 use crate::types::{Millis, QueueName};
-use crate::web::pages::output::without_colours;
 
 /// Bytes at the end of an output in which its last line is looked for, and letters of it that are told.
 const LAST_BYTES: usize = 1024;
@@ -18,8 +18,8 @@ pub(super) fn said(job: &Job) -> String {
     let error = ending.error.as_deref().unwrap_or("it said nothing");
     let error = error.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let is_code = ending.exit_code.is_some() && error.starts_with("exited with code");
-    let start = ending.output.len().saturating_sub(LAST_BYTES);
-    let output = without_colours(ending.output.get(start..).unwrap_or_default());
+    let start = ending.output().len().saturating_sub(LAST_BYTES);
+    let output = readable(ending.output().get(start..).unwrap_or_default(), Colours::Dropped);
     let last = output.lines().rev().map(str::trim).find(|line| !line.is_empty());
     match last.filter(|_| is_code) {
         Some(last) => format!("{error}: {}", last.chars().take(LAST_CHARS).collect::<String>()),

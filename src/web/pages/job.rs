@@ -12,6 +12,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, Shown};
 use crate::jobs::reason::{Explanation, Reason, roughly};
+use crate::jobs::terminal::{Colours, readable};
 use crate::net::page::Response;
 use crate::queue::registry::WorkerState;
 use crate::replica::reading::no_such_job;
@@ -19,7 +20,6 @@ use crate::types::{JobId, Millis};
 use crate::web::call::Call;
 use crate::web::pages::copying::{Said, copy_as};
 use crate::web::pages::frame::{Frame, Seen, Tab, draw};
-use crate::web::pages::output::without_colours;
 use crate::web::pages::parts::{act, job_head, job_row, to_job, to_queue};
 use crate::web::pages::words::{ago, bar, count, number, status};
 use crate::wire::message::Refusal;
@@ -235,10 +235,10 @@ fn output(frame: &Frame, job: &JobView, printed: Option<&[u8]>) -> Markup {
                     a href={ (frame.up) "api/v1/jobs/" (job.id) "/output" } download={ (job.id) ".txt" } { "Download" }
                 }
             }
-            @if is_cut { p .dim { "Only the last " (number(job.output.len() as u64)) " bytes are kept." } }
+            @if is_cut { p .dim { "Only " (number(job.output.len() as u64)) " bytes are kept." } }
             @if bytes.is_empty() {
                 p .empty { @if job.status.is_final() { "It has printed nothing." } @else { "Nothing yet." } }
-            } @else { pre #output data-copy data-follow tabindex="0" { (without_colours(bytes)) } }
+            } @else { pre #output data-copy data-follow tabindex="0" { (readable(bytes, Colours::Dropped)) } }
         }
     }
 }
@@ -254,6 +254,7 @@ fn details(job: &JobView) -> Markup {
         Shown::Tags(tags) => {
             tags.as_slice().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
         }
+        Shown::Variables(_) | Shown::Codes(_) => value.to_string(),
         Shown::Job(id) => id.to_string(),
         Shown::Jobs(ids) => {
             ids.as_slice().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")

@@ -15,7 +15,6 @@ mod health;
 mod job;
 mod jobs;
 mod live;
-mod output;
 mod overview;
 mod parts;
 mod queues;

@@ -3,10 +3,11 @@
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
-use crate::forms::shape::BodyShape;
+use crate::forms::shape::{BodyShape, base64_unless_text};
 use crate::jobs::job::JobView;
 use crate::jobs::options::{Options, Shown};
 use crate::jobs::rules::in_words;
+use crate::jobs::setup::Setup;
 use crate::net::page::Response;
 use crate::types::JobId;
 use crate::web::call::Call;
@@ -14,7 +15,7 @@ use crate::web::pages::frame::{Tab, draw};
 use crate::wire::message::Refusal;
 
 /// Options of a job as its view names them, and as one asks for them; times are written as people do.
-const ASKED: [(&str, &str, bool); 11] = [
+const ASKED: [(&str, &str, bool); 15] = [
     ("priority", "priority", false),
     ("delay_ms", "in", true),
     ("ttl_ms", "ttl", true),
@@ -26,6 +27,10 @@ const ASKED: [(&str, &str, bool); 11] = [
     ("tags", "tag", false),
     ("unique", "unique", false),
     ("unique_for_ms", "unique-for", true),
+    ("chdir", "chdir", false),
+    ("env", "env", false),
+    ("kill_after_ms", "kill-after", true),
+    ("ok_codes", "ok-codes", false),
 ];
 
 pub(super) async fn page(mut call: Call) -> Result<Response, Refusal> {
@@ -61,7 +66,7 @@ fn body(like: Option<&JobView>) -> Markup {
             button { "Submit" }
         }
         p .dim { "A command for the nodes, or a payload for a worker of your own. Options: priority, in, at, ttl, job-timeout, \
-            retries, backoff, backoff-max, tag, unique, unique-for, after, after-failed." }
+            retries, backoff, backoff-max, tag, unique, unique-for, after, after-failed, chdir, env, kill-after, ok-codes, stdin." }
     }
 }
 
@@ -87,9 +92,19 @@ fn again(job: &JobView) -> Value {
             Shown::Number(number) => number.into(),
             Shown::Text(text) => text.into(),
             Shown::Tags(tags) => tags.as_slice().iter().map(|tag| tag.as_str()).collect(),
+            Shown::Variables(env) => {
+                env.iter().map(|(name, value)| (name, value.as_str())).collect()
+            }
+            Shown::Codes(codes) => codes.iter().copied().collect(),
             Shown::Nothing | Shown::Flag(_) | Shown::Job(_) | Shown::Jobs(_) => continue,
         };
         object.insert(key.into(), value);
+    }
+    if let Some(Setup { stdin: Some(stdin), .. }) = options.setup.as_deref() {
+        match base64_unless_text(stdin) {
+            Some(encoded) => object.insert("stdin-base64".into(), encoded.into()),
+            None => object.insert("stdin".into(), String::from_utf8_lossy(stdin).into()),
+        };
     }
     Value::Object(object)
 }

@@ -1,0 +1,397 @@
+//! What a command finds and leaves, at real nodes: its streams, its long output, its environment and its options.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    unreachable_pub,
+    reason = "a test that meets the unexpected fails there; it watches the real clock"
+)]
+
+#[expect(dead_code, reason = "shared with the tests of whole clusters")]
+mod harness;
+#[expect(dead_code, reason = "shared with the tests of the API")]
+#[path = "web/http.rs"]
+mod http;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Child, Command, Output, Stdio};
+
+use raftq::client::blocking::Client;
+use raftq::client::job::Job;
+use raftq::jobs::job::{JobView, OUTPUT_BYTES_MAX, Status};
+use raftq::jobs::setup::STDIN_BYTES_MAX;
+use serde_json::{Value, json};
+
+use harness::{Cluster, PATIENCE, until};
+
+const RAFTQ: &str = env!("CARGO_BIN_EXE_raftq");
+
+/// The exit code, stdout and stderr of a program.
+type Said = (i32, String, String);
+
+fn said(output: Output) -> Said {
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+}
+
+fn ok(stdout: &str, stderr: &str) -> Said {
+    (0, stdout.into(), stderr.into())
+}
+
+/// Runs a script as a job, and waits for it.
+fn run(cluster: &Cluster, flags: &[&str], script: &str) -> Said {
+    said(cluster.raftq(&[&["submit", "--wait"], flags, &["--", "sh", "-c", script]].concat()))
+}
+
+/// Does the same; returns the job's id and its JSON.
+fn ended(cluster: &Cluster, script: &str) -> (String, Value) {
+    let job: Value = serde_json::from_str(&run(cluster, &["--json"], script).1).unwrap();
+    (job["id"].as_str().unwrap().into(), job)
+}
+
+fn by_library(cluster: &Cluster, job: Job) -> JobView {
+    let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
+    let id = client.submit(job).unwrap().id;
+    let job = client.wait(&[id], Some(PATIENCE)).unwrap().remove(0).unwrap();
+    assert_eq!(client.result(id).unwrap(), job.stdout());
+    job
+}
+
+/// Runs a line as a user would, in the cluster's directory; `$0` is the program.
+fn shell(cluster: &Cluster, line: &str) -> Said {
+    let mut shell = Command::new("timeout");
+    shell
+        .args([&PATIENCE.as_secs().to_string(), "sh", "-c", line, RAFTQ])
+        .current_dir(cluster.dir());
+    shell.env("RAFTQ_ADDRS", cluster.addrs()).env("XDG_CONFIG_HOME", cluster.settings());
+    said(shell.output().unwrap())
+}
+
+fn dir(cluster: &Cluster) -> String {
+    cluster.dir().canonicalize().unwrap().display().to_string()
+}
+
+fn write_script(cluster: &Cluster, name: &str, text: &str) {
+    fs::write(cluster.dir().join(name), text).unwrap();
+    fs::set_permissions(cluster.dir().join(name), Permissions::from_mode(0o755)).unwrap();
+}
+
+/// A process that ends with the test.
+struct Own(Child);
+
+impl Drop for Own {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+/// Starts node 1 again, from a shell in the cluster's directory that has run `before`.
+fn restart_from_a_shell(cluster: &mut Cluster, before: &str, flags: &[&str]) -> Own {
+    cluster.stop(1);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!(r#"{before}; exec "$0" "$@""#), RAFTQ]);
+    shell.args(cluster.node_command(1).get_args()).args(flags).current_dir(cluster.dir());
+    let node = Own(shell
+        .env("XDG_CONFIG_HOME", cluster.settings())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap());
+    cluster.wait_whole();
+    node
+}
+
+#[test]
+fn streams_are_apart_for_results_and_together_for_readers() {
+    let cluster = Cluster::start("streams", 1, &[]);
+    assert_eq!(run(&cluster, &[], "echo warning >&2; echo 1"), ok("1\n", "warning\n"));
+    let script = "echo a; echo b > /dev/stderr; echo c > /dev/stdout";
+    let (id, job) = ended(&cluster, script);
+    assert_eq!((&job["output"], &job["stdout"]), (&json!("a\nb\nc\n"), &json!("a\nc\n")));
+    assert_eq!(said(cluster.raftq(&["result", &id])), ok("a\nc\n", ""));
+    assert_eq!(cluster.ok(&["logs", &id]), "a\nb\nc\n");
+    assert!(cluster.ok(&["get", &id]).ends_with("output:\n  a\n  b\n  c\n"));
+    assert_eq!(
+        http::get(cluster.addr(1), &format!("/api/v1/jobs/{id}")).json()["stdout"],
+        "a\nc\n"
+    );
+    assert_eq!(
+        shell(&cluster, &format!(r#""$0" submit --wait -- sh -c '{script}' 2>&1"#)),
+        ok("a\nb\nc\n", "")
+    );
+    let lines = format!("{}\n", json!({"command": ["sh", "-c", script]})).repeat(2);
+    let batch = cluster.raftq_in(&["submit", "--wait", "--batch", "-"], lines.as_bytes());
+    assert_eq!(said(batch), ok("a\nc\na\nc\n", "b\nb\n"));
+    assert_eq!(run(&cluster, &[], "exec >&-; echo alone >&2"), ok("", "alone\n"));
+}
+
+#[test]
+fn thousands_of_writes_to_both_streams_keep_their_order() {
+    let cluster = Cluster::start("order", 1, &[]);
+    let mut rng = fastrand::Rng::with_seed(12);
+    for _ in 0..10 {
+        let (mut script, mut all, mut errors) = (String::new(), String::new(), String::new());
+        for number in 0..3000 {
+            let is_error = rng.bool();
+            script += &format!("echo {number} >&{};", 1 + u8::from(is_error));
+            all += &format!("{number}\n");
+            errors.extend(is_error.then(|| format!("{number}\n")));
+        }
+        let job = by_library(&cluster, Job::command(["sh", "-c", &script]));
+        assert!(job.output == all && job.stderr() == errors, "{job:?}");
+    }
+    let job = by_library(&cluster, Job::command(["sh", "-c", "seq 2000000; echo last >&2"]));
+    assert!(job.output.ends_with(b"\n2000000\nlast\n"), "a flood is read before what follows it");
+}
+
+#[test]
+fn bytes_that_are_no_text_are_exact_in_json() {
+    let cluster = Cluster::start("bytes", 1, &[]);
+    let (id, job) = ended(&cluster, r"printf 'caf\351'; printf ! >&2");
+    assert_eq!(
+        (&job["output_base64"], &job["stdout_base64"]),
+        (&json!("Y2Fm6SE="), &json!("Y2Fm6Q=="))
+    );
+    assert!(cluster.ok(&["logs", "--json", &id]).contains(r#""output_base64":"Y2Fm6SE=""#));
+    assert_eq!(ended(&cluster, "echo café").1.get("output_base64"), None);
+}
+
+#[test]
+fn long_output_keeps_its_beginning_and_its_end() {
+    let cluster = Cluster::start("long", 1, &[]);
+    let (_, stdout, stderr) = run(&cluster, &[], "seq 5000");
+    let numbers: Vec<u32> = stdout.lines().map(|line| line.parse().unwrap()).collect();
+    assert_eq!((numbers[0], numbers[numbers.len() - 1]), (1, 5000));
+    assert_eq!(numbers.windows(2).filter(|pair| pair[0] + 1 != pair[1]).count(), 1);
+    assert!(stdout.len() > OUTPUT_BYTES_MAX - 100);
+    assert!(
+        stderr
+            .starts_with(&format!("[raftq: {} bytes of stdout left out]\n", 23_893 - stdout.len())),
+        "{stderr}"
+    );
+
+    let (id, job) = ended(&cluster, "seq 50000 >&2; echo 42; seq 50000 >&2");
+    assert_eq!((&job["output_cut"], job.get("stdout_cut")), (&json!(true), None));
+    assert_eq!(said(cluster.raftq(&["result", &id])), ok("42\n", ""));
+}
+
+#[test]
+fn progress_bars_and_colours_read_as_on_a_terminal() {
+    let cluster = Cluster::start("terminal", 1, &[]);
+    let (_, job) = ended(&cluster, r"echo settings; seq 99999 | tr '\n' '\r' >&2; echo done >&2");
+    assert_eq!(job["output"], "settings\ndone\n");
+    let (id, _) = ended(&cluster, r"printf '1\r2\r\n\033[31mred\033[0m\033[2J\n'");
+    assert!(cluster.ok(&["get", &id]).ends_with("output:\n  2\n  red\n"));
+    assert!(cluster.text(1, &format!("output {id}\n")).contains("\n2\nred\n"));
+    assert_eq!(cluster.ok(&["result", &id]), "1\r2\r\n\x1b[31mred\x1b[0m\x1b[2J\n");
+}
+
+#[test]
+fn environment_is_the_same_whoever_started_the_node() {
+    let mut cluster = Cluster::start("clean", 1, &[]);
+    let script = "pwd; env | grep -v ^RAFTQ_ | sort";
+    let before = run(&cluster, &[], script);
+    let _node = restart_from_a_shell(&mut cluster, "export GREETING=x HOME=/tmp PATH=/bin", &[]);
+    assert_eq!(run(&cluster, &[], script), before);
+    let env = cluster.ok(&["submit", "--wait", "--", "env"]);
+    let names: Vec<_> = env.lines().map(|line| line.split_once('=').unwrap().0).collect();
+    let documented = "HOME LANG LOGNAME PATH PWD PYTHONUNBUFFERED RAFTQ_ADDRS RAFTQ_ATTEMPT RAFTQ_FENCE RAFTQ_GUARD \
+        RAFTQ_JOB_ID RAFTQ_QUEUE SHELL USER";
+    assert_eq!(names.join(" "), documented);
+    assert_eq!(run(&cluster, &[], r#"test . -ef "$HOME" && raftq progress 40"#).0, 0);
+}
+
+#[test]
+fn node_adds_variables_sets_the_directory_or_lets_commands_inherit() {
+    let script = "pwd -P; echo $A,$B,$C";
+    let chosen = ["--command-dir", "node1", "--command-env", "A", "--command-env", "C=node"];
+    for (flags, expected) in
+        [(&chosen[..], "/node1\na,,job\n"), (&["--inherit-env"], "\na,b,job\n")]
+    {
+        let mut cluster = Cluster::start("flags", 1, &[]);
+        let _node = restart_from_a_shell(&mut cluster, "export A=a B=b C=c", flags);
+        assert_eq!(run(&cluster, &["--env", "C=job"], script), ok(&(dir(&cluster) + expected), ""));
+    }
+}
+
+#[test]
+fn options_work_by_every_way_to_submit() {
+    let cluster = Cluster::start("options", 1, &[]);
+    write_script(&cluster, "job", "#!/bin/sh\necho $A $B $(cat); exit 1\n");
+    fs::write(cluster.dir().join("input"), "in").unwrap();
+    let expected = "a b=c in\n";
+    let flags = "--chdir . --env A --env B=b=c --ok-codes 0,1 --kill-after 1m";
+    for line in [
+        format!(r#"echo in | A=a "$0" submit --wait {flags} --stdin - -- ./job"#),
+        format!(r#"echo '{{"command":["./job"],"env":{{"A":"a"}}}}' | A=x "$0" submit --wait {flags} --stdin input --batch -"#),
+        r#"echo '{"command":["job"],"chdir":".","env":["A","B=b=c","PATH=/bin:."],"ok-codes":[1],"stdin-file":"input"}' |
+            A=a "$0" submit --wait --batch -"#.into(),
+    ] {
+        assert_eq!(shell(&cluster, &line), ok(expected, ""), "{line}");
+    }
+    let job = Job::command(["./job"]).chdir(dir(&cluster)).env("A", "a").env("B", "b=c");
+    assert_eq!(by_library(&cluster, job.ok_codes([1]).stdin("in")).output, expected);
+
+    assert_eq!(
+        shell(&cluster, &format!(r#"A=a "$0" cron add c @yearly {flags} --stdin input -- ./job"#))
+            .0,
+        0
+    );
+    let env = json!({"A": "a", "B": "b=c"});
+    let shown = json!({"chdir": dir(&cluster), "env": env, "kill_after_ms": 60_000, "ok_codes": [0, 1], "stdin_bytes": 2});
+    assert_eq!(cluster.json(&["cron", "show", "c"])["options"], shown);
+    let asked = json!({"command": ["./job"], "chdir": dir(&cluster), "env": env, "ok-codes": "0,1", "stdin": "in"});
+    let posted = http::call(cluster.addr(1), "POST", "jobs", &asked).json();
+    for id in [&posted["id"], &cluster.json(&["cron", "trigger", "c"])["job"]] {
+        let job = cluster.json(&["wait", id.as_str().unwrap()]);
+        assert_eq!(
+            (&job["stdout"], &job["exit_code"], &job["env"]),
+            (&json!(expected), &json!(1), &env)
+        );
+    }
+}
+
+#[test]
+fn options_out_of_bounds_are_refused_with_a_remedy() {
+    let cluster = Cluster::start("bounds", 1, &[]);
+    for (flags, remedy) in [
+        ("--env NOT_SET_ANYWHERE -- true", "export it"),
+        ("--env 'A B=1' -- true", "letters, digits"),
+        ("--env RAFTQ_FENCE=1 -- true", "another name"),
+        ("$(seq -f --env=V%g= 129) -- true", "at most 128"),
+        ("--ok-codes 0,256 -- true", "0 to 255"),
+        ("--kill-after 2h -- true", "at most 1h"),
+        ("--chdir '' -- true", "a path is"),
+        ("--stdin /dev/zero -- true", "worker --exec"),
+        ("--stdin missing -- true", "cannot read missing"),
+        ("--stdin - --batch -", "name a file"),
+        ("--env A=1 --payload x", "are for commands"),
+    ] {
+        let (code, _, stderr) = shell(&cluster, &format!(r#""$0" submit {flags}"#));
+        assert!(code == 2 && stderr.contains(remedy), "{flags}: {code} {stderr}");
+    }
+    // A node reads neither its own variables nor its files for a caller.
+    for (key, value) in [("env", "PATH"), ("stdin-file", "Cargo.toml")] {
+        let asked = json!({"command": ["true"], key: value});
+        assert_eq!(http::call(cluster.addr(1), "POST", "jobs", &asked).status, 400);
+    }
+    let full = Job::command(["wc", "-c"]).stdin(vec![0; STDIN_BYTES_MAX]);
+    assert_eq!(by_library(&cluster, full).output, "65536\n");
+    assert_eq!(run(&cluster, &["--ok-codes", "0,1"], "exit 2").0, 8);
+    assert_eq!(run(&cluster, &["--ok-codes", "1"], "true").0, 8);
+    assert_eq!(run(&cluster, &["--ok-codes", "75"], "exit 75").0, 0);
+}
+
+#[test]
+fn command_that_times_out_has_the_time_it_asked_for_to_clean_up() {
+    let cluster = Cluster::start("kill after", 1, &[]);
+    let script = "trap 'sleep 6; echo tidy; exit' TERM; sleep 60 & wait";
+    let (code, stdout, stderr) =
+        run(&cluster, &["--job-timeout", "3s", "--kill-after", "25s"], script);
+    assert_eq!((code, stdout.as_str()), (8, "tidy\n"), "{stderr}");
+}
+
+#[test]
+fn exec_worker_keeps_its_own_environment_and_tells_the_streams_apart() {
+    let cluster = Cluster::start("exec", 1, &["--slots", "0"]);
+    write_script(&cluster, "job", "#!/bin/sh\necho $GREETING $(cat); echo warning >&2\n");
+    let mut worker = Command::new(RAFTQ);
+    worker.args(["--addrs", &cluster.addrs(), "worker", "--queue", "q", "--exec", "./job"]);
+    worker
+        .env("GREETING", "hello")
+        .env("RAFTQ_COMMAND_DIR", "/")
+        .env("XDG_CONFIG_HOME", cluster.settings());
+    let _worker = Own(worker.current_dir(cluster.dir()).stderr(Stdio::null()).spawn().unwrap());
+    let job = by_library(&cluster, Job::payload("q", "you"));
+    assert_eq!(
+        (job.status, job.stdout(), job.stderr()),
+        (Status::Completed, "hello you\n".into(), "warning\n".into())
+    );
+}
+
+#[test]
+fn start_that_fails_says_what_is_wrong() {
+    let cluster = Cluster::start("unstarted", 1, &[]);
+    write_script(&cluster, "windows", "#!/bin/sh\r\ntrue\r\n");
+    write_script(&cluster, "orphan", "#!/no/such/shell\n");
+    write_script(&cluster, "bare", "true\n");
+    for (flags, why) in [
+        ("-- 'echo one && echo two'", "sh -c 'echo one && echo two'"),
+        ("-- A=1 true", "env A=1"),
+        ("--chdir . -- ./windows", "carriage return"),
+        ("--chdir . -- ./orphan", "names /no/such/shell"),
+        ("--chdir . -- ./bare", "#!/bin/sh"),
+        ("--chdir . -- ./missing", &format!("looked for in {}", dir(&cluster))),
+        ("--chdir /no/such/place -- true", "in the directory /no/such/place"),
+        ("--env PATH=/no/bin -- true", "PATH: /no/bin"),
+    ] {
+        let (code, _, stderr) = shell(&cluster, &format!(r#""$0" submit --wait {flags}"#));
+        assert!(code == 8 && stderr.contains(why), "{flags}: {code} {stderr}");
+    }
+}
+
+#[test]
+fn command_has_the_limits_that_its_node_found_and_no_stray_descriptor() {
+    let mut cluster = Cluster::start("limits", 1, &[]);
+    let _node = restart_from_a_shell(&mut cluster, "ulimit -Sn 300; ulimit -Hn 1000", &[]);
+    assert_eq!(run(&cluster, &[], "ulimit -Sn; ulimit -Hn"), ok("300\n1000\n", ""));
+    assert_eq!(run(&cluster, &["--chdir", "/"], "sh -c 'ulimit -n'"), ok("300\n", ""));
+    assert_eq!(run(&cluster, &[], "ulimit -Sn 900; ulimit -n"), ok("900\n", ""));
+    let (_, open, _) = run(&cluster, &[], "ls -l /proc/self/fd");
+    assert!(!open.contains("memfd:raftq") && !open.contains("eventpoll"), "{open}");
+}
+
+#[test]
+fn interruptions_are_counted_told_and_limited() {
+    let mut cluster = Cluster::start("interrupted", 1, &["--grace", "2s"]);
+    let submit = |flags: &[&str]| {
+        let command = ["--", "sh", "-c", "sleep 1.2; echo begun; sleep 90"];
+        cluster.ok(&[&["submit"], flags, &command].concat()).trim().to_owned()
+    };
+    let ids = [submit(&[]), submit(&["--interruptions", "1"]), submit(&["--interruptions", "0"])];
+    for (times, running) in [(1, &ids[..]), (2, &ids[..2])] {
+        until("they run", || {
+            running.iter().all(|id| cluster.ok(&["logs", id]) == "begun\n").then_some(())
+        });
+        cluster.stop(1);
+        cluster.spawn(1);
+        cluster.wait_whole();
+        until("it is counted", || {
+            running
+                .iter()
+                .all(|id| cluster.json(&["get", id])["interrupted"] == times)
+                .then_some(())
+        });
+    }
+    let why = cluster.ok(&["why", &ids[0]]).split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(why.contains("interrupted 2 times") && why.contains("needs longer than"), "{why}");
+    let [endless, once, never] = ids.map(|id| cluster.json(&["get", &id]));
+    assert_eq!(endless["attempt"], 1);
+    assert_eq!(once["error"], "interrupted 2 times, but only 1 interruption is allowed");
+    assert_eq!(never["error"], "interrupted once, but no interruption is allowed");
+}
+
+#[test]
+fn python_has_streams_options_and_whole_exceptions() {
+    let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
+        return eprintln!(
+            "left out: RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)"
+        );
+    };
+    let cluster = Cluster::start("python commands", 1, &[]);
+    let root = env!("CARGO_MANIFEST_DIR");
+    let line = format!(
+        "PYTHONPATH='{root}/scripts' '{python}' -B '{root}/tests/python_worker/commands.py'"
+    );
+    let (code, _, stderr) = shell(&cluster, &line);
+    assert_eq!(code, 0, "{stderr}");
+    let job = "submit --wait -- sh -c 'echo a; echo b >&2; echo c'";
+    assert_eq!(
+        shell(&cluster, &format!("'{python}' '{root}/scripts/raftq.py' {job}")),
+        ok("a\nc\n", "b\n")
+    );
+    let released = format!("'{python}' '{root}/tests/released/43d448b/raftq.py' {job}");
+    assert_eq!(shell(&cluster, &released), ok("a\nb\nc\n", ""));
+}
