@@ -14,9 +14,13 @@ use socket2::SockRef;
 /// Bytes that may wait on each half of the way, about.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// Connections that wait to be accepted, as for a node. Beyond it the kernel drops a SYN, and the caller loses seconds.
+const BACKLOG: i32 = 4096;
+
 /// Opens a way to a node and returns where it begins. It ends with the process.
 pub(crate) fn to(node: SocketAddr, connector: Connector) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    SockRef::from(&listener).listen(BACKLOG).expect("a longer backlog");
     let begins = listener.local_addr().expect("an address");
     let listener = async_std::net::TcpListener::from(listener);
     task::spawn(async move {

@@ -96,8 +96,9 @@ fn closed_in_time(
     mut open: impl FnMut(u32) -> TcpStream,
 ) -> u32 {
     for first in (0..count).step_by(200) {
-        let since = now();
         let mut streams: Vec<TcpStream> = (first..count.min(first + 200)).map(&mut open).collect();
+        // The time that it took to open them is the test's, not the node's.
+        let since = now();
         for stream in &mut streams {
             ends_within(stream, what, since, patience);
         }

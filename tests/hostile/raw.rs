@@ -84,8 +84,13 @@ fn next(stream: &mut TcpStream, received: &mut BytesMut) -> Option<Frame> {
     }
 }
 
+/// What a busy machine may add to a deadline of the node. The question here is whether a connection is closed at all;
+/// `tests/net` has the deadlines themselves.
+const SLACK: Duration = Duration::from_secs(10);
+
 /// Reads to the end of a connection, which must come within `patience` from `since` on.
 pub(crate) fn ends_within(stream: &mut TcpStream, what: &str, since: Instant, patience: Duration) {
+    let patience = patience + SLACK;
     let mut dropped = [0; 64 << 10];
     loop {
         let left = patience.saturating_sub(since.elapsed()).max(Duration::from_millis(1));
