@@ -63,11 +63,17 @@ pub enum Bug {
     BelowLevel,
     /// The level rises though a node cannot follow.
     LevelUnasked,
+    /// A command that its guard has ended is reported by the exit code of its shell, with the output that it had by then.
+    OutputCutOff,
+    /// Every job that ran when a guard was lost uses up an attempt.
+    NeighbourBlamed,
+    /// A guard is given a lease that never ends.
+    CommandWithoutLease,
 }
 
 impl Bug {
     /// All of them, in order.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 29] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -94,6 +100,9 @@ impl Bug {
         Self::FoundUnasked,
         Self::BelowLevel,
         Self::LevelUnasked,
+        Self::OutputCutOff,
+        Self::NeighbourBlamed,
+        Self::CommandWithoutLease,
     ];
 
     /// Returns the name that the command line knows it by.
@@ -126,6 +135,9 @@ impl Bug {
             Self::FoundUnasked => "found-unasked",
             Self::BelowLevel => "below-level",
             Self::LevelUnasked => "level-unasked",
+            Self::OutputCutOff => "output-cut-off",
+            Self::NeighbourBlamed => "neighbour-blamed",
+            Self::CommandWithoutLease => "command-without-lease",
         }
     }
 }

@@ -32,7 +32,7 @@ const FLOORS: [(&str, u8); 21] = [
 ];
 
 /// The few ways to a neighbour on the same floor: who may know whom.
-const NEIGHBOURS: [(&str, &str); 5] = [
+const NEIGHBOURS: [(&str, &str); 6] = [
     // A name leads to a node in the same way for other nodes and for clients.
     ("net", "dial"),
     ("client", "dial"),
@@ -40,13 +40,15 @@ const NEIGHBOURS: [(&str, &str); 5] = [
     ("raft", "pack"),
     // A command is repeated as its user would type it.
     ("worker", "forms"),
+    // There is one worker protocol, and the library has it.
+    ("worker", "client"),
     // A simulated node starts from its disk as a real one does.
     ("sim", "node"),
 ];
 
 /// Files whose type is too large for one file: its other chapters name it.
-const TYPES_IN_CHAPTERS: [&str; 5] =
-    ["raft/core.rs", "queue/machine.rs", "replica/core.rs", "sim/world.rs", "worker/life.rs"];
+const TYPES_IN_CHAPTERS: [&str; 4] =
+    ["raft/core.rs", "queue/machine.rs", "replica/core.rs", "sim/world.rs"];
 
 /// Imports that close a circle of two or three files, which are read together anyway. Others are cut: move what both
 /// sides need into a file of its own.

@@ -59,7 +59,8 @@ fn worlds_with_faults_keep_every_promise() {
     let least = [
         sum.acknowledged,
         sum.reads,
-        sum.reports,
+        sum.commands,
+        sum.reports - sum.commands,
         sum.installs,
         sum.faults,
         sum.histories,

@@ -13,12 +13,13 @@ mod worker_world;
 use std::time::Duration;
 
 use async_std::task;
+use raftq::jobs::job::Assignment;
+use raftq::replica::view::Deaths;
 use raftq::types::{Fence, Incarnation};
 use raftq::worker::clock::Moment;
-use raftq::worker::runner::StopReport;
 use rustix::process::{Signal, kill_process};
 
-use worker_world::{GRACE, Mood, World, lives};
+use worker_world::{GRACE, Mood, State, World, lives};
 
 #[test]
 fn guard_killed_is_the_death_of_the_worker_and_leaves_no_command() {
@@ -87,7 +88,7 @@ fn guard_killed_takes_a_report_of_work_done_along_first() {
     world.begin(1, "echo done");
     world.until("the end is known", |state| !state.updates.is_empty());
     world.begin(2, "kill -9 $PPID; sleep 600");
-    world.until("a new start", |state| state.announced.len() == 2);
+    world.until("a new start", |_| world.worker().incarnation() > Incarnation(1));
     world.leader.state().said.clear();
     world.leader.state().update = Mood::Answers;
     world.until("it registers anew", |state| state.registrations.len() == 2);
@@ -105,11 +106,11 @@ fn guard_killed_during_a_stop_takes_the_worker_along_without_a_word_of_leaving()
     );
     let pid = world.pid_in("pid");
     world.begin(2, "echo never");
-    let stopping = task::spawn(world.worker.take().unwrap().stop());
+    let stopping = world.stopping();
     world.until("what waits is given back", |state| state.released() == [2]);
     world.touch("go");
     let report = task::block_on(stopping);
-    assert_eq!(report, StopReport { ended: 0, released: 1, lost: 1, unreported: 0 });
+    assert_eq!(report, (0, 1));
     assert!(!lives(pid));
     assert!(world.leader.state().releases.iter().all(|release| !release.leaving));
 }
@@ -127,9 +128,19 @@ fn guard_frozen_with_a_command_to_end_is_ended_in_time_and_replaced() {
     world.end(2);
     world.gone(cancelled);
     assert!(Moment::now().since(frozen_at) < Duration::from_millis(2900));
-    world.until("it registers anew", |state| state.registrations.len() >= 2);
+    world.until("the other job is given back", |state| state.released() == [1]);
     assert!(!lives(pid) && !lives(guard));
-    world.begins_as_new(3, former, None);
+
+    // It comes back, and is there again when the next guard stops answering: now it pays.
+    let again = world.assignment(1, "echo $PPID > next; exec sleep 600");
+    world.offer(Assignment { fence: Fence(3), ..again }, Deaths::default());
+    world.begin(4, "echo $$ > fourth; exec sleep 600");
+    world.pid_in("fourth");
+    kill_process(world.pid_in("next"), Signal::STOP).unwrap();
+    world.end(4);
+    world.until("it registers anew", |state| state.registrations.len() >= 2);
+    assert_eq!(world.leader.state().released(), [1]);
+    world.begins_as_new(5, former, None);
 }
 
 #[test]
@@ -144,15 +155,17 @@ fn guard_frozen_with_nothing_to_end_is_given_time_and_then_replaced() {
     let after = Moment::now().since(frozen_at);
     assert!(after > Duration::from_secs(5), "a slow guard is no dead one: {after:?}");
     assert!(after < Duration::from_secs(12), "{after:?}");
-    world.until("it registers anew", |state| state.registrations.len() >= 2);
-    world.begins_as_new(2, former, None);
+    world.until("its job is given back", |state| state.released() == [1]);
+    world.begin(2, "echo next");
+    assert_eq!((world.reported(1)[0].fence, world.worker().incarnation()), (Fence(2), former));
 }
 
 #[test]
-fn guard_frozen_without_a_leader_outlives_the_lease_by_less_than_three_seconds() {
+fn guard_frozen_without_a_leader_is_killed_when_the_lease_ends() {
     let world = World::new("numb", 1, GRACE);
     world.begin(1, "echo $PPID > guard; echo $$ > pid; exec sleep 600");
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));
+    world.until("a heartbeat", State::newest_beats);
     let answered = {
         let mut state = world.leader.state();
         (state.register, state.heartbeat) = (Mood::Silent, Mood::Silent);
@@ -181,7 +194,7 @@ fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() 
     );
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));
     let start = Moment::now();
-    let stopping = task::spawn(world.worker.take().unwrap().stop());
+    let stopping = world.stopping();
     // Between the first signal and the last.
     world.pid_in("asked");
     kill_process(guard, Signal::STOP).unwrap();
@@ -194,9 +207,8 @@ fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() 
     assert!(!alive, "it leaves only when its commands are gone");
     // It was ended in order, whichever patience was over first.
     let report = task::block_on(stopping);
-    assert_eq!(report, StopReport { ended: 0, released: 1, lost: 0, unreported: 0 });
+    assert_eq!(report, (0, 1));
     assert!(Moment::now().since(start) < Duration::from_secs(6));
-    assert_eq!(world.leader.state().released(), [1]);
 }
 
 #[test]

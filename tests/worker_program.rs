@@ -348,9 +348,10 @@ fn second_signal_ends_a_worker_and_its_commands_at_once() {
 
 /// The guard of a worker: its one child.
 fn guard_of(program: &Program) -> String {
-    let children = format!("/proc/{0}/task/{0}/children", program.child.id());
+    let threads = format!("/proc/{}/task", program.child.id());
     until("the guard", || {
-        let children = fs::read_to_string(&children).unwrap();
+        let of = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("children")).ok();
+        let children: String = fs::read_dir(&threads).unwrap().flatten().filter_map(of).collect();
         children.split_whitespace().next().map(str::to_owned)
     })
 }

@@ -10,7 +10,6 @@
 #[expect(dead_code, reason = "shared with the tests of guards that die")]
 mod worker_world;
 
-use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -21,21 +20,17 @@ use raftq::replica::view::{Deaths, Notice};
 use raftq::types::{Fence, Incarnation, JobId, WorkerId};
 use raftq::wire::message::Code;
 use raftq::worker::clock::Moment;
-use raftq::worker::runner::{BuiltInConfig, StopReport, start};
+use raftq::worker::runner::{Config, Jobs, Runner};
 use rustix::process::Pid;
 
 use worker_world::{GRACE, Leader, Mood, PATIENCE, STANDING, State, World, lives};
 
 #[test]
-fn worker_started_announces_registers_and_sends_heartbeats() {
+fn worker_started_registers_and_sends_heartbeats() {
     let world = World::new("starts", 3, GRACE);
     world.until("three heartbeats", |state| state.heartbeats.len() >= 3);
     let state = world.leader.state();
     let incarnation = world.worker().incarnation();
-    assert_eq!(
-        state.said[..2],
-        [format!("announce {incarnation}"), format!("register {incarnation}")]
-    );
     let [registration] = state.registrations.as_slice() else { panic!("registers once") };
     assert_eq!((registration.slots, registration.gave_up), (3, None));
     assert_eq!(registration.serves, Serves::Commands);
@@ -47,7 +42,7 @@ fn worker_started_announces_registers_and_sends_heartbeats() {
 #[test]
 fn registration_unanswered_is_made_again_under_the_same_incarnation() {
     let register = Mood::Fails;
-    let state = State { register, deaf_announces: 2, ..State::default() };
+    let state = State { register, ..State::default() };
     let world = World::with("insists", 1, GRACE, state);
     world.begin(1, "echo early");
     world.until("four attempts", |state| state.registrations.len() >= 4);
@@ -65,12 +60,15 @@ fn registration_unanswered_is_made_again_under_the_same_incarnation() {
 fn registration_superseded_draws_a_new_incarnation() {
     let state = State { register: Mood::Supersedes, ..State::default() };
     let world = World::with("redraws", 1, GRACE, state);
-    world.until("a second start", |state| state.announced.len() >= 2);
+    world.until("a second start", |state| state.registrations.len() >= 2);
     world.leader.state().register = Mood::Answers;
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     let state = world.leader.state();
-    assert!(state.announced.is_sorted_by(|one, next| one < next), "each start is higher");
-    assert!(state.announced[1] > STANDING, "and above the one that was named");
+    assert!(
+        state.registrations.is_sorted_by(|one, next| one.incarnation < next.incarnation),
+        "each start is higher"
+    );
+    assert!(state.registrations[1].incarnation > STANDING, "and above the one that was named");
     assert!(
         state.registrations.iter().all(|it| it.gave_up.is_none()),
         "none of them held anything"
@@ -91,7 +89,7 @@ fn job_begun_is_reported_with_its_verdict() {
 
 #[test]
 fn start_void_again_and_again_is_not_repeated_without_a_pause() {
-    let state = State { heartbeat: Mood::Supersedes, ..State::default() };
+    let state = State { register: Mood::Supersedes, ..State::default() };
     let world = World::with("void", 1, GRACE, state);
     let start = Moment::now();
     world.until("eight starts", |state| state.registrations.len() >= 8);
@@ -290,13 +288,9 @@ fn worker_judged_lost_ends_its_commands_and_registers_anew() {
         let state = world.leader.state();
         let anew = &state.registrations[1];
         assert!(anew.gave_up == Some(former) && anew.incarnation > former);
-        assert_eq!(state.announced[1], anew.incarnation);
     }
-    let current = || world.leader.state().announced.last().copied();
-    world.until("a heartbeat of the new start", |state| {
-        state.heartbeats.last().map(|beat| beat.1) == state.announced.last().copied()
-    });
-    let incarnation = current().unwrap();
+    world.until("a heartbeat of the new start", State::newest_beats);
+    let incarnation = world.worker().incarnation();
     let late = world.assignment(2, "echo late >> log");
     world.tell(Notice::Begin { incarnation: former, assignment: late, deaths: Deaths::default() });
     let assignment = world.assignment(3, "echo anew >> log");
@@ -310,6 +304,7 @@ fn worker_without_a_leader_ends_its_commands_within_three_seconds_and_comes_back
     let world = World::new("leaderless", 2, GRACE);
     world.begin(1, "trap '' TERM; echo $$ > pid; sleep 600; :");
     let pid = world.pid_in("pid");
+    world.until("a heartbeat", State::newest_beats);
     let silent_from = {
         let mut state = world.leader.state();
         (state.register, state.heartbeat) = (Mood::Silent, Mood::Silent);
@@ -330,7 +325,7 @@ fn worker_without_a_leader_ends_its_commands_within_three_seconds_and_comes_back
     }
     world.until("it registers anew", |state| {
         state.registrations.last().is_some_and(|registration| registration.gave_up.is_some())
-            && state.heartbeats.last().map(|beat| beat.1) == state.announced.last().copied()
+            && state.newest_beats()
     });
     world.begin(2, "echo back");
     assert_eq!(world.reported(1)[0].verdict.output, "back\n");
@@ -345,7 +340,7 @@ fn report_of_work_done_goes_before_the_registration_that_would_undo_it() {
         (state.heartbeat, state.update) = (Mood::Silent, Mood::Fails);
     }
     world.begin(1, "echo done");
-    world.until("it has given up", |state| state.announced.len() == 2);
+    world.until("it has given up", |_| world.worker().incarnation() > Incarnation(1));
     world.leader.state().said.clear();
     {
         let mut state = world.leader.state();
@@ -363,13 +358,12 @@ fn stop_lets_commands_end_and_gives_back_what_waits() {
     world.begin(1, "echo $$ > pid; while [ ! -e go ]; do sleep 0.01; done; echo whole");
     world.pid_in("pid");
     world.begin(2, "echo never >> log");
-    let worker = world.worker.take().unwrap();
-    let stopping = task::spawn(worker.stop());
+    let stopping = world.stopping();
     world.until("what waits is given back", |state| state.released() == [2]);
     world.until("it says that it drains", |state| state.heartbeats.iter().any(|beat| beat.2));
     world.touch("go");
     let report = task::block_on(stopping);
-    assert_eq!(report, StopReport { ended: 1, released: 1, lost: 0, unreported: 0 });
+    assert_eq!(report, (1, 0));
     assert_eq!(world.reported(1)[0].verdict.output, "whole\n");
     assert_eq!(world.file("log"), "");
     assert_eq!(world.leader.state().said.last().unwrap(), "release 0 leaving true");
@@ -385,13 +379,12 @@ fn stop_ends_what_outlasts_the_grace_and_gives_it_back() {
     );
     let pids = [world.pid_in("deaf"), world.pid_in("kind")];
     let report = world.stop();
-    assert_eq!(report, StopReport { ended: 0, released: 2, lost: 0, unreported: 0 });
+    assert_eq!(report, (0, 2));
     assert!(!pids.into_iter().any(lives));
     assert_eq!(world.file("tidy"), "tidied\n");
     let state = world.leader.state();
     assert!(state.updates.is_empty(), "an attempt that was cut off is no verdict");
-    assert_eq!(state.released(), [1, 2]);
-    assert!(state.releases.last().unwrap().leaving);
+    assert!(state.has_left(), "{:?}", state.said);
 }
 
 #[test]
@@ -405,32 +398,12 @@ fn stop_without_a_leader_ends_within_its_bounds_and_leaves_nothing_running() {
     }
     let start = Moment::now();
     let report = world.stop();
-    assert_eq!(report, StopReport { ended: 0, released: 0, lost: 0, unreported: 1 });
+    assert_eq!(report, (0, 1));
     assert!(Moment::now().since(start) < Duration::from_secs(6));
     assert!(!lives(pid));
 }
 
-/// It has given up, and nobody has heard yet of the start that follows: what it held waits again at once.
-#[test]
-fn stop_between_two_starts_leaves_as_the_one_that_held_jobs() {
-    let mut world = World::new("between", 1, GRACE);
-    let former = world.worker().incarnation();
-    world.begin(1, "echo $$ > pid; exec sleep 600");
-    world.pid_in("pid");
-    {
-        let mut state = world.leader.state();
-        state.deaf_announces = usize::MAX;
-        state.heartbeat = Mood::Supersedes;
-    }
-    world.until("it has drawn another start", |_| world.worker().incarnation() > former);
-    assert_eq!(world.stop().unreported, 0);
-    let state = world.leader.state();
-    let [release] = state.releases.as_slice() else { panic!("{:?}", state.said) };
-    assert!(release.leaving && release.incarnation == former, "{:?}", state.said);
-    assert_eq!(state.registrations.len(), 1);
-}
-
-/// The same, when it has asked in vain to be registered anew, and knows that nobody heard it.
+/// It has given up, has asked in vain to be registered anew, and knows that nobody heard it.
 #[test]
 fn stop_after_registrations_that_nobody_heard_leaves_as_the_one_that_held_jobs() {
     let mut world = World::new("unheard", 1, GRACE);
@@ -443,7 +416,7 @@ fn stop_after_registrations_that_nobody_heard_leaves_as_the_one_that_held_jobs()
         state.register = Mood::Fails;
     }
     world.until("it asks to be registered", |state| state.registrations.len() > 1);
-    assert_eq!(world.stop().unreported, 0);
+    world.stop();
     let state = world.leader.state();
     let release = state.releases.last().unwrap();
     assert!(release.leaving && release.incarnation == former, "{:?}", state.said);
@@ -467,13 +440,12 @@ fn stop_while_it_registers_finds_out_and_leaves() {
     let state = State { register: Mood::Loses, ..State::default() };
     let mut world = World::with("midway", 1, GRACE, state);
     world.until("it asks to be registered", |state| !state.registrations.is_empty());
-    let worker = world.worker.take().unwrap();
-    let stopping = task::spawn(worker.stop());
+    let stopping = world.stopping();
     let asked = world.leader.state().registrations.len();
     world.until("it asks on", |state| state.registrations.len() > asked);
     assert!(world.leader.state().releases.is_empty());
     world.leader.state().register = Mood::Answers;
-    assert_eq!(task::block_on(stopping), StopReport::default());
+    assert_eq!(task::block_on(stopping), (0, 0));
     let state = world.leader.state();
     let release = state.releases.last().unwrap();
     assert!(release.leaving && release.incarnation == state.registrations[0].incarnation);
@@ -484,7 +456,7 @@ fn stop_of_an_idle_worker_is_quick() {
     let mut world = World::new("idle", 1, GRACE);
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     let start = Moment::now();
-    assert_eq!(world.stop(), StopReport::default());
+    assert_eq!(world.stop(), (0, 0));
     assert!(Moment::now().since(start) < Duration::from_secs(2));
 }
 
@@ -515,7 +487,7 @@ fn leader_changed_hears_at_once_that_the_worker_lives() {
 
 #[test]
 fn guard_that_cannot_be_started_is_told_at_once() {
-    let config = BuiltInConfig {
+    let config = Config {
         worker: WorkerId::new("node-1").unwrap(),
         slots: 1,
         tags: raftq::jobs::options::Tags::default(),
@@ -529,16 +501,15 @@ fn guard_that_cannot_be_started_is_told_at_once() {
         notes: None,
     };
     let (_notices, heard) = channel::bounded(1);
-    let reports = Arc::new(Leader::default());
-    let none = BuiltInConfig { slots: 0, ..config.clone() };
-    assert!(start(config, reports.clone(), Box::new(|_| true), heard.clone()).is_err());
-    assert!(start(none, reports, Box::new(|_| true), heard).is_err());
+    let start = |config| Runner::start(config, Jobs::Commands(heard.clone()), Leader::default());
+    assert!(start(Config { slots: 0, ..config.clone() }).is_err());
+    assert!(start(config).is_err());
 }
 
 #[test]
 fn guard_that_never_lives_makes_the_worker_drain() {
     // A program that ends at once, and so is no guard.
-    let config = BuiltInConfig {
+    let config = Config {
         worker: WorkerId::new("node-1").unwrap(),
         slots: 1,
         tags: raftq::jobs::options::Tags::default(),
@@ -553,7 +524,7 @@ fn guard_that_never_lives_makes_the_worker_drain() {
     };
     let (_notices, heard) = channel::bounded(1);
     let leader = Leader::default();
-    let worker = start(config, Arc::new(leader.clone()), Box::new(|_| true), heard).unwrap();
+    let worker = Runner::start(config, Jobs::Commands(heard), leader.clone()).unwrap();
     let start = Moment::now();
     while !leader.state().heartbeats.iter().any(|beat| beat.2) {
         assert!(Moment::now().since(start) < PATIENCE, "it takes jobs that it cannot run");

@@ -15,7 +15,6 @@ use std::time::Duration;
 use async_std::task;
 use raftq::replica::view::Deaths;
 use raftq::types::Fence;
-use raftq::worker::runner::StopReport;
 use rustix::process::{Signal, kill_process};
 
 use worker_world::{GRACE, Mood, World, lives};
@@ -36,10 +35,10 @@ fn stop_that_nobody_hears_is_told_by_the_next_start_before_it_registers() {
     world.begin(2, "echo $$ > long; exec sleep 600");
     let pids = [world.pid_in("pid"), world.pid_in("long")];
     nobody_answers(&world);
-    let stopping = task::spawn(world.worker.take().unwrap().stop());
+    let stopping = world.stopping();
     world.touch("go");
     let report = task::block_on(stopping);
-    assert_eq!((report.ended, report.lost), (1, 0));
+    assert_eq!(report, (0, 1));
     assert!(!pids.into_iter().any(lives));
 
     world.start_again();
@@ -83,7 +82,7 @@ fn stop_cut_off_is_told_by_the_next_start() {
     let former = world.worker().incarnation();
     world.begin(1, "echo $$ > pid; exec sleep 600");
     let pid = world.pid_in("pid");
-    let stopping = task::spawn(world.worker.take().unwrap().stop());
+    let stopping = world.stopping();
     world.until("it says that it drains", |state| state.heartbeats.iter().any(|beat| beat.2));
     world.until("it has written it down", |_| world.folder.join("worker").exists());
     let kept = std::fs::read(world.folder.join("worker")).unwrap();
@@ -109,10 +108,10 @@ fn command_ended_by_a_signal_shortly_before_a_stop_is_given_back() {
         let pid = world.pid_in("pid");
         kill_process(pid, Signal::TERM).unwrap();
         world.gone(pid);
-        assert_eq!(world.stop(), StopReport { ended: 0, released: 1, lost: 0, unreported: 0 });
+        assert_eq!(world.stop(), (0, 1));
         let state = world.leader.state();
         assert!(state.updates.is_empty(), "{name}: {:?}", state.updates);
-        assert_eq!(state.released(), [1]);
+        assert!(state.has_left());
     }
 }
 
@@ -123,15 +122,15 @@ fn command_ended_by_a_signal_during_a_stop_is_given_back_and_a_failure_is_report
     world.begin(2, "echo $$ > other; while [ ! -e go ]; do sleep 0.01; done; exit 7");
     let pid = world.pid_in("pid");
     world.pid_in("other");
-    let stopping = task::spawn(world.worker.take().unwrap().stop());
+    let stopping = world.stopping();
     world.until("it says that it drains", |state| state.heartbeats.iter().any(|beat| beat.2));
     kill_process(pid, Signal::TERM).unwrap();
     world.touch("go");
     let report = task::block_on(stopping);
-    assert_eq!(report, StopReport { ended: 1, released: 1, lost: 0, unreported: 0 });
+    assert_eq!(report, (1, 1));
     let state = world.leader.state();
     assert_eq!(state.reported()[0].verdict.exit_code, Some(7));
-    assert_eq!((state.reported().len(), state.released()), (1, vec![1]));
+    assert_eq!((state.reported().len(), state.has_left()), (1, true));
 }
 
 #[test]
@@ -151,7 +150,7 @@ fn jobs_are_given_back_only_once_the_leader_knows_that_none_are_taken() {
     world.pid_in("pid");
     world.begin(2, "echo never >> log");
     world.leader.state().heartbeat = Mood::Fails;
-    let stopping = task::spawn(world.worker.take().unwrap().stop());
+    let stopping = world.stopping();
     let beats = |state: &worker_world::State| state.heartbeats.iter().filter(|beat| beat.2).count();
     world.until("it says in vain that it drains", |state| beats(state) >= 3);
     assert!(world.leader.state().releases.is_empty());

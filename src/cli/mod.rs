@@ -33,7 +33,6 @@ pub mod dead;
 pub mod deadline;
 pub mod doctor;
 pub mod exec;
-mod exec_guard;
 pub mod exit;
 pub mod jobs;
 #[cfg(feature = "tls")]

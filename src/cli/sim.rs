@@ -194,7 +194,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report) -> [(&'static str, u64); 16] {
+fn figures(report: &Report) -> [(&'static str, u64); 17] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -211,6 +211,7 @@ fn figures(report: &Report) -> [(&'static str, u64); 16] {
         ("operations_checked", report.operations),
         ("cron_slots_fired", report.slots),
         ("changes_watched", report.watched),
+        ("commands_reported", report.commands),
         ("past_reads_repeated", report.reread),
     ]
 }

@@ -1,31 +1,31 @@
 //! The verb `worker`: run a worker that hands payloads to a command, and decide about workers that run.
 
-use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use futures::FutureExt;
 use futures::channel::oneshot;
-use futures::future::{Either, select};
 use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::cli::deadline::Deadline;
-use crate::cli::exec::{Exec, WORDS_BYTES_MAX, look_up};
+use crate::cli::exec::{ExecHost, WORDS_BYTES_MAX, look_up};
 use crate::cli::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::out::Out;
 use crate::cli::progress::Progress;
 use crate::cli::session::{Session, failure_of};
 use crate::cli::workers::{self, WorkersArgs};
-use crate::client::blocking::run_worker_or;
 use crate::client::duty::{StopReason, StopReport};
-use crate::client::worker::Worker;
+use crate::clock;
 use crate::forms::values;
 use crate::jobs::intake::Intake;
-use crate::jobs::job::{Serves, WORKER_SLOTS_MAX};
-use crate::types::{QueueName, Tag, WorkerId};
+use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::options::Tags;
+use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::WorkerView;
+use crate::worker::live::Live;
+use crate::worker::runner::{Config, Jobs, Runner};
 
 /// Time between two looks of `drain --wait`.
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
@@ -245,6 +245,12 @@ fn check(args: &WorkerArgs) -> Result<(), Failure> {
     let bytes: usize = args.exec.iter().map(|word| word.len() + 8).sum();
     let fault = if args.queues.is_empty() {
         "a worker needs a queue: --queue Q".into()
+    } else if args.queues.len() > WORKER_QUEUES_MAX {
+        format!("{} queues for one worker; at most {WORKER_QUEUES_MAX}", args.queues.len())
+    } else if args.queues.iter().collect::<BTreeSet<_>>().len() < args.queues.len() {
+        "a queue is named twice: name each once".into()
+    } else if let Some(fault) = Tags::new(args.tags.iter().cloned()).fault() {
+        fault
     } else if args.exec.first().is_none_or(String::is_empty) {
         "a worker needs a command for its jobs, as its last option: --exec CMD ARG...".into()
     } else if args.exec.iter().any(|word| word.contains('\0')) {
@@ -267,72 +273,42 @@ fn work(args: &WorkerArgs, session: &Session) -> Outcome {
     let cannot =
         |why: String| Failure::new(Exit::Failure, format!("the worker cannot start: {why}"));
     let (first, second) = signals().map_err(cannot)?;
-    let addrs = session.target().addrs.join(",");
-    let first = first.shared();
-    let exec = Exec::start(args.exec.clone(), args.slots, &addrs, first.clone(), args.verbose);
-    let (exec, losses) = exec.map_err(|error| cannot(format!("its guard does not: {error}")))?;
-    let name = match &args.name {
-        Some(name) => name.to_string(),
-        None => format!("worker-{:016x}", fastrand::u64(..)),
+    let name = args.name.clone().unwrap_or_else(|| {
+        WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("letters and digits")
+    });
+    let config = Config {
+        worker: name.clone(),
+        slots: args.slots,
+        tags: Tags::new(args.tags.iter().cloned()),
+        guard: std::env::current_exe().map_err(|error| cannot(error.to_string()))?,
+        guard_args: vec!["guard".into(), "--addrs".into(), session.target().addrs.join(",")],
+        adopts: true,
+        grace: args.grace,
+        first: Incarnation::first(clock::wall(), fastrand::u64(..)),
+        seed: fastrand::u64(..),
+        live: Live::default(),
+        notes: None,
     };
-    let mut worker = Worker::new(session.async_client())
-        .name(&name)
-        .slots(args.slots)
-        .grace(args.grace)
-        .on_lease(exec.lease_hook());
-    for queue in &args.queues {
-        worker = worker.serve(queue.as_str(), exec.handler());
-    }
-    for tag in &args.tags {
-        worker = worker.tag(tag.as_str());
-    }
+    let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
+    let runner =
+        Runner::start(config, jobs, ExecHost::new(session.async_client().clone(), args.verbose))
+            .map_err(|error| cannot(format!("its guard does not: {error}")))?;
     let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
     narrate(&format!(
         "raftq: worker {name} takes payloads of {}, {} at once; SIGTERM ends it gently",
         queues.join(", "),
         args.slots
     ));
-    let not_replaced = OnceCell::new();
-    let shutdown = async {
-        // Never sent only if the thread of the signals is gone, and with it the way to end gently.
-        if let Either::Right((Ok(why), _)) = select(first, losses.not_replaced).await {
-            let _only_once = not_replaced.set(why).is_err();
-        }
-    };
-    // What ends it at once: the second signal, or the death of the guard. Dropped, the worker tells nobody, as if it
-    // had been killed, and its commands end with the guard.
-    let death = exec.clone().look_after(losses.died).boxed();
-    let report = match run_worker_or(worker, shutdown, select(second, death)) {
-        Ok(report) => {
-            report.map_err(|error| failure_of(&error, Effect::Reads, session.target()))?
-        }
-        Err(Either::Left((signal, _))) => {
+    match runner.wait(first, second) {
+        Ok(report) => ended(name.as_str(), &report, session),
+        // It tells nobody, as if it had been killed, and its commands end with the guard.
+        Err(signal) => {
             narrate(
                 "raftq: a second signal: ending at once; its jobs are given to others in about 3 s",
             );
-            return Ok(match signal {
-                Ok(SIGINT) => Exit::Interrupted,
-                Ok(_) | Err(_) => Exit::Terminated,
-            });
+            Ok(if signal == Ok(SIGINT) { Exit::Interrupted } else { Exit::Terminated })
         }
-        Err(Either::Right((how, _))) => {
-            return Err(Failure::new(
-                Exit::Failure,
-                format!(
-                    "the guard of the commands has died ({how}), and they with it; so the worker ends"
-                ),
-            ));
-        }
-    };
-    drop(exec);
-    if let Some(why) = not_replaced.get() {
-        let text = format!(
-            "the guard of the commands stood still and was ended, and no other starts ({why}); so the worker ends, and \
-             its jobs are given back"
-        );
-        return Err(Failure::new(Exit::Failure, text));
     }
-    ended(&name, &report, session)
 }
 
 /// Says how the worker ended.
@@ -379,8 +355,7 @@ fn signals() -> Result<(oneshot::Receiver<i32>, oneshot::Receiver<i32>), String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::options::Tags;
-    use crate::types::{Incarnation, Millis};
+    use crate::types::Millis;
 
     #[test]
     fn drained_worker_has_nothing_left_once_it_has_ended() {

@@ -1,9 +1,8 @@
 //! The one clock room of the client library: a monotonic clock, and the wall clock for job ids.
 
 use std::future::Future;
-use std::sync::OnceLock;
 use std::task::Poll;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_std::future::timeout;
 use async_std::task;
@@ -11,14 +10,30 @@ use async_std::task;
 use crate::client::moment::Moment;
 use crate::types::Millis;
 
-static START: OnceLock<Instant> = OnceLock::new();
+impl Moment {
+    /// Reads the clock. On Linux all processes share it, and it goes on while the machine is suspended, as the leader's
+    /// does elsewhere: a lease that ran out meanwhile is over.
+    #[must_use]
+    pub fn now() -> Self {
+        now()
+    }
+}
 
-/// Reads the monotonic clock. It stands still while the machine sleeps.
+/// Reads the monotonic clock.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+#[must_use]
+pub(crate) fn now() -> Moment {
+    let since_boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    Moment(0).after(Duration::try_from(since_boot).unwrap_or_default())
+}
+
+/// Reads the monotonic clock. Whether it counts a suspend is up to the system.
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "this is the client's clock room")]
 pub(crate) fn now() -> Moment {
-    let elapsed = START.get_or_init(Instant::now).elapsed();
-    Moment(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
+    static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
+    Moment(0).after(START.get_or_init(std::time::Instant::now).elapsed())
 }
 
 /// Counts whole milliseconds, at least one of what is not nothing.

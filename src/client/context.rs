@@ -1,12 +1,14 @@
 //! What a handler knows of the attempt it runs, and what it can say about it while it runs.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::channel::{mpsc, oneshot};
 use futures::future::{FutureExt, Shared};
 
+use crate::client::clock;
+use crate::client::moment::Moment;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
 use crate::jobs::job::{Assignment, Status};
 use crate::types::{Fence, JobId, QueueName};
@@ -58,19 +60,38 @@ pub(crate) struct Said {
     pub(crate) more: Duration,
 }
 
+/// The end of a worker's lease, as its handlers see it. They may be the first to run after the process was frozen, or
+/// the machine suspended.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Lease(Arc<AtomicU64>);
+
+impl Lease {
+    pub(crate) fn set(&self, end: Moment) {
+        self.0.store(end.0, Ordering::Release);
+    }
+
+    fn is_over(&self) -> bool {
+        clock::now().0 >= self.0.load(Ordering::Acquire)
+    }
+}
+
 /// What a handler and its worker share.
 #[derive(Debug)]
 struct Ties {
     /// [`Abandoned`], once it is; 0 before.
     abandoned: AtomicU8,
-    /// Whether nobody else is given the job before what its handler has started has ended.
-    may_linger: AtomicBool,
+    lease: Lease,
     /// What was said, and how the worker is woken to hear it. There is room for one call to wake, and a second
     /// one says nothing new.
     said: Mutex<(Said, mpsc::Sender<()>)>,
 }
 
 impl Ties {
+    fn abandon(&self, why: Abandoned) {
+        let (is_new, not) = (Ordering::AcqRel, Ordering::Acquire);
+        let _was_before = self.abandoned.compare_exchange(0, why.code(), is_new, not).is_err();
+    }
+
     fn said(&self) -> MutexGuard<'_, (Said, mpsc::Sender<()>)> {
         self.said.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -110,24 +131,26 @@ impl Hold {
         std::mem::take(&mut self.ties.said().0)
     }
 
-    /// Says that what the handler has started elsewhere may take its time to end, once this lets go of it.
-    pub(crate) fn let_linger(&self) {
-        self.ties.may_linger.store(true, Ordering::Release);
+    /// Tells whether the handler was told that its attempt is abandoned.
+    pub(crate) fn is_let_go(&self) -> bool {
+        self.ties.abandoned.load(Ordering::Acquire) != 0
     }
 
     /// Lets go of the attempt: what its handler returns does not count any more. Only the first reason stays.
     pub(crate) fn let_go(&self, why: Abandoned) {
-        let (is_new, not) = (Ordering::AcqRel, Ordering::Acquire);
-        let _was_before = self.ties.abandoned.compare_exchange(0, why.code(), is_new, not).is_err();
+        self.ties.abandon(why);
     }
 }
 
 impl Context {
     /// Makes both ends for an assignment; `wake` is how the worker hears that there is something to take.
-    pub(crate) fn new(assignment: &Assignment, wake: mpsc::Sender<()>) -> (Self, Hold) {
+    pub(crate) fn new(
+        assignment: &Assignment,
+        lease: Lease,
+        wake: mpsc::Sender<()>,
+    ) -> (Self, Hold) {
         let said = Mutex::new((Said::default(), wake));
-        let (abandoned, may_linger) = (AtomicU8::new(0), AtomicBool::new(false));
-        let ties = Arc::new(Ties { abandoned, may_linger, said });
+        let ties = Arc::new(Ties { abandoned: AtomicU8::new(0), lease, said });
         let (sender, over) = oneshot::channel();
         let hold = Hold { ties: Arc::clone(&ties), _over: sender };
         let context = Self {
@@ -197,6 +220,9 @@ impl Context {
     /// Says why, if it is.
     #[must_use]
     pub fn why_abandoned(&self) -> Option<Abandoned> {
+        if self.ties.lease.is_over() {
+            self.ties.abandon(Abandoned::TakenAway);
+        }
         Abandoned::from_code(self.ties.abandoned.load(Ordering::Acquire))
     }
 
@@ -204,12 +230,6 @@ impl Context {
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.why_abandoned() == Some(Abandoned::Cancelled)
-    }
-
-    /// Tells, once it is abandoned, whether what it has started elsewhere may take its time to end.
-    #[cfg(feature = "server")]
-    pub(crate) fn may_linger(&self) -> bool {
-        self.ties.may_linger.load(Ordering::Acquire)
     }
 
     /// Waits until the job is not this attempt's any more, and says why. An async handler is dropped at that
@@ -240,7 +260,9 @@ mod tests {
             setup: None,
             clean: false,
         };
-        let (context, hold) = Context::new(&assignment, wake);
+        let lease = Lease::default();
+        lease.set(Moment::NEVER);
+        let (context, hold) = Context::new(&assignment, lease, wake);
         (context, hold, woken)
     }
 
@@ -255,6 +277,16 @@ mod tests {
         let (percent, note) = said.progress.unwrap();
         assert_eq!((percent, note.len(), said.more), (100, 256, Duration::from_secs(200)));
         assert!(hold.take_said().progress.is_none());
+    }
+
+    #[test]
+    fn handler_that_wakes_after_the_lease_knows_it_before_its_worker_does() {
+        let (context, hold, _woken) = context();
+        assert!(!context.is_abandoned() && !hold.is_let_go());
+        context.ties.lease.set(clock::now());
+        assert_eq!(context.why_abandoned(), Some(Abandoned::TakenAway));
+        context.ties.lease.set(Moment::NEVER);
+        assert!(context.is_abandoned() && hold.is_let_go(), "a late answer does not take it back");
     }
 
     #[test]

@@ -18,21 +18,8 @@ use crate::jobs::layout::Layout;
 use crate::types::QueueName;
 use crate::wire::refusal::cut;
 
-/// How an attempt ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    /// It completed or failed.
-    Verdict(Verdict),
-    /// That says nothing about the job: it is given back, and no attempt is used up.
-    #[cfg(feature = "server")]
-    GivenBack,
-    /// The worker had no right to run it, nor anything else, and everything has been ended.
-    #[cfg(feature = "server")]
-    RightLost,
-}
-
 /// A handler of any kind: what it comes to is how its attempt ended.
-pub(crate) type Handler = Arc<dyn Fn(Context, Bytes) -> BoxFuture<'static, End> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Context, Bytes) -> BoxFuture<'static, Verdict> + Send + Sync>;
 
 /// One handler for each queue.
 pub(crate) type Handlers = BTreeMap<QueueName, Handler>;
@@ -47,7 +34,6 @@ where
 {
     Arc::new(move |context, payload| {
         // The handler itself may panic before it returns its future.
-        let verdict = |handled| End::Verdict(verdict(handled));
         match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
             Ok(future) => AssertUnwindSafe(future)
                 .catch_unwind()
@@ -73,11 +59,11 @@ where
     Arc::new(move |context, payload| {
         let handler = Arc::clone(&handler);
         task::spawn_blocking(move || {
-            End::Verdict(match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
+            match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(Ok(output.into())),
                 Ok(Err(error)) => verdict(Err(error.to_string())),
                 Err(panic) => verdict(Err(panic_text(panic.as_ref()))),
-            })
+            }
         })
         .boxed()
     })
@@ -88,13 +74,13 @@ pub(crate) fn run(
     handlers: &Handlers,
     context: Context,
     assignment: Assignment,
-) -> BoxFuture<'static, End> {
+) -> BoxFuture<'static, Verdict> {
     let why = match (handlers.get(&assignment.queue), assignment.body) {
         (Some(handler), Body::Payload(payload)) => return handler(context, payload),
         (Some(_), Body::Command(_)) => "this worker runs no commands".into(),
         (None, _) => format!("this worker has no handler for the queue {}", assignment.queue),
     };
-    futures::future::ready(End::Verdict(verdict(Err(why)))).boxed()
+    futures::future::ready(verdict(Err(why))).boxed()
 }
 
 /// Makes what a handler returned a report within its bounds: its output is the job's result, all of it. One that is
@@ -145,11 +131,9 @@ mod tests {
     fn handle(handler: Handler, body: Body) -> Verdict {
         let handlers = Handlers::from([(QueueName::new("mail").unwrap(), handler)]);
         let assignment = assignment(body);
-        let (context, _hold) = Context::new(&assignment, futures::channel::mpsc::channel(1).0);
-        match task::block_on(run(&handlers, context, assignment)) {
-            End::Verdict(verdict) => verdict,
-            end @ (End::GivenBack | End::RightLost) => panic!("{end:?}"),
-        }
+        let (context, _hold) =
+            Context::new(&assignment, Default::default(), futures::channel::mpsc::channel(1).0);
+        task::block_on(run(&handlers, context, assignment))
     }
 
     #[test]

@@ -110,5 +110,6 @@ pub mod one_request;
 pub mod output;
 mod pool;
 pub mod reads;
+pub(crate) mod retry;
 pub mod watch;
 pub mod worker;

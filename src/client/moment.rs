@@ -2,11 +2,22 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 /// Milliseconds on a monotonic clock, from an arbitrary beginning.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Moment(pub u64);
 
 impl Moment {
+    /// The end of time.
+    pub(crate) const NEVER: Self = Self(u64::MAX);
+
+    /// Returns the moment `span` before this one, or the beginning.
+    pub(crate) fn before(self, span: Duration) -> Self {
+        Self(self.0.saturating_sub(Self(0).after(span).0))
+    }
+
     /// Returns the moment `span` after this one; what is too far away is the end of time.
     #[must_use]
     pub fn after(self, span: Duration) -> Self {

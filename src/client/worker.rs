@@ -8,18 +8,18 @@ use std::time::Duration;
 use async_std::task;
 use bytes::Bytes;
 use futures::channel::mpsc;
-use futures::future::{AbortHandle, BoxFuture, abortable};
+use futures::future::{AbortHandle, BoxFuture, Fuse, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use crate::client::client::{CallOptions, Client};
 use crate::client::clock;
-use crate::client::context::{Abandoned, Context, Hold};
-use crate::client::duty::{Ask, Duty, Order, StopReport, Timing};
+use crate::client::context::{Abandoned, Context, Hold, Lease};
+use crate::client::duty::{Ask, Duty, Order, Profile, Runs, Source, StopReport, Timing};
 use crate::client::error::Error;
-use crate::client::handler::{End, Handler, Handlers, of_async, of_blocking, run};
+use crate::client::handler::{Handler, Handlers, of_async, of_blocking, run};
 use crate::client::moment::Moment;
-use crate::jobs::job::{Assignment, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::job::{Assignment, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::Reply;
@@ -30,9 +30,9 @@ pub const SLOTS: u32 = 4;
 /// How long handlers may go on once a worker is asked to stop, unless told otherwise.
 pub const GRACE: Duration = Duration::from_secs(10);
 
-/// The shortest time from one look at what is due to the next: what is due may have to wait for
-/// something else, whose coming wakes the worker sooner.
-const TURN_MIN: Duration = Duration::from_millis(5);
+/// How often it looks at the clock while handlers run: timers do not count the time in which the machine is suspended, and
+/// the lease does.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A worker in the making, then run by [`Worker::run_until`].
 ///
@@ -49,13 +49,8 @@ pub struct Worker {
     slots: u32,
     grace: Duration,
     timing: Timing,
-    lease: Option<LeaseHook>,
     fault: Option<String>,
 }
-
-/// Called when the time until which the worker may run jobs has changed, with what tells how long that is from
-/// now on; zero: no longer.
-pub(crate) type LeaseHook = Box<dyn Fn(&dyn Fn() -> Duration) + Send>;
 
 impl fmt::Debug for Worker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,7 +75,6 @@ impl Worker {
             slots: SLOTS,
             grace: GRACE,
             timing: Timing::default(),
-            lease: None,
             fault: None,
         }
     }
@@ -122,7 +116,7 @@ impl Worker {
     }
 
     /// Serves a queue with a handler of any kind.
-    pub(crate) fn serve(mut self, queue: &str, handler: Handler) -> Self {
+    fn serve(mut self, queue: &str, handler: Handler) -> Self {
         match QueueName::new(queue) {
             Ok(name) => {
                 if self.handlers.insert(name, handler).is_some() {
@@ -166,15 +160,6 @@ impl Worker {
         self
     }
 
-    /// Has somebody told how long jobs may run, who ends them should this process stand still, and when they take
-    /// longer than they may. Handlers are not dropped then, but hear that they are abandoned, and return once what they
-    /// have started has ended: until then their places are taken.
-    #[cfg(feature = "server")]
-    pub(crate) fn on_lease(mut self, hook: LeaseHook) -> Self {
-        self.lease = Some(hook);
-        self
-    }
-
     fn wrong(&mut self, fault: String) {
         self.fault.get_or_insert(fault);
     }
@@ -212,13 +197,17 @@ impl Worker {
     /// [`Error::Invalid`] if what was set cannot be right: two handlers for a queue, no queue, no slots.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
         let worker = self.check()?;
-        let queues = self.handlers.keys().cloned().collect();
-        let (seed, random) = (fastrand::u64(..), fastrand::u64(..));
-        let first = Incarnation::first(clock::wall(), random);
-        let duty = Duty::new(worker, first, queues, self.slots, self.timing, self.grace, seed)
-            .with_tags(Tags::new(self.tags));
-        #[cfg(feature = "server")]
-        let duty = if self.lease.is_some() { duty.with_slow_ends() } else { duty };
+        let profile = Profile {
+            worker,
+            serves: Serves::Payloads(self.handlers.keys().cloned().collect()),
+            tags: Tags::new(self.tags),
+            slots: self.slots,
+            source: Source::LongPoll,
+            runs: Runs::Handlers,
+            timing: self.timing,
+        };
+        let first = Incarnation::first(clock::wall(), fastrand::u64(..));
+        let duty = Duty::new(profile, first, fastrand::u64(..));
         let (ended, endings) = mpsc::unbounded();
         let client = self.client.clone();
         let (wake, woken) = mpsc::channel(1);
@@ -228,7 +217,8 @@ impl Worker {
             running: BTreeMap::new(),
             ended,
             wake,
-            lease: self.lease,
+            lease: Lease::default(),
+            grace: self.grace,
         };
         let report = shift.work(duty, endings, woken, shutdown).await;
         self.client.close().await;
@@ -242,17 +232,14 @@ type Calling = BoxFuture<'static, (Ask, Result<Reply, Error>)>;
 /// The handler of one attempt.
 struct Running {
     abort: AbortHandle,
-    /// Until it is abandoned.
-    hold: Option<Hold>,
+    hold: Hold,
 }
 
 impl Drop for Running {
     /// An attempt that is let go is over, also when the whole worker is dropped. (Of one that has ended,
     /// there is nothing left to abort.)
     fn drop(&mut self) {
-        if let Some(hold) = &self.hold {
-            hold.let_go(Abandoned::TakenAway);
-        }
+        self.hold.let_go(Abandoned::TakenAway);
         self.abort.abort();
     }
 }
@@ -263,26 +250,27 @@ struct Shift {
     handlers: Handlers,
     running: BTreeMap<Fence, Running>,
     /// How handlers tell that they ended; bounded by how many run.
-    ended: mpsc::UnboundedSender<(Fence, End)>,
+    ended: mpsc::UnboundedSender<(Fence, Verdict)>,
     /// How handlers tell that they have something to say.
     wake: mpsc::Sender<()>,
-    lease: Option<LeaseHook>,
+    lease: Lease,
+    grace: Duration,
 }
 
 impl Shift {
     async fn work(
         mut self,
         mut duty: Duty,
-        mut endings: mpsc::UnboundedReceiver<(Fence, End)>,
+        mut endings: mpsc::UnboundedReceiver<(Fence, Verdict)>,
         mut woken: mpsc::Receiver<()>,
         shutdown: impl Future<Output = ()>,
     ) -> StopReport {
         let mut calls: FuturesUnordered<Calling> = FuturesUnordered::new();
         let mut shutdown = std::pin::pin!(shutdown.fuse());
-        // Set anew only when it is to end at another time.
-        let (mut timer, mut timer_at) = (task::sleep(TURN_MIN).boxed().fuse(), Moment(0));
-        let mut lease = None;
+        // Set anew only when it is to end sooner: a step that comes early costs less than a timer for each.
+        let (mut timer, mut timer_at) = (Fuse::terminated(), Moment::NEVER);
         loop {
+            self.lease.set(duty.lease().unwrap_or_default());
             for order in duty.step(clock::now()) {
                 match order {
                     Order::Call { ask, request, timeout } => {
@@ -293,20 +281,17 @@ impl Shift {
                         );
                     }
                     Order::Start(assignment) => self.start(assignment),
-                    Order::Abandon(fence, why) => self.abandon(fence, why, duty.may_linger(why)),
+                    Order::Abandon(fence, why) => self.abandon(fence, why),
                 }
-            }
-            if let Some(hook) = &self.lease
-                && lease != duty.lease()
-            {
-                lease = duty.lease();
-                hook(&|| lease.map_or(Duration::ZERO, |end| end.since(clock::now())));
             }
             if let Some(report) = duty.ended_with() {
                 return report;
             }
-            let wake_at = duty.wake_at().max(clock::now().after(TURN_MIN));
-            if wake_at != timer_at {
+            let wake_at = match self.running.is_empty() {
+                true => duty.wake_at(),
+                false => duty.wake_at().min(clock::now().after(LOOK_EVERY)),
+            };
+            if wake_at < timer_at {
                 timer = clock::sleep_until(wake_at).boxed().fuse();
                 timer_at = wake_at;
             }
@@ -316,15 +301,12 @@ impl Shift {
                     let now = clock::now();
                     // All that have ended go into one report.
                     let mut next = Some(first);
-                    while let Some((fence, end)) = next {
+                    while let Some((fence, verdict)) = next {
                         self.hear_out(fence, &mut duty, now);
-                        self.running.remove(&fence);
-                        match end {
-                            End::Verdict(verdict) => duty.ended(fence, verdict, now),
-                            #[cfg(feature = "server")]
-                            End::GivenBack => duty.gave_back(fence),
-                            #[cfg(feature = "server")]
-                            End::RightLost => duty.lost_its_right(fence, now),
+                        match self.running.remove(&fence) {
+                            // It has seen the lease run out, and may have left its work undone.
+                            Some(running) if running.hold.is_let_go() => duty.gave_back(fence),
+                            Some(_) | None => duty.ended(fence, verdict, now),
                         }
                         next = endings.next().now_or_never().flatten();
                     }
@@ -336,16 +318,15 @@ impl Shift {
                         self.hear_out(fence, &mut duty, now);
                     }
                 }
-                () = shutdown => duty.stop(clock::now()),
-                () = timer => timer_at = Moment(0),
+                () = shutdown => duty.stop(clock::now().after(self.grace)),
+                () = timer => timer_at = Moment::NEVER,
             }
         }
     }
 
     /// Passes on what a handler has said.
     fn hear_out(&self, fence: Fence, duty: &mut Duty, now: Moment) {
-        let hold = self.running.get(&fence).and_then(|running| running.hold.as_ref());
-        let Some(said) = hold.map(Hold::take_said) else { return };
+        let Some(said) = self.running.get(&fence).map(|it| it.hold.take_said()) else { return };
         if said.more > Duration::ZERO {
             duty.extend(fence, said.more);
         }
@@ -354,30 +335,23 @@ impl Shift {
         }
     }
 
-    /// Lets go of an attempt. Its handler is dropped, unless it has something to end elsewhere.
-    fn abandon(&mut self, fence: Fence, why: Abandoned, may_linger: bool) {
-        let hold = self.running.get_mut(&fence).and_then(|running| running.hold.take());
-        if let Some(hold) = hold {
-            if may_linger {
-                hold.let_linger();
-            }
-            hold.let_go(why);
-        }
-        if self.lease.is_none() {
-            self.running.remove(&fence);
+    /// Lets go of an attempt, and drops its handler.
+    fn abandon(&mut self, fence: Fence, why: Abandoned) {
+        if let Some(running) = self.running.remove(&fence) {
+            running.hold.let_go(why);
         }
     }
 
     /// Runs the handler in a task of its own, so that the worker's duties never wait for it.
     fn start(&mut self, assignment: Assignment) {
         let fence = assignment.fence;
-        let (context, hold) = Context::new(&assignment, self.wake.clone());
+        let (context, hold) = Context::new(&assignment, self.lease.clone(), self.wake.clone());
         let (handling, abort) = abortable(run(&self.handlers, context, assignment));
         let ended = self.ended.clone();
-        self.running.insert(fence, Running { abort, hold: Some(hold) });
+        self.running.insert(fence, Running { abort, hold });
         task::spawn(async move {
-            if let Ok(end) = handling.await {
-                let _nobody_asks = ended.unbounded_send((fence, end)).is_err();
+            if let Ok(verdict) = handling.await {
+                let _nobody_asks = ended.unbounded_send((fence, verdict)).is_err();
             }
         });
     }

@@ -4,15 +4,15 @@
 //! - `memory`: how much memory there is, and what is left of it;
 //! - `thread`: the Raft thread's loop;
 //! - `turn_slot`: where it leaves its state, so that others can run a turn inline;
-//! - `snapshots`, `reports`, `outputs`: what the sockets and the built-in worker need of the rest;
+//! - `snapshots`, `host`, `outputs`: what the sockets and the built-in worker need of the rest;
 //! - `process`: start, signals, stop; `stop`: why it ended by itself.
 
 pub mod config;
 mod files;
+pub(crate) mod host;
 pub mod memory;
 mod outputs;
 pub mod process;
-mod reports;
 pub(crate) mod snapshots;
 pub mod stop;
 mod thread;

@@ -17,7 +17,7 @@ use crate::clock;
 use crate::dial::plain::OrPlain;
 use crate::dial::tls::Connector;
 use crate::net::auth::{Auth, Trust};
-use crate::net::inbox::{Ask, Inbox, lanes};
+use crate::net::inbox::lanes;
 use crate::net::local_socket::LocalSocket;
 use crate::net::metrics::Metrics;
 use crate::net::printed::Outputs;
@@ -26,9 +26,9 @@ use crate::net::shared::{Info, Leaders, NetConfig, Patience, Shared, ViewCell, W
 use crate::net::tls::{CA, CERTIFICATE, Tls};
 use crate::node::config::{Config, peers_text};
 use crate::node::files;
+use crate::node::host::NodeHost;
 use crate::node::memory::{self, Lookout};
 use crate::node::outputs::LiveOutputs;
-use crate::node::reports::ClientReports;
 use crate::node::snapshots::{Files, load};
 use crate::node::stop::Stop;
 use crate::node::thread::{Control, RaftThread};
@@ -47,7 +47,7 @@ use crate::web::site::{Pages, SiteConfig};
 use crate::worker::huge_pages;
 use crate::worker::live::Live;
 use crate::worker::remains::end_survivors;
-use crate::worker::runner::{BuiltIn, BuiltInConfig, start};
+use crate::worker::runner::{self, Jobs, Runner};
 
 /// Notices for the built-in worker that wait, at most; past it the worker is told all it holds again.
 const NOTICES_MAX: usize = 4096;
@@ -161,7 +161,7 @@ struct Node {
     /// The Raft thread's last word; the channel closes with the thread.
     ended: Receiver<Result<(), Stop>>,
     signals: Receiver<i32>,
-    worker: Option<BuiltIn>,
+    worker: Option<Runner>,
     _socket: Option<LocalSocket>,
 }
 
@@ -231,7 +231,7 @@ impl Node {
         let shared = Arc::new(Shared {
             leaders: Leaders::default(),
             view: ViewCell::new(view),
-            inbox: inbox.clone(),
+            inbox,
             clock: clock::ticks,
             wall: clock::wall,
             snapshots: Arc::new(Files(storage.snapshots())),
@@ -260,8 +260,7 @@ impl Node {
             notices: (config.slots > 0).then_some(notices),
         };
         let ended = spawn_raft(raft_thread)?;
-        let worker =
-            start_worker(&config, connector, inbox, Arc::clone(&shared), notices_out, live)?;
+        let worker = start_worker(&config, connector, Arc::clone(&shared), notices_out, live)?;
         let socket = open_socket(&config.data, &net);
         log::info!("node {} listens on {}", config.id, config.listen);
         Ok(Self { config, _socket: socket, net, shared, control, ended, signals, worker })
@@ -291,7 +290,7 @@ impl Node {
         let stopper = std::thread::Builder::new().name("stop".into()).spawn(move || {
             if let Some(worker) = worker {
                 let report = block_on(worker.stop());
-                log::info!("the built-in worker has stopped: {report:?}");
+                log::info!("the built-in worker has stopped, after {} jobs", report.finished);
             }
             drop(done);
         });
@@ -418,11 +417,10 @@ fn open_socket(data: &Path, net: &Net) -> Option<LocalSocket> {
 fn start_worker(
     config: &Config,
     tls: Option<Connector>,
-    inbox: Inbox,
     shared: Arc<Shared>,
     notices: channel::Receiver<Notice>,
     live: Live,
-) -> Result<Option<BuiltIn>, String> {
+) -> Result<Option<Runner>, String> {
     if config.slots == 0 {
         end_survivors(&config.data);
         return Ok(None);
@@ -434,10 +432,6 @@ fn start_worker(
         .encryption(tls)
         .build()
         .map_err(|error| error.to_string())?;
-    let announced = worker.clone();
-    let announce = move |incarnation: Incarnation| {
-        inbox.ask(Ask::LocalWorker { worker: announced.clone(), incarnation }).is_ok()
-    };
     let guard = std::env::current_exe().map_err(|error| format!("cannot find myself: {error}"))?;
     let addrs: Vec<String> = config.peers_sorted().into_iter().map(|(_, addr)| addr).collect();
     let mut guard_args = vec!["guard".into(), "--addrs".into(), addrs.join(",")];
@@ -451,7 +445,7 @@ fn start_worker(
         let files = [CA, CERTIFICATE].map(|name| dir.join(name).display().to_string());
         guard_args.extend(["--certificates".into()].into_iter().chain(files));
     }
-    let built_in = BuiltInConfig {
+    let built_in = runner::Config {
         worker,
         slots: config.slots,
         tags: config.tags.clone(),
@@ -464,7 +458,7 @@ fn start_worker(
         live,
         notes: Some(config.data.clone()),
     };
-    start(built_in, Arc::new(ClientReports { client, shared }), Box::new(announce), notices)
+    Runner::start(built_in, Jobs::Commands(notices), NodeHost { client, shared })
         .map(Some)
         .map_err(|error| format!("cannot start the built-in worker: {error}"))
 }

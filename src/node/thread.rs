@@ -110,6 +110,8 @@ struct Loop {
     was_ready: bool,
     /// A notice did not fit: the worker is told all it holds again.
     resync: bool,
+    /// Until it is, it is told nothing else: it takes its jobs in the order of their fencing tokens.
+    has_gap: bool,
     discard: Sender<Machine>,
     /// The keys that sessions know.
     keys: Arc<Keys>,
@@ -143,6 +145,7 @@ impl RaftThread {
             logged_leader: None,
             was_ready: false,
             resync: false,
+            has_gap: false,
             discard,
             keys: Arc::clone(self.replica.machine().keys()),
             failed: None,
@@ -335,10 +338,11 @@ impl RaftThread {
             }
         }
         for notice in notices {
-            if let Some(notices) = &self.notices
+            state.has_gap &= !matches!(notice, Notice::Held { .. });
+            if let Some(notices) = self.notices.as_ref().filter(|_| !state.has_gap)
                 && notices.try_send(notice).is_err()
             {
-                state.resync = true;
+                (state.resync, state.has_gap) = (true, true);
             }
         }
         ReplyTo::answer_all(output.answers);

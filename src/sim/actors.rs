@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use crate::replica::view::Notice;
+use crate::replica::view::{Notice, View};
 use crate::sim::calling::{Sending, Up};
 use crate::sim::checks::Checks;
 use crate::sim::client::{Client, Pace};
@@ -49,6 +49,9 @@ impl Actors {
         let pace = Pace::draw(rng);
         let clients = rng.u64(2..6);
         let workers = rng.u64(3..10);
+        // In some worlds each node has a worker of its own.
+        let last = if rng.u32(0..4) == 0 { 3 * nodes } else { 0 };
+        let numbers = (0..workers).chain((workers..=last).filter(|n| n.is_multiple_of(3)));
         Self {
             clients: (0..clients).map(|n| Client::new(n, rng.u64(..), nodes, pace)).collect(),
             newcomers: (0..count)
@@ -56,7 +59,7 @@ impl Actors {
                 .collect(),
             watchers: (0..watchers).map(|_| Watcher::new(newcomers.u64(..), nodes)).collect(),
             // At least one of each kind, or some jobs never end.
-            workers: (0..workers).map(|n| worker(n, rng, nodes)).collect(),
+            workers: numbers.map(|n| worker(n, rng, nodes)).collect(),
         }
     }
 
@@ -79,7 +82,7 @@ impl Actors {
             begins.push((worker, begun));
         }
         for (worker, begun) in begins {
-            worker.begin(begun, now, holders)?;
+            worker.hold(&begun, holders)?;
         }
         let mut all = Vec::new();
         let mut sendings = Vec::new();
@@ -157,13 +160,29 @@ impl Actors {
     }
 
     /// Hands on what the replica of a node tells the worker built into it.
-    pub fn noticed(&mut self, node: NodeId, notices: Vec<Notice>) {
-        if notices.is_empty() {
-            return;
+    pub fn noticed(&mut self, node: NodeId, notices: Vec<Notice>, view: Option<&View>) {
+        if let Some(worker) = self.built_into(node) {
+            worker.noticed(notices, view);
         }
-        if let Some(worker) = self.workers.iter_mut().find(|worker| worker.home() == Some(node)) {
-            worker.noticed(notices);
-        }
+    }
+
+    fn built_into(&mut self, node: NodeId) -> Option<&mut Worker> {
+        self.workers.iter_mut().find(|worker| worker.home() == Some(node))
+    }
+
+    /// Has the worker built into a node stop gently. Returns whether the node has to wait for it.
+    pub fn stop(&mut self, node: NodeId, signals_all: bool, now: u64) -> bool {
+        self.built_into(node).is_some_and(|worker| worker.stop_with_node(signals_all, now))
+    }
+
+    /// Returns the nodes that have waited for their workers to stop, and need not any more.
+    pub fn stopped(&mut self) -> Vec<NodeId> {
+        self.workers.iter_mut().filter_map(Worker::stopped).collect()
+    }
+
+    /// Lets the nodes live on that still wait for that.
+    pub fn keep_nodes(&mut self) {
+        self.workers.iter_mut().for_each(Worker::keep_node);
     }
 
     /// Tells everybody that their connections to a node broke.
@@ -177,23 +196,22 @@ impl Actors {
     /// Has the worker built into a node die with it.
     pub fn ended(&mut self, node: NodeId, now: u64, checks: &mut Checks) {
         let (recorder, holders) = checks.outside();
-        for worker in self.workers.iter_mut().filter(|worker| worker.home() == Some(node)) {
-            worker.die(now, u64::MAX, recorder, holders);
+        if let Some(worker) = self.built_into(node) {
+            worker.die_with_node(now, recorder, holders);
         }
     }
 
     /// Tells the worker built into a node that the node is up.
     pub fn started(&mut self, node: NodeId, now: u64) {
-        for worker in self.workers.iter_mut().filter(|worker| worker.home() == Some(node)) {
+        if let Some(worker) = self.built_into(node) {
             worker.wake(now);
         }
     }
 
     /// Has the worker built into a node stand still with it.
-    pub fn paused(&mut self, node: NodeId, until: u64, checks: &mut Checks) {
-        let (_, holders) = checks.outside();
-        for worker in self.workers.iter_mut().filter(|worker| worker.home() == Some(node)) {
-            worker.pause(until, holders);
+    pub fn paused(&mut self, node: NodeId, until: u64) {
+        if let Some(worker) = self.built_into(node) {
+            worker.pause(until);
         }
     }
 
@@ -208,7 +226,14 @@ impl Actors {
         if rng.bool() {
             worker.die(now, until, recorder, holders);
         } else {
-            worker.pause(until, holders);
+            worker.pause(until);
+        }
+    }
+
+    /// Has the guard of one of the workers die, or stand still: for a moment, past its lease, or until it is killed.
+    pub fn trouble_a_guard(&mut self, now: u64, rng: &mut Rng) {
+        if let Some(worker) = rng.choice(self.workers.iter_mut()) {
+            worker.trouble_guard((rng.u32(0..3) > 0).then(|| now + rng.u64(0..14_000)));
         }
     }
 
@@ -248,10 +273,11 @@ impl Actors {
         self.watchers.iter().map(Watcher::reread).sum()
     }
 
-    /// Returns how many reports were accepted.
+    /// Returns how many reports were accepted, and how many of them were about commands.
     #[must_use]
-    pub fn reports(&self) -> u64 {
-        self.workers.iter().map(Worker::reports).sum()
+    pub fn reports(&self) -> (u64, u64) {
+        let each = self.workers.iter().map(Worker::reports);
+        each.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
 }
 

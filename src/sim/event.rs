@@ -93,6 +93,13 @@ pub(super) enum Happening {
         node: NodeId,
         life: u64,
     },
+    /// A node that is stopped gently has no worker to wait for any more, and transfers its leadership.
+    HandOver(NodeId),
+    /// Its process ends.
+    Exit {
+        node: NodeId,
+        life: u64,
+    },
     Fault(usize),
     /// The faulty time of a round is over.
     Heal,

@@ -108,6 +108,10 @@ pub(super) enum What {
     Program { node: NodeId, is_older: bool },
     /// A worker dies, or stands still, and comes back later.
     Worker { seed: u64 },
+    /// The guard of a worker dies, or stands still.
+    Guard { seed: u64 },
+    /// Nodes are stopped gently, and come back; `signals_all`: their guards and commands get the signal too.
+    Stop { who: Victim, signals_all: bool },
 }
 
 /// A fault, when, and by what number it is known.
@@ -212,6 +216,9 @@ impl fmt::Display for What {
                 write!(f, "node {node} gets {which}")
             }
             Self::Worker { .. } => f.write_str("a worker dies or stands still"),
+            Self::Guard { .. } => f.write_str("a guard dies or stands still"),
+            Self::Stop { who, signals_all: false } => write!(f, "{who} is stopped gently"),
+            Self::Stop { who, .. } => write!(f, "all processes of {who} get SIGTERM"),
         }
     }
 }
@@ -257,6 +264,8 @@ enum Kind {
     FullDisk,
     Rot,
     Worker,
+    Guard,
+    Stop,
 }
 
 const NET: [Kind; 9] = [
@@ -311,7 +320,7 @@ pub(super) fn draw(
         kinds.extend(group.iter().filter(|_| wanted));
     }
     if groups != Groups::NONE {
-        kinds.push(Kind::Worker);
+        kinds.extend([Kind::Worker, Kind::Guard, Kind::Stop]);
     }
     // Each world has its own kinds of trouble, and its own measure of each: some have none at all.
     let calm = rng.u32(0..20) == 0;
@@ -457,5 +466,10 @@ fn what(kind: Kind, nodes: u64, rng: &mut Rng) -> What {
             What::Rot { node, seed: damage, down_ms, heal_after_ms }
         }
         Kind::Worker => What::Worker { seed: rng.u64(..) },
+        Kind::Guard => What::Guard { seed: rng.u64(..) },
+        Kind::Stop => {
+            let who = if rng.u32(0..3) == 0 { Victim::Of(Nodes::all(nodes)) } else { who };
+            What::Stop { who, signals_all: rng.bool() }
+        }
     }
 }

@@ -2,11 +2,13 @@
 
 use fastrand::Rng;
 
+use crate::replica::input::Input;
 use crate::sim::crons::CronPatience;
 use crate::sim::event::Happening;
 use crate::sim::faults::{Nodes, Victim, What};
 use crate::sim::network::For;
 use crate::sim::node::{Node, Rot};
+use crate::sim::violation::Violation;
 use crate::sim::world::{World, place};
 use crate::types::NodeId;
 
@@ -35,7 +37,15 @@ impl World {
         }
     }
 
-    /// Ends a node whose disk failed, as a real one ends with that word; somebody starts it again later.
+    /// Has a node that is stopped gently transfer its leadership, and end soon.
+    pub(super) fn hand_over(&mut self, id: NodeId) -> Result<(), Violation> {
+        let Some(life) = self.node(id).map(|node| node.life) else { return Ok(()) };
+        let after = self.rng.u64(1..300);
+        self.later(after, Happening::Exit { node: id, life });
+        self.turn(id, Input::Stop)
+    }
+
+    /// Ends a node that was told to, or whose disk failed, as a real one ends with that word; somebody starts it again later.
     pub(super) fn stop(&mut self, id: NodeId, _why: &str) {
         let down_ms = self.rng.u64(50..3000);
         self.end(id, Ending { power: false, torn: false, down_ms });
@@ -156,6 +166,14 @@ impl World {
                 let mut rng = Rng::with_seed(seed);
                 self.actors.trouble_a_worker(now, &mut rng, &mut self.checks);
             }
+            What::Guard { seed } => self.actors.trouble_a_guard(now, &mut Rng::with_seed(seed)),
+            What::Stop { who, signals_all } => {
+                for id in self.victims(who) {
+                    if !self.actors.stop(id, signals_all, now) {
+                        self.later(0, Happening::HandOver(id));
+                    }
+                }
+            }
         }
     }
 
@@ -179,7 +197,7 @@ impl World {
         self.each(who, |node| node.paused_until = node.paused_until.max(now + for_ms));
         let paused = self.nodes.iter().filter(|node| node.paused_until > now);
         for (node, until) in paused.map(|node| (node.id, node.paused_until)) {
-            self.actors.paused(node, until, &mut self.checks);
+            self.actors.paused(node, until);
         }
     }
 
@@ -212,6 +230,7 @@ impl World {
         let hung_until = self.nodes.iter().map(|node| node.hung_until).max();
         self.cron_patience = CronPatience::new(hung_until.unwrap_or_default());
         self.network.heal();
+        self.actors.keep_nodes();
         self.give_disks_back();
         for id in (1..=self.plan.nodes).map(NodeId) {
             let Some(node) = self.node(id) else { continue };

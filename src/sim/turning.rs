@@ -103,14 +103,14 @@ impl World {
 
     fn carry_out(&mut self, id: NodeId, life: u64, output: Output<Asker>) -> Result<(), Violation> {
         let now = self.now;
+        if !output.notices.is_empty() || output.view.is_some() {
+            self.actors.noticed(id, output.notices, output.view.as_ref());
+            self.wake_actors();
+        }
         if let Some(view) = output.view
             && let Some(node) = self.node(id)
         {
             node.view = Some(view);
-        }
-        if !output.notices.is_empty() {
-            self.actors.noticed(id, output.notices);
-            self.wake_actors();
         }
         if let Some(batch) = output.persist {
             self.oracle.written(id, &batch)?;

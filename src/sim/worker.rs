@@ -1,36 +1,35 @@
-//! A virtual worker: the production's duties, with handlers that take a while, and a life that goes wrong.
+//! A virtual worker: a process that runs the production's code, its calls, and a life that goes wrong.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use fastrand::Rng;
 
-use crate::client::duty::{Ask, Duty, Order, Timing};
+use crate::client::duty::{Ask, Profile, Runs, Source, Timing};
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
-use crate::jobs::job::{Assignment, Serves, Verdict};
-use crate::jobs::layout::Layout;
+use crate::jobs::job::{Assignment, Serves};
 use crate::jobs::options::Tags;
-use crate::replica::view::Notice;
+use crate::node::host::{needs_ready, not_ready};
+use crate::replica::view::{Notice, View};
 use crate::sim::calling::{Calling, Done, Sending, Up};
-use crate::sim::generate::result_of;
-use crate::sim::generate::tagged;
+use crate::sim::generate::{result_of, tagged};
+use crate::sim::habits::Habits;
 use crate::sim::holders::Holders;
-use crate::sim::home::{Home, News};
 use crate::sim::job_model::{Op, Reported};
+use crate::sim::process::{Call, Legacy, Process};
 use crate::sim::recorder::Recorder;
 use crate::sim::violation::Violation;
-use crate::types::{Fence, Incarnation, JobId, Millis, NodeId, QueueName, WorkerId};
+use crate::types::{Fence, Incarnation, JobId, Millis, NodeId, QueueName, Term, WorkerId};
 use crate::wire::message::{Code, Refusal, Reply, Request};
+use crate::worker::supervisor::Input;
 
 /// Reports that somebody still means to send although they are worth nothing, at most.
 const LATE_MAX: usize = 8;
 
-/// How long a worker that is asked to leave lets its handlers go on.
-const GRACE: Duration = Duration::from_secs(1);
+/// How long a worker that is asked to leave lets its jobs go on, at most, ms.
+const GRACE_MS_MAX: u64 = 3000;
 
 /// One restart in this many finds the clock set back, ...
 const CLOCK_SET_BACK_ONE_IN: u32 = 4;
@@ -56,37 +55,20 @@ enum Purpose {
     Late,
 }
 
-/// How a worker goes about it.
-#[derive(Clone, Copy, Debug)]
-pub struct Habits {
-    /// How long a handler takes, at most, ms; some take much longer.
-    pub handler_ms_max: u64,
-    /// Percentage of jobs that fail.
-    pub fail_percent: u32,
-    /// Percentage of ended or abandoned attempts that are reported once more.
-    pub late_percent: u32,
-    /// Handlers in a thousand that end with the worker being asked to leave.
-    pub leave_permille: u32,
-}
-
-impl Habits {
-    /// Draws some.
-    #[must_use]
-    pub fn draw(rng: &mut Rng) -> Self {
-        Self {
-            handler_ms_max: rng.u64(10..800),
-            fail_percent: rng.u32(0..30),
-            late_percent: rng.u32(0..25),
-            leave_permille: rng.u32(0..15),
-        }
-    }
-}
-
-/// A handler that runs.
-#[derive(Debug)]
-struct Running {
-    job: JobId,
-    ends: u64,
+/// The node that a worker is built into.
+#[derive(Debug, Default)]
+struct Home {
+    node: NodeId,
+    is_ready: bool,
+    /// The last term whose leader the worker was told of.
+    told_term: Term,
+    /// What the replica has said and the worker has not heard.
+    notices: Vec<Notice>,
+    /// An incarnation that the replica has not heard of.
+    announcement: Option<Incarnation>,
+    /// The node ends when its worker has.
+    is_stopping: bool,
+    has_stopped: bool,
 }
 
 /// A virtual worker.
@@ -95,16 +77,19 @@ pub struct Worker {
     number: u64,
     rng: Rng,
     habits: Habits,
-    name: WorkerId,
-    serves: Serves,
-    slots: u32,
-    duty: Duty,
+    profile: Profile,
+    /// `None` while it is dead.
+    process: Option<Process>,
+    legacy: Legacy,
     calling: Calling<Purpose>,
-    running: BTreeMap<Fence, Running>,
+    /// The attempts that were at work after its last step, each with whether it answers for them.
+    running: Vec<(JobId, Fence, bool)>,
     /// Reports that come when they are not wanted, each with its time.
     late: Vec<(u64, StatusUpdate)>,
     /// Dead, or standing still, until then.
     asleep_until: u64,
+    /// When it takes its next step, calls aside.
+    due: u64,
     /// What came while it stood still.
     waiting: Vec<(u64, Reply)>,
     /// When what was acknowledged last was sent, and of which start.
@@ -117,7 +102,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Makes a worker with its own random generator.
+    /// Makes a worker with its own random generator. Half of those that serve payloads run a command for each.
     ///
     /// # Panics
     /// Never: the name is one.
@@ -130,21 +115,32 @@ impl Worker {
             1 => Serves::Payloads(vec![queue("a"), queue("b")]),
             _ => Serves::Payloads(vec![queue(if rng.bool() { "a" } else { "b" })]),
         };
-        let name = name(number);
-        let slots = rng.u32(1..6);
-        let duty = duty(number, &name, &serves, slots, 0, &mut rng);
+        let profile = Profile {
+            worker: name(number),
+            // The first of each kind can do everything, or some jobs never end.
+            tags: if number < 3 { tagged() } else { Tags::default() },
+            slots: rng.u32(1..6),
+            source: Source::LongPoll,
+            runs: if serves == Serves::Commands || rng.bool() {
+                Runs::Commands
+            } else {
+                Runs::Handlers
+            },
+            serves,
+            timing: Timing::default(),
+        };
         Self {
             number,
             habits: Habits::draw(&mut rng),
             calling: Calling::new(nodes, rng.u64(..)),
             rng,
-            name,
-            serves,
-            slots,
-            duty,
-            running: BTreeMap::new(),
+            profile,
+            process: None,
+            legacy: Legacy::default(),
+            running: Vec::new(),
             late: Vec::new(),
             asleep_until: 0,
+            due: 0,
             waiting: Vec::new(),
             acknowledged: None,
             start: None,
@@ -157,78 +153,110 @@ impl Worker {
     /// Builds it into a node: it is told of its jobs by the node's replica, and dies with it.
     #[must_use]
     pub fn built_into(mut self, node: NodeId) -> Self {
-        self.home = Some(Home::new(node));
+        self.profile.source = Source::Replica;
+        self.home = Some(Home { node, ..Home::default() });
         self
     }
 
     /// Returns the node it is built into.
     #[must_use]
     pub fn home(&self) -> Option<NodeId> {
-        self.home.as_ref().map(Home::node)
+        self.home.as_ref().map(|home| home.node)
     }
 
-    /// Hears what the replica of its node says about its jobs.
-    pub fn noticed(&mut self, notices: Vec<Notice>) {
-        if let Some(home) = &mut self.home {
-            home.hear(notices);
+    /// Hears what the replica of its node says about its jobs, and how it sees the cluster if that has changed.
+    pub fn noticed(&mut self, notices: Vec<Notice>, view: Option<&View>) {
+        let Some(home) = &mut self.home else { return };
+        home.notices.extend(notices);
+        if let Some(view) = view {
+            home.is_ready = view.ready;
+            if view.ready && std::mem::replace(&mut home.told_term, view.term) != view.term {
+                home.notices.push(Notice::Leader);
+            }
         }
+        self.due = self.due.min(self.asleep_until);
     }
 
     /// Returns the start of which the replica of its node must hear before it registers.
     pub fn announcement(&mut self) -> Option<(NodeId, WorkerId, Incarnation)> {
         let home = self.home.as_mut()?;
-        home.take_announcement().map(|incarnation| (home.node(), self.name.clone(), incarnation))
+        let incarnation = home.announcement.take()?;
+        Some((home.node, self.profile.worker.clone(), incarnation))
     }
 
     /// Its node is back.
     pub fn wake(&mut self, at: u64) {
-        self.asleep_until = at;
+        (self.asleep_until, self.due) = (at, at);
     }
 
-    /// Returns its number, by which others know it.
+    /// Returns how many reports were accepted, and how many of them were about commands.
     #[must_use]
-    pub fn number(&self) -> u64 {
-        self.number
-    }
-
-    /// Returns how many reports were accepted.
-    #[must_use]
-    pub fn reports(&self) -> u64 {
-        self.reports
+    pub fn reports(&self) -> (u64, u64) {
+        (self.reports, if self.profile.runs == Runs::Commands { self.reports } else { 0 })
     }
 
     /// Dies with all it held, and starts anew later under the same name.
     pub fn die(&mut self, now: u64, until: u64, recorder: &mut Recorder, holders: &mut Holders) {
-        self.start_anew(now, recorder, holders);
-        self.asleep_until = until;
-    }
-
-    fn start_anew(&mut self, now: u64, recorder: &mut Recorder, holders: &mut Holders) {
         for done in self.calling.forget() {
             self.write_reports(&done, now, recorder);
         }
         holders.leave_all(self.number);
+        if let Some(process) = self.process.take().filter(|_| self.home.is_some()) {
+            self.legacy = process.into_legacy(self.leaves);
+        }
+        self.keep_node();
         self.running.clear();
         self.late.clear();
         self.waiting.clear();
         self.acknowledged = None;
         self.start = None;
         self.leaves = false;
-        if let Some(home) = &mut self.home {
-            home.forget();
-        }
-        let set_back = match self.rng.u32(0..CLOCK_SET_BACK_ONE_IN) {
-            0 => self.rng.u64(0..CLOCK_SET_BACK_MS_MAX),
-            _ => 0,
-        };
-        let wall = now.saturating_sub(set_back);
-        self.duty = duty(self.number, &self.name, &self.serves, self.slots, wall, &mut self.rng);
+        self.wake(until);
+    }
+
+    /// Dies with its node.
+    pub fn die_with_node(&mut self, now: u64, recorder: &mut Recorder, holders: &mut Holders) {
+        self.die(now, u64::MAX, recorder, holders);
+        self.home = self.home().map(|node| Home { node, ..Home::default() });
     }
 
     /// Stands still, and does not know it.
-    pub fn pause(&mut self, until: u64, holders: &mut Holders) {
+    pub fn pause(&mut self, until: u64) {
         self.asleep_until = self.asleep_until.max(until);
-        holders.leave_all(self.number);
+        self.due = 0;
+    }
+
+    /// Has its guard stand still until then, or die; nothing happens if it has none.
+    pub fn trouble_guard(&mut self, frozen_until: Option<u64>) {
+        let Some(guard) = self.process.as_mut().and_then(Process::guard) else { return };
+        match frozen_until {
+            Some(until) => guard.frozen_until = until,
+            None => guard.die(),
+        }
+        self.due = 0;
+    }
+
+    /// Stops gently, and its node after it; `signals_all`: its guard and commands get the signal too. Returns whether
+    /// there is anything to wait for.
+    pub fn stop_with_node(&mut self, signals_all: bool, now: u64) -> bool {
+        let (Some(process), Some(home)) = (&mut self.process, &mut self.home) else { return false };
+        if let Some(guard) = process.guard().filter(|_| signals_all) {
+            guard.signal_all(now);
+        }
+        home.is_stopping = true;
+        self.leave();
+        true
+    }
+
+    /// Lets its node live on after all.
+    pub fn keep_node(&mut self) {
+        self.home.iter_mut().for_each(|home| home.is_stopping = false);
+    }
+
+    /// Returns its node, once, if that has waited for it to stop and it has.
+    pub fn stopped(&mut self) -> Option<NodeId> {
+        let home = self.home.as_mut()?;
+        std::mem::take(&mut home.has_stopped).then_some(home.node)
     }
 
     /// Tells whether it is dead or stands still.
@@ -251,7 +279,8 @@ impl Worker {
         self.calling.broke(node, now);
     }
 
-    /// Ends what is to end, before anybody begins anything at this time.
+    /// Takes its turn, and returns the attempts that it has begun. What it ends is free at once; what it runs counts with
+    /// [`Worker::hold`], when everybody has had a turn.
     ///
     /// # Errors
     /// A promise that was broken.
@@ -260,76 +289,53 @@ impl Worker {
         now: u64,
         recorder: &mut Recorder,
         holders: &mut Holders,
-    ) -> Result<Vec<Assignment>, Violation> {
-        if self.sleeps(now) {
+    ) -> Result<Vec<Fence>, Violation> {
+        let is_awake = !self.sleeps(now);
+        if is_awake {
+            self.prepare(now, recorder)?;
+        }
+        let Some(process) = &mut self.process else {
+            self.due = self.asleep_until;
             return Ok(Vec::new());
+        };
+        let named = |what| format!("{} {what}", self.profile.worker);
+        let mut attended = self.running.iter().filter(|(.., is_attended)| *is_attended);
+        attended.try_for_each(|(_, fence, _)| process.check_lease(*fence, now)).map_err(named)?;
+        let calls = if is_awake {
+            let calls = process.step(now).map_err(named)?;
+            self.due = process.wake_at(now);
+            calls
+        } else {
+            process.sleep(now);
+            let guard = process.guard().map_or(u64::MAX, |guard| guard.wake_at(now));
+            self.due = guard.min(self.asleep_until);
+            Vec::new()
+        };
+        let (running, has_ended) = (process.running(is_awake, now), process.has_ended());
+        calls.into_iter().for_each(|call| self.call(call, now, recorder));
+        let begun = self.follow(running, now, holders);
+        if has_ended {
+            let with_node = self.home.as_ref().is_some_and(|home| home.is_stopping);
+            let until = if with_node { u64::MAX } else { now + self.rng.u64(0..4000) };
+            self.die(now, until, recorder, holders);
+            self.home.iter_mut().for_each(|home| home.has_stopped = with_node);
         }
-        for (corr, reply) in std::mem::take(&mut self.waiting) {
-            self.calling.answered(corr, reply, now);
-        }
-        self.settle(now, recorder)?;
-        self.heed(now, recorder, holders);
-        self.end_handlers(now, holders);
-        self.speak_late(now, recorder);
-        self.say_progress(now, recorder);
-        if !self.leaves && self.rng.u32(0..LEAVES_ONE_IN) == 0 {
-            self.leaves = true;
-            self.duty.stop(Moment(now));
-        }
-        let mut begins = Vec::new();
-        for order in self.duty.step(Moment(now)) {
-            match order {
-                Order::Call { ask, request, timeout } => {
-                    if let Ask::Register { incarnation, .. } = ask {
-                        self.start = Some(incarnation);
-                    }
-                    if let Some(home) = &mut self.home
-                        && home.replaces(ask)
-                    {
-                        continue;
-                    }
-                    let request = self.as_served(request);
-                    let began = recorder.moment(now);
-                    self.calling.begin(Purpose::Duty(ask), request, now, timeout, began);
-                }
-                Order::Start(assignment) => begins.push(assignment),
-                Order::Abandon(fence, _) => {
-                    if let Some(running) = self.running.remove(&fence) {
-                        holders.leave(self.number, running.job);
-                        self.come_late(running.job, fence, now);
-                    }
-                }
-            }
-        }
-        if self.duty.ended_with().is_some() {
-            self.start_anew(now, recorder, holders);
-            self.asleep_until = now + self.rng.u64(0..4000);
-        }
-        // Whatever ended while it stood still is held by nobody any more.
-        for (fence, running) in &self.running {
-            holders.hold(self.number, running.job, *fence)?;
-        }
-        Ok(begins)
+        Ok(begun)
     }
 
-    /// Begins handlers.
+    /// Says what it runs, of which it has just begun some.
     ///
     /// # Errors
     /// A promise that was broken.
-    pub fn begin(
-        &mut self,
-        assignments: Vec<Assignment>,
-        now: u64,
-        holders: &mut Holders,
-    ) -> Result<(), Violation> {
-        for Assignment { id, fence, .. } in assignments {
-            holders.begin(self.number, id, fence)?;
-            let long = if self.rng.u32(0..40) == 0 { 8 } else { 1 };
-            let ends = now + self.rng.u64(0..=self.habits.handler_ms_max * long);
-            // These may be more than its slots: a worker hears with its next heartbeat that a job was cancelled.
-            self.running.insert(fence, Running { job: id, ends });
+    pub fn hold(&self, begun: &[Fence], holders: &mut Holders) -> Result<(), Violation> {
+        if u32::try_from(self.running.len()).is_ok_and(|count| count > self.profile.slots) {
+            return Err(format!("{} runs more jobs than it has slots", self.profile.worker));
         }
-        Ok(())
+        let mut attended = self.running.iter().filter(|(.., is_attended)| *is_attended);
+        attended.try_for_each(|(job, fence, _)| match begun.contains(fence) {
+            true => holders.begin(self.number, *job, *fence),
+            false => holders.hold(self.number, *job, *fence),
+        })
     }
 
     /// Says what to send.
@@ -342,81 +348,91 @@ impl Worker {
     /// Returns when it wants to be asked again.
     #[must_use]
     pub fn wake_at(&self) -> u64 {
-        let ends = self.running.values().map(|running| running.ends).min().unwrap_or(u64::MAX);
-        let late = self.late.iter().map(|(at, _)| *at).min().unwrap_or(u64::MAX);
-        let told = match self.home.as_ref().is_some_and(Home::has_news) {
-            true => 0,
-            false => u64::MAX,
-        };
-        let own = self.duty.wake_at().0.min(self.calling.wake_at()).min(ends).min(late).min(told);
-        own.max(self.asleep_until)
+        let calls = self.late.iter().map(|(at, _)| *at).fold(self.calling.wake_at(), u64::min);
+        calls.max(self.asleep_until).min(self.due)
     }
 
-    /// Follows the replica of its node.
-    fn heed(&mut self, now: u64, recorder: &mut Recorder, holders: &mut Holders) {
-        let Some(home) = &mut self.home else { return };
-        let registered = self.acknowledged.map(|(start, _)| start);
-        let running = self.running.keys().copied().collect();
-        let Some(News { incarnation, begin, end }) = home.news(registered, &running) else {
-            return;
-        };
-        for fence in end {
-            if let Some(running) = self.running.remove(&fence) {
-                holders.leave(self.number, running.job);
-                let verdict = self.verdict(fence);
-                // Nobody wants to hear of it any more.
-                self.duty.ended(fence, verdict, Moment(now));
+    /// Starts its process if there is none, and gathers what that is to hear.
+    fn prepare(&mut self, now: u64, recorder: &mut Recorder) -> Result<(), Violation> {
+        if self.process.is_none() {
+            let set_back = match self.rng.u32(0..CLOCK_SET_BACK_ONE_IN) {
+                0 => self.rng.u64(0..CLOCK_SET_BACK_MS_MAX),
+                _ => 0,
+            };
+            let first = Incarnation::first(Millis(now.saturating_sub(set_back)), self.rng.u64(..));
+            let (profile, legacy) = (self.profile.clone(), std::mem::take(&mut self.legacy));
+            self.process =
+                Some(Process::new(profile, first, self.habits, legacy, now, self.rng.fork()));
+        }
+        for (corr, reply) in std::mem::take(&mut self.waiting) {
+            self.calling.answered(corr, reply, now);
+        }
+        self.settle(now, recorder)?;
+        let notices = self.home.as_mut().map(|home| std::mem::take(&mut home.notices));
+        for notice in notices.into_iter().flatten() {
+            let assignments = match &notice {
+                Notice::Begin { assignment, .. } => std::slice::from_ref(assignment),
+                Notice::Held { assignments, .. } => assignments,
+                Notice::End { .. } | Notice::Leader => &[],
+            };
+            self.write_assignments(assignments, recorder.moment(now), now, recorder);
+            self.tell(Input::Notice(notice));
+        }
+        self.speak_late(now, recorder);
+        self.say_progress(now, recorder);
+        if self.rng.u32(0..LEAVES_ONE_IN) == 0 {
+            self.leave();
+        }
+        Ok(())
+    }
+
+    fn tell(&mut self, input: Input) {
+        if let Some(process) = &mut self.process {
+            process.inputs.push(input);
+            self.due = 0;
+        }
+    }
+
+    fn leave(&mut self) {
+        self.leaves = true;
+        let grace = Duration::from_millis(self.rng.u64(0..GRACE_MS_MAX));
+        self.tell(Input::Stop(grace));
+    }
+
+    /// Makes a call as the host of a real worker does.
+    fn call(&mut self, (ask, request, timeout): Call, now: u64, recorder: &mut Recorder) {
+        if self.home.as_ref().is_some_and(|home| !home.is_ready) && needs_ready(&request) {
+            return self.tell(Input::Answer(ask, Err(not_ready(&request))));
+        }
+        if let Ask::Register { incarnation, .. } = ask {
+            self.start = Some(incarnation);
+            self.home.iter_mut().for_each(|home| home.announcement = Some(incarnation));
+        }
+        self.calling.begin(Purpose::Duty(ask), request, now, timeout, recorder.moment(now));
+    }
+
+    /// Compares what is at work with what was. Returns what is new.
+    fn follow(
+        &mut self,
+        running: Vec<(JobId, Fence, bool)>,
+        now: u64,
+        holders: &mut Holders,
+    ) -> Vec<Fence> {
+        let before = std::mem::replace(&mut self.running, running);
+        for (job, fence, _) in before.iter().copied() {
+            let still = self.running.iter().find(|it| it.1 == fence).map(|it| it.2);
+            if still != Some(true) {
+                holders.leave(self.number, job);
+            }
+            if still.is_none() {
+                self.come_late(job, fence, now);
+                if self.rng.u32(0..1000) < self.habits.leave_permille {
+                    self.leave();
+                }
             }
         }
-        for Assignment { id, attempt, fence, .. } in &begin {
-            let told = recorder.moment(now);
-            let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
-            recorder.write(self.client(), *id, told, Some(now), op);
-        }
-        if !begin.is_empty() {
-            self.duty.heard(Ask::Reserve { incarnation }, Ok(Reply::Reserved(begin)), Moment(now));
-        }
-    }
-
-    /// The library's worker serves payloads only; a built-in one says that it serves commands.
-    fn as_served(&self, request: Request) -> Request {
-        match (request, &self.serves) {
-            (Request::RegisterWorker(mut registration), Serves::Commands) => {
-                registration.serves = Serves::Commands;
-                Request::RegisterWorker(registration)
-            }
-            (request, Serves::Commands | Serves::Payloads(_)) => request,
-        }
-    }
-
-    fn end_handlers(&mut self, now: u64, holders: &mut Holders) {
-        let is_over = |(_, running): &(&Fence, &Running)| running.ends <= now;
-        let over: Vec<Fence> =
-            self.running.iter().filter(is_over).map(|(fence, _)| *fence).collect();
-        for fence in over {
-            let Some(running) = self.running.remove(&fence) else { continue };
-            holders.leave(self.number, running.job);
-            let verdict = self.verdict(fence);
-            self.duty.ended(fence, verdict, Moment(now));
-            self.come_late(running.job, fence, now);
-            if !self.leaves && self.rng.u32(0..1000) < self.habits.leave_permille {
-                self.leaves = true;
-                self.duty.stop(Moment(now));
-            }
-        }
-    }
-
-    /// Makes up how an attempt ended, so that each tells from all others.
-    fn verdict(&mut self, fence: Fence) -> Verdict {
-        let completed = self.rng.u32(0..100) >= self.habits.fail_percent;
-        Verdict {
-            completed,
-            exit_code: Some(i32::from(!completed)),
-            output: Bytes::from(format!("{fence}-{}", self.rng.u32(..))),
-            output_cut: false,
-            error: None,
-            layout: Layout::NONE,
-        }
+        let fences = self.running.iter().map(|it| it.1);
+        fences.filter(|fence| before.iter().all(|it| it.1 != *fence)).collect()
     }
 
     /// Now and then an attempt is reported once more, some time later, by whoever should not; and under a token
@@ -430,7 +446,7 @@ impl Worker {
             1 => Fence(fence.0 + 1),
             _ => fence,
         };
-        let verdict = self.verdict(fence);
+        let verdict = self.habits.verdict(fence, &mut self.rng);
         let at = now + self.rng.u64(0..5000);
         self.late.push((at, StatusUpdate { job, fence, verdict }));
     }
@@ -453,10 +469,10 @@ impl Worker {
             return;
         }
         let at = self.rng.usize(0..self.running.len());
-        let Some((fence, running)) = self.running.iter().nth(at) else { return };
+        let Some((job, fence, _)) = self.running.get(at).copied() else { return };
         let percent = self.rng.u8(0..=PERCENT_MAX);
         let note = if percent.is_multiple_of(2) { String::new() } else { format!("at {now}") };
-        let report = ProgressReport { job: running.job, fence: *fence, percent, note };
+        let report = ProgressReport { job, fence, percent, note };
         let request = Request::ReportProgress(report);
         let began = recorder.moment(now);
         self.calling.begin(Purpose::Progress, request, now, Duration::from_secs(2), began);
@@ -466,10 +482,12 @@ impl Worker {
     fn settle(&mut self, now: u64, recorder: &mut Recorder) -> Result<(), Violation> {
         for done in self.calling.take_done() {
             self.write_reports(&done, now, recorder);
-            self.write_assignments(&done, now, recorder);
+            if let Ok(Reply::Reserved(assignments)) = &done.result {
+                self.write_assignments(assignments, done.began, now, recorder);
+            }
             if let Purpose::Duty(ask) = done.tag {
                 self.judge(ask, &done.result, now)?;
-                self.duty.heard(ask, done.result, Moment(now));
+                self.tell(Input::Answer(ask, done.result));
             }
         }
         Ok(())
@@ -482,7 +500,7 @@ impl Worker {
         result: &Result<Reply, Error>,
         now: u64,
     ) -> Result<(), Violation> {
-        let (Ask::Heartbeat { incarnation, sent } | Ask::Register { incarnation, sent }) = ask
+        let (Ask::Heartbeat { incarnation, sent, .. } | Ask::Register { incarnation, sent }) = ask
         else {
             return Ok(());
         };
@@ -503,7 +521,7 @@ impl Worker {
                 {
                     return Err(format!(
                         "{} is told that its start is over {} ms after it sent what was acknowledged last",
-                        self.name,
+                        self.profile.worker,
                         now - at
                     ));
                 }
@@ -513,11 +531,16 @@ impl Worker {
         Ok(())
     }
 
-    fn write_assignments(&self, done: &Done<Purpose>, now: u64, recorder: &mut Recorder) {
-        let Ok(Reply::Reserved(assignments)) = &done.result else { return };
+    fn write_assignments(
+        &self,
+        assignments: &[Assignment],
+        began: u64,
+        now: u64,
+        recorder: &mut Recorder,
+    ) {
         for Assignment { id, attempt, fence, .. } in assignments {
             let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
-            recorder.write(self.client(), *id, done.began, Some(now), op);
+            recorder.write(self.client(), *id, began, Some(now), op);
         }
     }
 
@@ -630,23 +653,4 @@ fn reports(request: &Request) -> &[StatusUpdate] {
         Request::UpdateJobStatus(update) => std::slice::from_ref(update),
         _ => &[],
     }
-}
-
-fn duty(
-    number: u64,
-    name: &WorkerId,
-    serves: &Serves,
-    slots: u32,
-    wall: u64,
-    rng: &mut Rng,
-) -> Duty {
-    let queues = match serves {
-        Serves::Commands => Vec::new(),
-        Serves::Payloads(queues) => queues.clone(),
-    };
-    let first = Incarnation::first(Millis(wall), rng.u64(..));
-    // The first of each kind can do everything, or some jobs never end.
-    let tags = if number < 3 { tagged() } else { Tags::default() };
-    Duty::new(name.clone(), first, queues, slots, Timing::default(), GRACE, rng.u64(..))
-        .with_tags(tags)
 }

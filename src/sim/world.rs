@@ -67,6 +67,8 @@ pub struct Report {
     pub reads: u64,
     /// Reports of workers accepted.
     pub reports: u64,
+    /// Those of them that were about commands under a guard.
+    pub commands: u64,
     /// Changes told to those who watch.
     pub watched: u64,
     /// Reads of the past that said the same as before.
@@ -102,6 +104,7 @@ impl Report {
         self.reads += other.reads;
         self.reports += other.reports;
         self.watched += other.watched;
+        self.commands += other.commands;
         self.reread += other.reread;
         self.histories += other.histories;
         self.operations += other.operations;
@@ -224,7 +227,7 @@ impl World {
         report.simulated_ms = self.now - BEGIN_MS;
         report.events = self.queue.count();
         (report.acknowledged, report.reads) = self.actors.counts();
-        report.reports = self.actors.reports();
+        (report.reports, report.commands) = self.actors.reports();
         report.watched = self.actors.watched();
         report.reread = self.actors.reread();
         let checked = self.checks.total();
@@ -361,10 +364,18 @@ impl World {
                 self.relapse(node, life);
                 Ok(())
             }
+            Happening::HandOver(node) => self.hand_over(node),
+            Happening::Exit { node, life } => {
+                if self.alive(node, life).is_some() {
+                    self.stop(node, "it was told to");
+                }
+                Ok(())
+            }
             Happening::Fault(number) => {
                 let Some(fault) = self.faults.get(number).copied() else { return Ok(()) };
                 if self.healed_at.is_none() {
                     self.go_wrong(fault.what);
+                    self.wake_actors();
                 }
                 Ok(())
             }
@@ -398,6 +409,8 @@ impl World {
             | Happening::Start(_)
             | Happening::OldDisks(_)
             | Happening::Relapse { .. }
+            | Happening::HandOver(_)
+            | Happening::Exit { .. }
             | Happening::Fault(_)
             | Happening::Heal
             | Happening::Settle => return None,
@@ -426,6 +439,9 @@ impl World {
         let sendings = self.actors.step(now, more, &up, &mut self.checks)?;
         for (node, worker, incarnation) in self.actors.announcements() {
             self.turn(node, Input::LocalWorker { worker, incarnation })?;
+        }
+        for node in self.actors.stopped() {
+            self.hand_over(node)?;
         }
         for (actor, sending) in sendings {
             if !self.network.loses(now) {

@@ -1,4 +1,4 @@
-//! Running jobs: the guard process, its commands, and the worker built into a node.
+//! Running jobs: the guard process, its commands, and the worker that a node and `raftq worker --exec` put above it.
 //!
 //! Two processes share this room. The **node** decides what runs; the **guard**, a child of the node
 //! started once, is the parent of every command and the one who ends them when the node may no
@@ -23,52 +23,39 @@
 //!
 //! Between them: `protocol`, the frames on the two pipes, and `clock`, the one clock both read.
 //!
-//! The node's side:
-//! - `runner`: the built-in worker from outside: start, watch, stop;
-//! - `life`: its one task: registers, keeps its lease, begins, reports;
-//! - `saying`, `answers`: what it says to the leader, and what the answers mean to it;
-//! - `watch`: how it looks after its guard;
+//! The worker's side, around the worker protocol of [`crate::client::duty`]:
+//! - `runner`: the worker from outside, and the task that does its I/O;
+//! - `supervisor`: what it decides, without a clock or a process; the simulator runs it too;
+//! - `watch`: whether its guard answers;
 //! - `live`: looks at what its commands print;
-//! - `leaving`: how it stops;
 //! - `parting`: what it leaves for its next start to tell;
 //! - `probation`: a job that others died with begins apart;
 //! - `signalled`: ends that whoever stops the node may have caused;
 //! - `fitness`: whether the machine can start commands at all;
-//! - `holdings`: what it holds, as a value without a clock or a process;
-//! - `outbox`: what it still has to tell the leader;
-//! - `reports`: how it tells (a trait, so that tests can play the leader);
-//! - `call`: when it tells again;
 //! - `link`: the guard as the node sees it;
 //! - `remains`: what a guard leaves running that was killed;
 //! - `huge_pages`: what a node does without, and its commands do not;
 
-pub mod answers;
 mod bell;
-mod call;
 pub mod clock;
 mod command;
 mod fitness;
 pub mod guard;
-pub mod holdings;
 pub mod huge_pages;
 pub mod launch;
-pub mod leaving;
-mod life;
 pub mod linger;
 pub mod link;
 pub mod live;
 mod mark;
-pub mod outbox;
 pub mod outputs;
-mod parting;
-mod probation;
+pub(crate) mod parting;
+pub(crate) mod probation;
 pub(crate) mod proc;
 pub mod protocol;
 pub mod remains;
-pub mod reports;
 pub mod runner;
-mod saying;
 pub mod signalled;
+pub(crate) mod supervisor;
 mod table;
 mod unstarted;
 pub mod user;

@@ -31,23 +31,30 @@ const BYTES_MAX: u64 = 64 << 20;
 
 /// What is still to be told.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Parting {
+pub(crate) struct Parting {
     format: u32,
     /// The start that has ended in order, and that the leader may still take for alive; `None`: it has left, or
     /// lost jobs that have to pay for it.
-    pub(super) incarnation: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
+    /// The one before it, if the worker cannot tell which of the two the leader knows.
+    #[serde(default)]
+    former: Option<Incarnation>,
     /// Ends of attempts that no leader has answered.
     pub(super) reports: Vec<StatusUpdate>,
 }
 
 impl Parting {
     /// Makes one; `None` if there is nothing to tell.
-    pub(super) fn new(
-        incarnation: Option<Incarnation>,
-        reports: Vec<StatusUpdate>,
-    ) -> Option<Self> {
+    pub(super) fn new(leavers: &[Incarnation], reports: Vec<StatusUpdate>) -> Option<Self> {
+        let mut newest = leavers.iter().rev().copied();
+        let (incarnation, former) = (newest.next(), newest.next());
         let is_empty = incarnation.is_none() && reports.is_empty();
-        (!is_empty).then_some(Self { format: FORMAT, incarnation, reports })
+        (!is_empty).then_some(Self { format: FORMAT, incarnation, former, reports })
+    }
+
+    /// Returns the incarnations that have to say that they leave, the older first.
+    pub(super) fn leavers(&self) -> Vec<Incarnation> {
+        self.former.into_iter().chain(self.incarnation).collect()
     }
 }
 
@@ -127,7 +134,7 @@ mod tests {
             layout: Layout::NONE,
         };
         let update = StatusUpdate { job: JobId([3; 16]), fence: Fence(4097), verdict };
-        Parting::new(Some(Incarnation(7)), vec![update]).unwrap()
+        Parting::new(&[Incarnation(6), Incarnation(7)], vec![update]).unwrap()
     }
 
     fn folder(name: &str) -> std::path::PathBuf {

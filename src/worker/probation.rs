@@ -11,13 +11,13 @@ use crate::types::{Fence, JobId};
 use crate::worker::clock::Moment;
 
 /// Deaths from which on a job is on probation. After one, all that ran on a machine which lost its power would be.
-const DEATHS_MIN: u32 = 2;
+pub(crate) const DEATHS_MIN: u32 = 2;
 
 /// How long it waits before it begins: what was short, memory above all, may be there again.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// It is kept apart for half as long again as the longest attempt that a worker died with, within these bounds.
-const APART_MIN: Duration = Duration::from_secs(5);
+pub(crate) const APART_MIN: Duration = Duration::from_secs(5);
 const APART_MAX: Duration = Duration::from_secs(60);
 
 /// A job on probation.
@@ -90,18 +90,18 @@ impl Trials {
         self.cleared.retain(|fence| is_here(*fence));
     }
 
-    /// Splits the jobs whose guard died into those that may be what it died of, and the others: the one on probation; or
+    /// Returns, of the jobs whose guard died, those that may be what it died of: the one on probation; or
     /// else whoever has not outlived one.
-    pub(super) fn judge(&self, died: Held) -> (Held, Held) {
+    pub(super) fn suspects(&self, died: Held) -> Held {
         let on_trial = self.now.filter(Probation::has_begun).map(|it| it.fence);
         let is_suspect = |job: &(JobId, Fence)| match on_trial {
             Some(fence) => job.1 == fence,
             None => !self.cleared.contains(&job.1),
         };
         match died.iter().any(is_suspect) {
-            true => died.into_iter().partition(is_suspect),
+            true => died.into_iter().filter(is_suspect).collect(),
             // One of them did it all the same.
-            false => (died, Vec::new()),
+            false => died,
         }
     }
 }
@@ -115,17 +115,17 @@ mod tests {
         let job = |fence| (JobId([7; 16]), Fence(fence));
         let all = || vec![job(1), job(2), job(3)];
         let mut trials = Trials::default();
-        assert_eq!(trials.judge(all()), (all(), vec![]), "nobody can tell");
+        assert_eq!(trials.suspects(all()), all(), "nobody can tell");
         trials.now =
             Probation::of(Fence(1), Deaths { count: 2, longest_ms: 0 }, Moment(0), Moment(0));
-        assert_eq!(trials.judge(all()), (all(), vec![]), "it had not begun");
+        assert_eq!(trials.suspects(all()), all(), "it had not begun");
         trials.now.as_mut().unwrap().begin(Moment(0));
-        assert_eq!(trials.judge(all()), (vec![job(1)], vec![job(2), job(3)]));
+        assert_eq!(trials.suspects(all()), [job(1)]);
         trials.look_at_the_clock(Moment(0).after(APART_MIN), |_| true);
-        assert_eq!(trials.judge(all()), (vec![job(2), job(3)], vec![job(1)]));
-        assert_eq!(trials.judge(vec![job(1)]), (vec![job(1)], vec![]), "there was nobody else");
+        assert_eq!(trials.suspects(all()), [job(2), job(3)]);
+        assert_eq!(trials.suspects(vec![job(1)]), [job(1)], "there was nobody else");
         trials.look_at_the_clock(Moment(0).after(APART_MIN), |_| false);
-        assert_eq!(trials.judge(all()), (all(), vec![]), "it has ended, and another has its place");
+        assert_eq!(trials.suspects(all()), all(), "it has ended, and another has its place");
     }
 
     #[test]

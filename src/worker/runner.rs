@@ -1,47 +1,61 @@
-//! The worker built into a node, from outside: start it, watch it, stop it.
+//! A worker of commands in a real process: one task that carries out what its supervisor decides.
 
 use std::io;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_std::channel::{self, Receiver, Sender};
-use async_std::task;
+use async_std::task::{self, JoinHandle};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use rustix::process::{getpid, set_child_subreaper};
 
+use crate::client::clock;
+use crate::client::duty::{Profile, Runs, Source, StopReport, Timing};
+use crate::client::error::Error;
+use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
 use crate::replica::view::Notice;
-use crate::types::{Incarnation, WorkerId};
-use crate::worker::life::{INBOX_MAX, Input, Life, Purpose};
+use crate::types::{Incarnation, QueueName, WorkerId};
+use crate::wire::message::{Reply, Request};
+use crate::worker::clock::Moment;
 use crate::worker::link::{FromGuard, Link};
 use crate::worker::live::Live;
-use crate::worker::protocol::Event;
-use crate::worker::reports::Reports;
+use crate::worker::parting::{self, Parting};
+use crate::worker::protocol::{Event, Order, Start};
+use crate::worker::supervisor::{Action, Input, Supervisor};
 
-/// What a built-in worker is told when it is made.
+/// Messages that wait for the task, at most. Full: whoever brings one waits, and the replica's notices with them.
+const INBOX_MAX: usize = 256;
+
+/// How long the task sleeps at most: timers do not count the time in which the machine is suspended.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+
+/// What a worker of commands is told when it is made.
 #[derive(Clone, Debug)]
-pub struct BuiltInConfig {
+pub struct Config {
     /// Its name.
     pub worker: WorkerId,
-    /// How many commands it runs at once, 1 or more, at most
-    /// [`crate::jobs::job::WORKER_SLOTS_MAX`]. A node with none starts no worker.
+    /// How many commands it runs at once, 1 to [`crate::jobs::job::WORKER_SLOTS_MAX`].
     pub slots: u32,
     /// What it has, for jobs that ask for it.
     pub tags: Tags,
-    /// The program of the guard: the node's own.
+    /// The program of the guard: this one.
     pub guard: PathBuf,
     /// Its arguments: the hidden verb.
     pub guard_args: Vec<String>,
-    /// Whether every child of this process that it did not start itself was left behind by a guard:
-    /// true for a node. It makes the process their parent, so that none of them is missed when a
-    /// guard dies, however it left its group, its session and its environment.
+    /// Whether every child of this process that it did not start itself was left behind by a guard. It makes the process
+    /// their parent, so that none of them is missed when a guard dies, however it left its group, its session and its
+    /// environment.
     pub adopts: bool,
     /// How long running commands have at a stop.
     pub grace: Duration,
-    /// The first start.
+    /// The first incarnation.
     pub first: Incarnation,
-    /// Randomness for incarnations and for the spread of retries.
+    /// Randomness for incarnations and jitter.
     pub seed: u64,
     /// How others look at what its commands print.
     pub live: Live,
@@ -49,118 +63,132 @@ pub struct BuiltInConfig {
     pub notes: Option<PathBuf>,
 }
 
-/// Tells the replica of this node that the worker begins a new start. Returns whether it heard;
-/// `false`: it is told again soon.
-pub type Announce = Box<dyn Fn(Incarnation) -> bool + Send + Sync>;
+/// What it runs, and how it hears of it.
+#[derive(Debug)]
+pub enum Jobs {
+    /// Commands, as the replica of its node tells them.
+    Commands(Receiver<Notice>),
+    /// Payloads, by long poll.
+    Payloads {
+        /// The queues that it serves.
+        queues: Vec<QueueName>,
+        /// The command that is started for each, and reads it from stdin.
+        exec: Vec<String>,
+    },
+}
 
-/// What a stop came to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StopReport {
-    /// Commands that ended by themselves within the grace.
-    pub ended: usize,
-    /// Jobs given back without using up an attempt, and the leader said yes.
-    pub released: usize,
-    /// Jobs that died with their guard meanwhile; each uses up an attempt when the cluster takes the
-    /// worker for lost, which therefore does not say that it leaves.
-    pub lost: usize,
-    /// Ends of attempts and jobs to give back that no leader answered in time. The cluster takes
-    /// them for lost with the worker.
-    pub unreported: usize,
+/// The program around a worker: a node, or `raftq worker --exec`.
+pub trait Host: Send + 'static {
+    /// Sends a request to the leader. The future is ready within `timeout`.
+    fn call(&self, request: Request, timeout: Duration)
+    -> BoxFuture<'static, Result<Reply, Error>>;
+
+    /// Sees a command that is about to start. If it returns a verdict, the attempt ends with that instead.
+    fn starting(&mut self, _start: &Start) -> Option<Verdict> {
+        None
+    }
+
+    /// Sees what comes from the guard.
+    fn observe(&mut self, _from: &FromGuard) {}
+}
+
+/// A worker that runs. Dropping it ends its commands at once and tells nobody, as the death of the process does;
+/// [`Runner::stop`] is the polite way.
+#[derive(Debug)]
+pub struct Runner {
+    inbox: Sender<Message>,
+    shown: Arc<Shown>,
+    grace: Duration,
+    task: JoinHandle<Option<StopReport>>,
 }
 
 /// What a worker shows of itself while it runs.
-#[derive(Debug, Default)]
-pub(super) struct Shown {
-    pub(super) incarnation: AtomicU64,
-    pub(super) running: AtomicUsize,
-}
-
-/// A built-in worker that runs. Dropping it ends its commands at once and tells nobody, as the death
-/// of the node does; [`BuiltIn::stop`] is the polite way.
 #[derive(Debug)]
-pub struct BuiltIn {
-    inbox: Sender<Input>,
-    shown: Arc<Shown>,
+struct Shown {
+    incarnation: AtomicU64,
+    running: AtomicUsize,
 }
 
-/// Starts the guard and the worker's task.
-///
-/// The first start of a worker in a process registers with no `gave_up`: what an earlier process
-/// held died with it.
-///
-/// # Errors
-/// The guard could not be started, or `slots` is 0 (`InvalidInput`).
-pub fn start(
-    config: BuiltInConfig,
-    reports: Arc<dyn Reports>,
-    announce: Announce,
-    notices: Receiver<Notice>,
-) -> io::Result<BuiltIn> {
-    if config.slots == 0 {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a worker without a slot"));
-    }
-    if config.adopts {
-        set_child_subreaper(Some(getpid()))?;
-    }
-    let (inbox, inputs) = channel::bounded(INBOX_MAX);
-    let shown = Arc::new(Shown::default());
-    let purpose = Purpose { config, reports, announce };
-    let link = open_link(&purpose.config, 0, inbox.clone())?;
-    let life = Life::new(purpose, link, inbox.clone(), Arc::clone(&shown));
-    task::spawn(pump(notices, inbox.clone()));
-    task::spawn(life.live(inputs));
-    Ok(BuiltIn { inbox, shown })
+/// What wakes the task. Guards are numbered: one may be gone before the task hears that it was started.
+#[derive(Debug)]
+enum Message {
+    Input(Input),
+    Guard(u64, FromGuard),
+    Started(u64, io::Result<Link>),
 }
 
-/// Starts the `generation`th guard, whose events become inputs.
-pub(super) fn open_link(
-    config: &BuiltInConfig,
-    generation: u64,
-    inbox: Sender<Input>,
-) -> io::Result<Link> {
-    let slots = usize::try_from(config.slots).unwrap_or(usize::MAX);
-    let live = config.live.clone();
-    let link = Link::open(
-        &config.guard,
-        &config.guard_args,
-        slots,
-        config.adopts,
-        config.notes.as_deref(),
-        move |from| {
-            match from {
-                FromGuard::Event(Event::Seen { ticket, piece }) => return live.seen(ticket, piece),
-                FromGuard::Gone { .. } => live.detach(),
-                FromGuard::Event(_) => {}
-            }
-            if inbox.send_blocking(Input::Guard { generation, from }).is_err() {
-                log::debug!("the worker of this guard has ended");
-            }
-        },
-    )?;
-    config.live.attach(&link);
-    Ok(link)
-}
-
-/// Brings the replica's notices into the one line of inputs, so that their order is kept.
-async fn pump(notices: Receiver<Notice>, inbox: Sender<Input>) {
-    while let Ok(notice) = notices.recv().await {
-        if inbox.send(Input::Notice(notice)).await.is_err() {
-            return;
+impl Runner {
+    /// Starts the guard and the worker's task.
+    ///
+    /// # Errors
+    /// The guard could not be started, or `slots` is 0 (`InvalidInput`).
+    pub fn start(config: Config, jobs: Jobs, host: impl Host) -> io::Result<Self> {
+        if config.slots == 0 {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "a worker without a slot"));
         }
+        if config.adopts {
+            set_child_subreaper(Some(getpid()))?;
+        }
+        let (inbox, messages) = channel::bounded(INBOX_MAX);
+        let link = open_link(&config, 0, inbox.clone())?;
+        let (serves, source, exec) = match jobs {
+            Jobs::Commands(notices) => {
+                task::spawn(forward(notices, inbox.clone()));
+                (Serves::Commands, Source::Replica, None)
+            }
+            Jobs::Payloads { queues, exec } => {
+                (Serves::Payloads(queues), Source::LongPoll, Some(exec))
+            }
+        };
+        let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
+        let (runs, timing) = (Runs::Commands, Timing::default());
+        let profile = Profile { worker, serves, tags, slots, source, runs, timing };
+        let left = config.notes.as_deref().and_then(parting::read);
+        let shown = Arc::new(Shown { incarnation: first.0.into(), running: 0.into() });
+        let driver = Driver {
+            supervisor: Supervisor::new(profile, exec, first, left, seed, Moment::now()),
+            config,
+            host: Box::new(host),
+            inbox: inbox.clone(),
+            link: Some(link),
+            generation: 0,
+            keeping: None,
+        };
+        let task = task::spawn(driver.run(messages, Arc::clone(&shown)));
+        Ok(Self { inbox, shown, grace, task })
     }
-}
 
-impl BuiltIn {
-    /// Stops the worker: it takes no more jobs and gives back those not begun, lets running commands
-    /// end within the grace, ends and gives back the rest, and says that it leaves. It waits for a
-    /// leader's answer only this long ([`crate::worker::leaving::STOP_FLUSH`]).
+    /// Stops the worker: it takes no more jobs, lets running commands end within the grace, ends and gives back the rest,
+    /// and says that it leaves.
     pub async fn stop(self) -> StopReport {
-        let (sender, report) = channel::bounded(1);
-        if self.inbox.send(Input::Stop(sender)).await.is_err() {
-            return StopReport::default();
+        self.run_until(async {}).await
+    }
+
+    /// Waits on this thread until the worker has ended, and stops it when `stop` is ready.
+    ///
+    /// # Errors
+    /// What `at_once` came to, if that was ready first; the worker is dropped then.
+    pub fn wait<T>(
+        self,
+        stop: impl Future,
+        at_once: impl Future<Output = T>,
+    ) -> Result<StopReport, T> {
+        task::block_on(async {
+            futures::select_biased! {
+                report = self.run_until(stop).fuse() => Ok(report),
+                why = at_once.fuse() => Err(why),
+            }
+        })
+    }
+
+    async fn run_until(mut self, stop: impl Future) -> StopReport {
+        let (mut stop, mut task) = (pin!(stop.map(drop).fuse()), (&mut self.task).fuse());
+        loop {
+            futures::select_biased! {
+                report = task => return report.expect("the inbox is open while its owner waits"),
+                () = stop => deliver(&self.inbox, Message::Input(Input::Stop(self.grace))).await,
+            }
         }
-        // An error means that the task is gone, and with it everything there was to stop.
-        report.recv().await.unwrap_or_default()
     }
 
     /// Returns how many commands run, those included that are ending.
@@ -169,16 +197,168 @@ impl BuiltIn {
         self.shown.running.load(Ordering::Relaxed)
     }
 
-    /// Returns the start of the worker that counts now.
+    /// Returns the incarnation that counts now.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         Incarnation(self.shown.incarnation.load(Ordering::Relaxed))
     }
 }
 
-impl Drop for BuiltIn {
+impl Drop for Runner {
     fn drop(&mut self) {
-        // The task ends with the inbox, and the guard with the task. After a stop it is closed.
+        // The task ends with the inbox, and the guard with the task.
         self.inbox.close();
+    }
+}
+
+/// The task.
+struct Driver {
+    supervisor: Supervisor,
+    config: Config,
+    host: Box<dyn Host>,
+    inbox: Sender<Message>,
+    link: Option<Link>,
+    /// The number of the guard that counts.
+    generation: u64,
+    /// What is being written down for the next start.
+    keeping: Option<JoinHandle<()>>,
+}
+
+impl Driver {
+    /// Runs until the worker has ended; `None`: it was dropped.
+    async fn run(mut self, messages: Receiver<Message>, shown: Arc<Shown>) -> Option<StopReport> {
+        loop {
+            // What waits is heard before anything is decided: a process that was frozen should know what has happened.
+            let waiting = std::iter::from_fn(|| messages.try_recv().ok());
+            waiting.take(INBOX_MAX).for_each(|message| self.hear(message));
+            let actions = self.supervisor.step(Moment::now());
+            shown.incarnation.store(self.supervisor.incarnation().0, Ordering::Relaxed);
+            shown.running.store(self.supervisor.running(), Ordering::Relaxed);
+            actions.into_iter().for_each(|action| self.carry_out(action));
+            if let Some(report) = self.supervisor.ended_with() {
+                if let Some(keeping) = self.keeping.take() {
+                    keeping.await;
+                }
+                return Some(report);
+            }
+            let wake_at = self.supervisor.wake_at().min(Moment::now().after(SLEEP_MAX));
+            if let Some(message) = clock::within(wake_at, messages.recv()).await {
+                self.hear(message.ok()?);
+            }
+        }
+    }
+
+    fn hear(&mut self, message: Message) {
+        let input = match message {
+            Message::Input(input) => input,
+            Message::Guard(of, _) | Message::Started(of, _) if of != self.generation => return,
+            Message::Guard(_, from) => {
+                self.host.observe(&from);
+                match from {
+                    FromGuard::Event(event) => Input::Guard(event),
+                    FromGuard::Gone { how } => Input::GuardGone(how),
+                }
+            }
+            Message::Started(_, Ok(link)) => {
+                log::info!("process {} is the new guard of the commands", link.pid());
+                self.link = Some(link);
+                Input::GuardStarted
+            }
+            Message::Started(_, Err(error)) => {
+                Input::GuardGone(format!("it could not be started: {error}"))
+            }
+        };
+        if matches!(input, Input::GuardGone(_)) {
+            self.link = None;
+            self.generation += 1;
+        }
+        self.supervisor.hear(input, Moment::now());
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        match action {
+            Action::Call { ask, request, timeout } => {
+                let call = self.host.call(request, timeout);
+                self.later(call.map(move |answer| Message::Input(Input::Answer(ask, answer))));
+            }
+            Action::Order(order) => {
+                if let Order::Start(start) = &order
+                    && let Some(verdict) = self.host.starting(start)
+                {
+                    let input = Input::NotStarted(start.fence, verdict);
+                    self.later(async { Message::Input(input) });
+                } else if let Some(link) = &self.link {
+                    link.order(order);
+                }
+            }
+            Action::StartGuard => {
+                let (config, of, inbox) =
+                    (self.config.clone(), self.generation, self.inbox.clone());
+                self.later(task::spawn_blocking(move || {
+                    Message::Started(of, open_link(&config, of, inbox))
+                }));
+            }
+            Action::KillGuard => self.link.iter().for_each(Link::kill),
+            Action::Keep(parting) => self.keep(parting),
+        }
+    }
+
+    /// Waits for something on a task of its own, and hears it then.
+    fn later(&self, message: impl Future<Output = Message> + Send + 'static) {
+        let inbox = self.inbox.clone();
+        task::spawn(async move { deliver(&inbox, message.await).await });
+    }
+
+    /// Writes down what the next start has to tell, or that there is nothing; in order, and off this task.
+    fn keep(&mut self, parting: Option<Parting>) {
+        let Some(dir) = self.config.notes.clone() else { return };
+        let before = self.keeping.take();
+        self.keeping = Some(task::spawn(async move {
+            if let Some(before) = before {
+                before.await;
+            }
+            let write = move || match &parting {
+                Some(parting) => parting::write(&dir, parting),
+                None => parting::remove(&dir),
+            };
+            if let Err(error) = task::spawn_blocking(write).await {
+                log::warn!("cannot write down how this worker ends: {error}");
+            }
+        }));
+    }
+}
+
+/// Starts a guard whose events go to the inbox.
+fn open_link(config: &Config, generation: u64, inbox: Sender<Message>) -> io::Result<Link> {
+    let slots = usize::try_from(config.slots).unwrap_or(usize::MAX);
+    let live = config.live.clone();
+    let deliver = move |from| {
+        match from {
+            FromGuard::Event(Event::Seen { ticket, piece }) => return live.seen(ticket, piece),
+            FromGuard::Gone { .. } => live.detach(),
+            FromGuard::Event(_) => {}
+        }
+        if inbox.send_blocking(Message::Guard(generation, from)).is_err() {
+            log::debug!("the worker of this guard has ended");
+        }
+    };
+    let notes = config.notes.as_deref();
+    let link = Link::open(&config.guard, &config.guard_args, slots, config.adopts, notes, deliver)?;
+    config.live.attach(&link);
+    Ok(link)
+}
+
+async fn deliver(inbox: &Sender<Message>, message: Message) {
+    if inbox.send(message).await.is_err() {
+        log::debug!("something came after the worker's end");
+    }
+}
+
+/// Brings the replica's notices into the inbox, in their order.
+async fn forward(notices: Receiver<Notice>, inbox: Sender<Message>) {
+    while let Ok(notice) = notices.recv().await {
+        if inbox.send(Message::Input(Input::Notice(notice))).await.is_err() {
+            return;
+        }
     }
 }

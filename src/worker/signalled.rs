@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use crate::jobs::command::StatusUpdate;
 use crate::jobs::job::Verdict;
 use crate::worker::clock::Moment;
 
 /// How long such an end waits for the word that the node is to stop as well. Both signals are sent within
 /// milliseconds; a machine that is going down is a busy one.
-const PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const PATIENCE: Duration = Duration::from_millis(500);
 
 /// The signals by which a process is asked to end: `SIGHUP`, `SIGINT`, `SIGTERM`.
 const ASKING: [i32; 3] = [1, 2, 15];
@@ -17,14 +16,10 @@ const ASKING: [i32; 3] = [1, 2, 15];
 const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// What is known of signals that came from outside.
-///
-/// - An end that waits is reported by [`Signalled::due`], or given back by [`Signalled::take_all`]: never both.
-/// - As many wait as the worker has jobs, at most: the leader counts their slots as taken.
 #[derive(Debug, Default)]
 pub(super) struct Signalled {
     /// When the guard was last asked to end, though nobody but the node may end it.
     guard_at: Option<Moment>,
-    waiting: Vec<(Moment, StatusUpdate)>,
 }
 
 impl Signalled {
@@ -38,27 +33,6 @@ impl Signalled {
     pub(super) fn explains(&self, verdict: &Verdict, stopping: bool, now: Moment) -> bool {
         let with_the_guard = self.guard_at.is_some_and(|at| stopping || now.since(at) < PATIENCE);
         !verdict.completed && (was_asked_to_end(verdict) || with_the_guard)
-    }
-
-    /// Holds an end back.
-    pub(super) fn hold(&mut self, update: StatusUpdate, now: Moment) {
-        self.waiting.push((now.after(PATIENCE), update));
-    }
-
-    /// Returns the ends that have waited long enough: the node lives on, so that they are verdicts after all.
-    pub(super) fn due(&mut self, now: Moment) -> Vec<StatusUpdate> {
-        let due = self.waiting.extract_if(.., |(until, _)| *until <= now);
-        due.map(|(_, update)| update).collect()
-    }
-
-    /// Returns all that wait.
-    pub(super) fn take_all(&mut self) -> Vec<StatusUpdate> {
-        std::mem::take(&mut self.waiting).into_iter().map(|(_, update)| update).collect()
-    }
-
-    /// Returns when the next one is due.
-    pub(super) fn wake_at(&self) -> Option<Moment> {
-        self.waiting.iter().map(|(until, _)| *until).min()
     }
 }
 
@@ -82,7 +56,6 @@ pub const KILLED_BY: &str = "killed by signal ";
 mod tests {
     use super::*;
     use crate::jobs::layout::Layout;
-    use crate::types::{Fence, JobId};
 
     fn failed(exit_code: Option<i32>, error: &str) -> Verdict {
         let output = bytes::Bytes::new();
@@ -94,11 +67,6 @@ mod tests {
             error: Some(error.into()),
             layout: Layout::NONE,
         }
-    }
-
-    fn update(fence: u64) -> StatusUpdate {
-        let verdict = failed(None, "killed by signal 15 (SIGTERM)");
-        StatusUpdate { job: JobId([1; 16]), fence: Fence(fence), verdict }
     }
 
     #[test]
@@ -131,16 +99,5 @@ mod tests {
         assert!(signalled.explains(&tidied, true, later));
         let whole = Verdict { completed: true, exit_code: Some(0), error: None, ..tidied };
         assert!(!signalled.explains(&whole, true, now));
-    }
-
-    #[test]
-    fn end_held_back_is_handed_out_once() {
-        let mut signalled = Signalled::default();
-        signalled.hold(update(1), Moment(0));
-        signalled.hold(update(2), Moment(100));
-        assert_eq!(signalled.wake_at(), Some(Moment(0).after(PATIENCE)));
-        assert_eq!(signalled.due(Moment(0).after(PATIENCE)), [update(1)]);
-        assert_eq!(signalled.take_all(), [update(2)]);
-        assert_eq!((signalled.take_all(), signalled.wake_at()), (Vec::new(), None));
     }
 }

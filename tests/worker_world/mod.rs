@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use async_std::channel::{self, Sender};
 use async_std::task;
-use futures::future::{BoxFuture, FutureExt, pending, ready};
+use futures::future::{BoxFuture, FutureExt, ready};
+use raftq::client::error::Error;
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
+use raftq::jobs::intake::Intake;
 use raftq::jobs::job::{Assignment, Body};
 use raftq::replica::view::{Deaths, Notice};
 use raftq::types::{Fence, Incarnation, JobId, QueueName, Term, WorkerId};
-use raftq::wire::message::{Code, Refusal};
+use raftq::wire::message::{Code, Refusal, Reply, Request};
 use raftq::worker::clock::Moment;
-use raftq::worker::reports::{ReportError, Reports};
-use raftq::worker::runner::{BuiltIn, BuiltInConfig, StopReport, start};
+use raftq::worker::runner::{Config, Host, Jobs, Runner};
 use rustix::process::Pid;
 
 /// How long anything may take before the test fails; far above what it takes.
@@ -45,14 +46,12 @@ pub struct State {
     pub heartbeats: Vec<(Moment, Incarnation, bool)>,
     pub updates: Vec<Vec<StatusUpdate>>,
     pub releases: Vec<Release>,
-    pub announced: Vec<Incarnation>,
     pub register: Mood,
     pub heartbeat: Mood,
     pub update: Mood,
     pub release: Mood,
     /// Reports answered with this code.
     pub refuse: Option<(Fence, Code)>,
-    pub deaf_announces: usize,
 }
 
 impl State {
@@ -88,73 +87,85 @@ impl Leader {
     }
 }
 
-fn answer<T: Send + 'static>(mood: Mood, yes: T) -> BoxFuture<'static, Result<T, ReportError>> {
-    let no = |superseded, unknown| ReportError {
-        superseded,
-        unknown,
-        incarnation: superseded.then_some(STANDING),
-        text: "no".into(),
-    };
-    match mood {
-        Mood::Answers => ready(Ok(yes)).boxed(),
-        Mood::Fails => ready(Err(no(false, false))).boxed(),
-        Mood::Loses => ready(Err(no(false, true))).boxed(),
-        Mood::Silent => pending().boxed(),
-        Mood::Supersedes => ready(Err(no(true, false))).boxed(),
+impl State {
+    /// Notes a request. Returns how it is treated, and what a yes would be.
+    fn hear(&mut self, request: Request) -> (Mood, Reply) {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "a node's worker sends nothing else")]
+        match request {
+            Request::RegisterWorker(registration) => {
+                self.said.push(format!("register {}", registration.incarnation));
+                self.registrations.push(registration);
+                (self.register, Reply::Registered)
+            }
+            Request::Heartbeat { incarnation, draining, .. } => {
+                self.heartbeats.push((Moment::now(), incarnation, draining));
+                let (term, intake, withdrawn) = (Term(1), Intake::Open, Vec::new());
+                (self.heartbeat, Reply::HeartbeatAck { term, intake, withdrawn })
+            }
+            Request::BatchUpdateJobStatus(updates) => {
+                let judge = |update: &StatusUpdate| match self.refuse {
+                    Some((fence, code)) if fence == update.fence => Err(Refusal::new(code, "no")),
+                    Some(_) | None => Ok(()),
+                };
+                let results = updates.iter().map(judge).collect();
+                self.said.push(format!("update {}", updates.len()));
+                self.updates.push(updates);
+                (self.update, Reply::Updated(results))
+            }
+            Request::ReleaseJobs(release) => {
+                self.said.push(format!(
+                    "release {} leaving {}",
+                    release.jobs.len(),
+                    release.leaving
+                ));
+                self.releases.push(release);
+                (self.release, Reply::Released { count: 0 })
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Tells whether the worker's last word was that it leaves, which gives back all that it held.
+    pub fn has_left(&self) -> bool {
+        self.said.last().is_some_and(|said| said.ends_with("leaving true"))
+    }
+
+    /// Tells whether the incarnation that registered last has sent a heartbeat.
+    pub fn newest_beats(&self) -> bool {
+        let newest = self.registrations.last().map(|it| it.incarnation);
+        self.heartbeats.last().is_some_and(|beat| Some(beat.1) == newest)
     }
 }
 
-impl Reports for Leader {
-    fn register(&self, registration: Registration) -> BoxFuture<'static, Result<(), ReportError>> {
-        let mut state = self.state();
-        state.said.push(format!("register {}", registration.incarnation));
-        state.registrations.push(registration);
-        answer(state.register, ())
-    }
-
-    fn heartbeat(
+impl Host for Leader {
+    fn call(
         &self,
-        _worker: WorkerId,
-        incarnation: Incarnation,
-        draining: bool,
-    ) -> BoxFuture<'static, Result<Term, ReportError>> {
-        let mut state = self.state();
-        state.heartbeats.push((Moment::now(), incarnation, draining));
-        answer(state.heartbeat, Term(1))
-    }
-
-    fn update(
-        &self,
-        updates: Vec<StatusUpdate>,
-    ) -> BoxFuture<'static, Result<Vec<Result<(), Refusal>>, ReportError>> {
-        let mut state = self.state();
-        let refuse = state.refuse;
-        let judge = |update: &StatusUpdate| match refuse {
-            Some((fence, code)) if fence == update.fence => {
-                Err(Refusal::new(code, "refused by the test"))
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Reply, Error>> {
+        let (mood, yes) = self.state().hear(request);
+        let unknown = Err(Error::Unknown(Box::default()));
+        let answer = match mood {
+            Mood::Answers => Ok(yes),
+            Mood::Fails => Err(Error::NoLeader(Box::default())),
+            Mood::Loses => unknown,
+            Mood::Silent => return task::sleep(timeout).map(|()| unknown).boxed(),
+            Mood::Supersedes => {
+                let over = Refusal::new(Code::FailedPrecondition, "over");
+                let refusal = Box::new(Refusal { incarnation: Some(STANDING), ..over });
+                Err(Error::Refused { refusal, story: Box::default() })
             }
-            Some(_) | None => Ok(()),
         };
-        let results = updates.iter().map(judge).collect();
-        state.said.push(format!("update {}", updates.len()));
-        state.updates.push(updates);
-        answer(state.update, results)
-    }
-
-    fn release(&self, release: Release) -> BoxFuture<'static, Result<(), ReportError>> {
-        let mut state = self.state();
-        state.said.push(format!("release {} leaving {}", release.jobs.len(), release.leaving));
-        state.releases.push(release);
-        answer(state.release, ())
+        ready(answer).boxed()
     }
 }
 
 pub struct World {
     pub leader: Leader,
-    pub worker: Option<BuiltIn>,
+    pub worker: Option<Runner>,
     pub notices: Sender<Notice>,
     pub folder: PathBuf,
-    config: BuiltInConfig,
+    config: Config,
 }
 
 impl World {
@@ -192,7 +203,7 @@ impl World {
         let folder = Self::folder(name);
         fs::create_dir_all(&folder).unwrap();
         let leader = Leader(Arc::new(Mutex::new(state)));
-        let config = BuiltInConfig {
+        let config = Config {
             worker: WorkerId::new("node-1").unwrap(),
             slots,
             tags: raftq::jobs::options::Tags::default(),
@@ -207,7 +218,7 @@ impl World {
         };
         let (worker, notices) = launch(config.clone(), &leader);
         let world = Self { leader, worker: Some(worker), notices, folder, config };
-        world.until("the replica was told of the start", |state| !state.announced.is_empty());
+        world.until("it asks to be registered", |state| !state.registrations.is_empty());
         world
     }
 
@@ -221,7 +232,7 @@ impl World {
         (self.worker, self.notices) = (Some(worker), notices);
     }
 
-    pub fn worker(&self) -> &BuiltIn {
+    pub fn worker(&self) -> &Runner {
         self.worker.as_ref().unwrap()
     }
 
@@ -315,27 +326,21 @@ impl World {
         fs::write(self.folder.join(name), "").unwrap();
     }
 
-    pub fn stop(&mut self) -> StopReport {
-        task::block_on(self.worker.take().unwrap().stop())
+    pub fn stop(&mut self) -> (u64, u64) {
+        task::block_on(self.stopping())
+    }
+
+    /// Begins to stop the worker. That comes to how many ends were recorded, and how many attempts abandoned.
+    pub fn stopping(&mut self) -> task::JoinHandle<(u64, u64)> {
+        let stop = self.worker.take().unwrap().stop();
+        task::spawn(stop.map(|report| (report.finished, report.abandoned)))
     }
 }
 
 /// Starts a worker whose replica and leader are played.
-fn launch(config: BuiltInConfig, leader: &Leader) -> (BuiltIn, Sender<Notice>) {
+fn launch(config: Config, leader: &Leader) -> (Runner, Sender<Notice>) {
     let (notices, heard) = channel::bounded(64);
-    let replica = leader.clone();
-    let announce = move |incarnation: Incarnation| {
-        let mut state = replica.state();
-        if state.deaf_announces > 0 {
-            state.deaf_announces -= 1;
-            return false;
-        }
-        state.said.push(format!("announce {incarnation}"));
-        state.announced.push(incarnation);
-        true
-    };
-    let reports = Arc::new(leader.clone());
-    (start(config, reports, Box::new(announce), heard).unwrap(), notices)
+    (Runner::start(config, Jobs::Commands(heard), leader.clone()).unwrap(), notices)
 }
 
 impl Drop for World {

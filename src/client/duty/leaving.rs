@@ -1,80 +1,106 @@
-//! How a worker ends: its attempts when they take too long, and itself when it is asked to.
+//! How a worker stops: a grace for what runs, its reports, and last the word that it leaves, which gives back the rest.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use crate::client::clock;
-use crate::client::context::Abandoned;
-use crate::client::duty::{Ask, CALL_TIME, Duty, Order, Running};
+use crate::client::duty::lease::is_over;
+use crate::client::duty::{Ask, CALL_TIME, Duty, Source, Stop, StopReason};
+use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::jobs::job::Verdict;
-use crate::jobs::layout::Layout;
-use crate::jobs::rules::in_words;
-use crate::types::Fence;
-use crate::wire::message::Request;
+use crate::client::retry::Retry;
+use crate::jobs::command::Release;
+use crate::types::Incarnation;
+use crate::wire::message::{Reply, Request};
+
+/// How long a worker tries to report and to say that it leaves, beyond its grace.
+const LEAVE_TIME: Duration = Duration::from_secs(6);
+
+/// How long a node's worker does, once nothing runs. It can be brief: its next start says what nobody has heard.
+const NODE_LEAVE_TIME: Duration = Duration::from_secs(3);
+
+/// This long before the end it says that it leaves, whether or not it knows that it was registered.
+const LAST_CALL: Duration = Duration::from_secs(1);
+
+impl Stop {
+    /// Returns the times at which it goes on by itself.
+    pub(super) fn times(&self) -> [Option<Moment>; 3] {
+        [Some(self.grace_end), self.deadline.map(|end| end.before(LAST_CALL)), self.deadline]
+    }
+}
 
 impl Duty {
-    /// Begins to stop: no more jobs, and those that run have the grace to end.
-    pub(crate) fn stop(&mut self, now: Moment) {
-        if self.stop_at.is_none() {
-            self.stop_at = Some(now.after(self.grace));
-            // The leader hears at once that it is to assign nothing more.
-            self.heartbeat_due = self.heartbeat_due.min(now);
-            self.starts.clear();
+    /// Begins to stop: no more jobs, and those that run may go on until `grace_end`.
+    pub(crate) fn stop(&mut self, grace_end: Moment) {
+        self.stop.get_or_insert(Stop { reason: StopReason::Asked, grace_end, deadline: None });
+    }
+
+    pub(super) fn stop_if_drained(&mut self, now: Moment) {
+        let is_idle = self.running.is_empty() && self.ending.is_empty() && !self.reports_wait();
+        if self.session.is_drained && is_idle {
+            let reason = StopReason::Drained;
+            self.stop.get_or_insert(Stop { reason, grace_end: now, deadline: None });
         }
     }
 
-    /// Ends the handlers that have taken as long as their jobs allow.
-    pub(super) fn time_out(&mut self, now: Moment) {
-        let is_due = |it: &Running| it.times_out.is_some_and(|(at, _)| at <= now);
-        let due = self.running.iter().filter(|(_, running)| is_due(running));
-        let due: Vec<(Fence, Running)> = due.map(|(fence, running)| (*fence, *running)).collect();
-        for (fence, running) in due {
-            let (_, timeout) = running.times_out.unwrap_or((now, Duration::ZERO));
-            self.orders.push(Order::Abandon(fence, Abandoned::TimedOut));
-            let error = format!("timed out after {}", in_words(clock::whole_ms(timeout)));
-            let verdict = Verdict {
-                completed: false,
-                exit_code: None,
-                output: Bytes::new(),
-                output_cut: false,
-                error: Some(error),
-                layout: Layout::NONE,
-            };
-            self.ended(fence, verdict, now);
-        }
-    }
-
-    /// Lets what runs end, gives the rest back, and says goodbye.
-    pub(super) fn leave(&mut self, stop_at: Moment, now: Moment) {
-        if now >= stop_at {
+    /// Takes a stop as far as it can go now.
+    pub(super) fn wind_down(&mut self, now: Moment) {
+        let Some(Stop { grace_end, .. }) = self.stop else { return };
+        if grace_end <= now {
             self.abandon_all(now);
-        }
-        let leave_end = self.leave_end(stop_at);
-        if now >= leave_end {
-            self.ends = Some(self.stop_reason.clone());
+        } else if !self.running.is_empty() || !self.ending.is_empty() {
             return;
         }
-        if !self.running.is_empty() || self.ends_wait.is_some() || self.reports_wait() {
+        let Some(stop) = self.stop.as_mut().filter(|_| self.ends_wait.is_none()) else { return };
+        let deadline = *stop.deadline.get_or_insert(match self.profile.source {
+            Source::LongPoll => grace_end.max(now).after(LEAVE_TIME),
+            Source::Replica => now.after(NODE_LEAVE_TIME),
+        });
+        if deadline <= now {
+            return self.finish();
+        }
+        // To leave gives back everything: also what has a verdict, and what has to pay for a guard.
+        if self.reports_wait() || self.session.has_crashed {
             return;
         }
-        // What the leader may have heard of has to be answered before it can be told of the end, too.
-        if self.registration_is_open() {
+        // A registration that is still in flight could arrive after the word that it leaves.
+        if self.may_be_registered() && now < deadline.before(LAST_CALL) {
             return self.register(now);
         }
-        let leaver = if self.is_registered { Some(self.incarnation) } else { self.gave_up };
-        let Some(incarnation) = leaver else {
-            self.ends = Some(self.stop_reason.clone());
-            return;
-        };
-        if self.releasing.begin(now) {
-            let release = self.release(incarnation, true);
-            self.call(
-                Ask::Release,
-                Request::ReleaseJobs(release),
-                CALL_TIME.min(leave_end.since(now)),
-            );
+        self.leavers = self.unparted();
+        self.gave_up = None;
+        if self.leavers.contains(&self.incarnation) {
+            // The next one never registers, and so sends no heartbeats.
+            self.next_incarnation(None, now);
         }
+        if self.leavers.is_empty() { self.finish() } else { self.leave(now) }
+    }
+
+    /// Returns the incarnations that the cluster may take for alive, and whose jobs are not to pay for their end.
+    pub(crate) fn unparted(&self) -> Vec<Incarnation> {
+        let is_known = self.is_registered() || self.may_be_registered();
+        let own = (is_known && !self.session.has_crashed).then_some(self.incarnation);
+        self.leavers.iter().copied().chain(self.gave_up).chain(own).collect()
+    }
+
+    /// Says that the newest of the leavers leaves.
+    pub(super) fn leave(&mut self, now: Moment) {
+        if let Some(incarnation) = self.leavers.last().copied()
+            && self.leaving.begin(now)
+        {
+            let worker = self.profile.worker.clone();
+            let release = Release { worker, incarnation, jobs: Vec::new(), leaving: true };
+            self.call(Ask::Leave { incarnation }, Request::ReleaseJobs(release), CALL_TIME);
+        }
+    }
+
+    pub(super) fn left(&mut self, who: Incarnation, answer: Result<Reply, Error>, now: Moment) {
+        if answer.is_err_and(|error| !is_over(&error) && !self.is_final(&error)) {
+            return self.leaving.failed(now, &mut self.rng);
+        }
+        self.leavers.retain(|leaver| *leaver != who);
+        self.leaving = Retry::default();
+    }
+
+    fn finish(&mut self) {
+        self.ends = self.stop.as_ref().map(|stop| stop.reason.clone());
     }
 }

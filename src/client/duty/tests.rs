@@ -1,14 +1,17 @@
 //! A worker's duties with a scripted clock and a cluster that answers as the test likes.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::*;
 use crate::client::error::Story;
+use crate::jobs::command::Registration;
 use crate::jobs::intake::Intake;
-use crate::jobs::job::{Body, Status};
+use crate::jobs::job::{Body, Status, Verdict};
 use crate::jobs::layout::Layout;
-use crate::types::{Incarnation, Millis, Term};
-use crate::wire::message::{Refusal, Withdrawn};
+use crate::types::{Incarnation, Millis, QueueName, Term};
+use crate::wire::message::{Code, Refusal, Withdrawn};
 
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -19,16 +22,16 @@ fn at(ms: u64) -> Moment {
 }
 
 fn duty(seed: u64) -> Duty {
-    let queues = vec![QueueName::new("mail").unwrap()];
-    Duty::new(
-        WorkerId::new("w").unwrap(),
-        Incarnation(1),
-        queues,
-        SLOTS,
-        Timing::default(),
-        GRACE,
-        seed,
-    )
+    let profile = Profile {
+        worker: WorkerId::new("w").unwrap(),
+        serves: Serves::Payloads(vec![QueueName::new("mail").unwrap()]),
+        tags: Tags::default(),
+        slots: SLOTS,
+        source: Source::LongPoll,
+        runs: Runs::Handlers,
+        timing: Timing::default(),
+    };
+    Duty::new(profile, Incarnation(1), seed)
 }
 
 fn assignment(fence: u64) -> Assignment {
@@ -269,7 +272,7 @@ fn worker_that_stops_after_it_gave_up_leaves_as_the_start_that_held_jobs() {
     let (mut duty, _) = working(&[4096]);
     let (beat, _) = find(&duty.step(at(1000)), "HEARTBEAT").unwrap();
     duty.heard(beat, Err(over()), at(1001));
-    duty.stop(at(1001));
+    duty.stop(at(1001).after(GRACE));
     let orders = duty.step(at(1001));
     assert_eq!(names(&orders), ["abandon", "RELEASE_JOBS"]);
     let Some((ask, Request::ReleaseJobs(release))) = find(&orders, "RELEASE_JOBS") else {
@@ -277,6 +280,7 @@ fn worker_that_stops_after_it_gave_up_leaves_as_the_start_that_held_jobs() {
     };
     assert!(release.leaving && release.incarnation == Incarnation(1));
     duty.heard(ask, Ok(Reply::Released { count: 0 }), at(1002));
+    duty.step(at(1002));
     assert!(duty.ended_with().is_some());
 }
 
@@ -285,7 +289,7 @@ fn worker_that_stops_after_it_gave_up_leaves_as_the_start_that_held_jobs() {
 fn worker_that_stops_while_it_may_be_registered_finds_out_and_leaves() {
     let mut duty = duty(1);
     let (ask, first) = find(&duty.step(at(0)), "REGISTER_WORKER").unwrap();
-    duty.stop(at(10));
+    duty.stop(at(10).after(GRACE));
     duty.heard(ask, Err(Error::Unknown(Box::<Story>::default())), at(20));
     assert_eq!(names(&duty.step(at(20))), Vec::<&str>::new());
     let due = duty.wake_at();
@@ -390,14 +394,14 @@ fn reports_that_come_to_nothing_do_not_hold_up_a_registration_for_ever() {
     duty.ended(Fence(1), done(), at(100));
     duty.step(at(100));
     assert!(!names(&duty.step(at(3000))).contains(&"REGISTER_WORKER"));
-    assert_eq!(duty.wake_at(), at(9000));
-    assert!(names(&duty.step(at(9000))).contains(&"REGISTER_WORKER"));
+    assert_eq!(duty.wake_at(), at(13_000));
+    assert!(names(&duty.step(at(13_000))).contains(&"REGISTER_WORKER"));
 }
 
 #[test]
 fn worker_asked_to_stop_lets_its_jobs_end_and_says_goodbye() {
     let (mut duty, reserve) = working(&[1, 2]);
-    duty.stop(at(100));
+    duty.stop(at(100).after(GRACE));
     let orders = duty.step(at(100));
     let Some((_, Request::Heartbeat { draining, .. })) = find(&orders, "HEARTBEAT") else {
         panic!("the leader hears at once: {orders:?}")
@@ -417,6 +421,7 @@ fn worker_asked_to_stop_lets_its_jobs_end_and_says_goodbye() {
     };
     assert!(gives.leaving && gives.jobs.is_empty());
     duty.heard(release, Ok(Reply::Released { count: 1 }), at(230));
+    duty.step(at(230));
     let report = duty.ended_with().unwrap();
     assert_eq!(report, StopReport { reason: StopReason::Asked, finished: 2, abandoned: 0 });
 }
@@ -424,7 +429,7 @@ fn worker_asked_to_stop_lets_its_jobs_end_and_says_goodbye() {
 #[test]
 fn grace_that_is_over_gives_the_rest_back() {
     let (mut duty, _) = working(&[1, 2]);
-    duty.stop(at(100));
+    duty.stop(at(100).after(GRACE));
     for second in 1..=10 {
         let now = at(second * 1000);
         if let Some((beat, _)) = find(&duty.step(now), "HEARTBEAT") {
@@ -436,7 +441,7 @@ fn grace_that_is_over_gives_the_rest_back() {
     let Some((release, Request::ReleaseJobs(gives))) = find(&orders, "RELEASE_JOBS") else {
         panic!()
     };
-    assert_eq!(gives.jobs.iter().map(|(_, fence)| fence.0).collect::<Vec<_>>(), [1, 2]);
+    assert!(gives.leaving);
     // Once it has not been heard, it is said again, for a while.
     duty.heard(release, Err(unreachable()), at(11_000));
     assert!(names(&duty.step(at(11_100))).contains(&"RELEASE_JOBS"));
@@ -448,7 +453,7 @@ fn grace_that_is_over_gives_the_rest_back() {
 fn worker_that_never_registered_stops_at_once() {
     let mut duty = duty(1);
     let (ask, _) = find(&duty.step(at(0)), "REGISTER_WORKER").unwrap();
-    duty.stop(at(10));
+    duty.stop(at(10).after(GRACE));
     duty.step(at(10));
     assert!(duty.ended_with().is_none(), "the registration on its way may yet be taken");
     duty.heard(ask, Err(unreachable()), at(20));
@@ -474,7 +479,7 @@ fn any_life_keeps_the_rules() {
             assert!(turns < 20_000, "seed {seed}: it spins at {now}");
             assert!(now < stop_at + 20_000, "seed {seed}: it does not stop");
             if now >= stop_at {
-                duty.stop(at(now));
+                duty.stop(at(now).after(GRACE));
             }
             for order in duty.step(at(now)) {
                 match order {
@@ -484,7 +489,7 @@ fn any_life_keeps_the_rules() {
                     Order::Abandon(fence, _) => drop(running.remove(&fence)),
                 }
             }
-            assert!(running.is_empty() || at(now) < duty.lease_end(), "seed {seed} at {now}");
+            assert!(running.is_empty() || Some(at(now)) < duty.lease(), "seed {seed} at {now}");
             assert!(
                 duty.ended_with().is_some() || duty.wake_at() > at(now),
                 "seed {seed} at {now}"
@@ -505,7 +510,7 @@ fn any_life_keeps_the_rules() {
                         Ok(Reply::Reserved(vec![assignment(fence)]))
                     }
                     Ask::Report => Ok(Reply::Updated(vec![Ok(()); duty.reported.len()])),
-                    Ask::Release | Ask::GiveBack { .. } => Ok(Reply::Released { count: 0 }),
+                    Ask::Leave { .. } | Ask::GiveBack { .. } => Ok(Reply::Released { count: 0 }),
                     Ask::Progress { .. } => Ok(Reply::ProgressNoted),
                 };
                 duty.heard(ask, answer, at(now));
@@ -551,7 +556,7 @@ fn handler_that_takes_too_long_is_ended_and_reported_as_failed() {
 
 /// Has the next heartbeat answered like this, at the time at which it is sent.
 fn beat(duty: &mut Duty, answer: Reply) -> Request {
-    let now = duty.heartbeat_due;
+    let now = duty.session.heartbeat_due;
     let (ask, request) = find(&duty.step(now), "HEARTBEAT").unwrap();
     duty.heard(ask, Ok(answer), now);
     request
@@ -604,11 +609,11 @@ fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
         let Request::Heartbeat { draining, .. } = beat(&mut duty, news(Intake::Drain, &[])) else {
             panic!()
         };
-        assert!(draining && duty.stop_at.is_none(), "what runs has all the time it needs");
+        assert!(draining && duty.stop.is_none(), "what runs has all the time it needs");
         if resumed {
             beat(&mut duty, ack());
         }
-        let now = duty.heartbeat_due;
+        let now = duty.session.heartbeat_due;
         duty.ended(Fence(7), done(), now);
         let (report, _) = find(&duty.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
         duty.heard(report, Ok(Reply::Updated(vec![Ok(())])), now);
@@ -619,6 +624,7 @@ fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
         };
         assert!(!resumed);
         duty.heard(release, Ok(Reply::Released { count: 0 }), now);
+        duty.step(now);
         assert_eq!(duty.ended_with().map(|report| report.reason), Some(StopReason::Drained));
     }
 }
@@ -626,7 +632,7 @@ fn drained_worker_ends_once_nothing_runs_and_one_that_is_resumed_does_not() {
 #[test]
 fn of_two_workers_of_a_name_the_older_ends_and_the_newer_goes_on() {
     let (mut duty, _) = working(&[7]);
-    let now = duty.heartbeat_due;
+    let now = duty.session.heartbeat_due;
     let (ask, _) = find(&duty.step(now), "HEARTBEAT").unwrap();
     let newer = Refusal {
         incarnation: Some(Incarnation(99)),
@@ -653,9 +659,9 @@ fn progress_goes_before_the_end_and_what_is_stale_asks_at_once() {
         panic!("{orders:?}")
     };
     assert_eq!((report.fence, report.percent, report.note.as_str()), (Fence(7), 40, "half"));
-    let before = duty.heartbeat_due;
+    let before = duty.session.heartbeat_due;
     duty.heard(ask, Err(refused(Refusal::stale_fence("over"))), at(20));
-    assert!(before > at(20) && duty.heartbeat_due == at(20));
+    assert!(before > at(20) && duty.session.heartbeat_due == at(20));
     duty.say(Fence(7), (100, String::new()), at(30));
     duty.ended(Fence(7), done(), at(31));
     let orders = names(&duty.step(at(31)));

@@ -1,12 +1,20 @@
 //! Attempts that end without a verdict, and places that are free when they have.
 
 use super::*;
+use crate::client::retry::PAUSE_MAX;
+
+impl Duty {
+    fn with_commands(mut self) -> Self {
+        self.profile.runs = Runs::Commands;
+        self
+    }
+}
 
 /// A worker of two slots whose handlers take their time to end, with two jobs that run and one that waits for a place.
 fn crowded() -> Duty {
     let (mut duty, reserve) = working(&[7, 8]);
-    duty.slots = 2;
-    duty = duty.with_slow_ends();
+    duty.profile.slots = 2;
+    duty = duty.with_commands();
     duty.heard(reserve, Ok(Reply::Reserved(vec![assignment(9)])), at(100));
     duty
 }
@@ -27,7 +35,6 @@ fn job_beyond_the_slots_waits_until_a_cancelled_one_has_ended() {
     duty.heard(ask, Ok(news(Intake::Open, &[(7, Some(Status::Cancelled))])), at(101));
     let orders = duty.step(at(101));
     assert!(orders.contains(&Order::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
-    assert!(duty.may_linger(Abandoned::Cancelled) && !duty.may_linger(Abandoned::TakenAway));
     assert_eq!(starts(&orders), 0, "its command still ends");
     duty.gave_back(Fence(7));
     let orders = duty.step(at(1500));
@@ -49,7 +56,7 @@ fn job_that_is_cancelled_while_it_waits_for_a_place_is_not_begun() {
 #[test]
 fn attempt_without_a_verdict_is_given_back_until_that_is_answered() {
     let (duty, _) = working(&[7, 8]);
-    let mut duty = duty.with_slow_ends();
+    let mut duty = duty.with_commands();
     duty.gave_back(Fence(7));
     let (ask, first) = find(&duty.step(at(10)), "RELEASE_JOBS").unwrap();
     let Request::ReleaseJobs(release) = &first else { panic!() };
@@ -67,11 +74,11 @@ fn attempt_without_a_verdict_is_given_back_until_that_is_answered() {
 #[test]
 fn worker_whose_commands_were_ended_gives_all_up_and_registers_anew_once_they_are_gone() {
     let (duty, _) = working(&[7, 8]);
-    let mut duty = duty.with_slow_ends();
-    duty.lost_its_right(Fence(7), at(10));
+    let mut duty = duty.with_commands();
+    duty.give_up("a test", None, at(10));
+    duty.gave_back(Fence(7));
     assert_eq!(names(&duty.step(at(10))), ["abandon", "abandon"]);
-    assert!(!duty.may_linger(Abandoned::TakenAway), "others may have its jobs soon");
-    duty.lost_its_right(Fence(8), at(11));
+    duty.gave_back(Fence(8));
     let orders = duty.step(at(11));
     let Some((_, Request::RegisterWorker(anew))) = find(&orders, "REGISTER_WORKER") else {
         panic!("{orders:?}")
@@ -83,7 +90,8 @@ fn worker_whose_commands_were_ended_gives_all_up_and_registers_anew_once_they_ar
 #[test]
 fn worker_registers_anew_at_last_though_a_command_cannot_be_ended_which_keeps_its_slot() {
     let mut duty = crowded();
-    duty.lost_its_right(Fence(7), at(110));
+    duty.give_up("a test", None, at(110));
+    duty.gave_back(Fence(7));
     duty.step(at(110));
     let due = duty.wake_at();
     assert!(due > at(5000), "{due:?}");
@@ -97,22 +105,20 @@ fn worker_registers_anew_at_last_though_a_command_cannot_be_ended_which_keeps_it
 #[test]
 fn worker_that_stops_gives_its_jobs_back_once_their_commands_have_ended() {
     let (duty, _) = working(&[7]);
-    let mut duty = duty.with_slow_ends();
-    duty.grace = Duration::ZERO;
+    let mut duty = duty.with_commands();
     duty.stop(at(100));
     assert_eq!(names(&duty.step(at(100)))[0], "abandon");
-    assert!(duty.may_linger(Abandoned::TakenAway), "they are its own until it gives them back");
     assert!(find(&duty.step(at(400)), "RELEASE_JOBS").is_none());
     duty.gave_back(Fence(7));
     let Some((_, Request::ReleaseJobs(release))) = find(&duty.step(at(500)), "RELEASE_JOBS") else {
         panic!("it says goodbye")
     };
-    assert!(release.leaving && release.jobs.len() == 1);
+    assert!(release.leaving);
 }
 
 #[test]
-fn timeouts_are_left_to_handlers_that_end_slowly() {
-    let mut duty = duty(1).with_slow_ends();
+fn timeouts_are_left_to_the_guard_of_commands() {
+    let mut duty = duty(1).with_commands();
     let (ask, _) = find(&duty.step(at(0)), "REGISTER_WORKER").unwrap();
     duty.heard(ask, Ok(Reply::Registered), at(1));
     let (reserve, _) = find(&duty.step(at(1)), "RESERVE").unwrap();
@@ -120,4 +126,50 @@ fn timeouts_are_left_to_handlers_that_end_slowly() {
     duty.heard(reserve, Ok(Reply::Reserved(vec![limited])), at(100));
     assert_eq!(starts(&duty.step(at(100))), 1);
     assert!(!names(&duty.step(at(900))).contains(&"abandon"));
+}
+
+/// The worker was frozen, and looks at the clock before it reads what its guard has said meanwhile.
+#[test]
+fn command_that_completed_before_it_was_given_up_is_reported() {
+    let mut duty = working(&[7]).0.with_commands();
+    assert_eq!(names(&duty.step(at(5000))), ["abandon"]);
+    duty.ended(Fence(7), done(), at(5000));
+    assert_eq!(names(&duty.step(at(5000))), ["BATCH_UPDATE_JOB_STATUS"]);
+}
+
+/// All nodes were stopped, and this one is back a minute before the others.
+#[test]
+fn reports_of_the_process_before_go_first_however_long_there_is_no_leader() {
+    let mut duty = duty(1);
+    let update = StatusUpdate { job: assignment(7).id, fence: Fence(7), verdict: done() };
+    duty.inherit(vec![Incarnation(0)], vec![update], at(0));
+    let mut expect = |name, answer, second: u64| {
+        let orders = duty.step(at(second * 1000));
+        assert_eq!(names(&orders), [name], "after {second} s");
+        duty.heard(calls(&orders)[0].0, answer, at(second * 1000));
+    };
+    (0..60).for_each(|second| expect("BATCH_UPDATE_JOB_STATUS", Err(unreachable()), second));
+    expect("BATCH_UPDATE_JOB_STATUS", Ok(Reply::Updated(vec![Ok(())])), 60);
+    expect("RELEASE_JOBS", Ok(Reply::Released { count: 0 }), 60);
+    expect("REGISTER_WORKER", Ok(Reply::Registered), 60);
+}
+
+/// Given back sooner, the neighbour would be assigned to the same incarnation again, and pay for its end.
+#[test]
+fn worker_whose_guard_died_drains_then_spares_the_neighbour_then_registers_anew() {
+    let mut duty = working(&[7, 8]).0.with_commands();
+    duty.crashed(Fence(7));
+    duty.gave_back(Fence(8));
+    let mut next = |answer| {
+        let [(ask, request)] = calls(&duty.step(at(10))).try_into().unwrap();
+        duty.heard(ask, Ok(answer), at(10));
+        request
+    };
+    assert!(matches!(next(ack()), Request::Heartbeat { draining: true, .. }));
+    let Request::ReleaseJobs(release) = next(Reply::Released { count: 1 }) else { panic!() };
+    assert_eq!((release.jobs, release.leaving), (vec![(assignment(8).id, Fence(8))], false));
+    assert!(matches!(
+        next(Reply::Registered),
+        Request::RegisterWorker(Registration { gave_up: None, .. })
+    ));
 }

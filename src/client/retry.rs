@@ -1,0 +1,68 @@
+//! A call that is made again and again, one at a time, with exponential backoff after failures.
+
+use std::time::Duration;
+
+use crate::client::moment::Moment;
+
+/// The longest pause after a first failure; it doubles with each further one.
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(50);
+
+/// Between calls it doubles up to this.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// When a call is made next. The default is at once.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Retry {
+    pub(crate) in_flight: bool,
+    due: Moment,
+    failures: u32,
+}
+
+impl Retry {
+    pub(crate) fn at(due: Moment) -> Self {
+        Self { due, ..Self::default() }
+    }
+
+    /// Tells whether to make it now, and takes it for made.
+    pub(crate) fn begin(&mut self, now: Moment) -> bool {
+        let ready = !self.in_flight && self.due <= now;
+        self.in_flight |= ready;
+        ready
+    }
+
+    pub(crate) fn failed(&mut self, now: Moment, rng: &mut fastrand::Rng) {
+        self.in_flight = false;
+        self.due = now.after(backoff(self.failures, PAUSE_MAX, rng));
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    pub(crate) fn wake_at(&self) -> Option<Moment> {
+        (!self.in_flight).then_some(self.due)
+    }
+}
+
+/// Doubles from [`PAUSE_MIN`] to `max`, and takes between half and all of that.
+pub(crate) fn backoff(failures: u32, max: Duration, rng: &mut fastrand::Rng) -> Duration {
+    let span = PAUSE_MIN.saturating_mul(1 << failures.min(10)).min(max);
+    span.mul_f64(0.5 + rng.f64() / 2.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn call_is_made_one_at_a_time_and_later_after_each_failure() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut call = Retry::at(Moment(100));
+        assert!(!call.begin(Moment(99)));
+        assert!(call.begin(Moment(100)));
+        assert!(!call.begin(Moment(500)), "one is in flight");
+        let pauses = [(); 12].map(|()| {
+            call.failed(Moment(0), &mut rng);
+            call.wake_at().unwrap().0
+        });
+        assert!((25..=50).contains(&pauses[0]), "{pauses:?}");
+        assert!(pauses[6..].iter().all(|pause| (500..=1000).contains(pause)), "{pauses:?}");
+    }
+}
