@@ -405,7 +405,9 @@ fn job_as_json_has_the_fields_of_the_contract_in_order() {
         concat!(
             r#"{"id":"abababababababababababababababab","queue":"default","status":"failed","#,
             r#""attempt":2,"worker":"node-3","fence":"9007199254740993","exit_code":3,"#,
-            "\"output\":\"caf\u{fffd}\\n\",\"error\":null,\"created_ms\":1795412761250,",
+            "\"output\":\"caf\u{fffd}\\n\",\"output_base64\":\"Y2Fm6Qo=\",",
+            "\"stdout\":\"caf\u{fffd}\\n\",\"stdout_base64\":\"Y2Fm6Qo=\",",
+            r#""error":null,"created_ms":1795412761250,"#,
             r#""started_ms":1795412761251,"finished_ms":null,"priority":5,"tags":[],"retries":0,"#,
             r#""timeout_ms":null,"ttl_ms":null,"held_ms":null}"#
         )

@@ -294,9 +294,30 @@ fn command_that_times_out_has_the_time_it_asked_for_to_clean_up() {
 }
 
 #[test]
+fn command_that_is_cancelled_has_the_time_it_asked_for_to_clean_up() {
+    let cluster = Cluster::start("cancel", 1, &[]);
+    let script = "trap 'sleep 6; rm lock; exit' TERM; sleep 60 & touch lock; wait";
+    let id = cluster.ok(&[
+        "submit",
+        "--chdir",
+        &dir(&cluster),
+        "--kill-after",
+        "25s",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
+    let lock = cluster.dir().join("lock");
+    until("it runs", || lock.exists().then_some(()));
+    cluster.ok(&["cancel", id.trim()]);
+    until("it has cleaned up", || (!lock.exists()).then_some(()));
+}
+
+#[test]
 fn exec_worker_keeps_its_own_environment_and_tells_the_streams_apart() {
     let cluster = Cluster::start("exec", 1, &["--slots", "0"]);
-    write_script(&cluster, "job", "#!/bin/sh\necho $GREETING $(cat); echo warning >&2\n");
+    write_script(&cluster, "job", "#!/bin/sh\necho $GREETING $(cat); echo warning >&2; exit 3\n");
     let mut worker = Command::new(RAFTQ);
     worker.args(["--addrs", &cluster.addrs(), "worker", "--queue", "q", "--exec", "./job"]);
     worker
@@ -304,7 +325,7 @@ fn exec_worker_keeps_its_own_environment_and_tells_the_streams_apart() {
         .env("RAFTQ_COMMAND_DIR", "/")
         .env("XDG_CONFIG_HOME", cluster.settings());
     let _worker = Own(worker.current_dir(cluster.dir()).stderr(Stdio::null()).spawn().unwrap());
-    let job = by_library(&cluster, Job::payload("q", "you"));
+    let job = by_library(&cluster, Job::payload("q", "you").ok_codes([3]));
     assert_eq!(
         (job.status, job.stdout(), job.stderr()),
         (Status::Completed, "hello you\n".into(), "warning\n".into())

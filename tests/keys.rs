@@ -210,13 +210,20 @@ fn command_runs_as_the_user_that_the_node_names() {
         return;
     }
     let cluster = Cluster::start("run-as", 1, &["--run-as", "nobody"]);
-    let said =
-        cluster.ok(&["submit", "--wait", "--", "sh", "-c", "id -un; pwd; echo aside >/dev/stderr"]);
-    let mut lines = said.lines();
-    assert_eq!((lines.next(), lines.next_back()), (Some("nobody"), Some("aside")), "{said}");
+    let said = cluster.raftq(&[
+        "submit",
+        "--wait",
+        "--",
+        "sh",
+        "-c",
+        "id -un >/dev/stdout; echo aside >/dev/stderr",
+    ]);
+    assert_eq!((&said.stdout[..], &said.stderr[..]), (&b"nobody\n"[..], &b"aside\n"[..]));
     let data = cluster.data(1).display().to_string();
     let read = cluster.raftq(&["submit", "--wait", "--", "ls", &data]);
     assert_eq!(read.status.code(), Some(8), "{}", text(&read.stdout));
+    let entered = cluster.raftq(&["submit", "--wait", "--chdir", &data, "--", "true"]);
+    assert!(text(&entered.stderr).contains("Permission denied"), "{entered:?}");
     // It ends with its time, as any other, and so does what it has started.
     let late = cluster.raftq(&[
         "submit",

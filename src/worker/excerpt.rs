@@ -135,11 +135,10 @@ impl Track {
 
     /// Makes it fit into some room together with its notice; without room for a notice nothing is left of it.
     fn fit(&mut self, room: usize) {
-        let fits = |track: &Self| track.gap.is_none() && track.bytes.len() <= room;
-        if !fits(self) {
+        if self.printed > room as u64 {
             self.overwrite();
         }
-        if fits(self) {
+        if self.gap.is_none() && self.bytes.len() <= room {
             return;
         }
         let Some(room) = room.checked_sub(NOTICE_BYTES_MAX) else {
