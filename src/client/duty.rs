@@ -144,7 +144,7 @@ enum Standing {
 struct Session {
     standing: Standing,
     /// When the last heartbeat (or registration) that was answered was sent: the lease counts from here.
-    acknowledged: Moment,
+    acknowledged: Option<Moment>,
     heartbeat_due: Moment,
     heartbeats_in_flight: u32,
     /// Whether the last heartbeat that was sent said that it takes no jobs.
@@ -173,6 +173,8 @@ struct Session {
 struct Stop {
     reason: StopReason,
     grace_end: Moment,
+    /// When what still runs is abandoned: commands have time to clean up, handlers have none.
+    cutoff: Moment,
     /// When it stops trying to reach a leader; set once nothing runs.
     deadline: Option<Moment>,
 }
@@ -190,8 +192,7 @@ pub(crate) struct Duty {
     session: Session,
     /// The incarnation before, which ended what it held in order.
     gave_up: Option<Incarnation>,
-    /// Incarnations that still have to say that they leave, two at most: those of a process that nobody heard stop, and
-    /// in the end its own.
+    /// Incarnations of the process before that nobody has heard leave; two at most.
     leavers: Vec<Incarnation>,
     leaving: Retry,
     /// Incarnations in a row that were over before a heartbeat of theirs was answered.
@@ -210,8 +211,8 @@ pub(crate) struct Duty {
     /// Those in the report in flight.
     reported: Vec<StatusUpdate>,
     reporting: Retry,
-    /// Until when reports go before a registration.
-    reports_first: Moment,
+    /// Reports in a row that a leader has put off.
+    reports_put_off: u32,
     /// What the jobs that run have said of themselves.
     notes: Notes,
     stop: Option<Stop>,
@@ -242,7 +243,7 @@ impl Duty {
             outbox: VecDeque::new(),
             reported: Vec::new(),
             reporting: Retry::default(),
-            reports_first: Moment(0),
+            reports_put_off: 0,
             notes: Notes::default(),
             stop: None,
             ends: None,
@@ -262,7 +263,7 @@ impl Duty {
             self.ends_wait = self.ends_wait.filter(|end| !self.ending.is_empty() && now < *end);
             self.time_out(now);
             self.start(now);
-            self.finish_crash(now);
+            self.finish_crash();
             self.tell_progress(now);
             self.report(now);
             self.stop_if_drained(now);
@@ -283,13 +284,7 @@ impl Duty {
         let Session { registering, reserving, giving_back, heartbeat_due, .. } = &self.session;
         let calls = [registering, reserving, giving_back, &self.reporting, &self.leaving];
         let timeouts = self.running.values().map(|it| it.times_out.map(|(at, _)| at));
-        let others = [
-            self.lease(),
-            Some(*heartbeat_due),
-            self.ends_wait,
-            Some(self.reports_first).filter(|_| self.reports_wait()),
-            self.notes.wake_at(),
-        ];
+        let others = [self.lease(), Some(*heartbeat_due), self.ends_wait, self.notes.wake_at()];
         let stop = self.stop.iter().flat_map(Stop::times);
         let all = calls.into_iter().map(Retry::wake_at).chain(timeouts).chain(others).chain(stop);
         all.flatten().filter(|at| *at > self.stepped).min().unwrap_or(Moment::NEVER)

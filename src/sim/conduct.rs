@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::client::duty::{Ask, Timing};
+use crate::client::duty::Ask;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::jobs::command::Registration;
@@ -100,7 +100,7 @@ impl Conduct {
     /// Looks at what the worker does.
     pub(super) fn does(&mut self, action: &Action, now: Moment) -> Result<(), Violation> {
         match action {
-            Action::Call { request, .. } => return self.says(request, now),
+            Action::Call { request, .. } => return self.says(request),
             Action::Order(Order::Start(start)) => drop(self.ordered.insert(start.fence, now)),
             Action::Order(Order::Kill { fence, .. }) => drop(self.ordered.remove(fence)),
             Action::Order(Order::KillAll) => self.ordered.clear(),
@@ -114,7 +114,7 @@ impl Conduct {
         Ok(())
     }
 
-    fn says(&mut self, request: &Request, now: Moment) -> Result<(), Violation> {
+    fn says(&mut self, request: &Request) -> Result<(), Violation> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else decides about jobs")]
         match request {
             Request::BatchUpdateJobStatus(updates) => {
@@ -134,21 +134,19 @@ impl Conduct {
             Request::ReleaseJobs(_) | Request::RegisterWorker(_) if self.is_report_open => {
                 Err(format!("sends {} before a leader has answered its reports", request.name()))
             }
-            Request::RegisterWorker(registration) => self.registers(registration, now),
+            Request::RegisterWorker(registration) => self.registers(registration),
             _ => Ok(()),
         }
     }
 
-    fn registers(&mut self, new: &Registration, now: Moment) -> Result<(), Violation> {
+    fn registers(&mut self, new: &Registration) -> Result<(), Violation> {
         if let Some(former) = self.blameless.filter(|it| new.gave_up != Some(*it)) {
             return Err(format!(
                 "has jobs pay for an end that none of them caused: that of {former}"
             ));
         }
-        // Without a leader it cannot give anything back.
-        let could_spare = now < self.acknowledged.after(Timing::default().lease);
         match std::mem::take(&mut self.bystanders).first() {
-            Some(fence) if could_spare && new.gave_up.is_none() => {
+            Some(fence) if new.gave_up.is_none() => {
                 Err(format!("has fence {fence} pay for a guard that its neighbour has killed"))
             }
             Some(_) | None => Ok(()),

@@ -12,7 +12,7 @@ use crate::sim::habits::Habits;
 use crate::types::{Fence, JobId};
 use crate::worker::guard::TIMEOUT_GRACE;
 use crate::worker::protocol::{Event, Order, Start};
-use crate::worker::signalled::KILLED_BY;
+use crate::worker::signalled::{KILLED_BY, TIMED_OUT};
 
 /// One command in this many leaves a process behind its shell, which writes the end of the output.
 const LINGERS_ONE_IN: u32 = 4;
@@ -128,7 +128,7 @@ impl Guard {
         for command in self.commands.values_mut() {
             if command.times_out.take_if(|at| *at <= now).is_some() && now < command.ends {
                 command.terminate(whole_ms(TIMEOUT_GRACE), now, &mut self.rng);
-                command.verdict = Verdict::failed("timed out".into());
+                command.verdict = Verdict::failed(format!("{TIMED_OUT}a while"));
             }
         }
         let over = self.commands.extract_if(.., |_, it| it.ends <= now);

@@ -32,7 +32,9 @@ impl Signalled {
     /// was asked to end may also clean up and exit with a code of its own: that counts where the guard was asked, too.
     pub(super) fn explains(&self, verdict: &Verdict, stopping: bool, now: Moment) -> bool {
         let with_the_guard = self.guard_at.is_some_and(|at| stopping || now.since(at) < PATIENCE);
-        !verdict.completed && (was_asked_to_end(verdict) || with_the_guard)
+        // One that took too long was asked to end by the guard, and may exit in the same ways.
+        let is_late = verdict.error.as_ref().is_some_and(|error| error.starts_with(TIMED_OUT));
+        !verdict.completed && !is_late && (was_asked_to_end(verdict) || with_the_guard)
     }
 }
 
@@ -51,6 +53,9 @@ pub fn was_asked_to_end(verdict: &Verdict) -> bool {
 
 /// How the error of a command begins that a signal ended; the signal's number follows.
 pub const KILLED_BY: &str = "killed by signal ";
+
+/// How that of one begins that took too long; its timeout follows.
+pub const TIMED_OUT: &str = "timed out after ";
 
 #[cfg(test)]
 mod tests {
@@ -97,6 +102,7 @@ mod tests {
         let later = now.after(PATIENCE);
         assert!(!signalled.explains(&tidied, false, later), "the node was not meant");
         assert!(signalled.explains(&tidied, true, later));
+        assert!(!signalled.explains(&failed(Some(143), "timed out after 2s"), true, now));
         let whole = Verdict { completed: true, exit_code: Some(0), error: None, ..tidied };
         assert!(!signalled.explains(&whole, true, now));
     }

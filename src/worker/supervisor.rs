@@ -17,14 +17,17 @@ use crate::worker::clock::Moment;
 use crate::worker::fitness::Fitness;
 use crate::worker::guard::KILL_GRACE;
 use crate::worker::parting::Parting;
-use crate::worker::probation::{Probation, Trials};
+use crate::worker::probation::{DEATHS_MIN, Probation, Trials};
 use crate::worker::protocol::{Event, Order, Start};
 use crate::worker::signalled::Signalled;
 use crate::worker::watch::{Due, Watch};
 
-/// How long after the end of the lease the guard is killed if commands are still there: it may be frozen, and their jobs
-/// go to others after half a second.
+/// How long after the end of the lease the guard is killed if it has not answered: it may be frozen, and its jobs go
+/// to others after half a second.
 const LAPSE_PATIENCE: Duration = Duration::from_millis(200);
+
+/// What the guard is told while there is no lease. When it answers that, it has carried out the orders before.
+const NO_LEASE: Moment = Moment(0);
 
 /// What happens to a worker of commands.
 #[derive(Debug)]
@@ -96,7 +99,7 @@ pub(crate) struct Supervisor {
     guard: Watch,
     /// The lease as the guard was told it.
     lease: Option<Moment>,
-    /// When the guard is killed, if what ran under a lease that is lost has not ended.
+    /// When the guard is killed, unless it has killed what ran under a lease that is lost.
     lapse_deadline: Option<Moment>,
     fitness: Fitness,
     signalled: Signalled,
@@ -133,7 +136,7 @@ impl Supervisor {
                 "no leader heard this worker stop: it has {} ends to report",
                 left.reports.len()
             );
-            duty.inherit(left.leavers(), left.reports, now);
+            duty.inherit(left.leavers(), left.reports);
         }
         Self {
             duty,
@@ -231,9 +234,7 @@ impl Supervisor {
             | Notice::End { incarnation, .. }
                 if incarnation != self.duty.incarnation() => {}
             Notice::Begin { assignment, deaths, .. } => {
-                if deaths.count > 0 {
-                    let held: BTreeSet<Fence> = self.duty.fences().collect();
-                    self.deaths.retain(|fence, _| held.contains(fence));
+                if deaths.count >= DEATHS_MIN {
                     self.deaths.insert(assignment.fence, deaths);
                 }
                 self.duty.receive(assignment);
@@ -274,6 +275,9 @@ impl Supervisor {
                 duty::Order::Abandon(fence, why) => self.abandon(fence, why),
             }
         }
+        // Those that did not get a slot in the end.
+        let first_waiting = self.duty.first_waiting().unwrap_or(Fence(u64::MAX));
+        self.deaths = self.deaths.split_off(&first_waiting);
         has_changed
     }
 
@@ -341,6 +345,7 @@ impl Supervisor {
         match (before, self.lease) {
             (Some(end), None) if !self.attempts.is_empty() => {
                 self.order(Order::KillAll);
+                self.order_lease();
                 self.lapse_deadline = Some(end.max(now).after(LAPSE_PATIENCE));
             }
             (_, Some(_)) if before != self.lease => {
@@ -357,7 +362,7 @@ impl Supervisor {
     fn order_lease(&mut self) {
         let until = match is_planted(Bug::CommandWithoutLease) {
             true => Moment::NEVER,
-            false => self.lease.unwrap_or_default(),
+            false => self.lease.unwrap_or(NO_LEASE),
         };
         self.order(Order::Lease { until });
     }
@@ -392,3 +397,5 @@ impl Supervisor {
 
 mod ends;
 mod stopping;
+#[cfg(test)]
+mod tests;

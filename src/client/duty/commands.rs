@@ -1,7 +1,6 @@
 //! What only workers of commands have to tell the protocol: of their guard, their replica, and the process before them.
 
-use crate::client::duty::Duty;
-use crate::client::duty::reporting::REPORTS_FIRST;
+use crate::client::duty::{Duty, Stop, StopReason};
 use crate::client::moment::Moment;
 use crate::client::retry::Retry;
 use crate::jobs::command::StatusUpdate;
@@ -17,9 +16,19 @@ impl Duty {
         self.session.waiting.iter().map(|it| it.fence).chain(self.running.keys().copied())
     }
 
+    /// Returns that of the job that gets the next free slot; the others that wait have higher ones.
+    pub(crate) fn first_waiting(&self) -> Option<Fence> {
+        self.session.waiting.front().map(|it| it.fence)
+    }
+
     /// Says whether it is unable to start jobs for now. It drains meanwhile, and gives back what it receives.
     pub(crate) fn pause(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
+    }
+
+    /// Begins to stop, as [`Duty::stop`] does; the driver ends the commands itself, by `cutoff`.
+    pub(crate) fn stop_commands(&mut self, grace_end: Moment, cutoff: Moment) {
+        self.stop.get_or_insert(Stop { cutoff, ..Stop::new(StopReason::Asked, grace_end) });
     }
 
     /// Hears that another node leads. A leader assigns nothing to a worker that it has not heard, and what is in flight
@@ -49,14 +58,8 @@ impl Duty {
 
     /// Takes over what the process before could not tell: it reports, and has those incarnations leave, before it
     /// registers.
-    pub(crate) fn inherit(
-        &mut self,
-        leavers: Vec<Incarnation>,
-        reports: Vec<StatusUpdate>,
-        now: Moment,
-    ) {
+    pub(crate) fn inherit(&mut self, leavers: Vec<Incarnation>, reports: Vec<StatusUpdate>) {
         self.leavers = leavers;
         self.outbox = reports.into();
-        self.reports_first = now.after(REPORTS_FIRST);
     }
 }

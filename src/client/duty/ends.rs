@@ -84,7 +84,8 @@ impl Duty {
     /// ones again at once, and so on.
     pub(super) fn give_back(&mut self, now: Moment) {
         let may = self.is_registered() && (self.session.known_draining || !self.refuses_jobs());
-        if !may || self.session.released.is_empty() || !self.session.giving_back.begin(now) {
+        let is_needed = !self.session.released.is_empty() && !self.leaving.in_flight;
+        if !may || !is_needed || !self.session.giving_back.begin(now) {
             return;
         }
         let jobs: Vec<_> = self.session.released.iter().take(RELEASE_JOBS_MAX).copied().collect();

@@ -4,8 +4,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use crate::client::context::Abandoned;
-use crate::client::duty::reporting::REPORTS_FIRST;
-use crate::client::duty::{Ask, Duty, Session, Source, Standing, StopReason};
+use crate::client::duty::{Ask, CALL_TIME, Duty, Session, Source, Standing, StopReason};
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::retry::{PAUSE_MAX, Retry, backoff};
@@ -23,7 +22,7 @@ const HEARTBEAT_RETRY: Duration = Duration::from_millis(150);
 impl Duty {
     /// Returns until when jobs may run; `None`: it has no lease.
     pub(crate) fn lease(&self) -> Option<Moment> {
-        self.is_registered().then(|| self.session.acknowledged.after(self.profile.timing.lease))
+        self.session.acknowledged.map(|sent| sent.after(self.profile.timing.lease))
     }
 
     pub(super) fn is_registered(&self) -> bool {
@@ -36,18 +35,19 @@ impl Duty {
     }
 
     pub(super) fn check_lease(&mut self, now: Moment) {
-        if self.lease().is_some_and(|end| end <= now) {
+        // After a crash nothing runs, and there are jobs to spare as soon as a leader listens.
+        if self.lease().is_some_and(|end| end <= now) && !self.session.has_crashed {
             self.give_up("no leader has answered a heartbeat in time", None, now);
         }
     }
 
     /// Registers, once nothing is left to settle for the incarnations before.
     pub(super) fn register(&mut self, now: Moment) {
-        if self.ends_wait.is_some() || (self.reports_wait() && now < self.reports_first) {
+        if self.ends_wait.is_some() || self.reports_go_first() {
             return;
         }
-        if !self.leavers.is_empty() {
-            return self.leave(now);
+        if let Some(leaver) = self.leavers.last() {
+            return self.leave(*leaver, now);
         }
         if !self.session.registering.begin(now) {
             return;
@@ -61,8 +61,7 @@ impl Duty {
             tags: self.profile.tags.clone(),
             gave_up: self.gave_up,
         });
-        // An answer that comes when the lease would be over is of no use.
-        self.call(ask, request, self.profile.timing.lease);
+        self.call(ask, request, CALL_TIME);
     }
 
     pub(super) fn registered(&mut self, sent: Moment, answer: Result<Reply, Error>, now: Moment) {
@@ -73,8 +72,9 @@ impl Duty {
                 self.gave_up = None;
                 self.session.standing = Standing::Registered;
                 self.session.registering = Retry::default();
-                self.session.acknowledged = sent;
                 self.session.heartbeat_due = sent.after(self.profile.timing.heartbeat);
+                // It counts as a heartbeat, unless it has waited so long for disks that the next one is due.
+                self.session.acknowledged = (now < self.session.heartbeat_due).then_some(sent);
             }
             Err(error) if is_over(&error) => self.superseded(&error, now),
             Err(error) if self.is_final(&error) => {
@@ -139,8 +139,8 @@ impl Duty {
         match answer {
             Ok(Reply::HeartbeatAck { intake, withdrawn, .. }) => {
                 self.short_lives = 0;
-                if self.session.acknowledged <= sent {
-                    self.session.acknowledged = sent;
+                if self.session.acknowledged <= Some(sent) {
+                    self.session.acknowledged = Some(sent);
                     self.session.known_draining = draining && self.session.said_draining;
                     self.heed(intake);
                 }
@@ -165,6 +165,10 @@ impl Duty {
     /// This incarnation is over: it was judged lost, or another process registers under the same name.
     fn superseded(&mut self, error: &Error, now: Moment) {
         let named = error.refusal().and_then(|refusal| refusal.incarnation);
+        // A heartbeat has arrived after the word that it leaves.
+        if self.leaving.in_flight {
+            return self.next_incarnation(named);
+        }
         // Of two that live, the one that began first is told of an incarnation above its own, which it did not draw. It
         // ends: if it drew a higher one in its turn, the two would take the jobs from each other for ever.
         let has_rival = self.has_lived && named.is_some_and(|named| named > self.incarnation);
@@ -187,22 +191,21 @@ impl Duty {
         // One that was refused before it was registered held nothing, and what a former one held has been taken from it.
         let is_in_order = self.is_registered() && !self.session.has_crashed;
         self.gave_up = is_in_order.then_some(self.incarnation);
-        self.next_incarnation(named, now);
+        self.next_incarnation(named);
     }
 
     /// Ends an incarnation whose guard died, once it has given back the jobs that are not to pay for that.
-    pub(super) fn finish_crash(&mut self, now: Moment) {
+    pub(super) fn finish_crash(&mut self) {
         let Session { has_crashed, known_draining, released, .. } = &self.session;
         if *has_crashed && *known_draining && released.is_empty() {
             assert!(self.running.is_empty(), "jobs have outlived their guard");
-            self.next_incarnation(None, now);
+            self.next_incarnation(None);
         }
     }
 
-    pub(super) fn next_incarnation(&mut self, named: Option<Incarnation>, now: Moment) {
+    pub(super) fn next_incarnation(&mut self, named: Option<Incarnation>) {
         self.incarnation = self.incarnation.next(named, self.rng.u64(..));
         self.session = Session::default();
-        self.reports_first = now.after(REPORTS_FIRST);
     }
 }
 

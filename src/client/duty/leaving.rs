@@ -21,30 +21,33 @@ const NODE_LEAVE_TIME: Duration = Duration::from_secs(3);
 const LAST_CALL: Duration = Duration::from_secs(1);
 
 impl Stop {
+    pub(super) fn new(reason: StopReason, grace_end: Moment) -> Self {
+        Self { reason, grace_end, cutoff: grace_end, deadline: None }
+    }
+
     /// Returns the times at which it goes on by itself.
     pub(super) fn times(&self) -> [Option<Moment>; 3] {
-        [Some(self.grace_end), self.deadline.map(|end| end.before(LAST_CALL)), self.deadline]
+        [Some(self.cutoff), self.deadline.map(|end| end.before(LAST_CALL)), self.deadline]
     }
 }
 
 impl Duty {
     /// Begins to stop: no more jobs, and those that run may go on until `grace_end`.
     pub(crate) fn stop(&mut self, grace_end: Moment) {
-        self.stop.get_or_insert(Stop { reason: StopReason::Asked, grace_end, deadline: None });
+        self.stop.get_or_insert(Stop::new(StopReason::Asked, grace_end));
     }
 
     pub(super) fn stop_if_drained(&mut self, now: Moment) {
         let is_idle = self.running.is_empty() && self.ending.is_empty() && !self.reports_wait();
         if self.session.is_drained && is_idle {
-            let reason = StopReason::Drained;
-            self.stop.get_or_insert(Stop { reason, grace_end: now, deadline: None });
+            self.stop.get_or_insert(Stop::new(StopReason::Drained, now));
         }
     }
 
     /// Takes a stop as far as it can go now.
     pub(super) fn wind_down(&mut self, now: Moment) {
-        let Some(Stop { grace_end, .. }) = self.stop else { return };
-        if grace_end <= now {
+        let Some(Stop { grace_end, cutoff, .. }) = self.stop else { return };
+        if cutoff <= now {
             self.abandon_all(now);
         } else if !self.running.is_empty() || !self.ending.is_empty() {
             return;
@@ -65,13 +68,11 @@ impl Duty {
         if self.may_be_registered() && now < deadline.before(LAST_CALL) {
             return self.register(now);
         }
-        self.leavers = self.unparted();
-        self.gave_up = None;
-        if self.leavers.contains(&self.incarnation) {
-            // The next one never registers, and so sends no heartbeats.
-            self.next_incarnation(None, now);
+        // Heartbeats go on until it is answered: judged lost meanwhile, it would have its jobs pay.
+        match self.unparted().last() {
+            Some(leaver) => self.leave(*leaver, now),
+            None => self.finish(),
         }
-        if self.leavers.is_empty() { self.finish() } else { self.leave(now) }
     }
 
     /// Returns the incarnations that the cluster may take for alive, and whose jobs are not to pay for their end.
@@ -81,11 +82,9 @@ impl Duty {
         self.leavers.iter().copied().chain(self.gave_up).chain(own).collect()
     }
 
-    /// Says that the newest of the leavers leaves.
-    pub(super) fn leave(&mut self, now: Moment) {
-        if let Some(incarnation) = self.leavers.last().copied()
-            && self.leaving.begin(now)
-        {
+    /// Says that an incarnation leaves.
+    pub(super) fn leave(&mut self, incarnation: Incarnation, now: Moment) {
+        if self.leaving.begin(now) {
             let worker = self.profile.worker.clone();
             let release = Release { worker, incarnation, jobs: Vec::new(), leaving: true };
             self.call(Ask::Leave { incarnation }, Request::ReleaseJobs(release), CALL_TIME);
@@ -97,7 +96,11 @@ impl Duty {
             return self.leaving.failed(now, &mut self.rng);
         }
         self.leavers.retain(|leaver| *leaver != who);
+        self.gave_up = self.gave_up.filter(|former| *former != who);
         self.leaving = Retry::default();
+        if who == self.incarnation {
+            self.next_incarnation(None);
+        }
     }
 
     fn finish(&mut self) {

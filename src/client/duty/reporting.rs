@@ -1,22 +1,25 @@
 //! How the ends of attempts are told: together, and again until they are answered.
 
-use std::time::Duration;
-
 use crate::client::duty::{Ask, CALL_TIME, Duty};
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::client::retry::{PAUSE_MIN, Retry};
+use crate::client::retry::Retry;
 use crate::jobs::command::StatusUpdate;
 use crate::wire::message::{BATCH_UPDATES_MAX, Refusal, Reply, Request};
 use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 
-/// How long a leader may put off the reports of a former incarnation before the next one registers all the same.
-/// Registering makes their jobs wait again, and the work has been for nothing.
-pub(super) const REPORTS_FIRST: Duration = Duration::from_secs(10);
+/// How often in a row a leader may put off reports before the next incarnation registers all the same: for about 10 s.
+const PUT_OFF_MAX: u32 = 16;
 
 impl Duty {
     pub(super) fn reports_wait(&self) -> bool {
         !self.outbox.is_empty() || !self.reported.is_empty()
+    }
+
+    /// Tells whether a registration has to wait: it would make the reports void, and their jobs would run again. Time
+    /// without a leader does not count against them.
+    pub(super) fn reports_go_first(&self) -> bool {
+        self.reporting.in_flight || (self.reports_wait() && self.reports_put_off < PUT_OFF_MAX)
     }
 
     /// Reports the ends that wait, as many as fit into one request.
@@ -40,44 +43,43 @@ impl Duty {
     /// Hears what became of a report.
     pub(super) fn updated(&mut self, answer: Result<Reply, Error>, now: Moment) {
         let reported = std::mem::take(&mut self.reported);
-        // Time without a leader does not count: when one is back, the reports must not race the registration.
-        if answer.as_ref().is_err_and(|error| error.refusal().is_none()) {
-            self.reports_first = now.after(REPORTS_FIRST);
-        }
-        match answer {
-            Ok(Reply::Updated(results)) => {
-                self.reporting = Retry::default();
-                for (update, result) in reported.into_iter().zip(results) {
-                    match result {
-                        Ok(()) => self.finished += 1,
-                        Err(refusal) => self.report_refused(update, &refusal, now),
-                    }
-                }
+        let is_by_leader = !answer.as_ref().is_err_and(|error| error.refusal().is_none());
+        let again = match answer {
+            Ok(Reply::Updated(results)) if results.len() == reported.len() => {
+                let answered = reported.into_iter().zip(results);
+                answered.filter_map(|(update, result)| self.settle(update, result)).collect()
             }
             Err(error) if self.is_final(&error) => {
                 log::error!("worker {}: {error}; its reports are dropped", self.profile.worker);
-                self.reporting = Retry::default();
+                Vec::new()
             }
-            Ok(_) | Err(_) => {
-                for update in reported.into_iter().rev() {
-                    self.outbox.push_front(update);
-                }
-                self.reporting.failed(now, &mut self.rng);
-            }
+            Ok(_) | Err(_) => reported,
+        };
+        if again.is_empty() {
+            (self.reporting, self.reports_put_off) = (Retry::default(), 0);
+            return;
         }
+        again.into_iter().rev().for_each(|update| self.outbox.push_front(update));
+        self.reporting.failed(now, &mut self.rng);
+        self.reports_put_off =
+            if is_by_leader { self.reports_put_off.saturating_add(1) } else { 0 };
     }
 
-    fn report_refused(&mut self, update: StatusUpdate, refusal: &Refusal, now: Moment) {
-        if refusal.is_retryable() || refusal.unknown {
-            self.outbox.push_back(update);
-            self.reporting = Retry::at(now.after(PAUSE_MIN));
-        } else {
-            // Somebody else has the job, or it was cancelled: the result does not count.
-            log::info!(
-                "worker {}: the end of job {} came to nothing: {refusal}",
-                self.profile.worker,
-                update.job
-            );
+    /// Hears what became of one end. Returns it if it is to be reported again.
+    fn settle(
+        &mut self,
+        update: StatusUpdate,
+        result: Result<(), Refusal>,
+    ) -> Option<StatusUpdate> {
+        match result {
+            Ok(()) => self.finished += 1,
+            Err(refusal) if refusal.is_retryable() || refusal.unknown => return Some(update),
+            // Somebody else has the job, or it was cancelled.
+            Err(refusal) => {
+                let (worker, job) = (&self.profile.worker, update.job);
+                log::info!("worker {worker}: the end of job {job} came to nothing: {refusal}");
+            }
         }
+        None
     }
 }

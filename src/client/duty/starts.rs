@@ -69,7 +69,7 @@ impl Duty {
             let waiting = self.session.waiting.drain(..);
             return self.session.released.extend(waiting.map(|it| (it.id, it.fence)));
         }
-        if !self.is_registered() {
+        if self.lease().is_none() {
             return;
         }
         let count = self.free_slots().min(self.session.waiting.len());

@@ -392,10 +392,33 @@ fn ends_from_before_it_gave_up_are_reported_before_it_registers_anew() {
 fn reports_that_come_to_nothing_do_not_hold_up_a_registration_for_ever() {
     let (mut duty, _) = working(&[1]);
     duty.ended(Fence(1), done(), at(100));
-    duty.step(at(100));
-    assert!(!names(&duty.step(at(3000))).contains(&"REGISTER_WORKER"));
-    assert_eq!(duty.wake_at(), at(13_000));
-    assert!(names(&duty.step(at(13_000))).contains(&"REGISTER_WORKER"));
+    let registers = (3..60).find(|second| {
+        let now = at(second * 1000);
+        let (report, _) = find(&duty.step(now), "BATCH_UPDATE_JOB_STATUS").unwrap();
+        duty.heard(report, Err(refused(Refusal::exhausted("full", 1))), now);
+        find(&duty.step(now), "REGISTER_WORKER").is_some()
+    });
+    assert_eq!(registers, Some(18));
+}
+
+#[test]
+fn registration_that_waited_for_slow_disks_gets_its_lease_from_a_heartbeat() {
+    let mut duty = duty(1);
+    let (ask, _) = find(&duty.step(at(0)), "REGISTER_WORKER").unwrap();
+    duty.heard(ask, Ok(Reply::Registered), at(2800));
+    duty.receive(assignment(7));
+    let orders = duty.step(at(2800));
+    assert_eq!(names(&orders), ["RESERVE", "HEARTBEAT"]);
+    duty.heard(find(&orders, "HEARTBEAT").unwrap().0, Ok(ack()), at(2801));
+    assert_eq!(names(&duty.step(at(2801))), ["start"]);
+}
+
+#[test]
+fn worker_that_leaves_sends_heartbeats_until_that_is_answered() {
+    let (mut duty, _) = working(&[7]);
+    duty.stop(at(10));
+    assert_eq!(names(&duty.step(at(10))), ["abandon", "RELEASE_JOBS", "HEARTBEAT"]);
+    assert_eq!(names(&duty.step(at(1010))), ["HEARTBEAT"]);
 }
 
 #[test]

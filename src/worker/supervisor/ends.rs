@@ -7,7 +7,7 @@ use crate::types::{Fence, JobId};
 use crate::worker::clock::Moment;
 use crate::worker::protocol::Event;
 use crate::worker::signalled::PATIENCE;
-use crate::worker::supervisor::{Attempt, Stage, Supervisor};
+use crate::worker::supervisor::{Attempt, NO_LEASE, Stage, Supervisor};
 
 impl Supervisor {
     pub(super) fn hear_guard(&mut self, event: Event, now: Moment) {
@@ -17,6 +17,7 @@ impl Supervisor {
                 self.fitness.began();
                 log::debug!("fence {fence} runs as process {pid}");
             }
+            Event::Leased { until: NO_LEASE } => self.lapse_deadline = None,
             // What is seen goes to whoever looks, not here.
             Event::Leased { .. } | Event::Seen { .. } => {}
             Event::Signalled => self.signalled.guard(now),

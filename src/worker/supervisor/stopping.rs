@@ -52,7 +52,7 @@ impl Supervisor {
         }
         let stop = Stop { began: now, grace, is_strict: self.source == Source::Replica };
         let last_kill = self.attempts.values().map(|it| stop.signals(it.kill_after).1).max();
-        self.duty.stop(last_kill.unwrap_or(now.after(grace)).after(GONE_TIME));
+        self.duty.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(GONE_TIME));
         self.stop = Some(stop);
         // Should the process be killed before it is done, its next start knows that it was asked to stop.
         self.actions.push(Action::Keep(self.parting()));

@@ -142,7 +142,7 @@ fn command_that_completed_before_it_was_given_up_is_reported() {
 fn reports_of_the_process_before_go_first_however_long_there_is_no_leader() {
     let mut duty = duty(1);
     let update = StatusUpdate { job: assignment(7).id, fence: Fence(7), verdict: done() };
-    duty.inherit(vec![Incarnation(0)], vec![update], at(0));
+    duty.inherit(vec![Incarnation(0)], vec![update]);
     let mut expect = |name, answer, second: u64| {
         let orders = duty.step(at(second * 1000));
         assert_eq!(names(&orders), [name], "after {second} s");
