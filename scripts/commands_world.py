@@ -1,0 +1,204 @@
+"""The processes of commands.sh: nodes, workers, and whatever descends from them; no other process is ever signalled."""
+
+import ctypes
+import json
+import os
+import random
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+# How long anything may take that has to happen, and how often it is looked for.
+PATIENCE_S = 90
+POLL_S = 0.1
+
+SLOTS = 6
+EXEC_WORKERS = 2
+EXEC_QUEUE = "payloads"
+
+# The --grace of nodes and workers, and its first part, in which commands are left alone.
+GRACE = "5s"
+LEFT_ALONE_S = 2
+
+# Below the ports of outgoing connections, one of which could take the port of a node that is down.
+PORTS = range(10_000, 20_000)
+
+PR_SET_CHILD_SUBREAPER = 36
+
+
+class Stuck(Exception):
+    """The cluster did not do what the run needs to go on."""
+
+
+@dataclass(frozen=True)
+class Process:
+    """A process as /proc showed it; its start tells it from a later one of the same number."""
+
+    pid: int
+    parent: int
+    session: int
+    started: int
+    is_zombie: bool
+
+    @staticmethod
+    def of(pid: int) -> "Process | None":
+        try:
+            stat = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].split()
+            return Process(pid, int(stat[1]), int(stat[3]), int(stat[19]), stat[0] == b"Z")
+        except (OSError, IndexError):
+            return None
+
+    def words(self) -> list[str]:
+        try:
+            return Path(f"/proc/{self.pid}/cmdline").read_text(errors="replace").split("\0")
+        except OSError:
+            return []
+
+    def lives(self) -> bool:
+        now = Process.of(self.pid)
+        return now is not None and now.started == self.started and not now.is_zombie
+
+
+class Host:
+    """A node or a `raftq worker --exec`, through all of its starts."""
+
+    def __init__(self, name: str, argv: list[str], folder: Path) -> None:
+        self.name, self.argv, self.log = name, argv, folder / f"{name}.log"
+        self.start()
+
+    def start(self) -> None:
+        self.started_at = time.time()
+        with self.log.open("ab") as log:
+            self.child = subprocess.Popen(self.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def has_ended(self) -> bool:
+        return self.child.poll() is not None
+
+    def itself(self) -> list[Process]:
+        process = None if self.has_ended() else Process.of(self.child.pid)
+        return [process] if process else []
+
+    def guard(self) -> list[Process]:
+        return [it for it in self.below() if it.parent == self.child.pid and it.words()[1:2] == ["guard"]]
+
+    def below(self) -> list[Process]:
+        return [] if self.has_ended() else descendants(self.child.pid)
+
+
+class World:
+    """A cluster on loopback, and workers that hand payloads to `command`."""
+
+    def __init__(self, program: str, count: int, folder: Path, command: list[str]) -> None:
+        # Orphans stay descendants of this process, so that it finds whatever is left running.
+        if ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
+            raise Stuck("this process cannot adopt orphans")
+        addrs = {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(count), 1)}
+        self.raftq = [program, "--addrs", ",".join(addrs.values())]
+        both = ["--slots", str(SLOTS), "--grace", GRACE]
+        node = [program, "node", *both, "--peers", ",".join(f"{number}={addr}" for number, addr in addrs.items())]
+        self.nodes = [
+            Host(f"node-{number}", [*node, "--id", str(number), "--listen", addr, "--data", f"{folder}/data{number}"], folder)
+            for number, addr in addrs.items()
+        ]
+        worker = [*self.raftq, "worker", *both, "--queue", EXEC_QUEUE]
+        names = [f"exec-{number + 1}" for number in range(EXEC_WORKERS)]
+        self.workers = [Host(name, [*worker, "--name", name, "--exec", *command], folder) for name in names]
+        self.hosts = self.nodes + self.workers
+        # Once this is set, no thread insists on an answer any more.
+        self.is_given_up = False
+
+    def ask(self, *args: str, given: str = "") -> list[dict[str, Any]] | None:
+        """Returns the objects that a verb prints; None if it failed."""
+        done = subprocess.run([*self.raftq, "--json", *args], input=given, capture_output=True, text=True, timeout=PATIENCE_S)
+        return [json.loads(line) for line in done.stdout.splitlines()] if done.returncode == 0 else None
+
+    def insist(self, *args: str, given: str = "") -> list[dict[str, Any]]:
+        end = time.monotonic() + PATIENCE_S
+        while (answer := self.ask(*args, given=given)) is None:
+            if self.is_given_up or time.monotonic() > end:
+                raise Stuck(f"raftq {' '.join(args)}: no answer within {PATIENCE_S} s")
+            time.sleep(POLL_S)
+        return answer
+
+    def wait_whole(self) -> dict[str, float]:
+        """Waits until the latest start of every host is registered and has a guard; returns when each registered."""
+        registered: dict[str, float] = {}
+
+        def is_whole() -> bool:
+            for host in self.hosts:
+                if host.has_ended():
+                    raise Stuck(f"{host.name} has ended by itself, with code {host.child.returncode}")
+            live = [it for it in self.ask("workers") or [] if it["state"] == "live"]
+            registered.clear()
+            registered.update({it["id"]: int(it["registered_ms"]) / 1000 for it in live})
+            return all(registered.get(it.name, 0) > it.started_at for it in self.hosts) and all(it.guard() for it in self.hosts)
+
+        until("every worker is live", is_whole)
+        reap_orphans()
+        return registered
+
+
+def comes_true(holds: Callable[[], object], patience: float = PATIENCE_S) -> bool:
+    end = time.monotonic() + patience
+    while not holds():
+        if time.monotonic() > end:
+            return False
+        time.sleep(POLL_S)
+    return True
+
+
+def until(what: str, holds: Callable[[], object]) -> None:
+    if not comes_true(holds):
+        raise Stuck(f"{what}: not within {PATIENCE_S} s")
+
+
+def free_ports(count: int) -> list[int]:
+    ports: list[int] = []
+    for port in random.sample(PORTS, len(PORTS)):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            ports.append(port)
+        if len(ports) == count:
+            return ports
+    raise Stuck("there are no free ports")
+
+
+def processes() -> list[Process]:
+    return [it for name in os.listdir("/proc") if name.isdigit() and (it := Process.of(int(name)))]
+
+
+def descendants(top: int) -> list[Process]:
+    """Returns the living processes below one, parents first."""
+    everyone = processes()
+    found = [it for it in everyone if it.parent == top]
+    for parent in found:
+        found.extend(it for it in everyone if it.parent == parent.pid)
+    return [it for it in found if not it.is_zombie]
+
+
+def send(number: signal.Signals, targets: Iterable[Process]) -> None:
+    for pid in [it.pid for it in targets if it.lives()]:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+def reap_orphans() -> None:
+    """Guards have sessions of their own; the children in this one are left to `subprocess`."""
+    for it in processes():
+        if it.is_zombie and it.parent == os.getpid() and it.session != os.getsid(0):
+            os.waitpid(it.pid, os.WNOHANG)
+
+
+def kill_descendants() -> None:
+    def are_gone() -> bool:
+        left = descendants(os.getpid())
+        send(signal.SIGKILL, left)
+        return not left
+
+    comes_true(are_gone)
+    reap_orphans()
