@@ -1,6 +1,6 @@
 //! The command line: one file for each group of verbs, and what they share.
 //!
-//! - [`args`] is the grammar (what clap parses), [`run`] sends each verb to its file.
+//! - [`args`] is the grammar (what clap parses), [`run`] sends each verb to its file; `init` is process 1 of a container.
 //! - Verbs: [`submit`], [`batch`] (its lines: [`batch_lines`]) and [`atomic`], with [`keys`] (whose unique key it is), [`jobs`] (get, list, wait, cancel),
 //!   [`list_watch`], [`show`], [`why`], [`dead`], [`queues`], [`cron`], [`batches`], [`workers`], [`worker`] with [`mod@exec`],
 //!   [`saying`] (progress, result), [`logs`], [`watch`], [`top`], [`cluster`], [`log`], [`node`], [`sim`], [`mod@bench`],
@@ -34,6 +34,7 @@ pub mod deadline;
 pub mod doctor;
 pub mod exec;
 pub mod exit;
+mod init;
 pub mod jobs;
 #[cfg(feature = "tls")]
 pub mod join;

@@ -14,8 +14,8 @@ use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::cli::target::Target;
 use crate::cli::{
-    batch, batches, bench, cluster, cron, dead, doctor, jobs, list_watch, log, logs, node, queues,
-    saying, show, sim, submit, token, top, watch, why, worker, workers,
+    batch, batches, bench, cluster, cron, dead, doctor, init, jobs, list_watch, log, logs, node,
+    queues, saying, show, sim, submit, token, top, watch, why, worker, workers,
 };
 #[cfg(feature = "tls")]
 use crate::cli::{cert, join};
@@ -25,7 +25,7 @@ use crate::worker::{guard, launch};
 /// Runs the program with these arguments (the first is its own name).
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
-    if let Some(code) = launch::step_between(&args) {
+    if let Some(code) = launch::step_between(&args).or_else(|| init::run_if_first(&args)) {
         return code;
     }
     #[cfg(feature = "tls")]

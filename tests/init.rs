@@ -1,0 +1,214 @@
+//! A node and a worker as process 1 of a PID namespace: they reap what they inherit, and kill only what is theirs.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    unreachable_pub,
+    reason = "a test may fail by it, in its helpers too; its module is no library"
+)]
+
+#[expect(dead_code, reason = "shared with the other tests of real clusters")]
+mod harness;
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
+
+use harness::{Cluster, until};
+
+/// The entry point of a container that does nothing but become the program.
+const PLAIN: &str = r#"exec "$@""#;
+
+/// The program as process 1 of a namespace, which ends with this value.
+struct Container {
+    unshare: Child,
+    /// Process 1, by the number that it has outside.
+    first: Pid,
+    cluster: Cluster,
+}
+
+impl Container {
+    /// Runs the only node of a cluster, through an entry point.
+    fn node(entry: &str) -> Option<Self> {
+        let mut cluster = is_permitted().then(|| Cluster::start("init", 1, &["--grace", "60s"]))?;
+        cluster.stop(1);
+        let node = cluster.node_command(1);
+        let container = Self::start(cluster, entry, &node);
+        container.cluster.wait_whole();
+        container.cluster.ok(&["--timeout", "30s", "submit", "--wait", "--", "true"]);
+        Some(container)
+    }
+
+    /// Runs a worker for a node outside.
+    fn worker() -> Option<Self> {
+        let cluster = is_permitted().then(|| Cluster::start("init", 1, &[]))?;
+        let mut worker = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        worker.args(["--addrs", &cluster.addrs(), "worker", "--queue", "q", "--exec", "cat"]);
+        let container = Self::start(cluster, PLAIN, &worker);
+        let submit = ["--timeout", "30s", "submit", "--wait", "--queue", "q", "--payload", "x"];
+        container.cluster.ok(&submit);
+        Some(container)
+    }
+
+    fn start(cluster: Cluster, entry: &str, program: &Command) -> Self {
+        let unshare = unshare()
+            .args(["setsid", "sh", "-c", entry, "entry"])
+            .arg(program.get_program())
+            .args(program.get_args())
+            .envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))))
+            .stderr(File::create(cluster.dir().join("container.log")).unwrap())
+            .spawn()
+            .unwrap();
+        let first = until("process 1", || children(Pid::from_child(&unshare)).pop());
+        Self { unshare, first, cluster }
+    }
+
+    /// Leaves a process behind from outside, as `docker exec` may.
+    fn orphan(&self) -> Pid {
+        let mut nsenter = Command::new("nsenter");
+        nsenter.args(["--target", &self.first.as_raw_pid().to_string(), "--pid"]);
+        if !geteuid().is_root() {
+            nsenter.args(["--user", "--preserve-credentials"]);
+        }
+        assert!(nsenter.args(["sh", "-c", "setsid sleep 777 &"]).status().unwrap().success());
+        self.find("777")
+    }
+
+    /// Waits for the process that has this first argument.
+    fn find(&self, argument: &str) -> Pid {
+        until(argument, || below(self.first, argument))
+    }
+
+    /// Kills the guard, and waits for the next one: by then the node has cleared up.
+    fn replace_guard(&self) {
+        let guard = self.find("guard");
+        kill_process(guard, Signal::KILL).unwrap();
+        until("the next guard", || below(self.first, "guard").filter(|next| *next != guard));
+    }
+
+    /// Has a command run, and presses Ctrl-C as a terminal does. Returns the command once the node is stopping.
+    fn interrupt_at_work(&self) -> Pid {
+        self.cluster.ok(&["submit", "--", "sleep", "888"]);
+        let command = self.find("888");
+        kill_process_group(self.first, Signal::INT).unwrap();
+        until("a gentle stop", || self.log().contains("ending gently").then_some(command))
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.cluster.dir().join("container.log")).unwrap()
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        until("the end of the container", || self.unshare.try_wait().unwrap()).code()
+    }
+}
+
+impl Drop for Container {
+    fn drop(&mut self) {
+        if matches!(self.unshare.try_wait(), Ok(None)) {
+            let _has_just_ended = kill_process(self.first, Signal::KILL).is_err();
+            drop(self.unshare.wait());
+        }
+    }
+}
+
+fn unshare() -> Command {
+    let mut unshare = Command::new("unshare");
+    if !geteuid().is_root() {
+        unshare.arg("--map-root-user");
+    }
+    unshare.args(["--pid", "--kill-child", "--mount-proc"]).stdin(Stdio::null());
+    unshare
+}
+
+fn is_permitted() -> bool {
+    let is_permitted = unshare().arg("true").status().is_ok_and(|status| status.success());
+    if !is_permitted {
+        // What `eprintln!` says in a test that passes is not shown.
+        let text = b"!!!! SKIPPED: a test of process 1: unshare makes no PID namespace here\n";
+        std::io::stderr().write_all(text).unwrap();
+    }
+    is_permitted
+}
+
+/// Returns the parent of a process, until that process is reaped.
+fn parent(pid: Pid) -> Option<Pid> {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
+    Pid::from_raw(stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?)
+}
+
+fn children(of: Pid) -> Vec<Pid> {
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    let all = entries.filter_map(|it| Pid::from_raw(it.file_name().to_str()?.parse().ok()?));
+    all.filter(|pid| parent(*pid) == Some(of)).collect()
+}
+
+/// Finds a living descendant by its first argument.
+fn below(top: Pid, argument: &str) -> Option<Pid> {
+    children(top).into_iter().find_map(|pid| {
+        let words = fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_pid())).ok()?;
+        if words.split('\0').nth(1) == Some(argument) { Some(pid) } else { below(pid, argument) }
+    })
+}
+
+fn assert_is_reaped(orphan: Pid) {
+    kill_process(orphan, Signal::KILL).unwrap();
+    until("the orphan is reaped", || parent(orphan).is_none().then_some(()));
+}
+
+#[test]
+fn node_reaps_an_orphan() {
+    let Some(container) = Container::node(PLAIN) else { return };
+    assert_is_reaped(container.orphan());
+}
+
+#[test]
+fn worker_reaps_an_orphan_and_stops_gently() {
+    let Some(mut container) = Container::worker() else { return };
+    assert_is_reaped(container.orphan());
+    kill_process(container.first, Signal::TERM).unwrap();
+    assert_eq!(container.exit_code(), Some(0), "{}", container.log());
+}
+
+#[test]
+fn death_of_a_guard_ends_what_a_command_started_and_spares_an_orphan() {
+    let Some(container) = Container::node(PLAIN) else { return };
+    container.cluster.ok(&["submit", "--", "sh", "-c", "env -i setsid sleep 888 & wait"]);
+    let (own, orphan) = (container.find("888"), container.orphan());
+    container.replace_guard();
+    until("the command's child is gone", || parent(own).is_none().then_some(()));
+    assert_eq!(below(container.first, "777"), Some(orphan));
+}
+
+#[test]
+fn death_of_a_guard_spares_what_the_entry_point_started() {
+    let Some(container) = Container::node(r#"sleep 777 & exec "$@""#) else { return };
+    let helper = container.find("777");
+    container.replace_guard();
+    assert_eq!(below(container.first, "777"), Some(helper));
+}
+
+#[test]
+fn ctrl_c_arrives_once() {
+    let Some(mut container) = Container::node(PLAIN) else { return };
+    let command = container.interrupt_at_work();
+    kill_process(command, Signal::TERM).unwrap();
+    assert_eq!(container.exit_code(), Some(0), "{}", container.log());
+}
+
+#[test]
+fn second_ctrl_c_ends_at_once_with_the_code_of_the_node() {
+    let Some(mut container) = Container::node(PLAIN) else { return };
+    container.interrupt_at_work();
+    kill_process_group(container.first, Signal::INT).unwrap();
+    assert_eq!(container.exit_code(), Some(1), "{}", container.log());
+}
+
+#[test]
+fn signal_that_ends_the_node_is_in_the_exit_code() {
+    let Some(mut container) = Container::node(PLAIN) else { return };
+    kill_process(container.first, Signal::HUP).unwrap();
+    assert_eq!(container.exit_code(), Some(129), "{}", container.log());
+}
