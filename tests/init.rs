@@ -3,8 +3,9 @@
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
+    clippy::disallowed_methods,
     unreachable_pub,
-    reason = "a test may fail by it, in its helpers too; its module is no library"
+    reason = "a test may fail by it, and waits in real time; its module is no library"
 )]
 
 #[expect(dead_code, reason = "shared with the other tests of real clusters")]
