@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM
 
 from commands_load import Load
-from commands_record import Fault
+from commands_record import LEASE_LEFT_S, Fault
 from commands_world import LEFT_ALONE_S, Host, Process, Stuck, World, send, until
 
 # A fault is what is done, and to whom: the node or worker itself, its guard, both, one command, or all of these.
@@ -20,9 +20,6 @@ AWAY_S = [(0.0, 1.5), (2.0, 3.5), (3.5, 5.0)]
 
 # The calm before a round.
 CALM_S = (1.0, 1.5)
-
-# What is left of a lease, at least, when the leader goes.
-LEASE_LEFT_S = 1.5
 
 # The newest jobs, among which a command is looked for.
 RECENT_JOBS_MAX = 200
@@ -82,6 +79,9 @@ class Faults:
             return self.stop(hosts, targets, faults, whom)
         # Those who are to be killed are frozen first, so that none of them sees another one die.
         send(SIGSTOP, targets)
+        while whom == "all" and (newborn := [it for it in aim(whom, hosts) if it not in targets]):
+            send(SIGSTOP, newborn)
+            targets += newborn
         if verb == "kill":
             send(SIGKILL, targets)
             until("the killed are gone", lambda: not any(it.lives() for it in targets))
@@ -105,7 +105,7 @@ class Faults:
             host.start()
         if hosts == self.world.nodes:
             # The workers outside stay, and their jobs must not pay for this stop either.
-            faults += [Fault("no-cluster", it.name, began, cuts_at=began + LEASE_LEFT_S) for it in self.world.workers]
+            faults += [Fault("no-cluster", it.name, began, cuts_at=lease_ends) for it in self.world.workers]
         return faults
 
     def command_of(self, host: Host) -> tuple[int | None, list[Process]]:

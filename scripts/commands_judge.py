@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from commands_record import EXIT_FAILS, Change, Fault, Job, Record, Sign
+from commands_record import EXIT_FAILS, LEASE_LEFT_S, Change, Fault, Job, Record, Sign
 
 # How long a busy machine may take to let a process act: a guard that is thawed, or one whose command has just ended.
 REACTION_S = 0.75
@@ -17,8 +17,8 @@ CHARGED = ("retrying", "failed")
 EXCUSES = {
     "frozen": "commands beside their successor while worker and guard were both frozen",
     "dead": "children of commands beside their successor between the death of both worker and guard and the next start",
-    "unheard": "commands that finished and ran again, because their worker was killed, frozen or lost, or may have lost its leader",
-    "late": "commands that finished and ran again, because a stop was already cutting them off",
+    "unheard": "commands that finished and ran again, because they, their worker or its guard were killed, frozen or lost",
+    "late": "commands that finished and ran again, because a stop or the end of a lease may have been cutting them off",
     "slow": "attempts lost with a worker that was not heard in time, outside any stop and with no fault of its own",
 }
 
@@ -136,10 +136,12 @@ def check_repeat(attempt: Attempt, verdict: Verdict) -> None:
         return
     own = attempt.own_faults()
     cuts = [it.cuts_at for it in own if it.cuts_at and attempt.given.at <= it.ended]
-    on_nodes = [it for it in attempt.faults if it.worker.startswith("node-") and it.fence is None]
-    if any(attempt.may_have_ended_of(it) for it in own + on_nodes) or (attempt.was_lost() and not cuts):
+    # Another node that is away may have been the leader, or its majority.
+    away = [it for it in attempt.faults if it.worker.startswith("node-") and not it.name.endswith(("guard", "command"))]
+    lease_ends = [it.began + LEASE_LEFT_S for it in away if attempt.may_have_ended_of(it)]
+    if any(attempt.may_have_ended_of(it) for it in own) or (attempt.was_lost() and not cuts):
         verdict.excused["unheard"] += 1
-    elif cuts and finished > max(cuts) - REACTION_S:
+    elif any(finished > it - REACTION_S for it in cuts[-1:] + lease_ends):
         verdict.excused["late"] += 1
     else:
         verdict.broken.append(("ran again", f"{attempt}: it had finished, and is {attempt.outcome.what} {attempt.outcome.error}"))

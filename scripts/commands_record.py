@@ -8,6 +8,9 @@ from typing import Literal
 # The exit code of a command of the kind "fails".
 EXIT_FAILS = 3
 
+# What is left of a lease, at least, when the leader goes.
+LEASE_LEFT_S = 1.5
+
 Kind = Literal["plain", "stderr", "fails", "stubborn", "child", "daemon"]
 
 

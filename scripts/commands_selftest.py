@@ -46,6 +46,8 @@ def cases() -> Iterator[tuple[Record, str]]:
     yield story(STOP, sign=(1, "end", 12)), "ran again"
     yield story(STOP, sign=(1, "end", 13)), "late"
     yield story(KILL, sign=(1, "end", 11)), "unheard"
+    yield story(replace(KILL, worker="node-3"), sign=(1, "end", 11.5)), "ran again"
+    yield story(replace(KILL, worker="node-3"), sign=(1, "end", 12.5)), "late"
     yield story(KILL, error="was lost"), ""
     yield story(error="was lost"), "slow"
     yield story(STOP, error="was lost"), "charged"

@@ -46,7 +46,8 @@ short_kill9() { rm -rf "$logs/kill9" && scripts/kill9.sh 20 --out "$logs/kill9";
 long_kill9() { scripts/kill9.sh 300 --out "$logs/kill9"; }
 short_kill-full() { scripts/kill_full.sh --kills 8; }
 long_kill-full() { scripts/kill_full.sh --kills 100 && scripts/kill_full.sh --kills 100 --nodes 5; }
-short_commands() { scripts/commands.sh --minutes 0.5; }
+# This seed deals the most telling faults first: node and guard killed, a freeze beyond the lease, both kinds of stop.
+short_commands() { scripts/commands.sh --minutes 0.5 --seed 1263; }
 long_commands() { scripts/commands.sh --minutes 10 && scripts/commands.sh --minutes 10 --nodes 5 --seed 2; }
 cuts() { scripts/power_cuts.sh --fs "$1" --cuts "$2" --state "$logs/cuts-$1.json" $fresh; }
 short_cuts-ext4() { cuts ext4 5; }
