@@ -108,7 +108,10 @@ class World:
         ]
         worker = [*self.raftq, "worker", *both, "--queue", EXEC_QUEUE]
         names = [f"exec-{number + 1}" for number in range(EXEC_WORKERS)]
-        self.workers = [Host(name, [*worker, "--name", name, "--exec", *command], folder) for name in names]
+        # The workers of the first release have no directory.
+        has_data = b"--data" in subprocess.run([program, "worker", "--help"], capture_output=True).stdout
+        data = {name: ["--data", f"{folder}/data-{name}"] if has_data else [] for name in names}
+        self.workers = [Host(name, [*worker, "--name", name, *data[name], "--exec", *command], folder) for name in names]
         self.hosts = self.nodes + self.workers
         # Once this is set, no thread insists on an answer any more.
         self.is_given_up = False

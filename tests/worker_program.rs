@@ -402,6 +402,33 @@ fn guard_that_does_not_answer_is_replaced_and_its_jobs_run_again() {
     assert!(program.said().contains("did not answer"), "{}", program.said());
 }
 
+#[test]
+fn worker_with_a_directory_ends_what_its_last_start_left_and_replaces_a_guard_that_died() {
+    let cluster = cluster("worker data");
+    let [data, child] = ["data", "child"].map(|it| cluster.dir().join(it).display().to_string());
+    let script = format!(
+        "case $RAFTQ_ATTEMPT in 1) sleep 60 & echo $! > '{child}'; wait;; 2) kill -9 $PPID; sleep 60;; esac"
+    );
+    let args = ["--queue", "q", "--name", "w", "--data", &data, "--exec", "sh", "-c", &script];
+    let mut first = Program::start(&cluster, "first.log", &args);
+    let id = submit(&cluster, "x", &[]);
+    let child =
+        until("the child", || fs::read_to_string(&child).ok().filter(|it| it.ends_with('\n')));
+    let lives =
+        || fs::read(format!("/proc/{}/cmdline", child.trim())).is_ok_and(|it| !it.is_empty());
+    let mut twin = Program::start(&cluster, "twin.log", &args);
+    assert_eq!(twin.ended(), Some(1));
+    assert!(twin.said().contains("is in use") && lives(), "{}", twin.said());
+
+    first.signal("-STOP");
+    signal(&[&guard_of(&first)], "-KILL");
+    first.signal("-KILL");
+    first.ended();
+    let _second = Program::start(&cluster, "second.log", &args);
+    assert_eq!(until_status(&cluster, &id, "completed")["attempt"], 3);
+    assert!(!lives());
+}
+
 /// Says in `overlap` if another of its kind lives when it begins; with the payload `slow` it ends only by `SIGKILL`.
 const ALONE: &str = r#"
     for pid in pid-*; do

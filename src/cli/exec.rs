@@ -1,6 +1,8 @@
 //! `raftq worker --exec` as its worker sees it: the way to the leader, a program that may be missing, a line for each job.
 
 use std::collections::BTreeMap;
+use std::fs::{DirBuilder, File, TryLockError};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::jobs::job::{EXIT_TRY_LATER, Verdict};
 use crate::jobs::reason::roughly;
+use crate::storage::identity::LOCK;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -46,6 +49,22 @@ pub fn look_up(program: &str) -> Result<(), String> {
         false => {
             Err(format!("there is no program {program} in PATH; of one elsewhere name the path"))
         }
+    }
+}
+
+/// Makes a worker's directory if it is missing, and returns its lock. That is the same as a node's: whoever shares a
+/// directory ends the other one's commands.
+pub(crate) fn claim(dir: &Path) -> Result<File, String> {
+    let failed = |error| format!("--data {}: {error}", dir.display());
+    // What jobs print is nobody else's business.
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+    let lock = File::options().create(true).append(true).open(dir.join(LOCK)).map_err(failed)?;
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => {
+            Err(format!("{} is in use: give each worker a --data of its own", dir.display()))
+        }
+        Err(TryLockError::Error(error)) => Err(failed(error)),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The verb `worker`: run a worker that hands payloads to a command, and decide about workers that run.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,7 +11,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::cli::deadline::Deadline;
-use crate::cli::exec::{ExecHost, WORDS_BYTES_MAX, look_up};
+use crate::cli::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
 use crate::cli::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::out::Out;
 use crate::cli::progress::Progress;
@@ -44,7 +45,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(300);
     raftq worker drain thumbs-1 --wait  and say what is left until it has\n\n\
     --exec comes last: every word after it belongs to the command. For each job the command is started with the \
     payload on its stdin and with RAFTQ_JOB_ID, RAFTQ_QUEUE, RAFTQ_ATTEMPT, RAFTQ_FENCE and RAFTQ_ADDRS. What it \
-    prints is kept (the last 16 KiB). Exit code 0: the job has completed; 75 (EX_TEMPFAIL): try it again later, which \
+    prints is kept (16 KiB: the beginning and the end). Exit code 0: the job has completed; 75 (EX_TEMPFAIL): try it again later, which \
     uses up no attempt, at most 1000 times; any other: the attempt has failed. Inside it, raftq progress 40 'a note' \
     says how far it is.\n\n\
     SIGTERM or SIGINT: no more jobs; those that run may end within --grace, then they are given back. So are, at once, \
@@ -72,6 +73,11 @@ pub struct WorkerArgs {
     /// Its name, which no other worker that runs may have [default: one drawn at random].
     #[arg(long, value_name = "NAME")]
     pub name: Option<WorkerId>,
+
+    /// A directory of its own, made if it is missing. With it the next start reports the results that no leader could
+    /// hear, and ends what commands have left running.
+    #[arg(long, value_name = "DIR", requires = "name")]
+    pub data: Option<PathBuf>,
 
     /// How long running jobs may go on after SIGTERM before they are given back.
     #[arg(long, value_name = "DUR", default_value = "10s", value_parser = values::duration, allow_hyphen_values = true)]
@@ -272,6 +278,7 @@ fn work(args: &WorkerArgs, session: &Session) -> Outcome {
     check(args)?;
     let cannot =
         |why: String| Failure::new(Exit::Failure, format!("the worker cannot start: {why}"));
+    let _lock = args.data.as_deref().map(claim).transpose().map_err(cannot)?;
     let (first, second) = signals().map_err(cannot)?;
     let name = args.name.clone().unwrap_or_else(|| {
         WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("letters and digits")
@@ -287,7 +294,7 @@ fn work(args: &WorkerArgs, session: &Session) -> Outcome {
         first: Incarnation::first(clock::wall(), fastrand::u64(..)),
         seed: fastrand::u64(..),
         live: Live::default(),
-        notes: None,
+        notes: args.data.clone(),
     };
     let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
     let runner =
