@@ -415,6 +415,7 @@ impl Inbox {
     ///
     /// # Errors
     /// As [`Inbox::ask`].
+    #[expect(clippy::result_large_err, reason = "the ask is handed back as it came")]
     pub fn ask_alone(&self, ask: Ask) -> Result<(), NotTaken> {
         let left = match self.inline.get() {
             Some(runner) => runner.ask(ask),
@@ -427,6 +428,7 @@ impl Inbox {
     ///
     /// # Errors
     /// [`NotTaken`] with the ask, if the lane is full or the Raft thread gone.
+    #[expect(clippy::result_large_err, reason = "the ask is handed back as it came")]
     pub fn ask(&self, ask: Ask) -> Result<(), NotTaken> {
         let lane = ask.lane();
         let asks = match lane {
