@@ -319,6 +319,11 @@ impl Model for JobModel {
         true
     }
 
+    /// Fencing tokens rise.
+    fn rank(&self, op: &Op) -> Option<u64> {
+        if let Op::Assigned { fence, .. } = op { Some(*fence) } else { None }
+    }
+
     fn step(&self, state: &State, op: &Op, next: &mut Vec<State>) {
         match op {
             Op::Submit { content, repeated, outcome } => {

@@ -31,6 +31,12 @@ pub trait Model {
     /// can follow it later can do without it. True of a read; not of a write of the value that is there already,
     /// which may be what brings that value back later.
     fn settles(&self, op: &Self::Op) -> bool;
+
+    /// Returns the rank of an operation among those that can only be done in ascending order. The search then skips none of
+    /// them, where it would try every subset.
+    fn rank(&self, _op: &Self::Op) -> Option<u64> {
+        None
+    }
 }
 
 /// One operation of a history.
@@ -122,6 +128,8 @@ struct Search<'a, M: Model> {
     list: List,
     /// Known operations not placed.
     left: usize,
+    /// Those of them that have a rank, with it.
+    ranked: BTreeSet<(u64, usize)>,
     placed: Vec<Placed<M::State>>,
     state: M::State,
     /// The exclusive or of the keys of the operations placed: two sets share one by chance once in 10^38.
@@ -135,8 +143,9 @@ struct Search<'a, M: Model> {
 impl<'a, M: Model> Search<'a, M> {
     fn new(model: &'a M, history: &'a [Operation<M::Op>], steps_max: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(history.len() as u64);
-        Self {
+        let mut search = Self {
             model,
+            ranked: BTreeSet::new(),
             history,
             steps_max,
             list: List::new(history),
@@ -148,7 +157,14 @@ impl<'a, M: Model> Search<'a, M> {
             seen: BTreeSet::new(),
             steps: 0,
             best: None,
-        }
+        };
+        search.ranked = (0..history.len()).filter_map(|op| search.rank(op)).collect();
+        search
+    }
+
+    fn rank(&self, op: usize) -> Option<(u64, usize)> {
+        let known = self.history.get(op).filter(|operation| operation.returned.is_some())?;
+        Some((self.model.rank(&known.op)?, op))
     }
 
     fn run(mut self) -> Verdict {
@@ -184,6 +200,10 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Places an operation with the last of the states that was not met before, if there is one.
     fn place(&mut self, op: usize, next: &mut Vec<M::State>) -> bool {
+        let rank = self.rank(op);
+        if rank.zip(self.ranked.first()).is_some_and(|(own, lowest)| own.0 > lowest.0) {
+            return false;
+        }
         let set = self.set ^ self.key(op);
         let unchanged = next.len() == 1 && next.first() == Some(&self.state);
         let operation = self.history.get(op);
@@ -199,6 +219,9 @@ impl<'a, M: Model> Search<'a, M> {
             self.set = set;
             let is_known = self.is_known(op);
             self.list.lift(op, is_known);
+            if let Some(rank) = rank {
+                self.ranked.remove(&rank);
+            }
             self.left -= usize::from(is_known);
             return true;
         }
@@ -211,6 +234,7 @@ impl<'a, M: Model> Search<'a, M> {
             let Placed { op, before, others, is_settled } = self.placed.pop()?;
             let is_known = self.is_known(op);
             self.list.unlift(op, is_known);
+            self.ranked.extend(self.rank(op));
             self.left += usize::from(is_known);
             self.set ^= self.key(op);
             self.state = before;

@@ -247,6 +247,9 @@ pub(crate) fn planted(bug: raftq::planted::Bug) -> Option<Scope> {
         | Bug::AtomicInPart
         | Bug::QuietIgnored
         | Bug::CronStuck
+        | Bug::OutputCutOff
+        | Bug::NeighbourBlamed
+        | Bug::CommandWithoutLease
         | Bug::AfterIgnored
         | Bug::BatchEarly
         | Bug::FoundUnasked

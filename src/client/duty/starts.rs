@@ -51,6 +51,12 @@ impl Duty {
             return;
         }
         self.session.received = assignment.fence;
+        // An older heartbeat may have reached the leader after the one that said it drains. Until it is told again, it would
+        // assign the job as fast as it is given back.
+        if self.session.known_draining {
+            self.session.known_draining = false;
+            self.beat_by(Moment(0));
+        }
         if self.session.waiting.len() < self.slots() {
             self.session.waiting.push_back(assignment);
         } else {
