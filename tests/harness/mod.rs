@@ -35,11 +35,17 @@ pub fn scratch(name: &str) -> PathBuf {
     dir
 }
 
-/// Finds free ports by holding them all at once, then letting go.
+/// Finds free ports below those that the kernel hands out: there any connection could take one before its node has, or
+/// while it is down. Each process goes through the range from a place of its own.
 fn free_ports(count: usize) -> Vec<u16> {
-    let held: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
-    held.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
+    const FIRST: u32 = 10_000;
+    const COUNT: u32 = 9_000;
+    static TRIED: AtomicU32 = AtomicU32::new(0);
+    let next =
+        |_| FIRST + (std::process::id() * 211 + TRIED.fetch_add(1, Ordering::Relaxed)) % COUNT;
+    let ports = (0..COUNT).map(next).map(|port| u16::try_from(port).unwrap());
+    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    ports.filter(is_free).take(count).collect()
 }
 
 /// Polls until `done` gives something, or fails with `what` after [`PATIENCE`].
