@@ -128,22 +128,25 @@ fn streams_are_apart_for_results_and_together_for_readers() {
 }
 
 #[test]
-fn thousands_of_writes_to_both_streams_keep_their_order() {
+fn thousands_of_writes_end_up_in_their_streams_and_none_is_lost() {
     let cluster = Cluster::start("order", 1, &[]);
     let mut rng = fastrand::Rng::with_seed(12);
     for _ in 0..10 {
-        let (mut script, mut all, mut errors) = (String::new(), String::new(), String::new());
+        let (mut script, mut results, mut errors) = (String::new(), String::new(), String::new());
         for number in 0..3000 {
             let is_error = rng.bool();
             script += &format!("echo {number} >&{};", 1 + u8::from(is_error));
-            all += &format!("{number}\n");
+            results.extend((!is_error).then(|| format!("{number}\n")));
             errors.extend(is_error.then(|| format!("{number}\n")));
         }
         let job = by_library(&cluster, Job::command(["sh", "-c", &script]));
-        assert!(job.output == all && job.stderr() == errors, "{job:?}");
+        assert!(job.stdout() == results && job.stderr() == errors, "{job:?}");
     }
     let job = by_library(&cluster, Job::command(["sh", "-c", "seq 2000000; echo last >&2"]));
     assert!(job.output.ends_with(b"\n2000000\nlast\n"), "a flood is read before what follows it");
+    // So does Node.js: it does not wait for a pipe that is full, and exits.
+    let hasty = "dd if=/dev/zero bs=8 count=2000 oflag=nonblock status=none";
+    assert_eq!(by_library(&cluster, Job::command(["sh", "-c", hasty])).output.len(), 16_000);
 }
 
 #[test]

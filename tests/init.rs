@@ -203,7 +203,11 @@ fn ctrl_c_arrives_once() {
 fn second_ctrl_c_ends_at_once_with_the_code_of_the_node() {
     let Some(mut container) = Container::node(PLAIN) else { return };
     container.interrupt_at_work();
-    kill_process_group(container.first, Signal::INT).unwrap();
+    // One that follows within a moment is taken for the first one again.
+    until("it has heard a second one", || {
+        let _has_ended = kill_process_group(container.first, Signal::INT).is_err();
+        container.log().contains("a second signal").then_some(())
+    });
     assert_eq!(container.exit_code(), Some(1), "{}", container.log());
 }
 

@@ -23,6 +23,7 @@ use raftq::worker::linger::LINGER;
 use raftq::worker::link::Link;
 use raftq::worker::protocol::{Event, Order};
 use raftq::worker::remains::{NOTE, end_survivors};
+use rustix::process::{Pid, Signal, kill_process};
 
 use worker_played::{Guard, LONG, PATIENCE, gone, lives, text, until};
 
@@ -40,6 +41,25 @@ fn process_substitution_still_writes_the_whole_of_its_file() {
     assert_eq!(fs::read_to_string(guard.folder.join("log")).unwrap(), "whole\n");
     let whole = Command::new("gzip").arg("-t").arg(guard.folder.join("numbers.gz")).status();
     assert!(whole.unwrap().success());
+}
+
+/// A service manager signals every process of a unit, and the shell has exited with 0 before.
+#[test]
+fn command_whose_last_process_is_signalled_with_the_guard_has_not_completed() {
+    for with_guard in [true, false] {
+        let mut guard = Guard::new("cut-off");
+        guard.lease(LONG);
+        guard.shell(1, "echo $$ > shell; sleep 600 & echo $! > child");
+        let child = guard.pid_in("child");
+        gone(guard.pid_in("shell"));
+        let own = Pid::from_child(&guard.child);
+        for pid in with_guard.then_some(own).into_iter().chain([child]) {
+            kill_process(pid, Signal::TERM).unwrap();
+        }
+        let error = with_guard.then_some("killed by signal 15 (SIGTERM) in the background");
+        let (verdict, _) = guard.ended(1);
+        assert_eq!((verdict.completed, verdict.error.as_deref()), (!with_guard, error));
+    }
 }
 
 #[test]
@@ -231,5 +251,5 @@ fn command_is_offered_to_the_kernel_before_its_guard_when_memory_ends() {
     let own = fs::read_to_string(format!("/proc/{}/oom_score_adj", guard.child.id())).unwrap();
     let [command, own] = [text(&verdict), &own].map(|score| score.trim().parse::<i32>().unwrap());
     assert!(command >= 500 && command >= own, "{command}, and the guard {own}");
-    until("the guard lives", || lives(rustix::process::Pid::from_child(&guard.child)));
+    until("the guard lives", || lives(Pid::from_child(&guard.child)));
 }

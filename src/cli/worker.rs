@@ -27,6 +27,7 @@ use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::WorkerView;
 use crate::worker::live::Live;
 use crate::worker::runner::{Config, Jobs, Runner};
+use crate::worker::stop_signals::without_echoes;
 
 /// Time between two looks of `drain --wait`.
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
@@ -351,7 +352,7 @@ fn signals() -> Result<(oneshot::Receiver<i32>, oneshot::Receiver<i32>), String>
     std::thread::Builder::new()
         .name("signals".into())
         .spawn(move || {
-            for (signal, tell) in signals.forever().zip([first, second]) {
+            for (signal, tell) in without_echoes(&mut signals).zip([first, second]) {
                 let _nobody_waits = tell.send(signal).is_err();
             }
         })

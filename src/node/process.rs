@@ -48,6 +48,7 @@ use crate::worker::huge_pages;
 use crate::worker::live::Live;
 use crate::worker::remains::end_survivors;
 use crate::worker::runner::{self, Jobs, Runner};
+use crate::worker::stop_signals::without_echoes;
 
 /// Notices for the built-in worker that wait, at most; past it the worker is told all it holds again.
 const NOTICES_MAX: usize = 4096;
@@ -594,7 +595,7 @@ fn signals(has_certificates: bool) -> Result<Receiver<i32>, String> {
     std::thread::Builder::new()
         .name("signals".into())
         .spawn(move || {
-            for number in signals.forever() {
+            for number in without_echoes(&mut signals) {
                 if heard.try_send(number).is_err() {
                     log::debug!("a signal more than anybody waits for");
                 }

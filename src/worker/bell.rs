@@ -72,14 +72,14 @@ impl Bell {
         self.0.telling.notify_all();
     }
 
-    /// Waits for a moment until the node was told of a signal to the guard, if one comes.
-    pub(super) fn await_signal(&self) {
+    /// Waits for a moment until the node was told of a signal to the guard, if one comes. Returns whether one has.
+    pub(super) fn await_signal(&self) -> bool {
         let told = self.0.told.lock().unwrap_or_else(PoisonError::into_inner);
         let is_untold = |told: &mut Option<Moment>| {
             told.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
         };
         let waited = self.0.telling.wait_timeout_while(told, SIGNAL_PATIENCE, is_untold);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 }
 

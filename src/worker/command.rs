@@ -26,7 +26,7 @@ use crate::worker::linger::{Ended, see_off};
 use crate::worker::outputs::{Outputs, Sink};
 use crate::worker::pipes::Pipes;
 use crate::worker::protocol::{Event, Start};
-use crate::worker::signalled::{KILLED_BY, was_asked_to_end};
+use crate::worker::signalled::{KILLED_BY, TIMED_OUT, was_asked_to_end};
 use crate::worker::surroundings::Surroundings;
 use crate::worker::table::{Shared, Taken, Which};
 
@@ -124,7 +124,7 @@ fn ended(fence: Fence, outcome: Outcome, taken: Option<Taken>, timeout_ms: u64) 
         Some(Taken::TimedOut) => {
             verdict.completed = false;
             verdict.exit_code = verdict.exit_code.filter(|code| *code != EXIT_TRY_LATER);
-            verdict.error = Some(format!("timed out after {}", in_words(timeout_ms)));
+            verdict.error = Some(format!("{TIMED_OUT}{}", in_words(timeout_ms)));
         }
         None => {}
     }
@@ -143,6 +143,12 @@ fn attend(start: &Start, mut child: Child, pipes: Pipes, table: &Shared, way: &W
     let verdict = match status {
         Ok(status) => verdict_of(status, &start.setup),
         Err(error) => Verdict::failed(format!("cannot wait for the command: {error}")),
+    };
+    // Whoever signals all processes of a node may have cut off the one that was to finish the work.
+    let signal = table.lock().orphan_signal(fence);
+    let verdict = match signal.filter(|_| verdict.completed && way.bell.await_signal()) {
+        Some(signal) => Verdict::failed(format!("{} in the background", killed_by(signal))),
+        None => verdict,
     };
     let Kept { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
     let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict };
@@ -171,10 +177,9 @@ fn tell_of(left: &Ended, fence: Fence, mut verdict: Verdict) -> Verdict {
 fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left: &Ended) {
     let end = Moment::now().after(DRAIN);
     // Mostly nobody is left, and what is in the pipe is all: nobody has to be looked for then.
-    // Each pipe is read however late it is: a guard that was held up must not lose the last words.
-    let mut due = output.pipes.descriptors().count();
-    while output.pipes.are_open() && output.has_more() && (due > 0 || Moment::now() < end) {
-        due = due.saturating_sub(1);
+    // They are read once however late it is: a guard that was held up must not lose the last words.
+    output.read();
+    while output.has_more() && Moment::now() < end {
         output.read();
     }
     let mut orphans = if left.is_nobody() { 0 } else { table.sweep(Which::Of(fence)) };
@@ -232,7 +237,7 @@ impl Output<'_> {
     pub(super) fn step(&mut self, end: Option<&End>, patience: Option<Duration>) -> bool {
         let descriptor = end.and_then(|end| end.descriptor.as_ref());
         let unwatched = end.filter(|end| end.descriptor.is_none());
-        let limits = [patience, unwatched.map(|_| END_STEP), self.pipes.patience()];
+        let limits = [patience, unwatched.map(|_| END_STEP)];
         let patience = limits.into_iter().flatten().min();
         let watched = descriptor.map(AsFd::as_fd).into_iter().chain(self.pipes.descriptors());
         let mut fds: Vec<_> =
@@ -251,7 +256,6 @@ impl Output<'_> {
         let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
         let ended = descriptor.is_some() && ready.next() == Some(true);
         let readable = ready.any(|is_ready| is_ready);
-        self.pipes.settle();
         if readable {
             self.read();
         }

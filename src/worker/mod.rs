@@ -18,6 +18,7 @@
 //! - `linger`: what it has left behind when its first process ends;
 //! - `table`: what runs, and who may signal or reap whom;
 //! - `pipes`: what it prints, in order; `excerpt`: for its verdict; `outputs`: for those who look on;
+//! - `turns`: in which order it has written to its two pipes;
 //! - `unstarted`: why a program did not begin;
 //! - `proc`: what `/proc` tells of processes that left their group;
 //! - `mark`: by what they are known, whatever they left.
@@ -32,6 +33,7 @@
 //! - `parting`: what it leaves for its next start to tell;
 //! - `probation`: a job that others died with begins apart;
 //! - `signalled`: ends that whoever stops the node may have caused;
+//! - `stop_signals`: the signals that stop its process;
 //! - `fitness`: whether the machine can start commands at all;
 //! - `link`: the guard as the node sees it;
 //! - `remains`: what a guard leaves running that was killed;
@@ -59,9 +61,11 @@ pub mod protocol;
 pub mod remains;
 pub mod runner;
 pub mod signalled;
+pub(crate) mod stop_signals;
 pub(crate) mod supervisor;
 pub mod surroundings;
 mod table;
+mod turns;
 mod unstarted;
 pub mod user;
 mod watch;

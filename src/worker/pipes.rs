@@ -1,165 +1,144 @@
-//! A command's stdout and stderr as two pipes that are read in the order in which they were written.
+//! A command's stdout and stderr as two pipes, and what comes out of them put back in order.
 //!
-//! Two ordinary pipes lose that order, and sockets cannot be opened as `/dev/stderr`. So each pipe is in packet mode
-//! (pipe(2), `O_DIRECT`) and has room for one packet: it never holds more than one write, and the next one waits until that is
-//! read. If both hold one, an edge-triggered epoll(7) lists them in the order in which they became ready.
-//!
-//! That costs a context switch for each write, so a pipe that is flooded is widened until it is quiet or the other one is
-//! written to. That write may be read later than it was made, but not earlier. Whoever opens `/dev/stderr` anew gets no
-//! packet mode: such a write may join the one before it, if that is still unread.
+//! They are ordinary pipes. Sockets cannot be opened as `/dev/stderr`; and a pipe that holds one write at a time would keep
+//! the exact order, but Node.js drops at its exit what a full pipe has not taken.
 
-use std::io;
+use std::io::{self, PipeReader};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::time::Duration;
 
-use rustix::event::Timespec;
-use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
-use rustix::io::{Errno, ioctl_fionbio, ioctl_fionread, read, retry_on_intr};
-use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
+use rustix::io::{Errno, ioctl_fionbio, read, retry_on_intr};
 
-use crate::jobs::job::OUTPUT_BYTES_MAX;
 use crate::jobs::layout::Stream;
-use crate::worker::clock::Moment;
+use crate::worker::turns::Turns;
 
-/// Bytes read at once. No less than a page, for the rest of a packet that is read in part is lost.
+/// Bytes read from a pipe at once: all that it holds.
 const READ_BYTES: usize = 64 << 10;
 
-/// The size of a narrow pipe, which the kernel rounds up to one page.
-const NARROW_BYTES: usize = 1;
-
-/// The size of a wide one.
-const WIDE_BYTES: usize = 256 << 10;
-
-/// A flood is this many writes in a row to one pipe, of more bytes than a job keeps.
-const FLOOD_WRITES: usize = 1024;
-
-/// A pause of this length ends a flood.
-const QUIET: Duration = Duration::from_millis(20);
-
-/// How long epoll may take to list a pipe that is readable. Some kernels report no edge for a pipe that was not empty.
-const EDGE_PATIENCE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// Bytes that are gathered while a command goes on writing to both pipes, before they are put in order.
+const GATHERED_BYTES_MAX: usize = 4 * READ_BYTES;
 
 /// The ends that the guard reads.
 pub(super) struct Pipes {
-    /// Those that have not ended.
-    open: Vec<Pipe>,
-    order: OwnedFd,
-    read_at: Moment,
+    /// stdout and stderr, until they have ended.
+    readers: [Option<PipeReader>; 2],
+    turns: Turns,
     chunk: Vec<u8>,
-}
-
-struct Pipe {
-    stream: Stream,
-    reader: OwnedFd,
-    is_wide: bool,
-    /// Writes in a row, and their bytes.
-    streak: (usize, usize),
 }
 
 impl Pipes {
     /// Makes the pipes. Returns them with the command's stdout and stderr.
     pub(super) fn open() -> io::Result<(Self, OwnedFd, OwnedFd)> {
-        let order = epoll::create(CreateFlags::CLOEXEC)?;
-        let (out, stdout) = Pipe::open(Stream::Stdout, &order)?;
-        let (err, stderr) = Pipe::open(Stream::Stderr, &order)?;
-        let pipes = Self {
-            open: vec![out, err],
-            order,
-            read_at: Moment::now(),
-            chunk: vec![0; READ_BYTES],
-        };
-        Ok((pipes, stdout, stderr))
+        let ((out, stdout), (err, stderr)) = (io::pipe()?, io::pipe()?);
+        ioctl_fionbio(&out, true)?;
+        ioctl_fionbio(&err, true)?;
+        let turns = Turns::watch(out.as_fd(), err.as_fd());
+        let pipes = Self { readers: [Some(out), Some(err)], turns, chunk: vec![0; READ_BYTES] };
+        Ok((pipes, stdout.into(), stderr.into()))
     }
 
     /// Tells whether more may come.
     pub(super) fn are_open(&self) -> bool {
-        !self.open.is_empty()
+        self.descriptors().next().is_some()
     }
 
     /// Returns what to poll before [`Pipes::read`].
     pub(super) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.open.iter().map(|pipe| pipe.reader.as_fd())
+        self.readers.iter().flatten().map(AsFd::as_fd)
     }
 
-    /// Returns how long to poll before [`Pipes::settle`] has something to do.
-    pub(super) fn patience(&self) -> Option<Duration> {
-        self.open.iter().any(|pipe| pipe.is_wide).then_some(QUIET)
-    }
-
-    /// Ends a flood if nothing was read for a while.
-    pub(super) fn settle(&mut self) {
-        if Moment::now().since(self.read_at) >= QUIET {
-            self.open.iter_mut().for_each(Pipe::calm);
-        }
-    }
-
-    /// Reads what was written first. One of the pipes is readable, or has ended.
-    pub(super) fn read(&mut self, mut take: impl FnMut(Stream, &[u8])) {
-        let mut events = [Event { flags: EventFlags::empty(), data: EventData::new_u64(0) }];
-        let listed = retry_on_intr(|| epoll::wait(&self.order, &mut events, Some(&EDGE_PATIENCE)));
-        let [Event { flags, data }] = events;
-        let is_next = |pipe: &Pipe| listed != Ok(1) || data.u64() == pipe.stream as u64;
-        for other in self.open.iter_mut().filter(|pipe| !is_next(pipe)) {
-            if other.is_wide {
-                other.read(&mut self.chunk, &mut take);
+    /// Reads what both pipes hold, and hands it over in order.
+    pub(super) fn read(&mut self, take: impl FnMut(Stream, &[u8])) {
+        let (mut gathered, mut turns) = ([Vec::new(), Vec::new()], Vec::new());
+        // A write is noted after its bytes are in the pipe: once no more have come, turns and bytes belong together.
+        while self.gather(&mut gathered) {
+            turns.extend(self.turns.take());
+            let max =
+                if gathered.iter().any(Vec::is_empty) { READ_BYTES } else { GATHERED_BYTES_MAX };
+            if gathered.iter().map(Vec::len).sum::<usize>() >= max {
+                break;
             }
-            other.calm();
         }
-        self.open.retain_mut(|pipe| {
-            let has_ended = is_next(pipe)
-                && (!pipe.read(&mut self.chunk, &mut take) || flags.contains(EventFlags::HUP));
-            !has_ended
-        });
-        self.read_at = Moment::now();
+        turns.dedup();
+        let [out, err] = gathered;
+        interleave(&out, &err, &turns, take);
+    }
+
+    /// Reads once from each pipe. Returns whether anything has come.
+    fn gather(&mut self, gathered: &mut [Vec<u8>; 2]) -> bool {
+        let mut has_come = false;
+        for (reader, bytes) in self.readers.iter_mut().zip(gathered) {
+            let Some(pipe) = reader.as_ref() else { continue };
+            match retry_on_intr(|| read(pipe, self.chunk.as_mut_slice())) {
+                Ok(0) => *reader = None,
+                Ok(count) => {
+                    bytes.extend_from_slice(self.chunk.get(..count).unwrap_or_default());
+                    has_come = true;
+                }
+                Err(Errno::AGAIN) => {}
+                Err(error) => {
+                    log::warn!("cannot read a command's output: {error}");
+                    *reader = None;
+                }
+            }
+        }
+        has_come
     }
 }
 
-impl Pipe {
-    fn open(stream: Stream, order: &OwnedFd) -> io::Result<(Self, OwnedFd)> {
-        let (reader, writer) = match pipe_with(PipeFlags::CLOEXEC | PipeFlags::DIRECT) {
-            // Without packet mode the streams are still apart, and roughly in order.
-            Err(Errno::INVAL) => pipe_with(PipeFlags::CLOEXEC)?,
-            made => made?,
-        };
-        ioctl_fionbio(&reader, true)?;
-        epoll::add(
-            order,
-            &reader,
-            EventData::new_u64(stream as u64),
-            EventFlags::IN | EventFlags::ET,
-        )?;
-        let _stays_wide = fcntl_setpipe_size(&reader, NARROW_BYTES);
-        Ok((Self { stream, reader, is_wide: false, streak: (0, 0) }, writer))
+/// Deals the bytes of each stream out to its turns. How much was written in a turn is not known: each gets a line, and the
+/// last one the rest. With too few lines the first turns get none, and bytes without any turn come last.
+fn interleave(out: &[u8], err: &[u8], turns: &[Stream], mut take: impl FnMut(Stream, &[u8])) {
+    let [mut out, mut err] =
+        [(Stream::Stdout, out), (Stream::Stderr, err)].map(|(stream, mut rest)| {
+            let count = turns.iter().filter(|turn| **turn == stream).count().max(1);
+            let lines = rest.split_inclusive(|byte| *byte == b'\n').take(count - 1);
+            let mut parts: Vec<&[u8]> =
+                lines.filter_map(|line| rest.split_off(..line.len())).collect();
+            parts.extend(Some(rest).filter(|rest| !rest.is_empty()));
+            std::iter::repeat_n(None, count - parts.len()).chain(parts.into_iter().map(Some))
+        });
+    for stream in turns.iter().chain(&[Stream::Stdout, Stream::Stderr]) {
+        let parts = if *stream == Stream::Stdout { &mut out } else { &mut err };
+        if let Some(part) = parts.next().flatten() {
+            take(*stream, part);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_dealt_out_to_the_turns_and_none_is_lost() {
+        for (out, err, turns, all) in [
+            ("a|c|", "B|", "oeo", "a|B|c|"),
+            ("a|b|", "C|D|", "eo", "C|D|a|b|"),
+            ("a|c|d", "B|", "oeo", "a|B|c|d"),
+            // The bytes of the first turn were read before it was noted; the last one is not noted yet.
+            ("c|", "B|", "oeo", "B|c|"),
+            ("b|", "A|", "e", "A|b|"),
+            ("a|", "B|", "", "a|B|"),
+            ("", "", "oe", ""),
+        ] {
+            let stream = |turn| if turn == 'o' { Stream::Stdout } else { Stream::Stderr };
+            let turns: Vec<_> = turns.chars().map(stream).collect();
+            let [out, err, all] = [out, err, all].map(|it| it.replace('|', "\n").into_bytes());
+            let mut dealt = Vec::new();
+            interleave(&out, &err, &turns, |_, part| dealt.extend_from_slice(part));
+            assert_eq!(dealt, all, "{turns:?}");
+        }
     }
 
-    /// Reads what is in it now, and no more: what comes later has its own place in the order. Returns whether it can be
-    /// read again.
-    fn read(&mut self, chunk: &mut [u8], take: &mut impl FnMut(Stream, &[u8])) -> bool {
-        let mut left = ioctl_fionread(&self.reader).unwrap_or(1);
-        while left > 0 {
-            let count = match retry_on_intr(|| read(&self.reader, &mut *chunk)) {
-                Ok(0) => return false,
-                Ok(count) => count,
-                Err(Errno::AGAIN) => break,
-                Err(error) => {
-                    log::warn!("cannot read a command's {}: {error}", self.stream.as_str());
-                    return false;
-                }
-            };
-            take(self.stream, chunk.get(..count).unwrap_or_default());
-            left = left.saturating_sub(count as u64);
-            self.streak = (self.streak.0 + 1, self.streak.1 + count);
+    #[test]
+    fn lines_that_take_turns_keep_their_order_however_late_they_are_read() {
+        let (mut pipes, stdout, stderr) = Pipes::open().unwrap();
+        let lines: Vec<_> = (0..3000).map(|number| format!("{number}\n").into_bytes()).collect();
+        for (line, pipe) in lines.iter().zip([stderr, stdout].iter().cycle()) {
+            rustix::io::write(pipe, line).unwrap();
         }
-        if self.streak.0 >= FLOOD_WRITES && self.streak.1 > OUTPUT_BYTES_MAX {
-            self.is_wide = self.is_wide || fcntl_setpipe_size(&self.reader, WIDE_BYTES).is_ok();
-            self.streak = (0, 0);
-        }
-        true
-    }
-
-    /// Ends its streak and makes it narrow again, unless it holds too much for that.
-    fn calm(&mut self) {
-        self.streak = (0, 0);
-        self.is_wide = self.is_wide && fcntl_setpipe_size(&self.reader, NARROW_BYTES).is_err();
+        let mut read = Vec::new();
+        pipes.read(|_, part| read.push(part.to_vec()));
+        assert_eq!(read, lines);
     }
 }

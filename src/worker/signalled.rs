@@ -41,14 +41,15 @@ impl Signalled {
 /// Tells whether a command ended by a signal that asks for it, or as a shell whose child did.
 #[must_use]
 pub fn was_asked_to_end(verdict: &Verdict) -> bool {
-    let signal = match verdict.exit_code {
-        Some(code) => code.checked_sub(SHELL_SIGNAL_BASE),
-        None => verdict.error.as_deref().and_then(|error| {
-            let number = error.strip_prefix(KILLED_BY)?;
-            number.split(' ').next()?.parse().ok()
-        }),
-    };
-    !verdict.completed && signal.is_some_and(|signal| ASKING.contains(&signal))
+    let error = verdict.error.as_deref().and_then(|error| error.strip_prefix(KILLED_BY));
+    let signal = error.and_then(|number| number.split(' ').next()?.parse().ok());
+    !verdict.completed && asking_signal(verdict.exit_code, signal).is_some()
+}
+
+/// Returns the signal that has asked a process to end, told its exit code or the signal that killed it.
+pub(super) fn asking_signal(exit_code: Option<i32>, signal: Option<i32>) -> Option<i32> {
+    let signal = exit_code.map_or(signal, |code| code.checked_sub(SHELL_SIGNAL_BASE));
+    signal.filter(|signal| ASKING.contains(signal))
 }
 
 /// How the error of a command begins that a signal ended; the signal's number follows.

@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, waitpid,
+    Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, kill_process_group, waitid,
 };
 
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::proc::{self, Stat};
+use crate::worker::signalled::asking_signal;
 
 /// The table as the guard's threads share it.
 #[derive(Clone, Debug, Default)]
@@ -92,6 +93,10 @@ pub(super) struct Table {
 struct Command {
     process: Process,
     taken: Option<Taken>,
+    /// Who lived on when it was last looked at, after its first process had ended.
+    left: Vec<Pid>,
+    /// A signal that has ended one of its orphans, and that the guard did not send.
+    orphan_signal: Option<i32>,
     /// It was asked to end, whether or not its verdict depends on it; without `kill_at` it is killed.
     is_asked: bool,
     /// When `SIGKILL` follows the `SIGTERM`. Set before there is a process, too: the program may be running
@@ -185,6 +190,11 @@ impl Table {
     /// Tells whether and why a command was ended by the guard.
     pub(super) fn taken(&self, fence: Fence) -> Option<Taken> {
         self.commands.get(&fence).and_then(|command| command.taken)
+    }
+
+    /// Returns the signal with which somebody else has asked an orphan of a command to end, if anybody has.
+    pub(super) fn orphan_signal(&self, fence: Fence) -> Option<i32> {
+        self.commands.get(&fence)?.orphan_signal
     }
 
     /// Notes the process of a command, and ends it if it was taken meanwhile: kindly while its grace lasts,
@@ -311,7 +321,10 @@ impl Table {
         let is_left = |(pid, stat): &(Pid, Stat)| {
             Some(stat.group) == group || proc::fence_of(*pid) == Some(fence)
         };
-        self.orphans(children).into_iter().filter(is_left).map(|(pid, _)| pid).collect()
+        let left = self.orphans(children).into_iter().filter(is_left);
+        let left: Vec<Pid> = left.map(|(pid, _)| pid).collect();
+        self.commands.entry(fence).and_modify(|command| command.left.clone_from(&left));
+        left
     }
 
     fn ask_each(&mut self, fence: Fence, left: &[Pid]) {
@@ -339,11 +352,28 @@ impl Table {
             }
             if !stat.zombie {
                 orphans.push((pid, stat));
-            } else if !starting && let Err(error) = waitpid(Some(pid), WaitOptions::NOHANG) {
-                log::debug!("orphan {pid:?} was reaped elsewhere: {error}");
+            } else {
+                self.bury(pid, stat, !starting);
             }
         }
         orphans
+    }
+
+    /// Looks at how an orphan has ended, and reaps it if it may.
+    fn bury(&mut self, pid: Pid, stat: Stat, may_reap: bool) {
+        let mut options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
+        options.set(WaitIdOptions::NOWAIT, !may_reap);
+        let Ok(Some(end)) = waitid(WaitId::Pid(pid), options) else { return };
+        let Some(signal) = asking_signal(end.exit_status(), end.terminating_signal()) else {
+            return;
+        };
+        let is_owner = |command: &&mut Command| {
+            command.process.group().map(Pid::as_raw_pid) == Some(stat.group)
+                || command.left.contains(&pid)
+        };
+        if let Some(command) = self.commands.values_mut().find(is_owner).filter(|it| !it.is_asked) {
+            command.orphan_signal = Some(signal);
+        }
     }
 
     fn is_starting(&self) -> bool {
