@@ -131,6 +131,35 @@ fn lease_lost_ends_what_was_left_behind_and_the_command_does_not_count() {
 }
 
 /// Nothing tells whose it is but its mark: no group, no session, no environment, no parent.
+/// All their shells exit with 0 while the guard stands still, and it wakes without a lease.
+#[test]
+fn guard_that_wakes_too_late_tells_what_has_finished_from_what_it_cuts_off() {
+    let mut guard = Guard::new("wakes");
+    let end = Moment::now().after(Duration::from_secs(4));
+    guard.order(&Order::Lease { until: end });
+    let shells =
+        [(1, "true"), (2, "sleep 600 &"), (3, "setsid sleep 600 &")].map(|(fence, last)| {
+            guard.shell(
+                fence,
+                &format!("echo $$ > {fence}; until [ -e go ]; do sleep 0.01; done; {last}"),
+            );
+            guard.pid_in(&fence.to_string())
+        });
+    let started = guard.events.iter().filter(|event| matches!(event, Event::Started { .. }));
+    assert_eq!(started.take(3).count(), 3);
+    kill_process(Pid::from_child(&guard.child), Signal::STOP).unwrap();
+    fs::write(guard.folder.join("go"), "").unwrap();
+    shells.into_iter().for_each(gone);
+    until("the lease is over", || Moment::now() > end);
+    kill_process(Pid::from_child(&guard.child), Signal::CONT).unwrap();
+    for _ in 0..3 {
+        let Ok(Event::Ended { fence, taken, .. }) = guard.events.recv_timeout(PATIENCE) else {
+            panic!()
+        };
+        assert_eq!(taken, fence.0 > 1, "fence {fence}");
+    }
+}
+
 #[test]
 fn daemon_without_environment_is_ended_with_its_command_while_others_run() {
     let mut guard = Guard::new("nameless");

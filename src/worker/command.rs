@@ -9,9 +9,7 @@ use bytes::Bytes;
 use crossbeam_channel::Sender;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, PidfdFlags, WaitId, WaitIdOptions, pidfd_open, test_kill_process_group, waitid,
-};
+use rustix::process::{Pid, PidfdFlags, pidfd_open, test_kill_process_group};
 
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict};
 use crate::jobs::layout::Layout;
@@ -25,6 +23,7 @@ use crate::worker::launch::{Unbegun, cut_text, launch};
 use crate::worker::linger::{Ended, see_off};
 use crate::worker::outputs::{Outputs, Sink};
 use crate::worker::pipes::Pipes;
+use crate::worker::proc;
 use crate::worker::protocol::{Event, Start};
 use crate::worker::signalled::{KILLED_BY, TIMED_OUT, was_asked_to_end};
 use crate::worker::surroundings::Surroundings;
@@ -64,18 +63,11 @@ impl Way {
     }
 }
 
-/// How the first process of a command ended, and what it left.
-struct Outcome {
-    verdict: Verdict,
-    /// Something of it was still at work and had to be ended.
-    is_cut: bool,
-}
-
 /// Runs a command that is already in the table, and tells its start and its end.
 pub(super) fn run(start: &Start, around: &Surroundings, table: &Shared, way: &Way) {
     let fence = start.fence;
     let mut unfit = None;
-    let outcome = match launch(start, around, table) {
+    let verdict = match launch(start, around, table) {
         Ok((child, output)) => {
             if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
                 let kill_after = start.setup.kill_after_ms.map(Duration::from_millis);
@@ -86,10 +78,10 @@ pub(super) fn run(start: &Start, around: &Surroundings, table: &Shared, way: &Wa
             way.tell(Event::Started { fence, pid: child.id() });
             attend(start, child, output, table, way)
         }
-        Err(Unbegun::Impossible(error)) => unbegun(error),
+        Err(Unbegun::Impossible(error)) => Verdict::failed(error),
         Err(Unbegun::Unfit(why)) => {
             unfit = Some(why.clone());
-            unbegun(why)
+            Verdict::failed(why)
         }
     };
     way.outputs.close(fence, Moment::now()).into_iter().for_each(|seen| way.tell(seen));
@@ -101,21 +93,13 @@ pub(super) fn run(start: &Start, around: &Surroundings, table: &Shared, way: &Wa
     };
     way.tell(match unfit {
         Some(why) if taken.is_none() => Event::Unfit { fence, why },
-        Some(_) | None => ended(fence, outcome, taken, start.timeout_ms.unwrap_or_default()),
+        Some(_) | None => ended(fence, verdict, taken, start.timeout_ms.unwrap_or_default()),
     });
     table.lock().threads -= 1;
 }
 
-fn unbegun(error: String) -> Outcome {
-    Outcome { verdict: Verdict::failed(error), is_cut: false }
-}
-
-/// A command that ended by its own choice before the guard's signal reached it is no taken one,
-/// unless it was asked to end and obeyed, or what it left behind could not finish its work.
-fn ended(fence: Fence, outcome: Outcome, taken: Option<Taken>, timeout_ms: u64) -> Event {
-    let Outcome { mut verdict, is_cut } = outcome;
-    let is_whole = verdict.exit_code.is_some() && !is_cut;
-    let taken = taken.filter(|why| *why != Taken::LeaseLost || !is_whole);
+/// Makes the event that tells of a command's end.
+fn ended(fence: Fence, mut verdict: Verdict, taken: Option<Taken>, timeout_ms: u64) -> Event {
     match taken {
         Some(Taken::LeaseLost) => verdict.error = Some("lease lost".into()),
         Some(Taken::Ordered) => verdict.error = Some("ended by order".into()),
@@ -133,7 +117,7 @@ fn ended(fence: Fence, outcome: Outcome, taken: Option<Taken>, timeout_ms: u64) 
 }
 
 /// Stays with a running command until it, its group and what left that are gone.
-fn attend(start: &Start, mut child: Child, pipes: Pipes, table: &Shared, way: &Way) -> Outcome {
+fn attend(start: &Start, mut child: Child, pipes: Pipes, table: &Shared, way: &Way) -> Verdict {
     let (fence, group) = (start.fence, Pid::from_child(&child));
     let mut output = Output { pipes, excerpt: Excerpt::default(), way };
     output.read_until(&End::of(group));
@@ -155,7 +139,7 @@ fn attend(start: &Start, mut child: Child, pipes: Pipes, table: &Shared, way: &W
     if was_asked_to_end(&verdict) && table.lock().taken(fence).is_none() {
         way.bell.await_signal();
     }
-    Outcome { is_cut: !left.is_nobody(), verdict: tell_of(&left, fence, verdict) }
+    tell_of(&left, fence, verdict)
 }
 
 /// Adds to a verdict whom the guard had to end; that does not change it.
@@ -215,8 +199,7 @@ impl End {
     }
 
     fn has_come(&self) -> bool {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        !matches!(waitid(WaitId::Pid(self.process), options), Ok(None) | Err(Errno::INTR))
+        proc::has_exited(self.process)
     }
 }
 

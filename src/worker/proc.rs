@@ -5,7 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::str;
 
-use rustix::process::Pid;
+use rustix::io::Errno;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use crate::types::Fence;
 use crate::worker::mark::{self, Mark};
@@ -52,6 +53,12 @@ pub(super) struct Stat {
     pub(super) group: i32,
     /// Its session.
     pub(super) session: i32,
+}
+
+/// Tells whether a child has ended, and leaves it to be reaped.
+pub(super) fn has_exited(child: Pid) -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    !matches!(waitid(WaitId::Pid(child), options), Ok(None) | Err(Errno::INTR))
 }
 
 /// Returns what a process is; `None` if it is gone.

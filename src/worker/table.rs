@@ -47,8 +47,13 @@ impl Shared {
     }
 
     /// Ends every command at once, orphans included. Returns how many commands there were.
+    ///
+    /// One of which no process lives any more keeps its verdict: it has finished, while the guard stood still for
+    /// instance. That is looked at before the kill, for afterwards one that was cut off looks the same.
     pub(super) fn take_all(&self, why: Taken) -> usize {
-        let count = self.lock().take_all(why);
+        self.lock().take_all(why, |_, process| !process.has_exited());
+        let children = proc::children();
+        let count = self.lock().take_lingering(why, &children);
         self.sweep(Which::All);
         count
     }
@@ -119,6 +124,14 @@ enum Process {
 }
 
 impl Process {
+    fn has_exited(self) -> bool {
+        match self {
+            Self::Starting => false,
+            Self::Running(pid) => proc::has_exited(pid),
+            Self::Ended(_) | Self::Reaped => true,
+        }
+    }
+
     /// Returns the group that may be signalled.
     fn group(self) -> Option<Pid> {
         match self {
@@ -255,12 +268,27 @@ impl Table {
         }
     }
 
-    /// Ends every command at once. Returns how many there were.
-    fn take_all(&mut self, why: Taken) -> usize {
-        for command in self.commands.values_mut() {
+    /// Ends the commands that are meant, at once.
+    fn take_all(&mut self, why: Taken, is_meant: impl Fn(Fence, Process) -> bool) {
+        for (_, command) in
+            self.commands.iter_mut().filter(|(fence, it)| is_meant(**fence, it.process))
+        {
             command.taken.get_or_insert(why);
             command.kill();
         }
+    }
+
+    /// Ends those that have left somebody behind who lives. Returns how many commands there are in all.
+    fn take_lingering(&mut self, why: Taken, children: &[Pid]) -> usize {
+        let orphans = self.orphans(children);
+        let groups: BTreeSet<i32> = orphans.iter().map(|(_, stat)| stat.group).collect();
+        let fences: BTreeSet<Fence> =
+            orphans.iter().filter_map(|(pid, _)| proc::fence_of(*pid)).collect();
+        self.take_all(why, |fence, process| {
+            fences.contains(&fence)
+                || process.group().is_some_and(|it| groups.contains(&it.as_raw_pid()))
+        });
+        self.commands.values_mut().for_each(Command::kill);
         self.commands.len()
     }
 
@@ -446,7 +474,7 @@ mod tests {
             assert_eq!(table.kill_due(kill_at), None);
         });
         let all = taken_while_starting(|table, _| {
-            assert_eq!(table.take_all(Taken::LeaseLost), 1);
+            table.take_all(Taken::LeaseLost, |_, _| true);
         });
         assert_eq!((late, all), (Some(Signal::KILL.as_raw()), Some(Signal::KILL.as_raw())));
     }
