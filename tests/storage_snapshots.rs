@@ -308,3 +308,19 @@ fn empty_image_is_a_snapshot_too() {
     let name = names(&disk, "snap-").pop().unwrap();
     assert_eq!(disk.open(&name).unwrap().size().unwrap(), file.bytes);
 }
+
+/// A node has written one itself and received one of the same entry, and one of them has rotted.
+#[test]
+fn of_two_snapshots_at_one_index_the_whole_one_is_sent() {
+    for damaged in 0..2 {
+        let disk = Memory::default();
+        let snapshots = Snapshots::open(&disk).unwrap();
+        write(&snapshots, 10, 5);
+        write(&snapshots, 10, 5);
+        disk.open(&names(&disk, "snap-")[damaged]).unwrap().write_at(b"rot", 3000).unwrap();
+        let snapshots = Snapshots::open(&disk).unwrap();
+        snapshots.load(Index(11), &mut |_| Ok(())).unwrap();
+        let peer = Snapshots::open(&Memory::default()).unwrap();
+        assert_eq!(send(&snapshots, &peer, &snapshots.newest().unwrap()).unwrap(), records(10, 5));
+    }
+}

@@ -573,7 +573,10 @@ impl<D: Disk> Snapshots<D> {
             }
             match self.load_one(&snapshot, push) {
                 Ok(meta) => {
-                    self.state().known.retain(|other| other.meta.index <= meta.index);
+                    let known = &mut self.state().known;
+                    known.retain(|other| other.meta.index <= meta.index);
+                    // Of two at one index, its own and one received, peers get the one that was checked.
+                    known.sort_by_key(|other| snapshot.as_ref().is_ok_and(|it| it.id == other.id));
                     return Ok(Some(meta));
                 }
                 Err(error @ SnapshotError::Damaged { .. }) => {
