@@ -159,7 +159,7 @@ struct Session {
     received: Fence,
     /// The last job that a heartbeat named.
     held_to: Fence,
-    /// Jobs that were received and wait for a slot; no more than there are slots.
+    /// Jobs that were received and wait for a slot; fewer than twice the slots.
     waiting: VecDeque<Assignment>,
     /// Jobs to give back. The leader counts their slots as taken, which bounds them.
     released: Vec<(JobId, Fence)>,

@@ -16,9 +16,13 @@ const RESERVE_MS: u64 = 20_000;
 const RESERVE_PAUSE: Duration = Duration::from_millis(20);
 
 impl Duty {
-    /// Keeps a long poll open, if that is where its jobs come from.
+    /// Keeps a long poll open, if that is where its jobs come from and there is room for them to wait.
     pub(super) fn reserve(&mut self, now: Moment) {
-        if self.profile.source != Source::LongPoll || !self.session.reserving.begin(now) {
+        let has_room = self.session.waiting.len() < self.slots();
+        if self.profile.source != Source::LongPoll
+            || !has_room
+            || !self.session.reserving.begin(now)
+        {
             return;
         }
         let request = Request::Reserve {
@@ -57,7 +61,8 @@ impl Duty {
             self.session.known_draining = false;
             self.beat_by(Moment(0));
         }
-        if self.session.waiting.len() < self.slots() {
+        // A long poll brings no more than it was asked for; the replica does not ask.
+        if self.profile.source == Source::LongPoll || self.session.waiting.len() < self.slots() {
             self.session.waiting.push_back(assignment);
         } else {
             self.session.released.push((assignment.id, assignment.fence));

@@ -173,3 +173,16 @@ fn worker_whose_guard_died_drains_then_spares_the_neighbour_then_registers_anew(
         Request::RegisterWorker(Registration { gave_up: None, .. })
     ));
 }
+
+#[test]
+fn worker_with_as_many_jobs_waiting_as_slots_keeps_them_and_asks_for_no_more() {
+    let mut duty = crowded();
+    let (reserve, _) = find(&duty.step(at(100)), "RESERVE").unwrap();
+    duty.heard(reserve, Ok(Reply::Reserved(vec![assignment(10), assignment(11)])), at(100));
+    assert_eq!(names(&duty.step(at(100))), ["HEARTBEAT"]);
+    [7, 8].into_iter().for_each(|fence| duty.ended(Fence(fence), done(), at(100)));
+    assert_eq!(
+        names(&duty.step(at(100))),
+        ["start", "start", "BATCH_UPDATE_JOB_STATUS", "RESERVE"]
+    );
+}
