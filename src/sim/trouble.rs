@@ -226,8 +226,8 @@ impl World {
     /// Ends all that is wrong: from now on the world has to become whole.
     pub(super) fn heal_all(&mut self) {
         let now = self.now;
-        // What a disk that hangs was asked before it answers when it would have.
-        let hung_until = self.nodes.iter().map(|node| node.hung_until).max();
+        // What a disk that hangs was asked before it answers when it would have; so does that of a node that stands still.
+        let hung_until = self.nodes.iter().map(|node| node.hung_until.max(node.paused_until)).max();
         self.cron_patience = CronPatience::new(hung_until.unwrap_or_default());
         self.network.heal();
         self.actors.keep_nodes();

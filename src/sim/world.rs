@@ -458,6 +458,8 @@ impl World {
     /// Looks whether a healed world is whole, and ends the round if it is. Returns false after the last one.
     fn settle(&mut self) -> Result<bool, Violation> {
         let replica = self.leader().and_then(|id| self.nodes.get(place(id))?.replica.as_ref());
+        // With the smallest limits a leader takes seconds to work through its log, and until then it fires nothing.
+        let replica = replica.filter(|replica| replica.raft().own_term_applied());
         let leader = replica.map(|replica| (replica.raft().id(), replica.raft().term()));
         let crons = replica.into_iter().flat_map(|it| it.machine().crons().after(None));
         self.cron_patience.look(self.now, leader, crons)?;
