@@ -63,6 +63,14 @@ pub enum Bug {
     BelowLevel,
     /// The level rises though a node cannot follow.
     LevelUnasked,
+    /// A leader changes members before the last change, or an entry of its own term, is committed.
+    ChangeUncommitted,
+    /// What a learner holds counts for a majority.
+    LearnerCounts,
+    /// What a replaced directory says counts as if the new one had said it.
+    OldDiskCounts,
+    /// A node campaigns though the configuration in force does not name it as a voter.
+    NonVoterCampaigns,
     /// A command that its guard has ended is reported by the exit code of its shell, with the output that it had by then.
     OutputCutOff,
     /// Every job that ran when a guard was lost uses up an attempt.
@@ -73,7 +81,7 @@ pub enum Bug {
 
 impl Bug {
     /// All of them, in order.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 33] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -100,6 +108,10 @@ impl Bug {
         Self::FoundUnasked,
         Self::BelowLevel,
         Self::LevelUnasked,
+        Self::ChangeUncommitted,
+        Self::LearnerCounts,
+        Self::OldDiskCounts,
+        Self::NonVoterCampaigns,
         Self::OutputCutOff,
         Self::NeighbourBlamed,
         Self::CommandWithoutLease,
@@ -135,6 +147,10 @@ impl Bug {
             Self::FoundUnasked => "found-unasked",
             Self::BelowLevel => "below-level",
             Self::LevelUnasked => "level-unasked",
+            Self::ChangeUncommitted => "change-uncommitted",
+            Self::LearnerCounts => "learner-counts",
+            Self::OldDiskCounts => "old-disk-counts",
+            Self::NonVoterCampaigns => "non-voter-campaigns",
             Self::OutputCutOff => "output-cut-off",
             Self::NeighbourBlamed => "neighbour-blamed",
             Self::CommandWithoutLease => "command-without-lease",

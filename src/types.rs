@@ -56,6 +56,13 @@ number! {
     Fence
 }
 
+impl NodeId {
+    /// Writes ids for people: `1, 2, 3`.
+    pub fn list(ids: impl IntoIterator<Item = Self>) -> String {
+        ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
+    }
+}
+
 /// What a whole cluster can do: the highest number that the programs of all its members know, in force from one entry of
 /// the log on and never lowered. Whatever a release adds to commands or to the replicated state is behind a level of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -78,8 +85,11 @@ impl Level {
     /// Jobs say how their command is run, and stdout is told from stderr.
     pub const COMMANDS: Self = Self(5);
 
+    /// Members are added, removed, replaced and moved.
+    pub const MEMBERS: Self = Self(6);
+
     /// The highest that this program knows.
-    pub const NEWEST: Self = Self::COMMANDS;
+    pub const NEWEST: Self = Self::MEMBERS;
 
     /// Returns the one after this one.
     #[must_use]

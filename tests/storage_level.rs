@@ -33,7 +33,12 @@ fn stop((opened, events): (Opened<Memory>, Receiver<Event>)) {
 
 fn at_level(level: Level) -> Configuration {
     let voter = Voter { id: NodeId(1), addr: "h:1".into(), dir: None };
-    Configuration { cluster: ClusterId([1; 16]), voters: vec![voter], level, is_held: false }
+    Configuration {
+        cluster: ClusterId([1; 16]),
+        voters: vec![voter],
+        level,
+        ..Configuration::default()
+    }
 }
 
 /// A batch whose last entry has a configuration of this level.

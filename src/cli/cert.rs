@@ -18,7 +18,8 @@ use crate::dial::tls::{first_certificate, node_of};
 use crate::forms::ticket::{GOOD_MS, Invitation, Ticket, file_name};
 use crate::forms::values::{self, Peers};
 use crate::net::peer_user;
-use crate::net::tls::{CA, CA_KEY, CERTIFICATE, INVITATIONS, KEY, PEERS};
+use crate::net::tls::{CA, CA_KEY, CERTIFICATE, INVITATIONS, JOINED, KEY, PEERS};
+use crate::node::config::peers_text;
 use crate::types::NodeId;
 
 const EXAMPLES: &str = "\
@@ -92,9 +93,13 @@ pub struct InitArgs {
 /// Options of `cluster invite`.
 #[derive(Clone, Debug, Args)]
 pub struct InviteArgs {
-    /// The number of the node that is to come; it stands in --peers.
-    #[arg(value_name = "N", value_parser = values::number)]
+    /// The number of the node that is to come.
+    #[arg(value_name = "N", value_parser = values::count)]
     pub node: u64,
+
+    /// Where it is reached, if it is a new node or has moved; a founder's address is known.
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::address)]
+    pub at: Option<String>,
 
     /// The directory that `raftq cert init` made, with which a node of this machine runs.
     #[arg(long, value_name = "DIR")]
@@ -216,10 +221,13 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     })?;
     let list = read(&dir.join(PEERS))?;
     let Peers(peers) = values::peers(&list).map_err(|why| failed(&dir.join(PEERS), &why))?;
+    let joined = joined(args)?;
+    let joins_at = joined.iter().find(|(id, _)| id.0 == args.node).map(|(_, addr)| addr.clone());
+    let peers = [joined, peers].concat();
     let host = peers.iter().find(|(id, _)| id.0 == args.node);
     let Some((node, addr)) = host else {
         let text = format!(
-            "node {} is not among those for which there are certificates: {list}",
+            "node {} is not among those for which there are certificates: {list}. For a new node, say where it is: --at HOST:PORT",
             args.node
         );
         return Err(Failure::usage(text));
@@ -236,7 +244,7 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     forget_expired(&invitations);
     write(&invitations, &[(&file_name(&secret), &text, Readers::Owner)])?;
     let authority = Sha256::digest(certificate_bytes(&pair.certificate)).to_vec();
-    let ticket = Ticket { node: args.node, peers: list, at, authority, secret };
+    let ticket = Ticket { node: args.node, peers: list, at, authority, secret, joins_at };
     let text = ticket.to_text().map_err(|why| failed(dir, &why))?;
     narrate(&format!(
         "raftq: a ticket for node {node}, good once and for {} minutes. On its machine: raftq node --join TICKET --data DIR",
@@ -244,6 +252,21 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     ));
     out.line(&text)?;
     out.flush().map(|()| Exit::Ok)
+}
+
+/// Returns the nodes that came or moved after the founding, and writes down the one that is invited to.
+fn joined(args: &InviteArgs) -> Result<Vec<(NodeId, String)>, Failure> {
+    let path = args.tls.join(JOINED);
+    let mut joined = match path.exists() {
+        true => values::peers(&read(&path)?).map_err(|why| failed(&path, &why))?.0,
+        false => Vec::new(),
+    };
+    if let Some(at) = &args.at {
+        joined.retain(|(id, _)| id.0 != args.node);
+        joined.push((NodeId(args.node), at.clone()));
+        write(&args.tls, &[(JOINED, &peers_text(&joined), Readers::All)])?;
+    }
+    Ok(joined)
 }
 
 /// Takes away invitations that nobody has followed in time.

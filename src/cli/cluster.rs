@@ -10,6 +10,7 @@ use crate::cli::cert::{self, InviteArgs};
 use crate::cli::credentials;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::members::{self, MayStopArgs, RemoveArgs};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::session::Session;
 use crate::client::one_request;
@@ -54,6 +55,11 @@ pub enum ClusterVerb {
     Ready(ReadyArgs),
     /// Transfer leadership to another node, without a gap.
     Transfer(TransferArgs),
+    /// Take a node out of the cluster for good, running or not. Refused if the rest would be no majority. To add or replace
+    /// one: raftq node --join.
+    Remove(RemoveArgs),
+    /// Ask whether the cluster goes on while a node is stopped. Exit code 0: yes; 5: no; 4: there is no leader.
+    MayStop(MayStopArgs),
     /// Show the cluster's level: what all its nodes can do. It rises by itself 10 s after the last node got a program that
     /// knows the next one, and never falls.
     Level(LevelArgs),
@@ -110,7 +116,11 @@ impl ClusterArgs {
     pub fn is_shown(&self) -> bool {
         match self.verb {
             ClusterVerb::Status(_) | ClusterVerb::Ready(_) => true,
-            ClusterVerb::Leader | ClusterVerb::Transfer(_) | ClusterVerb::Level(_) => false,
+            ClusterVerb::Leader
+            | ClusterVerb::Transfer(_)
+            | ClusterVerb::Level(_)
+            | ClusterVerb::Remove(_)
+            | ClusterVerb::MayStop(_) => false,
             #[cfg(feature = "tls")]
             ClusterVerb::Invite(_) => false,
         }
@@ -127,6 +137,12 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
         ClusterVerb::Leader => leader(session, out),
         ClusterVerb::Ready(args) => ready(args, session, out),
         ClusterVerb::Transfer(args) => transfer(args, session, out),
+        ClusterVerb::Remove(args) => members::remove(args, session, out),
+        ClusterVerb::MayStop(args) => {
+            let tls = credentials::encryption()?;
+            let is_ready = |addr: &str| ask_ready(addr, tls.as_ref(), READY_TIME_MAX).is_ok();
+            members::may_stop(args, &is_ready, session, out)
+        }
         ClusterVerb::Level(args) => level(args, session, out),
         #[cfg(feature = "tls")]
         ClusterVerb::Invite(args) => cert::invite(args, out),
@@ -145,6 +161,13 @@ pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, 
         let text = format!(
             "node {} and node {} differ at index {}: their digests are not the same",
             one.id, other.id, one.digest_index
+        );
+        return Some((Exit::Unhealthy, text));
+    }
+    if let Some(NodeStatus { id, .. }) = status.nodes.iter().find(|node| node.role == "rolled-back")
+    {
+        let text = format!(
+            "node {id} runs on an older copy of its data directory: stop it, and start it with an empty one and --id {id} --join ADDR --replace"
         );
         return Some((Exit::Unhealthy, text));
     }
@@ -272,6 +295,12 @@ fn show(
         ]);
     }
     table.write(out, true)?;
+    if !status.committed_voters.is_empty() {
+        let before = NodeId::list(status.committed_voters.iter().copied());
+        out.line(&format!(
+            "these members are not committed yet; the voters before them: {before}"
+        ))?;
+    }
     // Of the level only what is out of the ordinary is told here.
     if status.from_leader && status.level < status.level_max {
         out.line(&level_in_words(status))?;

@@ -14,7 +14,7 @@ use crate::cli::owned_files::{Readers, make_dir, write};
 use crate::client::one_request;
 use crate::dial::certificates;
 use crate::dial::tls::{Connector, first_certificate};
-use crate::forms::ticket::{Asked, Given, Ticket, digits};
+use crate::forms::ticket::{Asked, BEGINNING, Given, Ticket, digits};
 use crate::net::tls::{CA, CERTIFICATE, KEY};
 
 /// How long the answer may take.
@@ -41,10 +41,19 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         }
         None
     };
-    let Some(ticket) = given("--join") else { return Ok(args) };
-    let ticket = read(&ticket.to_string_lossy())?;
+    let Some(text) = given("--join").filter(|text| is_ticket(&text.to_string_lossy())) else {
+        return Ok(args);
+    };
+    let ticket = read(&text.to_string_lossy())?;
     let own = ticket.own_address().ok_or_else(|| Failure::usage("the ticket names no address"))?;
-    let mut whole = args.clone();
+    let is_it = |arg: &OsString| {
+        *arg == text || arg == "--join" || arg.to_string_lossy().starts_with("--join=")
+    };
+    let mut whole: Vec<OsString> = args.iter().filter(|arg| !is_it(arg)).cloned().collect();
+    let joins = ticket.joins_at.is_some() || args.iter().any(|arg| arg == "--replace");
+    if joins {
+        whole.extend(["--join".into(), ticket.at.clone().into()]);
+    }
     let mut add = |name: &str, value: OsString| {
         if given(name).is_none() {
             whole.extend([name.into(), value]);
@@ -52,7 +61,10 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     };
     add("--id", ticket.node.to_string().into());
     add("--listen", listen_at(own).into());
-    add("--peers", ticket.peers.clone().into());
+    match joins {
+        true => add("--advertise", own.into()),
+        false => add("--peers", ticket.peers.clone().into()),
+    }
     if let Some(data) = given("--data") {
         // Without a slash at its end.
         let mut beside = Path::new(&data).components().collect::<PathBuf>().into_os_string();
@@ -64,6 +76,11 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         add("--tls", tls);
     }
     Ok(whole)
+}
+
+/// Tells a ticket, or the name of a file with one, from addresses: they have colons, or are at least short.
+fn is_ticket(text: &str) -> bool {
+    text.starts_with('@') || (!text.contains(':') && (text.contains(BEGINNING) || text.len() > 80))
 }
 
 /// Returns the verb of a command line: the first word that is neither an option nor the value of one.

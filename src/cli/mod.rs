@@ -42,6 +42,7 @@ pub mod keys;
 pub mod list_watch;
 pub mod log;
 pub mod logs;
+pub mod members;
 pub mod node;
 pub mod out;
 #[cfg(feature = "tls")]

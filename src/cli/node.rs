@@ -7,11 +7,12 @@ use clap::Args;
 
 use crate::bench::own::end_with_stdin;
 use crate::cli::exit::{Exit, Failure};
-use crate::forms::values::{self, Peers};
+use crate::forms::values::{self, Addresses, Peers};
 use crate::jobs::command::Limits;
 use crate::jobs::options::Tags;
-use crate::node::config::{Config, Elsewhere};
+use crate::node::config::{Config, Elsewhere, Join};
 use crate::node::process;
+use crate::storage::identity::UNNAMED;
 use crate::types::{NodeId, Tag};
 use crate::worker::surroundings::CommandDefaults;
 use crate::worker::user::User;
@@ -19,11 +20,16 @@ use crate::worker::user::User;
 const EXAMPLES: &str = "\
 Example: three nodes on this machine, each in a terminal of its own:
   PEERS=1=127.0.0.1:7101,2=127.0.0.1:7102,3=127.0.0.1:7103
-  raftq node --id 1 --listen 127.0.0.1:7101 --peers $PEERS --data /tmp/raftq/1
-  raftq node --id 2 --listen 127.0.0.1:7102 --peers $PEERS --data /tmp/raftq/2
-  raftq node --id 3 --listen 127.0.0.1:7103 --peers $PEERS --data /tmp/raftq/3
+  raftq node --id 1 --listen 127.0.0.1:7101 --peers $PEERS --data raftq-data-1
+  raftq node --id 2 --listen 127.0.0.1:7102 --peers $PEERS --data raftq-data-2
+  raftq node --id 3 --listen 127.0.0.1:7103 --peers $PEERS --data raftq-data-3
 
-scripts/cluster.sh 3 does the same in one go. SIGTERM ends a node gently: it takes no more jobs, \
+One more node; and node 3 again, after its disk was lost:
+  raftq node --join 127.0.0.1:7101 --listen 127.0.0.1:7104 --data raftq-data-4
+  raftq node --id 3 --join 127.0.0.1:7101 --replace --listen 127.0.0.1:7103 --data raftq-data-3
+
+The same line starts a node again. One that was removed or replaced exits with 10. \
+scripts/cluster.sh 3 starts three in one go. SIGTERM ends a node gently: it takes no more jobs, \
 lets running ones end within --grace, transfers leadership and exits with 0. \
 The log goes to stderr; RUST_LOG=debug says more.";
 
@@ -31,20 +37,38 @@ The log goes to stderr; RUST_LOG=debug says more.";
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct NodeArgs {
-    /// This node's number, 1 or more; each node of a cluster has its own, for ever.
+    /// This node's number, 1 or more; each node of a cluster has its own, for ever. Needed to found a cluster or to replace a node.
     #[arg(long, value_name = "N", value_parser = values::number, allow_negative_numbers = true)]
-    pub id: u64,
+    pub id: Option<u64>,
 
     /// Where to listen: for other nodes, clients, `nc` and `curl` alike.
     #[arg(long, value_name = "HOST:PORT", value_parser = values::address)]
     pub listen: String,
 
-    /// Every node of the cluster, this one too; the same list on every node.
-    #[arg(long, value_name = "1=HOST:PORT,...", value_parser = values::peers)]
-    pub peers: Peers,
+    /// Where the others and clients reach this node [default: its entry in --peers, else --listen]. To move a node, start it
+    /// with its new address: the cluster follows.
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::address)]
+    pub advertise: Option<String>,
 
-    /// The directory of this node's log and snapshots; made if it is missing. Never copy one or
-    /// start a node again with an empty one: it would forget its votes.
+    /// The nodes that found a cluster, this one too; the same list on each. Afterwards it only says where else to look for them.
+    #[arg(long, value_name = "1=HOST:PORT,...", value_parser = values::peers)]
+    pub peers: Option<Peers>,
+
+    /// With an empty directory, become a member of the cluster that has nodes at these addresses. Or a ticket of `raftq cluster
+    /// invite` (@FILE: it is in that file), which has id and addresses in it, and fetches a certificate into --tls [default: DATA-tls].
+    #[arg(long, value_name = "ADDRS|TICKET", value_parser = values::addresses)]
+    pub join: Option<Addresses>,
+
+    /// Take the place of node --id, whose data is lost. Refused while that node runs.
+    #[arg(long, requires = "join")]
+    pub replace: bool,
+
+    /// Join as a node that never votes: for reads, watch, /metrics and commands, also far from the others.
+    #[arg(long, requires = "join")]
+    pub observer: bool,
+
+    /// The directory of this node's log and snapshots; made if it is missing. Never put an older copy back: it
+    /// has forgotten its votes. If it is lost, use --replace.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
 
@@ -77,12 +101,6 @@ pub struct NodeArgs {
     /// the time in which not all nodes have certificates.
     #[arg(long, value_name = "DIR")]
     pub tls: Option<PathBuf>,
-
-    /// Become the node that this ticket is for (`raftq cluster invite` makes it): its certificate is fetched into --tls
-    /// [default: DATA-tls], and --id, --listen and --peers are in the ticket. @FILE: the ticket is in that file.
-    #[cfg(feature = "tls")]
-    #[arg(long, value_name = "TICKET")]
-    pub join: Option<String>,
 
     /// Run commands as this user of the machine, who can then read none of the node's keys. Only root can do that.
     #[arg(long, value_name = "USER")]
@@ -175,9 +193,15 @@ pub struct NodeArgs {
 #[must_use]
 pub fn config(args: NodeArgs) -> Config {
     Config {
-        id: NodeId(args.id),
+        id: args.id.map_or(UNNAMED, NodeId),
         listen: args.listen,
-        peers: args.peers.0,
+        peers: args.peers.map(|peers| peers.0).unwrap_or_default(),
+        advertise: args.advertise,
+        join: args.join.map(|addrs| Join {
+            addrs: addrs.0,
+            replace: args.replace,
+            observer: args.observer,
+        }),
         data: args.data,
         heal: args.heal,
         slots: args.slots,
@@ -215,8 +239,10 @@ pub fn config(args: NodeArgs) -> Config {
 /// A [`Failure`] of usage when the options make no node.
 pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     let ends_with_stdin = args.end_with_stdin;
+    let id =
+        if args.id == Some(0) { Err("--id 0: a node's id is 1 or more".into()) } else { Ok(()) };
     let config = config(args);
-    config.check().map_err(|why| {
+    id.and_then(|()| config.check()).map_err(|why| {
         Failure::usage(why).hint("For the options and an example: raftq node --help")
     })?;
     match config.reached_elsewhere() {

@@ -21,6 +21,7 @@ use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::rules::QueueChange;
 use crate::types::{CronName, Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::crons::{CronAdded, CronChanged};
+use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{
     ClusterStatus, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request, Submitted,
     WorkerView,
@@ -414,6 +415,14 @@ impl Session {
     /// A [`Failure`].
     pub fn hold_level(&self, hold: bool) -> Result<(), Failure> {
         self.told(self.client.hold_level(hold), Effect::Writes)
+    }
+
+    /// Removes a node from the cluster.
+    ///
+    /// # Errors
+    /// The [`Failure`] of the request.
+    pub fn remove_node(&self, id: NodeId) -> Result<MembersChanged, Failure> {
+        self.told(self.client.change_members(MemberChange::Remove(id)), Effect::Writes)
     }
 
     /// Changes the keys of the cluster.

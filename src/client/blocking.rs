@@ -23,6 +23,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::Explanation;
 use crate::jobs::rules::QueueChange;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
+use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{
     ClusterStatus, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request, Submitted,
     WorkerView,
@@ -309,6 +310,14 @@ impl Client {
     /// As there.
     pub fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
         task::block_on(self.inner.transfer(to))
+    }
+
+    /// See [`client::Client::change_members`].
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Error> {
+        task::block_on(self.inner.change_members(change))
     }
 
     /// See [`client::Client::hold_level`].

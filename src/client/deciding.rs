@@ -1,9 +1,10 @@
-//! What the people who run a cluster ask of it: its log, who leads, its level, its keys.
+//! What the people who run a cluster ask of it: its log, who leads, its members, its level, its keys.
 
 use crate::client::client::{CallOptions, Client, misplaced};
 use crate::client::error::Error;
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::types::{Index, NodeId};
+use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{LogLine, Reply, Request};
 
 impl Client {
@@ -34,6 +35,17 @@ impl Client {
             return Err(misplaced());
         };
         Ok(to)
+    }
+
+    /// Adds, replaces or removes a node, and returns once that is committed. It is idempotent.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Error> {
+        let Reply::MembersChanged(done) = self.ask(Request::ChangeMembers(change)).await? else {
+            return Err(misplaced());
+        };
+        Ok(done)
     }
 
     /// Has the cluster's level stay as it is, so that older programs can come back; or lets it rise again.

@@ -451,6 +451,10 @@ pub struct ClusterShape {
     level: u32,
     level_max: u32,
     level_held: bool,
+    voters: Vec<Number>,
+    /// While a change of them is not committed: those before it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    committed_voters: Vec<Number>,
 }
 
 /// A node in [`ClusterShape`].
@@ -496,6 +500,8 @@ impl ClusterShape {
             level: status.level.0,
             level_max: status.level_max.0,
             level_held: status.level_is_held,
+            voters: status.voters().map(|node| Number(node.id.0)).collect(),
+            committed_voters: status.committed_voters.iter().map(|id| Number(id.0)).collect(),
         }
     }
 }

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use crate::types::{Millis, NodeId};
 
 /// How a ticket begins.
-const BEGINNING: &str = "raftq-join-";
+pub const BEGINNING: &str = "raftq-join-";
 
 /// How long an invitation is good, in milliseconds: an hour.
 pub const GOOD_MS: u64 = 3_600_000;
@@ -18,7 +18,7 @@ pub const GOOD_MS: u64 = 3_600_000;
 pub struct Ticket {
     /// The node that it makes.
     pub node: u64,
-    /// All nodes, as `--peers` takes them.
+    /// The founders, as `--peers` takes them.
     pub peers: String,
     /// The one that answers.
     pub at: String,
@@ -28,6 +28,9 @@ pub struct Ticket {
     /// Good once.
     #[serde(with = "serde_bytes")]
     pub secret: Vec<u8>,
+    /// Where the node is, if it joins a cluster that runs; otherwise it is one of the founders in `peers`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joins_at: Option<String>,
 }
 
 impl Ticket {
@@ -64,7 +67,8 @@ impl Ticket {
     #[must_use]
     pub fn own_address(&self) -> Option<&str> {
         let own = format!("{}=", self.node);
-        self.peers.split(',').find_map(|peer| peer.strip_prefix(&own))
+        let founder = self.peers.split(',').find_map(|peer| peer.strip_prefix(&own));
+        self.joins_at.as_deref().or(founder)
     }
 }
 
@@ -139,6 +143,7 @@ mod tests {
             at: "10.0.0.1:7101".into(),
             authority: vec![7; 32],
             secret: vec![9; 16],
+            joins_at: None,
         };
         let text = ticket.to_text().unwrap();
         assert!(!text.contains(char::is_whitespace));

@@ -84,6 +84,7 @@ mod tests {
             term: Term(3),
             leader: leader.map(hint),
             configuration: Configuration::default(),
+            routes: Vec::new(),
             last_index: Index(0),
             ready: true,
             healing: false,

@@ -27,7 +27,7 @@ use crate::net::places::Place;
 use crate::net::shared::{Ctx, FULL, WORKER_AGENT};
 use crate::replica::room::Scarce;
 use crate::replica::view::View;
-use crate::types::NodeId;
+use crate::types::{DirId, NodeId};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameError, HELLO_BYTES_MAX, PREAMBLE};
 use crate::wire::hello::{Greeting, Reject};
 use crate::wire::hello::{Hello, Role};
@@ -356,7 +356,8 @@ fn judge(
         }
     };
     let pass = pass.map_err(|no| Reject::new(no.code, no.message))?;
-    let guest = handshake::check(&hello, &ctx.config, view)?;
+    let guest = handshake::check(&hello, &ctx.config, view)
+        .inspect_err(|_no| meeting::stranger(ctx, &hello))?;
     meeting::caller(ctx, &hello);
     if !reserved || guest.entry != Entry::Client {
         return Ok(Judged { guest, place: None, pass, token });
@@ -402,17 +403,21 @@ pub enum CallError {
     Refused(String),
 }
 
-/// Calls another node and goes through the handshake with it. Returns the connection, and the same socket once
-/// more for whoever writes to it without waiting.
+/// A connection to another node that has let this one in.
+pub struct Called {
+    /// The connection.
+    pub frames: Frames,
+    /// The same socket once more, for whoever writes to it without waiting; `None`: it is encrypted.
+    pub socket: Option<std::net::TcpStream>,
+    /// The directory of the node that has answered.
+    pub dir: DirId,
+}
+
+/// Calls another node and goes through the handshake with it.
 ///
 /// # Errors
 /// [`CallError`].
-pub async fn call(
-    ctx: &Ctx,
-    to: NodeId,
-    addr: &str,
-    role: Role,
-) -> Result<(Frames, Option<std::net::TcpStream>), CallError> {
+pub async fn call(ctx: &Ctx, to: NodeId, addr: &str, role: Role) -> Result<Called, CallError> {
     call_with(ctx, to, addr, handshake::hello(&ctx.config, &ctx.shared.view.load(), role, to)).await
 }
 
@@ -430,12 +435,7 @@ pub async fn tell_short(ctx: &Ctx, to: NodeId, addr: &str, of: Scarce) -> Result
     call_with(ctx, to, addr, hello).await.map(drop)
 }
 
-async fn call_with(
-    ctx: &Ctx,
-    to: NodeId,
-    addr: &str,
-    hello: Hello,
-) -> Result<(Frames, Option<std::net::TcpStream>), CallError> {
+async fn call_with(ctx: &Ctx, to: NodeId, addr: &str, hello: Hello) -> Result<Called, CallError> {
     let patience = &ctx.config.patience;
     // What is sent of a snapshot waits for the receiver's disk, and may wait as long as that.
     let unacked = if hello.role == Role::Bulk { patience.bulk } else { PEER_UNACKED };
@@ -452,7 +452,7 @@ async fn call_with(
         // Of a name with several addresses another one may lead to the node.
         ctx.names.failed(addr, at);
     }
-    Ok((greeted?, second))
+    greeted.map(|(frames, dir)| Called { frames, socket: second, dir })
 }
 
 /// Goes through the handshake with another node.
@@ -462,7 +462,7 @@ async fn say_hello(
     addr: &str,
     hello: &Hello,
     mut frames: Frames,
-) -> Result<Frames, CallError> {
+) -> Result<(Frames, DirId), CallError> {
     let patience = &ctx.config.patience;
     frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
     write(&mut frames, [hello.to_frame(0)], patience.write).await?;
@@ -488,7 +488,7 @@ async fn say_hello(
                 .map_err(CallError::Refused)?;
             frames.codec_mut().set_body_bytes_max(BODY_BYTES_MAX);
             frames.codec_mut().trust();
-            Ok(frames)
+            Ok((frames, welcome.dir))
         }
         Ok(Greeting::Reject(reject)) => Err(CallError::Refused(reject.message)),
         Err(error) => Err(CallError::Refused(error.to_string())),

@@ -1,10 +1,10 @@
 //! Who is welcome: the rules of the handshake, for both ends, and the words of a refusal.
 
 use crate::net::shared::NetConfig;
-use crate::raft::message::Configuration;
+use crate::raft::message::{Configuration, Retired};
 use crate::replica::room::Scarce;
 use crate::replica::view::View;
-use crate::types::{DirId, Level, NodeId};
+use crate::types::{ClusterId, DirId, Level, NodeId};
 use crate::wire::frame::BODY_BYTES_MAX;
 use crate::wire::hello::{Hello, Holding, PeerHello, Role, Welcome};
 use crate::wire::hello::{IN_FLIGHT_MAX, Reject, VERSION};
@@ -54,11 +54,51 @@ pub enum Entry {
 ///
 /// # Errors
 /// [`Reject`] at the first rule that is broken: versions, cluster, then for nodes the node meant,
-/// the peer lists, the voter and its data directory.
+/// its level, and that it belongs to this cluster.
 pub fn check(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
     let meant = hello.peer.as_ref().filter(|peer| peer.expects == config.node);
     let log = meant.map(|peer| holding(view, peer.node));
+    if let Some(gone) = meant.and_then(|peer| retirement(hello, peer, &view.configuration)) {
+        let how = if gone.is_replaced { "replaced by another data directory" } else { "removed" };
+        let text = format!(
+            "node {} was {how}, and has left cluster {} for good",
+            gone.id, view.configuration.cluster
+        );
+        return Err(Reject {
+            log: log.map(|log| Holding { retired: true, ..log }),
+            ..precondition(text)
+        });
+    }
     judge(hello, config, view).map_err(|reject| Reject { log, ..reject })
+}
+
+/// Says how a caller has left this cluster, if it has. Its id alone counts only if it says that it is of this cluster.
+fn retirement<'a>(
+    hello: &Hello,
+    peer: &PeerHello,
+    known: &'a Configuration,
+) -> Option<&'a Retired> {
+    let gone = known.retirement(peer.node, peer.dir);
+    gone.filter(|gone| gone.dir == Some(peer.dir) || hello.cluster == known.cluster)
+}
+
+/// What the node at the other end has said of itself, whoever called.
+struct Other {
+    node: NodeId,
+    dir: DirId,
+    cluster: ClusterId,
+    log: Option<Holding>,
+}
+
+impl Other {
+    /// Tells whether it is of this node's cluster for certain: both name it, or the log of one has the other's directory.
+    /// Then it need not be a member that this node knows: it may have come while this one was away. Who counts, consensus
+    /// decides.
+    fn is_of_cluster(&self, config: &NetConfig, known: &Configuration) -> bool {
+        (!self.cluster.is_unknown() && self.cluster == known.cluster)
+            || known.member(self.node).is_some_and(|member| member.dir == Some(self.dir))
+            || self.log.is_some_and(|log| log.recorded == Some(config.dir))
+    }
 }
 
 fn judge(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject> {
@@ -78,8 +118,8 @@ fn judge(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject
             ),
             Some(peer) => format!(
                 "node {me} belongs to cluster {cluster}, and node {} to cluster {other}: two clusters never join, and each \
-                 keeps its data. Check --peers and --data. A node changes over only if it is started with the data \
-                 directory that it had in the other cluster, or with an empty one if it never had one there",
+                 keeps its data. Check --peers and --data. A node changes over only with an empty data directory \
+                 and --join ADDR",
                 peer.node
             ),
         }));
@@ -93,11 +133,11 @@ fn judge(hello: &Hello, config: &NetConfig, view: &View) -> Result<Guest, Reject
             ));
         }
         (Role::Raft, Some(peer)) => {
-            check_peer(peer, config, &view.configuration)?;
+            check_peer(hello, peer, config, &view.configuration)?;
             Entry::Raft { node: peer.node, dir: peer.dir }
         }
         (Role::Bulk, Some(peer)) => {
-            check_peer(peer, config, &view.configuration)?;
+            check_peer(hello, peer, config, &view.configuration)?;
             match (peer.short_of_memory, peer.short_of_disk) {
                 (true, _) => Entry::Short { node: peer.node, of: Scarce::Memory },
                 (false, true) => Entry::Short { node: peer.node, of: Scarce::Disk },
@@ -113,7 +153,12 @@ fn precondition(message: String) -> Reject {
     Reject::new(Code::FailedPrecondition, message)
 }
 
-fn check_peer(peer: &PeerHello, config: &NetConfig, known: &Configuration) -> Result<(), Reject> {
+fn check_peer(
+    hello: &Hello,
+    peer: &PeerHello,
+    config: &NetConfig,
+    known: &Configuration,
+) -> Result<(), Reject> {
     let me = config.node;
     if peer.expects != me {
         return Err(precondition(format!(
@@ -127,18 +172,22 @@ fn check_peer(peer: &PeerHello, config: &NetConfig, known: &Configuration) -> Re
             "the caller says it is node {me}, and so am I: two nodes were started with --id {me}"
         )));
     }
+    check_level(peer.node, peer.level_max, known)?;
+    let other = Other { node: peer.node, dir: peer.dir, cluster: hello.cluster, log: hello.log };
+    if other.is_of_cluster(config, known) {
+        return Ok(());
+    }
     if peer.peers_crc != config.peers_crc {
         return Err(precondition(format!(
             "the peer lists differ: node {me} has {} (checksum {:08x}), node {} has a list with \
-             checksum {:08x}; start every node with the same --peers",
+             checksum {:08x}; start every node with the same --peers, or one that comes later with --join ADDR",
             peer_list(&config.peers),
             config.peers_crc,
             peer.node,
             peer.peers_crc
         )));
     }
-    check_level(peer.node, peer.level_max, known)?;
-    check_voter(peer.node, peer.dir, config, known)
+    check_founder(peer.node, peer.dir, config, known)
 }
 
 /// Checks that a node's program can follow the cluster: what it does not know would make its queue another one.
@@ -153,26 +202,25 @@ fn check_level(node: NodeId, level_max: Level, known: &Configuration) -> Result<
     )))
 }
 
-/// Checks that a node is a voter and comes with the directory the cluster has recorded for it.
-fn check_voter(
+/// Checks a node that is not known to be of this cluster: it may be a founder for which no directory is recorded yet.
+fn check_founder(
     node: NodeId,
     dir: DirId,
     config: &NetConfig,
     known: &Configuration,
 ) -> Result<(), Reject> {
-    let voter = known.voters.iter().find(|voter| voter.id == node);
-    let is_listed = config.peers.iter().any(|(id, _)| *id == node);
-    if !is_listed || (voter.is_none() && !known.voters.is_empty()) {
+    let member = known.member(node);
+    if member.is_none() && (config.seed(node).is_none() || !known.voters.is_empty()) {
         return Err(precondition(format!(
-            "node {node} is no voter of this cluster, whose nodes are {}; nodes cannot be added yet",
-            peer_list(&config.peers)
+            "node {node} is no voter of this cluster, whose nodes are {}; a node is added by starting it with --join ADDR",
+            NodeId::list(known.members().map(|member| member.id))
         )));
     }
-    match voter.and_then(|voter| voter.dir) {
+    match member.and_then(|member| member.dir) {
         Some(recorded) if recorded != dir => Err(precondition(format!(
             "node {node} comes with data directory {dir}, and the cluster has recorded {recorded} for \
              it: its directory was emptied or replaced, so it has forgotten its votes and may not \
-             vote; start it with the directory it had"
+             vote; start it with the directory it had, or with --join ADDR --replace"
         ))),
         Some(_) | None => Ok(()),
     }
@@ -208,20 +256,23 @@ pub fn check_welcome(
         ));
     }
     let known = &view.configuration;
-    let checked = check_level(expected, welcome.level_max, known);
-    checked
-        .and_then(|()| check_voter(expected, welcome.dir, config, known))
-        .map_err(|no| no.message)
+    check_level(expected, welcome.level_max, known).map_err(|no| no.message)?;
+    let other =
+        Other { node: expected, dir: welcome.dir, cluster: welcome.cluster, log: welcome.log };
+    if other.is_of_cluster(config, known) {
+        return Ok(());
+    }
+    check_founder(expected, welcome.dir, config, known).map_err(|no| no.message)
 }
 
 /// Says what this node's log holds, to another node.
 fn holding(view: &View, to: NodeId) -> Holding {
-    let voter = view.configuration.voters.iter().find(|voter| voter.id == to);
     Holding {
         cluster: view.configuration.cluster,
         last_index: view.last_index,
         healing: view.healing,
-        recorded: voter.and_then(|voter| voter.dir),
+        recorded: view.configuration.member(to).and_then(|member| member.dir),
+        retired: false,
         holds_level: view.configuration.is_held,
     }
 }
@@ -243,6 +294,7 @@ pub fn hello(config: &NetConfig, view: &View, role: Role, expects: NodeId) -> He
             short_of_memory: false,
             short_of_disk: false,
             level_max: config.level_max,
+            addr: config.seed(config.node).cloned(),
         }),
         log: Some(holding(view, expects)),
         token: None,
@@ -264,13 +316,21 @@ pub fn welcome(config: &NetConfig, view: &View, guest: &Guest) -> Welcome {
         node: config.node,
         dir: config.dir,
         leader: view.leader.clone(),
-        nodes: config.peers.clone(),
+        nodes: nodes(config, view),
         frame_bytes_max: u32::try_from(BODY_BYTES_MAX).unwrap_or(u32::MAX),
         in_flight_max: IN_FLIGHT_MAX,
         log,
         level: view.configuration.level,
         level_max: config.level_max,
     }
+}
+
+/// Returns the nodes that clients are told of. Observers are left out: they never lead, and may be far away.
+#[must_use]
+pub fn nodes(config: &NetConfig, view: &View) -> Vec<(NodeId, String)> {
+    let observes = |id| view.configuration.member(id).is_some_and(|member| member.is_observer);
+    let routes = config.routes(view).into_iter().filter(|route| !observes(route.id));
+    routes.map(|route| (route.id, route.addr)).collect()
 }
 
 /// Writes a peer list as `--peers` takes it.
@@ -285,7 +345,7 @@ mod tests {
     use super::*;
     use crate::net::shared::Patience;
     use crate::raft::message::Voter;
-    use crate::types::{ClusterId, Index, Term};
+    use crate::types::{Index, Term};
 
     fn config() -> NetConfig {
         NetConfig {
@@ -312,6 +372,7 @@ mod tests {
                 voters: vec![voter(1, None), voter(2, dir_of_2)],
                 ..Configuration::default()
             },
+            routes: Vec::new(),
             last_index: Index(7),
             ready: false,
             healing: false,
@@ -329,6 +390,7 @@ mod tests {
             short_of_memory: false,
             short_of_disk: false,
             level_max: Level::NEWEST,
+            addr: None,
         });
         hello
     }

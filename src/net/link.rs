@@ -18,13 +18,13 @@ const LAST_MESSAGE_COUNTS: u32 = 16;
 /// takes its place, or a frame comes that has no business here. Who sent a message is known from the
 /// handshake, so no message can claim another sender.
 pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
-    let taken_away = ctx.lanes.take(Lane::Raft(node));
+    let taken_away = ctx.lanes.take(Lane::Raft(node, dir));
     let mut superseded = Box::pin(taken_away.recv().fuse());
     let mut since_yield = 0;
     loop {
         let next = futures::select_biased! {
             _ = superseded => {
-                log::debug!("node {node} has connected again; its former link is closed");
+                log::debug!("node {node} has connected again, or has left the cluster; its link is closed");
                 return;
             }
             next = conn::next(&mut frames).fuse() => next,

@@ -6,6 +6,7 @@ use crate::net::shared::Ctx;
 use crate::replica::founding::Met;
 use crate::types::{ClusterId, DirId, NodeId};
 use crate::wire::hello::{Greeting, Hello, Holding};
+use crate::wire::members::is_address;
 
 /// Notes what a caller said of itself, if it is a node and welcome.
 pub fn caller(ctx: &Ctx, hello: &Hello) {
@@ -14,8 +15,24 @@ pub fn caller(ctx: &Ctx, hello: &Hello) {
     }
 }
 
+/// Notes a node that was turned away, if its log has another directory for this one: there is a cluster already.
+pub fn stranger(ctx: &Ctx, hello: &Hello) {
+    let met = Met { level_max: None, ..of_caller(hello, ctx.config.dir) };
+    if let Some(peer) = &hello.peer
+        && peer.expects == ctx.config.node
+        && met.knows_other_dir
+    {
+        note(ctx, peer.node, met);
+    }
+}
+
 /// Notes what the node `to` answered, if it was that node.
 pub fn answer(ctx: &Ctx, to: NodeId, greeting: &Greeting) {
+    if let Greeting::Reject(reject) = greeting
+        && reject.log.is_some_and(|log| log.retired)
+    {
+        let _was_told_before = ctx.retirement.0.try_send(reject.message.clone()).is_err();
+    }
     if let Some(met) = of_answer(greeting, to, ctx.config.dir) {
         note(ctx, to, met);
     }
@@ -32,7 +49,8 @@ fn note(ctx: &Ctx, who: NodeId, met: Met) {
 pub fn of_caller(hello: &Hello, own: DirId) -> Met {
     let peer = hello.peer.as_ref();
     let level_max = peer.map(|peer| peer.level_max);
-    Met { level_max, ..met(hello.cluster, peer.map(|peer| peer.dir), hello.log, own) }
+    let addr = peer.and_then(|peer| peer.addr.clone()).filter(|addr| is_address(addr));
+    Met { level_max, addr, ..met(hello.cluster, peer.map(|peer| peer.dir), hello.log, own) }
 }
 
 /// Reads what the answer of the node `expected` says of it; `None`: nothing, or it is of another node. A refusal
@@ -52,6 +70,7 @@ fn met(cluster: ClusterId, dir: Option<DirId>, log: Option<Holding>, own: DirId)
     let log_or_none = log.unwrap_or_default();
     Met {
         dir,
+        addr: None,
         cluster,
         last_index: log.map(|log| log.last_index),
         is_healing: log_or_none.healing,
@@ -81,6 +100,7 @@ mod tests {
             short_of_memory: false,
             short_of_disk: false,
             level_max: Level::FIRST,
+            addr: None,
         };
         Hello { cluster, role: Role::Raft, peer: Some(peer), log, ..Hello::client("a node") }
     }

@@ -46,5 +46,6 @@ pub mod session;
 pub mod shared;
 pub mod shortage;
 pub mod sniff;
+pub mod target;
 pub mod text;
 pub mod tls;

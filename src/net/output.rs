@@ -192,10 +192,10 @@ impl<'a> Reading<'a> {
         }
         let view = self.ctx.shared.view.load();
         let runs_it = |id| WorkerId::built_in(id) == *worker;
-        let node = view.configuration.voters.iter().find(|voter| runs_it(voter.id));
+        let node = view.configuration.members().find(|member| runs_it(member.id));
         match node {
             Some(node) if node.id == view.node => Place::Here(fence),
-            Some(node) => Place::There(node.addr.clone()),
+            Some(node) => Place::There(node.addr.to_owned()),
             None => Place::Own,
         }
     }

@@ -12,9 +12,10 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use socket2::SockRef;
 
-use crate::net::conn::{self, CallError, Frames};
+use crate::net::conn::{self, CallError, Called, Frames};
 use crate::net::inbox::PeerEvent;
 use crate::net::shared::Ctx;
+use crate::net::target::Target;
 use crate::raft::message::Message;
 use crate::types::NodeId;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec, FrameError};
@@ -244,30 +245,50 @@ impl Pause {
     }
 }
 
-/// Keeps the link to one peer for as long as the node runs.
-pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, addr: String, outbox: Outbox) {
+/// Keeps the link to one peer until its queue is dropped. Each address is looked up at each dial.
+pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: Outbox) {
     let mut pause = Pause(PAUSE_MIN);
     let mut last_said = String::new();
-    loop {
-        match conn::call(&ctx, to, &addr, Role::Raft).await {
-            Ok((frames, socket)) => {
-                let how = if socket.is_some() { "" } else { ", encrypted" };
-                log::info!("linked to node {to} at {addr}{how}");
-                last_said.clear();
-                pause = Pause(PAUSE_MIN);
-                outbox.open(socket);
-                let ended = use_link(&ctx, to, frames, &outbox).await;
-                log::info!("the link to node {to} ended: {ended}");
-            }
-            Err(error) => {
-                if matches!(error, CallError::Refused(_)) {
-                    pause = Pause(PAUSE_MAX);
+    while !outbox.queue.is_closed() {
+        for (place, addr) in target.addrs().iter().enumerate() {
+            match dial(&ctx, to, addr, &target).await {
+                _ if outbox.queue.is_closed() => return,
+                Ok(Called { frames, socket, .. }) => {
+                    let how = if socket.is_some() { "" } else { ", encrypted" };
+                    log::info!("linked to node {to} at {addr}{how}");
+                    last_said.clear();
+                    pause = Pause(PAUSE_MIN);
+                    outbox.open(socket);
+                    let ended = use_link(&ctx, to, frames, &outbox).await;
+                    target.lose();
+                    log::info!("the link to node {to} ended: {ended}");
+                    break;
                 }
-                say_once(&mut last_said, to, &addr, &error);
+                Err(error) if place > 0 => {
+                    log::debug!("node {to} is not at {addr} either: {error}")
+                }
+                Err(error) => {
+                    if matches!(error, CallError::Refused(_)) {
+                        pause = Pause(PAUSE_MAX);
+                    }
+                    say_once(&mut last_said, to, addr, &error);
+                }
             }
         }
         task::sleep(pause.next()).await;
     }
+}
+
+async fn dial(ctx: &Ctx, to: NodeId, addr: &str, target: &Target) -> Result<Called, CallError> {
+    let called = conn::call(ctx, to, addr, Role::Raft).await?;
+    if target.reach(addr, called.dir) {
+        return Ok(called);
+    }
+    let text = format!(
+        "it has data directory {}, and another one is node {to}, as far as this node knows",
+        called.dir
+    );
+    Err(CallError::Unreachable(io::Error::other(text)))
 }
 
 /// A node that is down is dialled every second; its log must not fill with it.
@@ -295,7 +316,7 @@ async fn use_link(ctx: &Ctx, to: NodeId, mut frames: Frames, outbox: &Outbox) ->
                     outbox.written(bytes);
                     sent
                 }
-                None => Err(io::Error::other("the node is stopping")),
+                None => Err(io::Error::other("it has moved or left, or this node is stopping")),
             },
         };
         if let Err(error) = sent {
@@ -304,7 +325,8 @@ async fn use_link(ctx: &Ctx, to: NodeId, mut frames: Frames, outbox: &Outbox) ->
     };
     outbox.close();
     ctx.metrics().peer_links_up.lower();
-    if !ctx.shared.inbox.peer_event(PeerEvent::Lost(to)) {
+    // Of a link that was given up the word could come after its successor is up.
+    if !outbox.queue.is_closed() && !ctx.shared.inbox.peer_event(PeerEvent::Lost(to)) {
         log::warn!("the Raft thread does not hear that the link to node {to} broke");
     }
     ended

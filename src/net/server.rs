@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_std::channel::{self, Receiver, Sender};
@@ -17,7 +17,10 @@ use crate::net::bulk::sending;
 use crate::net::inbox::PeerEvent;
 use crate::net::peers::{self, PeerQueue};
 use crate::net::shared::{Ctx, Lane, NetConfig, Shared};
+use crate::net::target::{Target, Wanted};
 use crate::net::{conn, listener, shortage};
+use crate::replica::routes::Route;
+use crate::replica::view::View;
 use crate::types::{Index, NodeId, Term};
 use crate::wire::peer::PeerMessage;
 
@@ -33,7 +36,7 @@ const CUT: Duration = Duration::from_secs(1);
 pub struct Net {
     ctx: Arc<Ctx>,
     local_addr: SocketAddr,
-    links: BTreeMap<NodeId, Link>,
+    links: Mutex<BTreeMap<NodeId, Link>>,
     /// Every task holds a clone, so that the last one to end is noticed; gone once closing.
     alive: Mutex<Option<Sender<()>>>,
     ended: Receiver<()>,
@@ -41,7 +44,7 @@ pub struct Net {
 
 #[derive(Debug)]
 struct Link {
-    addr: String,
+    target: Arc<Target>,
     queue: PeerQueue,
 }
 
@@ -64,16 +67,11 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
     let ctx = Arc::new(Ctx::new(config, shared, names));
     let (alive, ended) = channel::bounded(1);
     task::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
-    let mut links = BTreeMap::new();
-    for (id, addr) in &ctx.config.peers {
-        if *id != ctx.config.node {
-            let (queue, outbox) = peers::queue();
-            spawn(&ctx, &alive, peers::keep_link(Arc::clone(&ctx), *id, addr.clone(), outbox));
-            links.insert(*id, Link { addr: addr.clone(), queue });
-        }
-    }
     spawn(&ctx, &alive, shortage::tell(Arc::clone(&ctx)));
-    Ok(Net { ctx, local_addr, links, alive: Mutex::new(Some(alive)), ended })
+    let net =
+        Net { ctx, local_addr, links: Mutex::default(), alive: Mutex::new(Some(alive)), ended };
+    net.follow(&net.ctx.shared.view.load());
+    Ok(net)
 }
 
 /// Runs something until it ends or connections are cut.
@@ -90,11 +88,59 @@ fn spawn(ctx: &Arc<Ctx>, alive: &Sender<()>, work: impl Future<Output = ()> + Se
 }
 
 impl Net {
+    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns what a task holds while it lives; `None`: the node is closing.
+    fn alive(&self) -> Option<Sender<()>> {
+        self.alive.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Makes the links those of a view that was just published. What is sent from here on goes by its routes.
+    pub fn follow(&self, view: &View) {
+        let (ctx, Some(alive)) = (&self.ctx, self.alive()) else { return };
+        let mut links = self.links();
+        let mut former = std::mem::take(&mut *links);
+        for Route { id, dir, addr, recorded } in ctx.config.routes(view) {
+            if id == ctx.config.node {
+                continue;
+            }
+            let mut addrs: Vec<String> = std::iter::once(addr).chain(recorded).collect();
+            addrs.extend(ctx.config.seed(id).filter(|seed| !addrs.contains(seed)).cloned());
+            let wanted = Wanted { addrs, dir };
+            let kept = former.remove(&id).filter(|link| link.target.change(&wanted));
+            let link = kept.unwrap_or_else(|| {
+                let (target, (queue, outbox)) = (Arc::new(Target::new(wanted)), peers::queue());
+                spawn(
+                    ctx,
+                    &alive,
+                    peers::keep_link(Arc::clone(ctx), id, Arc::clone(&target), outbox),
+                );
+                Link { target, queue }
+            });
+            links.insert(id, link);
+        }
+        // Who has left dials again, and is told so in the handshake.
+        let gone = view
+            .configuration
+            .retired
+            .iter()
+            .filter_map(|gone| Some(Lane::Raft(gone.id, gone.dir?)));
+        gone.for_each(|lane| ctx.lanes.end(lane));
+    }
+
+    /// Returns where it is heard that this node was removed or replaced, in another node's words.
+    #[must_use]
+    pub fn retirement(&self) -> crossbeam_channel::Receiver<String> {
+        self.ctx.retirement.1.clone()
+    }
+
     /// Sends a message to a peer, or drops it and counts that: no link, no room, no such peer. Returns
     /// whether it is on its way, which says nothing about its arrival.
     #[must_use]
     pub fn send(&self, to: NodeId, message: PeerMessage) -> bool {
-        let is_sent = self.links.get(&to).is_some_and(|link| link.queue.send(message));
+        let is_sent = self.links().get(&to).is_some_and(|link| link.queue.send(message));
         match is_sent {
             true => self.ctx.metrics().peer_messages_sent.raise(),
             false => self.ctx.metrics().peer_messages_dropped.raise(),
@@ -105,25 +151,25 @@ impl Net {
     /// Tells whether the link to a peer stands.
     #[must_use]
     pub fn is_linked(&self, to: NodeId) -> bool {
-        self.links.get(&to).is_some_and(|link| link.queue.is_up())
+        self.links().get(&to).is_some_and(|link| link.queue.is_up())
     }
 
     /// Begins to send a peer the newest snapshot, which must reach `index_min`; one that is on its way
     /// there already is dropped without a word. The end comes as [`PeerEvent::Sent`].
     pub fn send_snapshot(&self, to: NodeId, term: Term, index_min: Index) {
-        let Some(link) = self.links.get(&to) else {
+        let Some(addr) = self.links().get(&to).and_then(|link| link.target.addr()) else {
             let outcome = Err(Some(format!("node {to} is no peer")));
             if !self.ctx.shared.inbox.peer_event(PeerEvent::Sent { to, outcome }) {
                 log::error!("node {to} is no peer, and a snapshot was to be sent there");
             }
             return;
         };
-        let Some(alive) = self.alive.lock().unwrap_or_else(PoisonError::into_inner).clone() else {
+        let Some(alive) = self.alive() else {
             return log::debug!("no snapshot for node {to}: the node is closing");
         };
         // Taken here and not in the task, so that an abort that follows at once finds it.
         let ended = self.ctx.lanes.take(Lane::Sending(to));
-        let transfer = sending::Transfer { to, addr: link.addr.clone(), term, index_min };
+        let transfer = sending::Transfer { to, addr, term, index_min };
         spawn(&self.ctx, &alive, sending::run(Arc::clone(&self.ctx), transfer, ended));
     }
 

@@ -21,6 +21,7 @@ use crate::net::printed::Outputs;
 use crate::net::tls::Tls;
 use crate::queue::machine::Machine;
 use crate::raft::message::SnapshotMeta;
+use crate::replica::routes::Route;
 use crate::replica::view::View;
 use crate::types::{DirId, Level, Millis, NodeId, TICK_MS, Term, Ticks};
 use crate::wire::message::Refusal;
@@ -81,9 +82,9 @@ pub struct NetConfig {
     pub dir: DirId,
     /// Where to listen, `HOST:PORT`; port 0 takes a free one.
     pub listen: String,
-    /// Every voter with the address others reach it by, this node included, in order of id.
+    /// Where nodes are sought beside where the log has them, and where this node says that it is; in order of id.
     pub peers: Vec<(NodeId, String)>,
-    /// CRC-32 of that list, compared in the handshake.
+    /// CRC-32 of the list of founders, which nodes compare that cannot tell otherwise that they belong together.
     pub peers_crc: u32,
     /// The highest level that this program knows.
     pub level_max: Level,
@@ -91,6 +92,30 @@ pub struct NetConfig {
     pub connections_max: usize,
     /// How long to wait for what.
     pub patience: Patience,
+}
+
+impl NetConfig {
+    /// Returns the address that the command line has for a node.
+    #[must_use]
+    pub fn seed(&self, id: NodeId) -> Option<&String> {
+        self.peers.iter().find(|(peer, _)| *peer == id).map(|(_, addr)| addr)
+    }
+
+    /// Returns the ways to the nodes: those of the view, or the seeds as long as it has none.
+    #[must_use]
+    pub fn routes(&self, view: &View) -> Vec<Route> {
+        let seed = |(id, addr): &(NodeId, String)| Route {
+            id: *id,
+            dir: None,
+            addr: addr.clone(),
+            recorded: None,
+        };
+        if view.routes.is_empty() {
+            self.peers.iter().map(seed).collect()
+        } else {
+            view.routes.clone()
+        }
+    }
 }
 
 /// How long each kind of waiting lasts. Tests shorten them; users have no reason to.
@@ -355,6 +380,8 @@ pub struct Ctx {
     pub lanes: Lanes,
     /// Held while a snapshot is received: one at a time, whoever sends it.
     pub receiving: async_std::sync::Mutex<()>,
+    /// Another node's word that this one has left the cluster for good.
+    pub retirement: (crossbeam_channel::Sender<String>, crossbeam_channel::Receiver<String>),
 }
 
 impl Ctx {
@@ -376,10 +403,18 @@ impl Ctx {
             turned_away: Sparing::default(),
             lanes: Lanes::default(),
             receiving: async_std::sync::Mutex::new(()),
+            retirement: crossbeam_channel::bounded(1),
             stop: Stop::new(),
             config,
             shared,
         }
+    }
+
+    /// Returns the nodes of the cluster, observers too, and where each is reached.
+    #[must_use]
+    pub fn nodes(&self) -> Vec<(NodeId, String)> {
+        let routes = self.config.routes(&self.shared.view.load());
+        routes.into_iter().map(|route| (route.id, route.addr)).collect()
     }
 
     /// Returns the metrics.
@@ -502,8 +537,8 @@ impl Sparing {
 /// What only one connection may have at a time; the newest one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// The Raft lane of that node into this one.
-    Raft(NodeId),
+    /// The Raft lane of that node and directory into this one.
+    Raft(NodeId, DirId),
     /// The snapshot being received, whoever sends it.
     Receiving,
     /// The snapshot being sent to that node.

@@ -26,10 +26,12 @@ pub const CERTIFICATE: &str = "node.crt";
 /// See [`CA`].
 pub const KEY: &str = "node.key";
 
-/// Where the authority is as well: its key, the list of nodes, and who was invited.
+/// Where the authority is as well: its key, the list of founders, the nodes that came or moved later, and who was invited.
 pub const CA_KEY: &str = "ca.key";
 /// See [`CA_KEY`].
 pub const PEERS: &str = "peers";
+/// See [`CA_KEY`].
+pub const JOINED: &str = "joined";
 /// See [`CA_KEY`].
 pub const INVITATIONS: &str = "invitations";
 

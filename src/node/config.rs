@@ -10,7 +10,9 @@ use rustix::process::geteuid;
 use crate::jobs::command::Limits;
 use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::jobs::options::Tags;
+use crate::storage::identity::{self, UNNAMED};
 use crate::types::NodeId;
+use crate::wire::members::is_address;
 use crate::worker::surroundings::CommandDefaults;
 use crate::worker::user::User;
 
@@ -20,12 +22,16 @@ pub const VOTERS_MAX: usize = 7;
 /// A node's settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node.
+    /// This node; [`UNNAMED`]: its directory, its certificate or the cluster will say.
     pub id: NodeId,
     /// Where it listens, `HOST:PORT`.
     pub listen: String,
-    /// Every voter and where it is reached, this node included.
+    /// Where others reach it, if that is said apart.
+    pub advertise: Option<String>,
+    /// The founders and where each is reached, this node included; later, where else to look for members.
     pub peers: Vec<(NodeId, String)>,
+    /// What it asks of a running cluster if its directory is empty; it founds none then.
+    pub join: Option<Join>,
     /// Its data directory, made if missing.
     pub data: PathBuf,
     /// Damaged data is set aside, and the node heals from its peers.
@@ -62,6 +68,17 @@ pub struct Config {
     pub grace: Duration,
 }
 
+/// How a node with an empty directory becomes a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Join {
+    /// Nodes of the cluster, any of them.
+    pub addrs: Vec<String>,
+    /// It takes the place of the node that has its id.
+    pub replace: bool,
+    /// It never votes.
+    pub observer: bool,
+}
+
 /// The others reach a node at another address than the one it listens on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Elsewhere {
@@ -83,9 +100,7 @@ impl Config {
     /// # Errors
     /// What is wrong and what to do, in one sentence for the one who typed it.
     pub fn check(&self) -> Result<(), String> {
-        if self.id == NodeId(0) {
-            return Err("--id 0: a node's id is 1 or more".into());
-        }
+        self.check_place()?;
         self.check_peers()?;
         let listen = resolve(&self.listen).map_err(|why| format!("--listen {why}"))?;
         if !listen.iter().all(|address| address.ip().is_loopback())
@@ -133,7 +148,7 @@ impl Config {
     /// are looked up; one that cannot be is no reason to say anything here.
     #[must_use]
     pub fn reached_elsewhere(&self) -> Option<Elsewhere> {
-        let own = self.peers.iter().find(|(id, _)| *id == self.id).map(|(_, address)| address)?;
+        let own = self.own_peer().filter(|_| self.advertise.is_none())?;
         let listens = resolve(&self.listen).ok()?;
         let reached: BTreeSet<SocketAddr> = resolve(own).ok()?.into_iter().collect();
         if *own == self.listen || listens.iter().any(|address| reached.contains(address)) {
@@ -157,6 +172,64 @@ impl Config {
         Some(Elsewhere::Other(text))
     }
 
+    fn own_peer(&self) -> Option<&String> {
+        self.peers.iter().find(|(id, _)| *id == self.id).map(|(_, address)| address)
+    }
+
+    /// Returns where this node says that it is: `--advertise`, else its entry in `--peers`, else where it listens, under
+    /// the name that the log has `recorded` if that leads there.
+    ///
+    /// # Errors
+    /// It listens on all addresses, and nothing says which one the others are to use.
+    pub fn advertised(&self, recorded: Option<&str>) -> Result<String, String> {
+        if let Some(said) = self.advertise.as_ref().or(self.own_peer()) {
+            return Ok(said.clone());
+        }
+        let listens = resolve(&self.listen)?;
+        if let Some(all) = listens.iter().find(|address| address.ip().is_unspecified()) {
+            let (listen, port) = (&self.listen, all.port());
+            let (host, _) = recorded.and_then(|recorded| recorded.rsplit_once(':')).ok_or_else(|| {
+                format!("--listen {listen} is no address that others can call: add --advertise HOST:{port}")
+            })?;
+            return Ok(format!("{host}:{port}"));
+        }
+        // A name that cannot be looked up for the moment is no reason to move.
+        let leads_here = |name: &&str| {
+            resolve(name).ok().is_none_or(|found| found.iter().any(|at| listens.contains(at)))
+        };
+        Ok(recorded.filter(leads_here).unwrap_or(&self.listen).to_owned())
+    }
+
+    /// Says what a directory needs that is of no cluster.
+    pub(super) fn knows_no_cluster(&self) -> String {
+        format!(
+            "{} belongs to no cluster yet. To found one, say --id and --peers, such as --id 1 --peers 1={}; to become a \
+             member of one that runs, --join ADDR",
+            self.data.display(),
+            self.listen
+        )
+    }
+
+    fn check_place(&self) -> Result<(), String> {
+        let is_new = self.data.join(identity::NAME).try_exists().is_ok_and(|exists| !exists);
+        let founds = self.id != UNNAMED && !self.peers.is_empty();
+        match &self.join {
+            None if is_new && !founds => return Err(self.knows_no_cluster()),
+            Some(join) if is_new && join.replace && self.id == UNNAMED && self.tls.is_none() => {
+                return Err("--replace: say which node, with --id N".into());
+            }
+            Some(_) | None => {}
+        }
+        let is_all =
+            |addr: &str| addr.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified());
+        match &self.advertise {
+            Some(addr) if is_all(addr) || !is_address(addr) => Err(format!(
+                "--advertise {addr}: name an address at which the others can call this node"
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     fn check_peers(&self) -> Result<(), String> {
         if self.peers.len() > VOTERS_MAX {
             return Err(format!("--peers: {} nodes; at most {VOTERS_MAX}", self.peers.len()));
@@ -175,7 +248,7 @@ impl Config {
             }
             split(address).map_err(|why| format!("--peers: node {id}: {why}"))?;
         }
-        if !ids.contains(&self.id) {
+        if !ids.is_empty() && self.id != UNNAMED && self.join.is_none() && !ids.contains(&self.id) {
             return Err(format!(
                 "--peers: this node ({}) is not in it; name all nodes, this one too, such as \
                  {}={}",
@@ -237,6 +310,8 @@ mod tests {
             listen: "127.0.0.1:7101".into(),
             peers: peers.iter().map(|(id, addr)| (NodeId(*id), (*addr).into())).collect(),
             data: "data".into(),
+            advertise: None,
+            join: None,
             heal: false,
             slots: 4,
             tags: Tags::default(),
@@ -275,6 +350,21 @@ mod tests {
         assert!(fault(&config(&[(1, "nowhere")])).contains("no HOST:PORT"));
         assert!(fault(&config(&[(1, "127.0.0.1:0")])).contains("no HOST:PORT"));
         assert!(fault(&config(&[(0, "127.0.0.1:1")])).contains("1 or more"));
+    }
+
+    /// P8: a name stays in the configuration as long as it leads to the node.
+    #[test]
+    fn a_node_says_where_it_is_by_its_flags_and_keeps_its_recorded_name() {
+        let alone = config(&[]);
+        assert_eq!(alone.advertised(Some("localhost:7101")).unwrap(), "localhost:7101");
+        assert_eq!(alone.advertised(Some("127.0.0.1:7109")).unwrap(), "127.0.0.1:7101");
+        let all = Config { listen: "0.0.0.0:7102".into(), ..alone };
+        assert_eq!(all.advertised(Some("queue-a:7101")).unwrap(), "queue-a:7102");
+        assert!(all.advertised(None).unwrap_err().contains("--advertise HOST:7102"));
+        let founder = config(&[(1, "queue-b:7101")]);
+        assert_eq!(founder.advertised(Some("queue-a:7101")).unwrap(), "queue-b:7101");
+        let told = Config { advertise: Some("queue-c:1".into()), ..founder };
+        assert_eq!(told.advertised(Some("queue-a:7101")).unwrap(), "queue-c:1");
     }
 
     #[test]

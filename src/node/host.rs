@@ -1,6 +1,7 @@
 //! A node as its own worker sees it: the way to the leader, through the client library as for any worker.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -8,18 +9,36 @@ use futures::future::{BoxFuture, ready};
 
 use crate::client::client::{CallOptions, Client};
 use crate::client::error::{Error, Story};
+use crate::dial::tls::Connector;
 use crate::net::inbox::Ask;
-use crate::net::shared::Shared;
+use crate::net::shared::{Shared, WORKER_AGENT};
 use crate::wire::message::{Reply, Request};
 use crate::worker::runner::Host;
 
 /// The node around a worker.
 pub(super) struct NodeHost {
-    pub(super) client: Client,
-    pub(super) shared: Arc<Shared>,
+    client: Client,
+    shared: Arc<Shared>,
+    /// The node was removed. It follows nobody any more, and its commands may still finish.
+    pub(super) is_retired: Arc<AtomicBool>,
 }
 
 impl NodeHost {
+    /// Makes the host of a worker that looks for its leader at these addresses.
+    pub(super) fn new(
+        addrs: &[String],
+        tls: Option<Connector>,
+        shared: Arc<Shared>,
+    ) -> Result<Self, String> {
+        let client = Client::builder()
+            .seeds(addrs.iter().cloned())
+            .name(format!("{WORKER_AGENT}{}", env!("CARGO_PKG_VERSION")))
+            .encryption(tls)
+            .build()
+            .map_err(|error| error.to_string())?;
+        Ok(Self { client, shared, is_retired: Arc::default() })
+    }
+
     /// Tells the replica of an incarnation that is about to register. Returns whether the request may be sent.
     fn announce(&self, request: &Request) -> bool {
         let Request::RegisterWorker(new) = request else { return true };
@@ -34,7 +53,10 @@ impl Host for NodeHost {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Reply, Error>> {
-        if (needs_ready(&request) && !self.shared.view.load().ready) || !self.announce(&request) {
+        let winds_down = matches!(request, Request::Heartbeat { draining: true, .. })
+            && self.is_retired.load(Ordering::Relaxed);
+        let must_wait = needs_ready(&request) && !winds_down && !self.shared.view.load().ready;
+        if must_wait || !self.announce(&request) {
             return ready(Err(not_ready(&request))).boxed();
         }
         let client = self.client.clone();

@@ -2,6 +2,7 @@
 //!
 //! - `config`: what a node is told, checked;
 //! - `memory`: how much memory there is, and what is left of it;
+//! - `place`: its id and address, and how it joins a cluster;
 //! - `thread`: the Raft thread's loop;
 //! - `turn_slot`: where it leaves its state, so that others can run a turn inline;
 //! - `snapshots`, `host`, `outputs`: what the sockets and the built-in worker need of the rest;
@@ -12,6 +13,7 @@ mod files;
 pub(crate) mod host;
 pub mod memory;
 mod outputs;
+pub mod place;
 pub mod process;
 pub(crate) mod snapshots;
 pub mod stop;

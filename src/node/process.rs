@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
@@ -12,37 +13,37 @@ use rustix::process::geteuid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::client::client::Client;
 use crate::clock;
 use crate::dial::plain::OrPlain;
-use crate::dial::tls::Connector;
+use crate::dial::tls::node_of;
 use crate::net::auth::{Auth, Trust};
 use crate::net::inbox::lanes;
 use crate::net::local_socket::LocalSocket;
 use crate::net::metrics::Metrics;
 use crate::net::printed::Outputs;
 use crate::net::server::{self, Net};
-use crate::net::shared::{Info, Leaders, NetConfig, Patience, Shared, ViewCell, WORKER_AGENT};
+use crate::net::shared::{Info, Leaders, NetConfig, Patience, Shared, ViewCell};
 use crate::net::tls::{CA, CERTIFICATE, Tls};
-use crate::node::config::{Config, peers_text};
+use crate::node::config::Config;
 use crate::node::files;
 use crate::node::host::NodeHost;
 use crate::node::memory::{self, Lookout};
 use crate::node::outputs::LiveOutputs;
+use crate::node::place::{Finding, Place, boot, first_view};
 use crate::node::snapshots::{Files, load};
 use crate::node::stop::Stop;
 use crate::node::thread::{Control, RaftThread};
-use crate::raft::configuration;
-use crate::raft::core::{Boot, Config as RaftConfig};
-use crate::raft::message::{Configuration, Voter};
+use crate::raft::core::Config as RaftConfig;
 use crate::replica::core::{Config as ReplicaConfig, Replica};
 use crate::replica::input::Turn;
-use crate::replica::view::{Notice, View};
+use crate::replica::view::Notice;
+use crate::storage::disk::Directory;
 use crate::storage::error::OpenError;
 use crate::storage::healing;
+use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
-use crate::storage::threads::{Event, Opened, Recovered, open};
-use crate::types::{ClusterId, DirId, Incarnation, Index, Level, NodeId, Term, WorkerId};
+use crate::storage::threads::{Event, Opened, open};
+use crate::types::{DirId, Incarnation, Level, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
 use crate::worker::huge_pages;
 use crate::worker::live::Live;
@@ -75,7 +76,7 @@ pub fn run(config: Config) -> i32 {
     let files = files::raise_limit();
     huge_pages::turn_off();
     start_executor();
-    let started = files::connections_max(files, config.peers.len(), config.slots)
+    let started = files::connections_max(files, config.peers.len().max(1), config.slots)
         .map_err(Stop::Fault)
         .and_then(|connections_max| Node::start(config, connections_max));
     match started {
@@ -104,16 +105,18 @@ const HEALING_NODES_MIN: usize = 3;
 
 /// Opens the data directory; sets damaged files aside if this start was told to heal.
 fn open_disk(config: &Config, options: &Options, events: Sender<Event>) -> Result<Opened, Stop> {
-    let nodes = config.peers.len();
+    // A damaged log cannot say how many members there are. Who joins, or says to, has others to heal from.
+    let nodes = if config.join.is_some() { HEALING_NODES_MIN } else { config.peers.len().max(1) };
+    // A directory gets the id of a node that joins only once the cluster has agreed.
+    let id = if config.join.is_some() { UNNAMED } else { config.id };
     let explain = |error: OpenError| match error.needs_other_program() {
         true => Stop::OtherProgram(error.to_string()),
         false => Stop::Fault(explain(&error, &config.data, nodes)),
     };
     if !config.heal || nodes < HEALING_NODES_MIN {
-        return open(&config.data, config.id, options, events).map_err(explain);
+        return open(&config.data, id, options, events).map_err(explain);
     }
-    let (opened, aside) =
-        healing::open(&config.data, config.id, options, events).map_err(explain)?;
+    let (opened, aside) = healing::open(&config.data, id, options, events).map_err(explain)?;
     match aside {
         Some(aside) => log::warn!(
             "what was damaged is in {} now, and can be deleted once nobody wants to look at it",
@@ -130,7 +133,7 @@ fn explain(error: &OpenError, data: &Path, nodes: usize) -> String {
     match error.advice(data) {
         Some(_) if error.can_heal() && nodes < HEALING_NODES_MIN => format!(
             "{error}. In a cluster of {nodes} it cannot be healed, for the others are no majority \
-             without it"
+             without it. If it has more members than --peers names, start with --heal --join ADDR"
         ),
         Some(advice) => format!("{error}. {advice}"),
         None => error.to_string(),
@@ -164,19 +167,17 @@ struct Node {
     signals: Receiver<i32>,
     worker: Option<Runner>,
     _socket: Option<LocalSocket>,
+    keeper: Keeper<Directory>,
+    /// Tells the built-in worker that the node was removed.
+    is_retired: Arc<AtomicBool>,
 }
 
 impl Node {
     fn start(mut config: Config, connections_max: usize) -> Result<Self, Stop> {
         // Signals first, so that none is missed while the disk is read.
         let signals = signals(config.tls.is_some())?;
-        let tls = certificates(&config)?;
-        if config.peers.len().is_multiple_of(2) {
-            log::warn!(
-                "{} nodes: an even number costs more and survives no more failures than one fewer",
-                config.peers.len()
-            );
-        }
+        let tls = certificates(&mut config)?;
+        let connector = tls.as_ref().map(|tls| tls.connector().clone());
         let (lookout, raft_config) = fit_memory(&mut config);
         let options =
             Options { segment_bytes: config.segment_bytes, log_keep_bytes: config.log_keep_bytes };
@@ -190,25 +191,29 @@ impl Node {
         };
         let (snapshot, machine) =
             load(&storage.snapshots(), storage.log_first(), &config.data, &mut look)?;
-        let dir = recovered.dir;
+        let (dir, keeper) = (recovered.dir, storage.keeper());
+        let founders = if config.join.is_some() { Vec::new() } else { config.peers_sorted() };
+        let mut boot = boot(&founders, recovered, snapshot)?;
+        let is_stopped_within = &|pause| signals.recv_timeout(pause).is_ok();
+        let finding = Finding { keeper: &keeper, tls: connector.clone(), is_stopped_within };
+        let place = finding.find(&mut config, &mut boot)?;
         log::info!(
             "node {} starts: log {} to {}, snapshot at {}, term {}",
             config.id,
-            recovered.first_index,
-            recovered.last_index,
+            boot.first_index,
+            boot.last_index,
             machine.applied_index(),
-            recovered.hard_state.term
+            boot.hard_state.term
         );
-        if recovered.healing {
+        if boot.healing {
             log::warn!(
                 "this node heals: it neither votes nor counts until it holds all that its leader had \
                  committed when a majority of the other nodes confirmed it"
             );
         }
-        let boot = boot(&config.peers_sorted(), recovered, snapshot)?;
         let turn = Turn { now: clock::ticks(), wall: clock::wall() };
         let replica_config = ReplicaConfig {
-            raft: raft_config,
+            raft: RaftConfig { id: config.id, ..raft_config },
             dir,
             level_max: Level::NEWEST,
             limits: config.limits,
@@ -219,6 +224,7 @@ impl Node {
         };
         let view = first_view(config.id, &boot);
         let mut replica = Replica::new(replica_config, boot, machine, turn);
+        replica.advertise(place.addr.clone());
         if let Some(space) = memory::look_at_disk(&config.data) {
             replica.look_at_disk(space);
         }
@@ -226,8 +232,7 @@ impl Node {
         let (inbox, outlets) = lanes();
         let metrics = Arc::new(Metrics::default());
         let live = Live::default();
-        let connector = tls.as_ref().map(|tls| tls.connector().clone());
-        let site = SiteConfig::of(&config.peers_sorted(), &config.ui_hosts);
+        let site = SiteConfig::of(&place.addrs, &config.ui_hosts);
         let site = Pages::new(SiteConfig { tls: connector.clone(), ..site })?;
         let shared = Arc::new(Shared {
             leaders: Leaders::default(),
@@ -244,7 +249,7 @@ impl Node {
             auth: Arc::new(Auth::new(trust(&config), Arc::clone(replica.machine().keys()))),
             tls,
         });
-        let net_config = net_config(&config, dir, connections_max);
+        let net_config = net_config(&config, &place, dir, connections_max);
         let net =
             Arc::new(server::start(net_config, Arc::clone(&shared)).map_err(|e| e.to_string())?);
         let (control, control_out) = bounded(8);
@@ -261,19 +266,37 @@ impl Node {
             notices: (config.slots > 0).then_some(notices),
         };
         let ended = spawn_raft(raft_thread)?;
-        let worker = start_worker(&config, connector, Arc::clone(&shared), notices_out, live)?;
+        let host = NodeHost::new(&place.addrs, connector, Arc::clone(&shared))?;
+        let is_retired = Arc::clone(&host.is_retired);
+        let worker = start_worker(&config, &place.addrs, host, notices_out, live)?;
         let socket = open_socket(&config.data, &net);
         log::info!("node {} listens on {}", config.id, config.listen);
-        Ok(Self { config, _socket: socket, net, shared, control, ended, signals, worker })
+        Ok(Self {
+            config,
+            _socket: socket,
+            net,
+            shared,
+            control,
+            ended,
+            signals,
+            worker,
+            keeper,
+            is_retired,
+        })
     }
 
     /// Waits for the end and brings it about in order.
     fn run(mut self) -> i32 {
         self.measure_certificate();
         let daily = if self.shared.tls.is_some() { tick(DAY) } else { never() };
+        let (retirement, mut retired) = (self.net.retirement(), None);
         loop {
             crossbeam_channel::select! {
                 recv(self.ended) -> word => return last_word(word.ok()),
+                recv(retirement) -> word => {
+                    retired = Some(self.retire(&word.unwrap_or_default()));
+                    break;
+                }
                 // Whoever renews certificates may have forgotten to say so.
                 recv(daily) -> _ => self.renew_certificates(),
                 recv(self.signals) -> signal => match signal {
@@ -285,6 +308,24 @@ impl Node {
                 }
             }
         }
+        let code = self.wind_down();
+        retired.map_or(code, |why| last_word(Some(Err(why))))
+    }
+
+    /// Takes the word that this node has left its cluster: clients go elsewhere at once, and running commands may finish.
+    fn retire(&self, word: &str) -> Stop {
+        log::warn!("{word}: ending gently");
+        self.is_retired.store(true, Ordering::Relaxed);
+        self.net.stop_listening();
+        let data = self.config.data.display();
+        if let Err(error) = self.keeper.retire() {
+            log::warn!("{data} cannot be marked: {error}");
+        }
+        Stop::Retired(format!("{word}. {data} can be deleted"))
+    }
+
+    /// Lets the worker finish, transfers leadership, and ends the rest.
+    fn wind_down(&mut self) -> i32 {
         // A second signal ends at once; so does a disk that fails meanwhile.
         let (done, gentle) = bounded::<()>(1);
         let worker = self.worker.take();
@@ -356,7 +397,7 @@ impl Node {
     fn hand_over(&self) {
         let led = self.shared.view.load().leads;
         self.tell(Control::Stop);
-        if !led || self.config.peers.len() == 1 {
+        if !led || self.shared.view.load().configuration.voters.len() == 1 {
             return;
         }
         let began = clock::monotonic();
@@ -402,9 +443,13 @@ fn spawn_raft(raft_thread: RaftThread) -> Result<Receiver<Result<(), Stop>>, Str
     Ok(ended)
 }
 
-/// Reads the certificates of a node that has some.
-fn certificates(config: &Config) -> Result<Option<Arc<Tls>>, String> {
+/// Reads the certificates of a node that has some. They say which node it is, if nothing else does.
+fn certificates(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
     let Some(dir) = &config.tls else { return Ok(None) };
+    if config.id == UNNAMED {
+        let certificate = std::fs::read(dir.join(CERTIFICATE)).unwrap_or_default();
+        config.id = node_of(&certificate).unwrap_or(UNNAMED);
+    }
     let or_plain = if config.insecure { OrPlain::Anywhere } else { OrPlain::Here };
     Tls::load(dir, config.id, or_plain).map(|tls| Some(Arc::new(tls)))
 }
@@ -417,8 +462,8 @@ fn open_socket(data: &Path, net: &Net) -> Option<LocalSocket> {
 
 fn start_worker(
     config: &Config,
-    tls: Option<Connector>,
-    shared: Arc<Shared>,
+    addrs: &[String],
+    host: NodeHost,
     notices: channel::Receiver<Notice>,
     live: Live,
 ) -> Result<Option<Runner>, String> {
@@ -427,14 +472,7 @@ fn start_worker(
         return Ok(None);
     }
     let worker = WorkerId::built_in(config.id);
-    let client = Client::builder()
-        .seeds(config.peers.iter().map(|(_, address)| address.clone()))
-        .name(format!("{WORKER_AGENT}{}", env!("CARGO_PKG_VERSION")))
-        .encryption(tls)
-        .build()
-        .map_err(|error| error.to_string())?;
     let guard = std::env::current_exe().map_err(|error| format!("cannot find myself: {error}"))?;
-    let addrs: Vec<String> = config.peers_sorted().into_iter().map(|(_, addr)| addr).collect();
     let mut guard_args = vec!["guard".into(), "--addrs".into(), addrs.join(",")];
     if let Some(user) = config.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw()) {
         guard_args.extend(["--run-as".into(), user.uid().to_string()]);
@@ -460,93 +498,9 @@ fn start_worker(
         live,
         notes: Some(config.data.clone()),
     };
-    Runner::start(built_in, Jobs::Commands(notices), NodeHost { client, shared })
+    Runner::start(built_in, Jobs::Commands(notices), host)
         .map(Some)
         .map_err(|error| format!("cannot start the built-in worker: {error}"))
-}
-
-/// Turns what the disk holds into what consensus starts from.
-///
-/// # Errors
-/// A configuration that cannot be read, or one with other members than `peers`, which are in order.
-pub(crate) fn boot(
-    peers: &[(NodeId, String)],
-    recovered: Recovered,
-    snapshot: Option<crate::raft::message::SnapshotMeta>,
-) -> Result<Boot, String> {
-    let configurations = recovered
-        .configurations
-        .iter()
-        .map(|(index, data)| match configuration::decode(data) {
-            Ok(configuration) => Ok((*index, configuration)),
-            Err(error) => Err(format!("the configuration at {index} cannot be read: {error}")),
-        })
-        .collect::<Result<Vec<_>, _>>()?;
-    let bootstrap = Configuration {
-        cluster: ClusterId::default(),
-        voters: peers
-            .iter()
-            .map(|(id, addr)| Voter { id: *id, addr: addr.clone(), dir: None })
-            .collect(),
-        ..Configuration::default()
-    };
-    let in_force = configurations
-        .last()
-        .map(|(_, configuration)| configuration)
-        .or(snapshot.as_ref().map(|meta| &meta.configuration));
-    if let Some(known) = in_force {
-        let ids = |configuration: &Configuration| -> Vec<_> {
-            configuration.voters.iter().map(|voter| (voter.id, voter.addr.clone())).collect()
-        };
-        if ids(known) != ids(&bootstrap) {
-            return Err(format!(
-                "--peers differs from the cluster this directory belongs to: it says {}, the log \
-                 says {:?}; the members of a cluster cannot be changed yet",
-                peers_text(peers),
-                ids(known)
-            ));
-        }
-    }
-    let applied_index = snapshot.as_ref().map_or_else(Default::default, |meta| meta.index);
-    Ok(Boot {
-        hard_state: recovered.hard_state,
-        snapshot,
-        configuration: bootstrap,
-        first_index: recovered.first_index,
-        last_index: recovered.last_index,
-        runs: recovered.runs,
-        tail: recovered.tail,
-        configurations,
-        commit_index: recovered.commit_index,
-        applied_index,
-        healing: recovered.healing,
-    })
-}
-
-/// What is known before the first turn: the directories of the newest configuration, and the cluster of the
-/// newest one that is committed for certain.
-pub(crate) fn first_view(node: NodeId, boot: &Boot) -> View {
-    let newest = |upto: Index| {
-        let mut known = boot.configurations.iter().rev();
-        known
-            .find(|(index, _)| *index <= upto)
-            .map(|(_, configuration)| configuration)
-            .or(boot.snapshot.as_ref().map(|meta| &meta.configuration))
-            .unwrap_or(&boot.configuration)
-    };
-    let cluster = newest(boot.commit_index).cluster;
-    let configuration = Configuration { cluster, ..newest(boot.last_index).clone() };
-    View {
-        node,
-        leads: false,
-        term: Term(boot.hard_state.term.0),
-        leader: None,
-        configuration,
-        last_index: boot.last_index,
-        ready: false,
-        healing: boot.healing,
-        stopping: false,
-    }
 }
 
 fn trust(config: &Config) -> Trust {
@@ -554,13 +508,13 @@ fn trust(config: &Config) -> Trust {
 }
 
 /// Returns what the sockets are told.
-fn net_config(config: &Config, dir: DirId, connections_max: usize) -> NetConfig {
+fn net_config(config: &Config, place: &Place, dir: DirId, connections_max: usize) -> NetConfig {
     NetConfig {
         node: config.id,
         dir,
         listen: config.listen.clone(),
-        peers: config.peers_sorted(),
-        peers_crc: crc32fast::hash(config.peers_text().as_bytes()),
+        peers: place.seeds.clone(),
+        peers_crc: place.peers_crc,
         level_max: Level::NEWEST,
         connections_max,
         patience: Patience::default(),

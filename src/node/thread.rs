@@ -294,11 +294,6 @@ impl RaftThread {
         if let Some(batch) = output.persist {
             self.storage.persist(batch);
         }
-        for (to, message) in output.send {
-            if !self.net.send(to, message) {
-                log::trace!("a message to node {to} was dropped: its link is full or down");
-            }
-        }
         let mut notices = output.notices;
         if let Some(view) = output.view {
             if view.ready && state.told_term != view.term {
@@ -309,6 +304,12 @@ impl RaftThread {
                 self.shared.leaders.note(clock::wall(), &view);
             }
             self.shared.view.set(view);
+            self.net.follow(&self.shared.view.load());
+        }
+        for (to, message) in output.send {
+            if !self.net.send(to, message) {
+                log::trace!("a message to node {to} was dropped: its link is full or down");
+            }
         }
         for read in output.read_log {
             self.storage.read_log(read);
@@ -536,7 +537,7 @@ fn hopeless(healing: &HealingStatus, data: &str) -> String {
     format!(
         "it cannot heal: for {} s it has heard no leader, and of the {others} other nodes {whole} answer \
          and are whole, where {needed} are needed: a majority of the cluster is damaged or out of reach. \
-         Nothing was deleted: what was damaged is in {data}/{ASIDE}*. Start the other nodes, then this one \
+         Nothing was deleted: what was damaged, if anything, is in {data}/{ASIDE}*. Start the other nodes, then this one \
          again: it goes on healing",
         HEALING_PATIENCE_TICKS * TICK_MS / 1000
     )

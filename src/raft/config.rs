@@ -1,7 +1,7 @@
 //! The numbers of the core, and what it starts from.
 
 use crate::raft::message::{Configuration, Entry, HardState, SnapshotMeta};
-use crate::types::{Index, NodeId, TICK_MS, Term};
+use crate::types::{DirId, Index, NodeId, TICK_MS, Term};
 
 /// The shortest election timeout: 150 ms (`raft-consensus.md`, timing).
 pub const ELECTION_TICKS_MIN: u64 = 150 / TICK_MS;
@@ -44,6 +44,9 @@ pub const HEALING_PATIENCE_TICKS: u64 = 60_000 / TICK_MS;
 /// How long a node that knows no cluster waits for those it has not heard, before a majority may found one
 /// without them: 10 s from its start.
 pub const FOUNDING_PATIENCE_TICKS: u64 = 10_000 / TICK_MS;
+
+/// How long a learner must keep up with the log before it is made a voter: 10 s.
+pub const PROMOTION_TICKS: u64 = 10_000 / TICK_MS;
 
 /// How much time one call of `tick` lets pass at most: half the shortest election timeout. A node
 /// that itself stood still for longer has heard nobody because it did not listen; the time it
@@ -115,6 +118,8 @@ const _: () = assert!(UNCOMMITTED_BYTES_MAX <= WINDOW_BYTES_MAX);
 pub struct Config {
     /// This node.
     pub id: NodeId,
+    /// Its data directory; `None`: whichever the configuration names.
+    pub dir: Option<DirId>,
     /// See [`ELECTION_TICKS_MIN`].
     pub election_ticks_min: u64,
     /// See [`ELECTION_TICKS_MAX`].
@@ -127,6 +132,8 @@ pub struct Config {
     pub disk_hung_ticks: u64,
     /// See [`LIVENESS_TICKS`].
     pub liveness_ticks: u64,
+    /// See [`PROMOTION_TICKS`].
+    pub promotion_ticks: u64,
     /// See [`APPEND_BYTES_MAX`].
     pub append_bytes_max: usize,
     /// See [`INFLIGHT_ENTRIES_MAX`].
@@ -159,12 +166,14 @@ impl Config {
     pub fn new(id: NodeId) -> Self {
         Self {
             id,
+            dir: None,
             election_ticks_min: ELECTION_TICKS_MIN,
             election_ticks_max: ELECTION_TICKS_MAX,
             heartbeat_ticks: HEARTBEAT_TICKS,
             check_quorum_ticks: CHECK_QUORUM_TICKS,
             disk_hung_ticks: DISK_HUNG_TICKS,
             liveness_ticks: LIVENESS_TICKS,
+            promotion_ticks: PROMOTION_TICKS,
             append_bytes_max: APPEND_BYTES_MAX,
             inflight_entries_max: INFLIGHT_ENTRIES_MAX,
             inflight_bytes_max: INFLIGHT_BYTES_MAX,
@@ -188,7 +197,8 @@ pub struct Boot {
     pub hard_state: HardState,
     /// The newest snapshot whose file is durable and whole.
     pub snapshot: Option<SnapshotMeta>,
-    /// The configuration of the command line, in force until the log or a snapshot has another.
+    /// The configuration of the command line, in force until the log or a snapshot has another. Without voters
+    /// for a node that joins.
     pub configuration: Configuration,
     /// The first entry on disk, or the one after the last if there is none.
     pub first_index: Index,

@@ -45,7 +45,7 @@ const QUESTION_FIRST_MAX: u64 = 1 << 62;
 #[derive(Clone, Debug)]
 pub struct Raft {
     pub(super) config: Config,
-    /// False: this node is not in the configuration and only listens.
+    /// False: this node is no voter of the configuration in force, and never campaigns.
     pub(super) is_voter: bool,
     pub(super) rng: Rng,
     /// Ticks since the start, not counting those that passed while this node itself stood still.
@@ -101,10 +101,8 @@ impl Raft {
         assert!(boot.hard_state.term >= log.last_term(), "an entry of a term that was not kept");
         let mut rng = Rng::new(seed);
         let hint = boot.commit_index.min(log.last_index());
-        let voters = &configurations.in_force().voters;
-        let others = voters.iter().map(|voter| voter.id).filter(|id| *id != config.id);
         let mut raft = Self {
-            is_voter: voters.iter().any(|voter| voter.id == config.id),
+            is_voter: false,
             now: 0,
             role: Role::Follower,
             hard: boot.hard_state,
@@ -118,7 +116,7 @@ impl Raft {
             disk: Disk::new(boot.hard_state, log.last_index()),
             held: Vec::new(),
             following: Following::default(),
-            peers: others.map(Peer::new).collect(),
+            peers: Vec::new(),
             leading: Leading::default(),
             reads: Reads::new(rng.between(0, QUESTION_FIRST_MAX)),
             healing: boot.healing.then(|| Healing::new(rng.between(0, QUESTION_FIRST_MAX))),
@@ -132,6 +130,7 @@ impl Raft {
             log,
             configurations,
         };
+        raft.follow_configuration();
         if let Some(meta) = &boot.snapshot {
             raft.reconcile(meta);
         }
@@ -167,10 +166,10 @@ impl Raft {
         self.tick_reads();
     }
 
-    /// Takes a message of another node. One that makes no sense, or comes from nobody in the
-    /// configuration, is ignored and counted.
+    /// Takes a message of another node. One that makes no sense, or that [`Raft::admits`] does not
+    /// admit, is ignored and counted.
     pub fn step(&mut self, from: NodeId, message: Message) {
-        if self.peer(from).is_none() || message.term().0 > PEER_NUMBER_MAX {
+        if !self.admits(from, None, &message) || message.term().0 > PEER_NUMBER_MAX {
             self.refuse();
             return;
         }
@@ -229,10 +228,13 @@ impl Raft {
     /// [`ProposeError`] when nothing was appended.
     ///
     /// # Panics
-    /// If there is no data, or a configuration among it is broken: the caller made it.
+    /// If there is no data, or a configuration among it is broken or changes more than one other voter: the caller made it.
     pub fn propose(&mut self, kind: EntryKind, data: Vec<Bytes>) -> Result<Index, ProposeError> {
         assert!(!data.is_empty(), "a proposal without entries");
         self.may_propose(&data)?;
+        if kind == EntryKind::Configuration {
+            self.may_configure(&data)?;
+        }
         let first = self.log.last_index().next();
         self.log.reserve(data.len());
         for data in data {
@@ -504,7 +506,10 @@ impl Raft {
         match entry.kind {
             EntryKind::Noop | EntryKind::Command => {}
             EntryKind::Configuration => match configuration::decode(&entry.data) {
-                Ok(configuration) => self.configurations.append(entry.index, configuration),
+                Ok(configuration) => {
+                    self.configurations.append(entry.index, configuration);
+                    self.follow_configuration();
+                }
                 Err(error) => panic!("configuration entry {}: {error}", entry.index),
             },
         }

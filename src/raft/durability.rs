@@ -212,6 +212,7 @@ impl Raft {
         self.disk.reset(meta);
         self.log.reset(meta);
         self.configurations.reset(meta);
+        self.follow_configuration();
         self.applying = crate::raft::apply::Applying::default();
         self.commit_index = meta.index;
         self.applied_index = meta.index;

@@ -16,6 +16,13 @@ impl Raft {
         if self.now >= self.election_deadline && !is_unheard {
             self.campaign();
         }
+        // A learner begins no election, by which a voter forgets a leader that is gone.
+        if !self.is_voter
+            && self.leader.is_some()
+            && self.now - self.leader_seen > self.config.liveness_ticks
+        {
+            self.become_follower(self.hard.term, None);
+        }
     }
 
     /// Begins an election as if the timeout had passed, with the question whether it could be won.
@@ -36,7 +43,7 @@ impl Raft {
     /// Tells whether this node may lead: it is a voter and whole, its disk answers, it is not in the
     /// middle of installing a snapshot, and it would not found a cluster beside another one.
     fn may_campaign(&self) -> bool {
-        self.is_voter
+        (self.is_voter || is_planted(Bug::NonVoterCampaigns))
             && !self.is_healing()
             && !self.is_disk_hung()
             && !self.disk.has_reset()
@@ -48,8 +55,9 @@ impl Raft {
         self.election_deadline = self.now + self.rng.between(min, max);
     }
 
+    /// Sends a message to the other voters.
     pub(super) fn broadcast(&mut self, message: &Message) {
-        let others: Vec<NodeId> = self.peers.iter().map(|peer| peer.id).collect();
+        let others: Vec<NodeId> = self.voting_peers().map(|peer| peer.id).collect();
         others.into_iter().for_each(|to| self.post(to, message.clone()));
     }
 
@@ -77,10 +85,13 @@ impl Raft {
     }
 
     fn count_vote(&mut self, from: NodeId, granted: bool) {
+        if self.peer(from).is_some_and(|peer| !peer.is_voter) {
+            return;
+        }
         self.votes.entry(from).or_insert(granted);
         let yes = self.votes.values().filter(|granted| **granted).count();
         let no = self.votes.len() - yes;
-        match (self.role, tally(self.peers.len() + 1, yes, no)) {
+        match (self.role, tally(self.voting_peers().count() + 1, yes, no)) {
             (Role::PreCandidate, Tally::Won) => self.begin_election(false),
             (Role::Candidate, Tally::Won) => self.become_leader(),
             (Role::PreCandidate | Role::Candidate, Tally::Lost) => {
@@ -187,7 +198,7 @@ impl Raft {
     }
 
     /// Tells whether a log that ends so is at least as up to date as this one (Raft paper §5.4.1).
-    fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
+    pub(super) fn is_up_to_date(&self, last_index: Index, last_term: Term) -> bool {
         (last_term, last_index) >= (self.log.last_term(), self.log.last_index())
     }
 

@@ -213,6 +213,7 @@ impl Raft {
         self.log.truncate_from(from);
         self.disk.truncate_from(from);
         self.configurations.truncate_from(from);
+        self.follow_configuration();
     }
 
     /// Returns the largest index where this log could agree with one that has an entry of
@@ -284,7 +285,7 @@ impl Raft {
     /// committed takes the log's place, unless the log continues it (Raft paper, Figure 13, rules
     /// 6 and 7); its sender hears of it once that is durable.
     pub fn snapshot_received(&mut self, from: NodeId, meta: &SnapshotMeta) {
-        let is_known = self.peer(from).is_some() && self.is_plausible(meta);
+        let is_known = from != self.config.id && self.is_plausible(meta);
         let is_of_future = meta.term > self.hard.term;
         let conflicts = meta.index <= self.commit_index
             && self.log.term_at(meta.index).is_some_and(|term| term != meta.term);
@@ -306,11 +307,12 @@ impl Raft {
         self.out.install = Some(meta.clone());
     }
 
-    /// Tells whether a snapshot could be one of this cluster.
+    /// Tells whether a snapshot could be one of this cluster. Its members may be all others than this node knows.
     fn is_plausible(&self, meta: &SnapshotMeta) -> bool {
+        let (own, other) = (self.committed_configuration().cluster, meta.configuration.cluster);
         (1..=PEER_NUMBER_MAX).contains(&meta.index.0)
             && configuration::check(&meta.configuration).is_ok()
-            && configuration::same_voters(&meta.configuration, self.configurations.in_force())
+            && (own == other || own.is_unknown() || other.is_unknown())
     }
 
     fn has_entry(&self, meta: &SnapshotMeta) -> bool {

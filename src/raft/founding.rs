@@ -26,7 +26,9 @@ impl Raft {
     /// Takes what another node said when it was met: whether it knows a cluster. To a node whose own log names
     /// one it makes no difference.
     pub fn met(&mut self, id: NodeId, knows_cluster: bool) {
-        if self.peer(id).is_none() || self.knows_cluster() {
+        // A member that was added since the founding is not among the peers, and its word that there is a cluster counts too.
+        let is_veto = knows_cluster && !self.founding.0.values().any(|knows| *knows);
+        if (self.peer(id).is_none() && !is_veto) || self.knows_cluster() {
             return;
         }
         let had_to_wait = !self.may_found();
@@ -51,12 +53,15 @@ impl Raft {
         if self.knows_cluster() {
             return None;
         }
-        let word = |id: NodeId| self.founding.0.get(&id).copied();
-        let with =
-            |wanted| self.peers.iter().map(|peer| peer.id).filter(move |id| word(*id) == wanted);
+        let words = &self.founding.0;
         Some(FoundingStatus {
-            unheard: with(None).collect(),
-            members: with(Some(true)).collect(),
+            unheard: self
+                .peers
+                .iter()
+                .map(|peer| peer.id)
+                .filter(|id| !words.contains_key(id))
+                .collect(),
+            members: words.iter().filter(|(_, knows)| **knows).map(|(id, _)| *id).collect(),
             ticks_left: FOUNDING_PATIENCE_TICKS.saturating_sub(self.now),
         })
     }

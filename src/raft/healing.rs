@@ -48,6 +48,10 @@
 //! - **Several nodes that heal, at once or one after the other.** None of them is counted in another's
 //!   W while it heals. Afterwards it acts as if it had never lost anything, and only that was asked of
 //!   the nodes of W above.
+//! - **Members that change meanwhile.** All that was asked of W is that H is not in it and that it meets the majority of
+//!   every election that can still be won, and it does (`members.rs`).
+//! - **A directory that replaces a lost one** heals in the same way, even if the old one still runs. A leader takes its
+//!   question only once the replacement is in its log, so every node of W holds that too, and counts the old one no more.
 //! - **A crash on the way.** The mark is durable before the damaged files leave their place, and until
 //!   the very end. The next process asks anew.
 //!
@@ -113,7 +117,7 @@ impl Healing {
 /// A healing node's question that waits for its entry to be committed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Witness {
-    of: NodeId,
+    pub(super) of: NodeId,
     token: u64,
     /// The entry made for it.
     index: Index,
@@ -146,9 +150,9 @@ impl Raft {
     pub fn healing(&self) -> Option<HealingStatus> {
         let healing = self.healing.as_ref()?;
         Some(HealingStatus {
-            others: self.peers.len(),
+            others: self.voting_peers().count(),
             whole: healing.whole(self.now, self.config.liveness_ticks),
-            needed: majority(self.peers.len() + 1),
+            needed: majority(self.configuration().voters.len()),
             goal: healing.goal,
             is_hopeless: self.now - healing.hopeful >= HEALING_PATIENCE_TICKS,
         })
@@ -157,7 +161,7 @@ impl Raft {
     /// Lets time pass for a node that heals: it asks who is whole, and its leader for a goal.
     pub(super) fn tick_healing(&mut self) {
         let now = self.now;
-        let needed = majority(self.peers.len() + 1);
+        let needed = majority(self.configuration().voters.len());
         let Some(healing) = &mut self.healing else { return };
         if healing.whole(now, self.config.liveness_ticks) >= needed {
             healing.hopeful = now;

@@ -49,8 +49,32 @@ pub struct Voter {
     /// Where its peers and clients reach it, `HOST:PORT`.
     pub addr: String,
     /// Its data directory; `None` until the first leader has heard from it. From then on a voter
-    /// with another directory is refused: it has forgotten its votes.
+    /// with another directory does not count: it has forgotten its votes.
     pub dir: Option<DirId>,
+}
+
+/// A member that is sent the log and does not count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Learner {
+    /// Its id.
+    pub id: NodeId,
+    /// Where its peers and clients reach it, `HOST:PORT`.
+    pub addr: String,
+    /// Its data directory.
+    pub dir: DirId,
+    /// It is never promoted to a voter.
+    pub is_observer: bool,
+}
+
+/// A member that has left for good, or a directory that it had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retired {
+    /// Its id.
+    pub id: NodeId,
+    /// Its data directory, if that was ever recorded.
+    pub dir: Option<DirId>,
+    /// Another directory has taken its place; otherwise the id was removed.
+    pub is_replaced: bool,
 }
 
 /// Who is in the cluster and what it can do: a log entry and part of every snapshot.
@@ -66,6 +90,15 @@ pub struct Configuration {
     /// Somebody asked that the level stay as it is.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_held: bool,
+    /// The members that do not vote, in ascending order of id. This and what follows is of [`Level::MEMBERS`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub learners: Vec<Learner>,
+    /// Those that left last, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<Retired>,
+    /// The highest removed id for which `retired` had no more room: no new member gets one up to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id_floor: Option<NodeId>,
 }
 
 /// What must be durable before any message that speaks of it (Raft paper, Figure 2).

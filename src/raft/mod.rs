@@ -2,7 +2,7 @@
 //!
 //! `message` and `effects` are what comes in and goes out, `core` is the state and its calls.
 //! `election`, `founding`, `follower`, `replication`, `read`, `transfer` and `healing` are what a node does in
-//! its roles;
+//! its roles; `members` says who counts in them;
 //! `log`, `durability` and `apply` are an entry's way from memory to disk to machine;
 //! `peer`, `quorum`, `configuration`, `config`, `status` and `rng` are the parts they share;
 //! `fingerprint` is what a checker compares of all that.
@@ -20,6 +20,7 @@ mod follower;
 mod founding;
 mod healing;
 mod log;
+mod members;
 pub mod message;
 mod peer;
 pub mod quorum;

@@ -1,10 +1,10 @@
-//! One other voter, as a leader feeds it: probe, replicate or snapshot.
+//! One other member, as a leader feeds it: probe, replicate or snapshot.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 use crate::raft::status::{PeerState, PeerStatus};
-use crate::types::{Index, NodeId};
+use crate::types::{DirId, Index, NodeId};
 
 /// How a follower is fed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -50,13 +50,16 @@ pub(super) struct DiskRead {
     pub(super) from: Index,
 }
 
-/// One other voter.
+/// One other member.
 ///
 /// - `match_index < next_index <= last_index + 1`, always.
 /// - What is in flight is what was sent in this session and not yet answered.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) id: NodeId,
+    /// Its directory and whether it votes, as the configuration in force has them.
+    pub(super) dir: Option<DirId>,
+    pub(super) is_voter: bool,
     /// When it was last heard; `None`: never since the start.
     pub(super) heard: Option<u64>,
     /// When it last answered this leader, or this leader's election if it never did.
@@ -81,6 +84,8 @@ pub(super) struct Peer {
     /// It has lost synced data and is not whole again: it is fed, and not counted. The number is that of
     /// its process.
     pub(super) healing: Option<u64>,
+    /// Its last answer denied entries that it had acknowledged.
+    pub(super) is_rolled_back: bool,
 }
 
 impl Peer {
@@ -88,6 +93,8 @@ impl Peer {
     pub(super) fn new(id: NodeId) -> Self {
         Self {
             id,
+            dir: None,
+            is_voter: false,
             heard: None,
             contact: 0,
             feed: Feed::Probe { asked: false },
@@ -102,24 +109,25 @@ impl Peer {
             heartbeat: false,
             read: None,
             healing: None,
+            is_rolled_back: false,
         }
     }
 
     /// Forgets what a former term knew; a new leader probes from the end of its own log.
     pub(super) fn begin_term(&mut self, now: u64, next_index: Index, session: u64) {
-        *self = Self { heard: self.heard, contact: now, ..Self::new(self.id) };
+        *self = Self { contact: now, ..self.blank() };
         self.probe(next_index, session);
     }
 
     /// Forgets all it said in this term: it has lost that.
     pub(super) fn begin_healing(&mut self, healing: Option<u64>, next_index: Index, session: u64) {
-        *self = Self { heard: self.heard, contact: self.contact, healing, ..Self::new(self.id) };
+        *self = Self { contact: self.contact, healing, ..self.blank() };
         self.probe(next_index, session);
     }
 
-    /// Returns what a majority may be made up of: nothing of a node that is healing.
-    pub(super) fn counted(&self, reached: u64) -> u64 {
-        if self.healing.is_some() { 0 } else { reached }
+    /// Returns the same member, with nothing known of its log.
+    fn blank(&self) -> Self {
+        Self { dir: self.dir, is_voter: self.is_voter, heard: self.heard, ..Self::new(self.id) }
     }
 
     /// Begins a session that asks where the logs agree, at `next_index` or after `match_index`,
@@ -132,6 +140,7 @@ impl Peer {
     /// Forgets what only a leader knows of it: how it is now, whoever leads next is told.
     pub(super) fn forget(&mut self) {
         self.healing = None;
+        self.is_rolled_back = false;
         self.match_index = Index(0);
         self.probe(Index(1), self.session);
     }
@@ -171,6 +180,7 @@ impl Peer {
 
     /// Notes that everything up to `match_index` is durable there.
     pub(super) fn accepted(&mut self, match_index: Index) {
+        self.is_rolled_back = false;
         self.match_index = self.match_index.max(match_index);
         self.next_index = self.next_index.max(self.match_index.next());
         while let Some((last_index, bytes)) = self.inflight.front().copied() {
@@ -212,6 +222,9 @@ impl Peer {
     pub(super) fn hash_essence<H: Hasher>(&self, session: u64, into: &mut H) {
         let Self {
             id: _,
+            dir: _,
+            is_voter: _,
+            is_rolled_back: _,
             heard: _,
             contact: _,
             feed,

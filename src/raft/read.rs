@@ -11,7 +11,6 @@ use crate::raft::core::{Raft, Role};
 use crate::raft::effects::ReadReady;
 use crate::raft::fingerprint::Names;
 use crate::raft::message::Message;
-use crate::raft::quorum::reached_by_majority;
 use crate::types::{Index, NodeId, Term};
 
 /// Who asked.
@@ -170,9 +169,7 @@ impl Raft {
         if self.reads.batches.is_empty() {
             return;
         }
-        let own = self.leading.round;
-        let acked = self.peers.iter().map(|peer| peer.counted(peer.acked_round));
-        let confirmed = reached_by_majority(acked.chain([own]));
+        let confirmed = self.quorum_of(self.leading.round, |peer| peer.acked_round);
         while let Some(batch) = self.reads.batches.pop_front_if(|b| b.number <= confirmed) {
             self.answer_all(batch.reads, Some(batch.index));
         }

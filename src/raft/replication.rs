@@ -15,7 +15,6 @@ use crate::raft::message::{
     AppendOutcome, ENTRY_OVERHEAD_BYTES, Entry, EntryKind, Message, SnapshotMeta,
 };
 use crate::raft::peer::{DiskRead, Feed, Peer, Transfer};
-use crate::raft::quorum::reached_by_majority;
 use crate::raft::transfer::Handover;
 use crate::types::{Index, NodeId, Term};
 
@@ -134,8 +133,7 @@ impl Raft {
     /// Tells whether a majority has answered lately. Without one this leader could not commit, and
     /// another may lead already.
     fn is_in_touch(&self) -> bool {
-        let contacts = self.peers.iter().map(|peer| peer.counted(peer.contact));
-        let since = reached_by_majority(contacts.chain([self.now]));
+        let since = self.quorum_of(self.now, |peer| peer.contact);
         self.now - since <= self.config.check_quorum_ticks
     }
 
@@ -193,8 +191,7 @@ impl Raft {
     /// Entries of former terms are never committed by count, only along with one of this term
     /// (Raft paper §5.4.2, Figure 8).
     pub(super) fn advance_commit(&mut self) {
-        let matches = self.peers.iter().map(|peer| peer.counted(peer.match_index.0));
-        let reached = Index(reached_by_majority(matches.chain([self.disk.durable_index().0])));
+        let reached = Index(self.quorum_of(self.disk.durable_index().0, |peer| peer.match_index.0));
         let is_own = self.log.term_at(reached) == Some(self.hard.term);
         if reached > self.commit_index && (is_own || is_planted(Bug::OldTermCommit)) {
             self.commit_to(reached);
@@ -403,6 +400,7 @@ impl Raft {
         if prev_index <= peer.match_index {
             // Overtaken by a later answer. Or else it has lost what it said was durable and does not know:
             // then it must come back as one that heals, for its votes are lost too, and is not fed before.
+            peer.is_rolled_back = true;
             return;
         }
         let hint_index = hint_index.min(prev_index.prev());

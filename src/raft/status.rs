@@ -26,7 +26,7 @@ pub enum PeerState {
     Snapshot,
 }
 
-/// One other voter, as this node sees it.
+/// One other member, as this node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The node's number.
@@ -114,7 +114,7 @@ pub struct Status {
     pub refused_messages: u64,
     /// How far it is if it heals; `None`: it is whole.
     pub healing: Option<HealingStatus>,
-    /// The other voters, in the order of their ids.
+    /// The other members, in the order of their ids.
     pub peers: Vec<PeerStatus>,
 }
 
@@ -130,6 +130,9 @@ pub enum ProposeError {
     /// Leadership is being handed over.
     #[error("leadership is being handed over")]
     Transferring,
+    /// Voters change one at a time, and only under a leader that has committed an entry.
+    #[error("the leader is new, or another change of members is not committed yet")]
+    Reconfiguring,
 }
 
 /// Why a transfer of leadership was not begun. Nothing was changed.

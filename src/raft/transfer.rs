@@ -30,7 +30,10 @@ impl Raft {
             return Err(TransferError::Transferring);
         }
         let target = match to {
-            Some(to) => self.peer(to).filter(|peer| peer.healing.is_none()).map(|peer| peer.id),
+            Some(to) => self
+                .peer(to)
+                .filter(|peer| peer.is_voter && peer.healing.is_none())
+                .map(|peer| peer.id),
             None => self.successor(|_id| true),
         };
         let to = target.ok_or(TransferError::NoTarget)?;
@@ -51,7 +54,7 @@ impl Raft {
                 && peer.feed == Feed::Replicate
                 && peer.healing.is_none()
         };
-        let near = self.peers.iter().filter(is_near);
+        let near = self.voting_peers().filter(is_near);
         let best = near.max_by_key(|peer| (prefers(peer.id), peer.match_index, peer.heard));
         best.map(|peer| peer.id)
     }

@@ -58,6 +58,9 @@ impl<W> Replica<W> {
                 "too much is accepted and not yet committed; ask again later",
                 RETRY_AFTER_MS,
             ),
+            ProposeError::Reconfiguring => {
+                Refusal::unavailable(format!("{error}; ask again in a moment"))
+            }
             ProposeError::Transferring => {
                 Refusal::unavailable("leadership is being transferred; ask again in a moment")
             }
@@ -87,6 +90,9 @@ impl<W> Replica<W> {
             ) => self.answer_registered(waiter, &worker, incarnation, *result),
             (Waits::Cron { waiter, change }, Some(Outcome::CronChanged(result))) => {
                 self.answer(waiter, crons::changed(change, result));
+            }
+            (Waits::Members { waiter, done }, None) => {
+                self.answer(waiter, Reply::MembersChanged(done))
             }
             (Waits::Level { waiter, hold }, None) => self.answer(waiter, Reply::LevelHeld { hold }),
             (Waits::Whole { waiter }, Some(whole)) => {

@@ -22,6 +22,7 @@ use crate::replica::input::{Input, Output, Turn};
 use crate::replica::joins::Joins;
 use crate::replica::level::{self, Rising};
 use crate::replica::liveness::{Liveness, STOOD_STILL_TICKS};
+use crate::replica::members::Looks;
 use crate::replica::old_entries::OldEntries;
 use crate::replica::outcomes::stale_reports;
 use crate::replica::own::OwnCommands;
@@ -118,7 +119,11 @@ pub struct Replica<W> {
     pub(super) joins: Joins,
     pub(super) peers: BTreeMap<NodeId, PeerFacts>,
     pub(super) acquaintances: Acquaintances,
-    pub(super) refused_directories: u64,
+    pub(super) looks: Looks,
+    /// Where the node with each directory has said that it is, this one too.
+    pub(super) addresses: BTreeMap<DirId, String>,
+    /// The published routes may be out of date.
+    pub(super) reroutes: bool,
     incoming: Option<Incoming>,
     local: Option<(WorkerId, Incarnation)>,
     pub(super) history: History,
@@ -153,7 +158,7 @@ impl<W> Replica<W> {
     /// If the machine is not the one the snapshot claims (a restored machine whose index is below
     /// its snapshot's has lost what the log no longer holds).
     #[must_use]
-    pub fn new(config: Config, boot: Boot, machine: Machine, turn: Turn) -> Self {
+    pub fn new(mut config: Config, boot: Boot, machine: Machine, turn: Turn) -> Self {
         let claimed = boot.snapshot.as_ref().map_or(Index(0), |meta| meta.index);
         assert_eq!(machine.applied_index(), claimed, "the machine is not its snapshot's");
         assert_eq!(boot.applied_index, claimed, "consensus starts where the machine stands");
@@ -164,6 +169,7 @@ impl<W> Replica<W> {
             .map_or_else(|| boot.configuration.clone(), |meta| meta.configuration.clone());
         let seed =
             u64::try_from(config.seed & u128::from(u64::MAX)).expect("64 bits fit into 64 bits");
+        config.raft.dir = Some(config.dir);
         let raft = Raft::new(config.raft.clone(), boot, seed);
         let past = Past::new(&machine, config.history_bytes_max);
         Self {
@@ -199,7 +205,9 @@ impl<W> Replica<W> {
             joins: Joins::default(),
             peers: BTreeMap::new(),
             acquaintances: Acquaintances::default(),
-            refused_directories: 0,
+            looks: Looks::default(),
+            addresses: BTreeMap::new(),
+            reroutes: false,
             incoming: None,
             local: None,
             history: History::new(claimed, config.history_bytes_max),
@@ -355,8 +363,9 @@ impl<W> Replica<W> {
                 self.raft.peer_lost(id);
             }
             Input::SnapshotOffered { from, dir, term, meta } => {
-                if self.is_voter(from, dir) {
-                    self.raft.step(from, Message::InstallSnapshot { term, meta });
+                let offer = Message::InstallSnapshot { term, meta };
+                if self.listens_to(from, dir, &offer) {
+                    self.raft.step(from, offer);
                 }
             }
             Input::SnapshotReceived { from, meta, bytes, machine } => {
@@ -380,6 +389,7 @@ impl<W> Replica<W> {
             }
             Input::Memory(memory) => self.look_at_memory(memory),
             Input::Disk(space) => self.look_at_disk(space),
+            Input::PeerShort(id) | Input::PeerDiskShort(id) if !self.votes(id) => {}
             Input::PeerShort(id) => self.shortage.peers.heard(id, self.now),
             Input::PeerDiskShort(id) => self.disk_room.peers.heard(id, self.now),
             Input::Look { waiter } => {
@@ -645,7 +655,8 @@ impl<W> Replica<W> {
         let snapshots = self.snapshot_bytes.saturating_add(self.former_snapshot_bytes);
         let on_disk = snapshots.saturating_add(self.bytes_since_snapshot);
         let is_due = has_grown || self.frees_disk(on_disk);
-        if !is_due || self.snapshot_writing || !self.fits_on_disk() {
+        let knows_members = !self.applied_configuration.voters.is_empty();
+        if !is_due || !knows_members || self.snapshot_writing || !self.fits_on_disk() {
             return;
         }
         self.snapshot_writing = true;

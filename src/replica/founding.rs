@@ -21,10 +21,12 @@ const UNFED_TICKS: u64 = 3_000 / TICK_MS;
 const UNFED_AGAIN_TICKS: u64 = 30_000 / TICK_MS;
 
 /// What a node says of itself when it is met.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Met {
     /// Its data directory, where it says so.
     pub dir: Option<DirId>,
+    /// Where it says that it is reached.
+    pub addr: Option<String>,
     /// The cluster it belongs to; unknown: none, as far as it knows.
     pub cluster: ClusterId,
     /// Its last entry; an older program says nothing of it.
@@ -69,11 +71,14 @@ impl<W> Replica<W> {
     /// Takes what a peer said of itself when it was met.
     pub(super) fn meet(&mut self, who: NodeId, met: Met) {
         self.note_level(who, &met);
+        if let (Some(dir), Some(addr)) = (met.dir, &met.addr) {
+            self.note_address(dir, addr.clone());
+        }
         if self.raft.founding().is_none() {
             return;
         }
-        if met.dir.is_some() {
-            self.peers.entry(who).or_default().dir = met.dir;
+        if let Some(dir) = met.dir {
+            self.note_speaker(who, dir);
         }
         // An older program that heals does not say so: but the same directory has not forgotten by itself.
         let forgot = |known: &Met| {
@@ -83,19 +88,31 @@ impl<W> Replica<W> {
                 && known.dir == met.dir
         };
         if !self.acquaintances.met.get(&who).is_some_and(forgot) {
-            self.acquaintances.met.insert(who, met);
             self.raft.met(who, met.knows_cluster());
+            self.acquaintances.met.insert(who, met);
         }
     }
 
     /// Says in the log, now and then, why a node that knows no cluster founds none.
     pub(super) fn tell_founding(&mut self) {
+        if self.raft.configuration().voters.is_empty() {
+            if is_due(&mut self.acquaintances.unfed_at, self.now, UNFED_TICKS, UNFED_AGAIN_TICKS)
+                && self.raft.leader().is_none()
+            {
+                log::warn!(
+                    "this node has a place in the cluster, and no leader has called it yet. Can the others reach it at {}? \
+                     If not, start it again with --advertise HOST:PORT",
+                    self.addr(self.raft.id())
+                );
+            }
+            return;
+        }
         let Some(founding) = self.raft.founding().filter(|_| !self.raft.is_healing()) else {
             return;
         };
         let now = self.now;
         let Acquaintances { met, waiting_at, unfed_at } = &mut self.acquaintances;
-        let members = founding.members.iter().filter_map(|id| Some((*id, *met.get(id)?)));
+        let members = founding.members.iter().filter_map(|id| Some((*id, met.get(id)?.clone())));
         // The one with the longest log is worth the most.
         if let Some((id, met)) =
             members.max_by_key(|(_, met)| (met.knows_other_dir, met.last_index))
@@ -140,29 +157,21 @@ impl<W> Replica<W> {
             return format!(
                 "node {id} at {addr} belongs to {cluster}{reach}, and the data directory of this node is empty: it founds no \
                  new cluster, and waits for the log of that one. Only a leader sends it: is a majority of its nodes up, \
-                 with the directories they had?"
+                 with the directories they had? If this node is no member of it, start it with --join {addr}"
             );
         }
-        // With fewer than three nodes the others are no majority without this one, and it cannot heal from them.
-        let heal = match self.raft.configuration().voters.len() {
-            ..3 => "",
-            _ => {
-                " If that is gone and the others have a leader, the file identity out of an older copy is enough: start \
-                 once with --heal in a new directory that holds it alone."
-            }
-        };
         format!(
             "node {id} at {addr} belongs to {cluster}{reach}, which knows this node by another data directory than this \
-             empty one: its data is lost or elsewhere. It founds no new cluster, and has no vote in that one. Stop it and \
-             start it with the directory it had, as it was when node {me} last ran.{heal} If a majority has lost its \
-             directories for good, this cluster cannot go on; what node {id} holds can still be read: \
-             raftq --addrs {addr} list --stale"
+             empty one: its data is lost or elsewhere. It founds no new cluster, and has no vote in that one. If you can, \
+             start it with the directory it had, as it was when node {me} last ran. Otherwise:\n  \
+             if most nodes still have their data: add to this node's command line  --join {addr} --replace\n  \
+             if most have lost it for good: stop all nodes, run  raftq recover DIR  on node {id} and start it again, then add \
+             to the command line of each empty node  --join {addr}"
         )
     }
 
-    fn addr(&self, id: NodeId) -> &str {
-        let voters = &self.raft.configuration().voters;
-        voters.iter().find(|voter| voter.id == id).map_or("", |voter| voter.addr.as_str())
+    fn addr(&self, id: NodeId) -> String {
+        self.route(id).map(|route| route.addr).unwrap_or_default()
     }
 
     /// As the first leader of a cluster, draws its id, sets its limits, and records the directories of all

@@ -9,6 +9,7 @@ use crate::raft::configuration;
 use crate::raft::core::Role;
 use crate::raft::message::{Configuration, EntryKind};
 use crate::replica::core::Replica;
+use crate::replica::members::Looks;
 use crate::replica::waiters::Waits;
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Index, NodeId, TICK_MS, Ticks};
 
@@ -53,6 +54,7 @@ impl<W> Replica<W> {
             self.fired_at = None;
             self.configured_at = None;
             self.begin_rising();
+            self.looks = Looks::default();
             self.clock.observe(self.machine.now(), self.now);
             if let Err(error) = self.name_cluster() {
                 log::debug!("the cluster is not named yet: {error}");
@@ -85,6 +87,7 @@ impl<W> Replica<W> {
         }
         self.complete_configuration();
         self.raise_level();
+        self.look_at_members();
         self.judge();
         self.give_out();
         self.fire_crons();
@@ -191,8 +194,7 @@ impl<W> Replica<W> {
     /// one, for a leader that must first apply much serves nobody meanwhile.
     pub(super) fn successor(&self) -> Option<NodeId> {
         let least = self.raft.commit_index().0.saturating_sub(SUCCESSOR_LAG_MAX);
-        self.raft
-            .successor(|id| self.peers.get(&id).is_some_and(|facts| facts.applied_index.0 >= least))
+        self.raft.successor(|id| self.has_applied(id, Index(least)))
     }
 
     /// Records the voters' directories that were not known when the cluster was founded, as they become known.

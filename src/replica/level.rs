@@ -66,13 +66,13 @@ impl<W> Replica<W> {
 
     /// Returns the highest level of which all nodes have said that they know it: a new cluster begins with it.
     pub(super) fn level_of_new_cluster(&self) -> Level {
-        let others = self.other_voters().map(|id| self.announced(id)).min();
+        let others = self.other_members().map(|id| self.announced(id)).min();
         others.unwrap_or(self.config.level_max).min(self.config.level_max)
     }
 
-    fn other_voters(&self) -> impl Iterator<Item = NodeId> {
-        let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
-        voters.filter(|id| *id != self.config.raft.id)
+    fn other_members(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.raft.configuration().members().map(|member| member.id);
+        members.filter(|id| *id != self.config.raft.id)
     }
 
     fn announced(&self, id: NodeId) -> Level {
@@ -87,7 +87,7 @@ impl<W> Replica<W> {
         }
         let status = self.raft.status();
         let is_alive = |id: NodeId| status.peers.iter().any(|peer| peer.id == id && peer.is_alive);
-        self.other_voters().filter(|id| !is_alive(*id) || self.announced(*id) < next).collect()
+        self.other_members().filter(|id| !is_alive(*id) || self.announced(*id) < next).collect()
     }
 
     /// Tells whether somebody asked that the level stay as it is.
@@ -102,7 +102,7 @@ impl<W> Replica<W> {
         let knows = |id| {
             self.peers.get(&id).and_then(|facts| facts.holds_level).is_some_and(|at| at >= since)
         };
-        !self.raft.configuration().is_held && self.other_voters().any(knows)
+        !self.raft.configuration().is_held && self.other_members().any(knows)
     }
 
     /// As leader, raises the level once all nodes have been able to follow for a while.
@@ -136,22 +136,6 @@ impl<W> Replica<W> {
     /// Forgets what a former leadership has seen.
     pub(super) fn begin_rising(&mut self) {
         self.rising = Rising::default();
-    }
-
-    /// Proposes a configuration that differs from the one in force, unless another one is under way. Returns whether it did.
-    fn propose_configuration(&mut self, change: impl FnOnce(&mut Configuration)) -> bool {
-        if self.raft.committed_configuration() != self.raft.configuration() {
-            return false;
-        }
-        let mut next = self.raft.configuration().clone();
-        change(&mut next);
-        match self.raft.propose(EntryKind::Configuration, vec![configuration::encode(&next)]) {
-            Ok(_index) => true,
-            Err(error) => {
-                log::debug!("the configuration is not changed yet: {error}");
-                false
-            }
-        }
     }
 
     /// Has the level stay as it is, or lets it rise.

@@ -19,6 +19,7 @@ const DIGESTS_KEPT_MAX: usize = 64;
 /// What a replica knows of a peer beside consensus.
 #[derive(Debug, Default)]
 pub(super) struct PeerFacts {
+    /// The directory that spoke last under its id.
     pub(super) dir: Option<DirId>,
     pub(super) applied_index: Index,
     pub(super) digests: BTreeMap<Index, u128>,
@@ -32,12 +33,13 @@ pub(super) struct PeerFacts {
 impl<W> Replica<W> {
     /// Hears what a peer says, and what rides along.
     pub(super) fn peer(&mut self, from: NodeId, dir: DirId, message: PeerMessage) {
-        if message.group != 0 || !self.is_voter(from, dir) {
+        if message.group != 0 || !self.listens_to(from, dir, &message.message) {
             return;
         }
-        self.clock.read(from, message.wall_ms, self.now);
+        if self.votes(from) {
+            self.clock.read(from, message.wall_ms, self.now);
+        }
         let facts = self.peers.entry(from).or_default();
-        facts.dir = Some(dir);
         facts.applied_index = message.applied_index;
         facts.digests.extend(message.digests);
         while facts.digests.len() > DIGESTS_KEPT_MAX {
@@ -46,15 +48,18 @@ impl<W> Replica<W> {
         self.raft.step(from, message.message);
     }
 
-    /// Tells whether the sender is a voter with the directory that the log knows it by: one with
-    /// another directory has forgotten its votes and must not be heard.
-    pub(super) fn is_voter(&mut self, from: NodeId, dir: DirId) -> bool {
-        let voter = self.raft.configuration().voters.iter().find(|voter| voter.id == from);
-        let known = voter.is_some_and(|voter| voter.dir.is_none_or(|recorded| recorded == dir));
-        if !known {
-            self.refused_directories += 1;
+    /// Tells whether consensus is to hear a message. If so, answers for that id go to this directory from now on.
+    pub(super) fn listens_to(&mut self, from: NodeId, dir: DirId, message: &Message) -> bool {
+        let listens = self.raft.admits(from, Some(dir), message);
+        if listens {
+            self.note_speaker(from, dir);
         }
-        known
+        listens
+    }
+
+    /// Tells whether a node is a voter. No other sets the log's clock, or has submits refused.
+    pub(super) fn votes(&self, id: NodeId) -> bool {
+        self.raft.configuration().voter(id).is_some()
     }
 
     /// Adds to a message what this node tells its peers of itself.

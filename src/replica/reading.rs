@@ -7,7 +7,7 @@ use crate::queue::list::Filter as JobFilter;
 use crate::queue::machine::Machine;
 use crate::queue::queues::Queue;
 use crate::queue::registry::Worker;
-use crate::raft::configuration;
+use crate::raft::configuration::{self, Member};
 use crate::raft::message::{Entry, EntryKind};
 use crate::replica::crons::list_crons;
 use crate::types::{JobId, Millis, QueueName};
@@ -176,8 +176,17 @@ pub fn log_line(entry: &Entry) -> LogLine {
             let summary = match configuration::decode(&entry.data) {
                 Ok(known) => {
                     let directories = known.voters.iter().filter(|voter| voter.dir.is_some());
+                    let member = |it: Member<'_>| {
+                        format!(
+                            "{}={}{}",
+                            it.id,
+                            it.addr,
+                            if it.is_voter { "" } else { " (no vote)" }
+                        )
+                    };
+                    let members = known.members().map(member).collect::<Vec<_>>().join(", ");
                     format!(
-                        "{} voters, {} directories known",
+                        "{} voters, {} directories known: {members}",
                         known.voters.len(),
                         directories.count()
                     )

@@ -179,6 +179,7 @@ impl<W> Replica<W> {
             }
             Request::ListLog { from, limit } => self.list_log(from, limit, waiter),
             Request::TransferLeadership { to } => self.transfer(to, waiter),
+            Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
             Request::HoldLevel { hold } => self.hold_level(hold, waiter, arrived),
             Request::ChangeKeys(change) => match self.below_level(Level::KEYS) {
                 Some(refusal) => self.refuse(waiter, refusal),

@@ -1,6 +1,7 @@
 //! The cluster as this replica sees it.
 
-use crate::raft::core::Role;
+use crate::raft::configuration::Member;
+use crate::raft::core::{Role, Status};
 use crate::replica::core::Replica;
 use crate::replica::view::Look;
 use crate::types::{Index, NodeId};
@@ -21,51 +22,36 @@ impl<W> Replica<W> {
         let alive: Vec<NodeId> =
             configuration.voters.iter().map(|voter| voter.id).filter(|id| is_alive(*id)).collect();
         let digest_index = if leads { self.common_digest(&alive) } else { self.newest_digest() };
-        let nodes = configuration
-            .voters
-            .iter()
-            .map(|voter| {
-                let peer = status.peers.iter().find(|peer| peer.id == voter.id);
-                let role = if voter.id == own {
-                    match status.role {
-                        _ if status.healing.is_some() => "healing",
-                        Role::Leader => "leader",
-                        Role::Follower => "follower",
-                        Role::PreCandidate | Role::Candidate => "candidate",
-                    }
-                } else if peer.is_some_and(|peer| peer.is_healing) {
-                    "healing"
-                } else if leads {
-                    "follower"
-                } else if status.leader == Some(voter.id) {
-                    "leader"
-                } else if status.leader.is_some() {
-                    "follower"
-                } else {
-                    "unknown"
-                };
+        let committed = self.raft.committed_configuration();
+        let is_changing =
+            !committed.cluster.is_unknown() && !committed.voters_changed(configuration).is_empty();
+        let mut nodes: Vec<NodeStatus> = configuration
+            .members()
+            .map(|member| {
+                let peer = status.peers.iter().find(|peer| peer.id == member.id);
                 NodeStatus {
-                    id: voter.id,
-                    addr: voter.addr.clone(),
-                    role: role.into(),
-                    is_alive: is_alive(voter.id),
-                    match_index: if voter.id == own {
+                    id: member.id,
+                    addr: member.addr.to_owned(),
+                    role: self.role_of(member, &status).into(),
+                    is_alive: is_alive(member.id),
+                    match_index: if member.id == own {
                         status.durable_index
                     } else {
                         peer.map_or(Index(0), |peer| peer.match_index)
                     },
-                    applied_index: if voter.id == own {
+                    applied_index: if member.id == own {
                         self.machine.applied_index()
                     } else {
-                        self.peers.get(&voter.id).map_or(Index(0), |facts| facts.applied_index)
+                        self.peers.get(&member.id).map_or(Index(0), |facts| facts.applied_index)
                     },
                     digest_index,
                     digest: self
-                        .digest_of(voter.id, digest_index)
+                        .digest_of(member.id, digest_index)
                         .map_or(String::new(), |digest| format!("{digest:032x}")),
                 }
             })
             .collect();
+        nodes.sort_by_key(|node| node.id);
         ClusterStatus {
             cluster_id: configuration.cluster,
             node: own,
@@ -78,6 +64,32 @@ impl<W> Replica<W> {
             level_max: self.config.level_max,
             level_is_held: self.is_level_held(),
             level_waits_for: self.level_waits_for(),
+            learners: configuration.learners.iter().map(|learner| learner.id).collect(),
+            in_sync: self.voters_in_sync().collect(),
+            committed_voters: committed
+                .voters
+                .iter()
+                .filter(|_| is_changing)
+                .map(|voter| voter.id)
+                .collect(),
+        }
+    }
+
+    fn role_of(&self, member: Member<'_>, status: &Status) -> &'static str {
+        let is_own = member.id == status.id;
+        let heals = match is_own {
+            true => status.healing.is_some(),
+            false => status.peers.iter().any(|peer| peer.id == member.id && peer.is_healing),
+        };
+        match status.role {
+            _ if heals => "healing",
+            _ if self.raft.is_rolled_back(member.id) => "rolled-back",
+            _ if status.leader == Some(member.id) => "leader",
+            _ if member.is_observer => "observer",
+            _ if !member.is_voter => "learner",
+            Role::PreCandidate | Role::Candidate if is_own => "candidate",
+            _ if is_own || status.leader.is_some() => "follower",
+            Role::Follower | Role::PreCandidate | Role::Candidate | Role::Leader => "unknown",
         }
     }
 

@@ -8,6 +8,7 @@ use crate::replica::core::Replica;
 use crate::replica::history::Slice;
 use crate::replica::past::Image;
 use crate::replica::rates::Rates;
+use crate::replica::routes::Route;
 use crate::types::{Fence, Incarnation, Index, JobId, Millis, NodeId, Term};
 use crate::wire::message::{ClusterStatus, LeaderHint, Refusal, Reply, Request};
 
@@ -22,8 +23,10 @@ pub struct View {
     pub term: Term,
     /// Who leads, where known.
     pub leader: Option<LeaderHint>,
-    /// Who is in the cluster: its id, the voters, their directories.
+    /// Who is in the cluster: the configuration in force, as [`published`] has it.
     pub configuration: Configuration,
+    /// Where each node is reached, this one too. They hold for the messages of the turn that publishes them.
+    pub routes: Vec<Route>,
     /// Its last entry when this was published: without a leader there is no later one.
     pub last_index: Index,
     /// It has a leader and has applied what that leader had committed when it was first heard.
@@ -32,6 +35,17 @@ pub struct View {
     pub healing: bool,
     /// On its way out: it takes no new work.
     pub stopping: bool,
+}
+
+/// Returns the configuration in force, with the cluster's id and the former members of the committed one. Nodes are turned
+/// away by these two, and what is not committed may never be.
+#[must_use]
+pub fn published(in_force: &Configuration, committed: &Configuration) -> Configuration {
+    Configuration {
+        cluster: committed.cluster,
+        retired: committed.retired.clone(),
+        ..in_force.clone()
+    }
 }
 
 /// An answer on its way from the Raft thread to whoever waits.
@@ -137,9 +151,7 @@ impl<W> Replica<W> {
         let leader = self.raft.leader();
         let healing = self.raft.is_healing();
         let ready = self.readiness.is_ready() && !healing;
-        // Whoever names a cluster is refused by those of another: an id that is not committed may
-        // never be, and would lock this node out.
-        let cluster = self.raft.committed_configuration().cluster;
+        let committed = self.raft.committed_configuration();
         let configuration = self.raft.configuration();
         let same = self.view.as_ref().is_some_and(|view| {
             view.leads == leads
@@ -148,12 +160,14 @@ impl<W> Replica<W> {
                 && view.ready == ready
                 && view.healing == healing
                 && view.stopping == self.stopping
-                && view.configuration.cluster == cluster
+                && view.configuration.cluster == committed.cluster
+                && view.configuration.retired.last() == committed.retired.last()
+                && view.configuration.learners == configuration.learners
                 && view.configuration.voters == configuration.voters
                 && view.configuration.level == configuration.level
                 && view.configuration.is_held == configuration.is_held
         });
-        if same {
+        if !std::mem::take(&mut self.reroutes) && same {
             return;
         }
         let view = View {
@@ -161,7 +175,8 @@ impl<W> Replica<W> {
             leads,
             term,
             leader: self.leader_hint(),
-            configuration: Configuration { cluster, ..self.raft.configuration().clone() },
+            configuration: published(configuration, committed),
+            routes: self.routes(),
             last_index: self.raft.last_index(),
             ready,
             healing,
@@ -174,7 +189,6 @@ impl<W> Replica<W> {
     /// Returns who leads, as far as this node knows.
     pub(super) fn leader_hint(&self) -> Option<LeaderHint> {
         let id = self.raft.leader()?;
-        let voter = self.raft.configuration().voters.iter().find(|voter| voter.id == id)?;
-        Some(LeaderHint { id, addr: voter.addr.clone(), term: self.raft.term() })
+        Some(LeaderHint { id, addr: self.route(id)?.addr, term: self.raft.term() })
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use crate::jobs::cron::CronChange;
 use crate::types::{Incarnation, Index, JobId, Term, Ticks, WorkerId};
+use crate::wire::members::MembersChanged;
 use crate::wire::message::{Refusal, Submitted};
 
 /// How long a proposal waits for its outcome, in ticks: 5 s.
@@ -79,6 +80,13 @@ pub enum Waits<W> {
         /// It is held.
         hold: bool,
     },
+    /// A change of the members.
+    Members {
+        /// The request to answer.
+        waiter: W,
+        /// What it is told.
+        done: MembersChanged,
+    },
     /// Anything else that one request is about, and whose outcome says all that is to be told.
     Whole {
         /// The request to answer.
@@ -102,6 +110,7 @@ impl<W> Waits<W> {
             | Self::Registration { waiter, .. }
             | Self::Cron { waiter, .. }
             | Self::Level { waiter, .. }
+            | Self::Members { waiter, .. }
             | Self::Whole { waiter } => vec![waiter],
         }
     }

@@ -1,6 +1,6 @@
 //! The starts of simulated nodes: from what is on the disk, as a real one starts, or told to heal what is damaged there.
 
-use crate::node::process::{boot, first_view};
+use crate::node::place::{boot, first_view};
 use crate::replica::core::{Config, Replica};
 use crate::replica::input::Turn;
 use crate::sim::event::Happening;

@@ -14,7 +14,8 @@ use crate::storage::disk::{Directory, Disk, DiskFile};
 use crate::storage::error::OpenError;
 use crate::types::{DirId, Level, NodeId};
 
-pub(super) const NAME: &str = "identity";
+/// The file that says whose directory it is.
+pub const NAME: &str = "identity";
 pub(super) const ASIDE: &str = "identity.tmp";
 /// The file that a running node holds locked.
 pub const LOCK: &str = "lock";
@@ -30,6 +31,9 @@ const FORMAT_HEALING: u32 = 4;
 /// The version of a directory whose cluster's level has risen: the identity says to which one. A program that does not
 /// know that level must not start on it, and one of the first release refuses this number before it reads the log.
 const FORMAT_RISEN: u32 = 5;
+
+/// In the place of an id: the node of a directory that has not been given one yet, or whichever node a directory is of.
+pub const UNNAMED: NodeId = NodeId(0);
 
 /// Longer than any identity.
 const IDENTITY_BYTES_MAX: usize = 4096;
@@ -65,6 +69,9 @@ pub struct Identity {
     /// The highest level of what is in the directory.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level: Level,
+    /// Its node was told that it was removed or replaced, and never starts on it again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retired: bool,
 }
 
 /// What is read first of an identity, whoever wrote it.
@@ -111,11 +118,39 @@ impl<D: Disk> Keeper<D> {
     /// # Errors
     /// What the system says.
     pub fn rise(&self, level: Level) -> io::Result<()> {
+        self.change(|identity| identity.level = identity.level.max(level))
+    }
+
+    /// Returns the identity as it is on the disk.
+    #[must_use]
+    pub fn now(&self) -> Identity {
+        *self.identity()
+    }
+
+    /// Notes durably which node the cluster has made of this directory.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub fn name(&self, node: NodeId) -> io::Result<()> {
+        self.change(|identity| identity.node = node)
+    }
+
+    /// Notes durably that this directory has left its cluster for good.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub fn retire(&self) -> io::Result<()> {
+        self.change(|identity| identity.is_retired = true)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut identity = self.identity();
-        if level > identity.level {
-            let risen = Identity { level, ..*identity }.with_format();
-            write(&self.disk, &risen)?;
-            *identity = risen;
+        let mut changed = *identity;
+        change(&mut changed);
+        if changed != *identity {
+            changed = changed.with_format();
+            write(&self.disk, &changed)?;
+            *identity = changed;
         }
         Ok(())
     }
@@ -165,7 +200,7 @@ pub fn enter(path: &Path, node: NodeId) -> Result<(Directory, Identity, File), O
         sync_parent(parent).map_err(OpenError::io(parent.display().to_string()))?;
         make(&directory, node)?
     };
-    if identity.node != node {
+    if identity.node != node && identity.node != UNNAMED && node != UNNAMED {
         let dir = path.to_path_buf();
         return Err(OpenError::OtherNode { dir, owner: identity.node, node });
     }
@@ -211,6 +246,7 @@ pub fn make<D: Disk>(disk: &D, node: NodeId) -> Result<Identity, OpenError> {
         begun: false,
         mark: Mark::Whole,
         level: Level::FIRST,
+        is_retired: false,
     };
     write(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)

@@ -173,6 +173,7 @@ pub struct Storage<D: Disk = Directory> {
     catalogue: Shared<D::File>,
     stats: Arc<Stats>,
     log_first: Index,
+    keeper: Keeper<D>,
 }
 
 /// What the snapshot thread is to do.
@@ -300,7 +301,7 @@ fn start<D: Disk>(parts: Parts<D>, life: &Life) -> io::Result<Storage<D>> {
     let background = Background::start(parts.disk, bytes, parts.spare, life.clone())?;
     let writer = LogThread {
         log: parts.log,
-        keeper: parts.keeper,
+        keeper: parts.keeper.clone(),
         background,
         snapshots: images.clone(),
         tasks: log_tasks,
@@ -323,6 +324,7 @@ fn start<D: Disk>(parts: Parts<D>, life: &Life) -> io::Result<Storage<D>> {
         catalogue,
         stats: parts.stats,
         log_first: parts.log_first,
+        keeper: parts.keeper,
     })
 }
 
@@ -334,6 +336,12 @@ fn tell(events: &Sender<Event>, event: Event) {
 }
 
 impl<D: Disk> Storage<D> {
+    /// Returns the directory's identity. To change it waits for the disk.
+    #[must_use]
+    pub fn keeper(&self) -> Keeper<D> {
+        self.keeper.clone()
+    }
+
     /// Writes and syncs a batch; answered by [`Event::Persisted`]. At most one may be outstanding.
     pub fn persist(&self, batch: Persist) {
         let seq = batch.seq;

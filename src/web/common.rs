@@ -3,7 +3,6 @@
 use crate::client::client::Client;
 use crate::net::places::Places;
 use crate::net::shared::Ctx;
-use crate::types::NodeId;
 use crate::web::cluster::Cluster;
 use crate::web::guard::Hosts;
 use crate::wire::message::{ClusterStatus, Refusal};
@@ -13,8 +12,6 @@ use crate::wire::message::{ClusterStatus, Refusal};
 pub struct Inner {
     /// Reaches whoever leads.
     pub client: Client,
-    /// The nodes of the cluster.
-    pub peers: Vec<(NodeId, String)>,
     /// How the cluster is, asked for once for all who look.
     pub cluster: Cluster,
     /// Places among the streams that stay open.

@@ -15,7 +15,6 @@ use crate::dial::tls::Connector;
 use crate::net::page::{Admitted, Request, Response};
 use crate::net::places::Places;
 use crate::net::shared::{Ctx, Site};
-use crate::types::NodeId;
 use crate::web::call::Call;
 use crate::web::cluster::Cluster;
 use crate::web::common::Inner;
@@ -35,8 +34,8 @@ const STREAMS_MAX: usize = 200;
 /// What a site is made of.
 #[derive(Clone, Debug)]
 pub struct SiteConfig {
-    /// The nodes of the cluster, and where they are reached.
-    pub peers: Vec<(NodeId, String)>,
+    /// Where nodes of the cluster are reached, this one among them.
+    pub peers: Vec<String>,
     /// Further names by which this node is called.
     pub names: Vec<String>,
     /// Encrypts the connections to the nodes; `None`: nothing does.
@@ -46,7 +45,7 @@ pub struct SiteConfig {
 impl SiteConfig {
     /// Makes it of the nodes of a cluster, and further names of one.
     #[must_use]
-    pub fn of(peers: &[(NodeId, String)], names: &[String]) -> Self {
+    pub fn of(peers: &[String], names: &[String]) -> Self {
         Self { peers: peers.to_vec(), names: names.to_vec(), tls: None }
     }
 }
@@ -62,17 +61,16 @@ impl Pages {
     /// One of the peers is no address.
     pub fn new(config: SiteConfig) -> Result<Self, String> {
         let SiteConfig { peers, names, tls } = config;
-        let addresses = peers.iter().map(|(_, address)| address.as_str());
+        let addresses = peers.iter().map(String::as_str);
         let hosts = Hosts::new(addresses, names.iter().map(String::as_str));
         let client = Client::builder()
-            .seeds(peers.iter().map(|(_, address)| address.clone()))
+            .seeds(peers)
             .name(concat!("raftq http/", env!("CARGO_PKG_VERSION")))
             .encryption(tls)
             .build()
             .map_err(|error| error.to_string())?;
         Ok(Self(Arc::new(Inner {
             client,
-            peers,
             cluster: Cluster::default(),
             streams: Places::new(STREAMS_MAX),
             hosts,

@@ -152,6 +152,7 @@ impl Request {
             Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS, "transfer leadership to node") },
             // It would move once more: the new leader would be asked.
             Self::TransferLeadership { to: None } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS | ONCE, "transfer leadership") },
+            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, CHANGES | BEGINS, "change the members") },
             Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "hold the cluster's level") },
             Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "let the cluster's level rise") },
         }

@@ -21,7 +21,7 @@ pub const IN_FLIGHT_MAX: u32 = 4096;
 /// Bytes of `agent` in a `HELLO`, at most.
 pub const AGENT_BYTES_MAX: usize = 128;
 
-/// Voters named in a `WELCOME`, at most; a cluster has 7.
+/// Nodes named in a `WELCOME`, at most.
 pub const NODES_MAX: usize = 64;
 
 /// The first frame of every connection.
@@ -81,6 +81,9 @@ pub struct PeerHello {
     /// The highest level that the caller's program knows; an older one says nothing.
     #[serde(default, skip_serializing_if = "Level::is_first")]
     pub level_max: Level,
+    /// Where the caller is reached; an older one says nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addr: Option<String>,
 }
 
 /// What a node says of its own log when it meets another node, whoever called: by this a node with an empty
@@ -102,6 +105,9 @@ pub struct Holding {
     /// The cluster's level is to stay as it is, as far as it knows: an older leader forgets such a thing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_level: bool,
+    /// In a `REJECT`: the caller was removed or replaced, and that is committed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retired: bool,
 }
 
 /// The answer to a [`Hello`] that is welcome.
@@ -117,7 +123,7 @@ pub struct Welcome {
     pub dir: DirId,
     /// Who leads, where known.
     pub leader: Option<LeaderHint>,
-    /// Every voter's id and address.
+    /// The id and address of every member but the observers.
     pub nodes: Vec<(NodeId, String)>,
     /// Bytes of a frame's body, at most.
     pub frame_bytes_max: u32,

@@ -91,6 +91,9 @@ kinds! {
     /// Its tokens, without their secrets.
     LIST_TOKENS = 0x39,
 
+    /// A node to join the cluster, or to be removed.
+    CHANGE_MEMBERS = 0x3a,
+
     /// Raft: pre-vote.
     PRE_VOTE = 0x40,
     /// Raft: its answer.
@@ -192,6 +195,8 @@ kinds! {
     KEYS_CHANGED = 0xb8,
     /// Answers [`LIST_TOKENS`].
     TOKENS = 0xb9,
+    /// Answers [`CHANGE_MEMBERS`].
+    MEMBERS_CHANGED = 0xba,
 }
 
 /// The highest bit of an answer's kind.
@@ -218,7 +223,7 @@ const fn names() -> [Option<&'static str>; 256] {
 /// exactly one answer.
 #[must_use]
 pub fn is_request(kind: u8) -> bool {
-    matches!(kind, PING..=WATCH | REGISTER_WORKER..=CLOSE_BATCH | ADD_CRON..=LIST_TOKENS)
+    matches!(kind, PING..=WATCH | REGISTER_WORKER..=CLOSE_BATCH | ADD_CRON..=CHANGE_MEMBERS)
 }
 
 /// Tells whether frames of this kind travel on the Raft lane.
@@ -261,7 +266,7 @@ mod tests {
                 [is_request(kind), is_peer(kind), is_bulk(kind), is_reply(kind), kind <= REJECT];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
-        assert!(!is_request(0x27) && !is_request(0x3a) && !is_peer(0x4a) && !is_bulk(0x56));
+        assert!(!is_request(0x27) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
     }
 
     #[test]

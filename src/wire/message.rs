@@ -19,6 +19,7 @@ use crate::types::{
 };
 use crate::wire::consistency::Consistency;
 use crate::wire::crons::{CronAdded, CronChanged, CronFilter};
+use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::output::{Output, ReadOutput};
 
 pub use crate::wire::refusal::{Code, LeaderHint, Refusal};
@@ -131,6 +132,8 @@ pub enum Request {
         /// How many; lowered to 1000.
         limit: u32,
     },
+    /// Adds, replaces or removes a node: [`Reply::MembersChanged`]. Leader only.
+    ChangeMembers(MemberChange),
     /// Has the cluster's level stay as it is, or lets it rise again: [`Reply::LevelHeld`]. Leader only.
     HoldLevel {
         /// It stays.
@@ -332,6 +335,8 @@ pub enum Reply {
     Workers(Vec<WorkerView>),
     /// The cluster.
     ClusterStatus(Box<ClusterStatus>),
+    /// The members are as was asked.
+    MembersChanged(MembersChanged),
     /// Entries of the log.
     Log(Vec<LogLine>),
     /// Leadership is on its way to this node.
@@ -534,7 +539,7 @@ pub struct ClusterStatus {
     pub leader: Option<NodeId>,
     /// The commit index.
     pub commit_index: Index,
-    /// Every voter.
+    /// Every member of the configuration in force.
     pub nodes: Vec<NodeStatus>,
     /// What the whole cluster can do. An older program says nothing of this and what follows.
     #[serde(default, skip_serializing_if = "Level::is_first")]
@@ -548,16 +553,32 @@ pub struct ClusterStatus {
     /// Of a leader: the nodes for which the next level waits, for they are not heard, or their program does not know it.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
     pub level_waits_for: Vec<NodeId>,
+    /// The members that do not vote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    pub learners: Vec<NodeId>,
+    /// Of a leader: the voters that could carry the cluster right now, itself among them. An older program names none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    pub in_sync: Vec<NodeId>,
+    /// While a change of voters is not committed: the voters before it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    pub committed_voters: Vec<NodeId>,
 }
 
-/// One voter as the answering node sees it.
+impl ClusterStatus {
+    /// Returns the members that vote.
+    pub fn voters(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter(|node| !self.learners.contains(&node.id))
+    }
+}
+
+/// One member as the answering node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     /// Its id.
     pub id: NodeId,
     /// Its address.
     pub addr: String,
-    /// `leader`, `follower`, `candidate`; of others only what is known: `unknown` without a leader.
+    /// `leader`, `follower`, `candidate`, `learner`, `observer`, `healing`, `rolled-back`; of others only what is known: `unknown` without a leader.
     pub role: String,
     /// Heard from within 3 s.
     pub is_alive: bool,

@@ -16,6 +16,7 @@ pub mod frame;
 pub mod hello;
 mod jobs_in;
 pub mod kind;
+pub mod members;
 pub mod message;
 pub mod named;
 pub mod output;

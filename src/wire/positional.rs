@@ -1,12 +1,13 @@
 //! Bodies that are arrays of a fixed layout: what nodes say to each other, written and read by hand.
 //!
 //! Their layout changes only with the protocol's version, so nothing in them is optional, but the mark of a
-//! node that is healing and the level of a cluster that has risen, and nothing may follow. Reading needs no scan: a reader of a fixed layout has no choice to be led astray by.
+//! node that is healing, the level of a cluster that has risen and its learners and former members, and nothing may follow. Reading needs no scan: a reader of a fixed layout has no choice to be led astray by.
 
 use bytes::BytesMut;
 
 use crate::pack::{PackError, Reader, put};
-use crate::raft::message::{Configuration, SnapshotMeta, Voter};
+use crate::raft::configuration::{LEARNERS_MAX, RETIRED_MAX};
+use crate::raft::message::{Configuration, Learner, Retired, SnapshotMeta, Voter};
 use crate::types::{ClusterId, DirId, Index, Level, NodeId, Term};
 
 /// Voters of one configuration, at most (specification, "Cluster Sizing").
@@ -54,10 +55,12 @@ impl<'a> Body<'a> {
     }
 
     pub(crate) fn meta(&mut self, meta: &SnapshotMeta) {
-        let Configuration { cluster, voters, level, is_held } = &meta.configuration;
+        let Configuration { cluster, voters, level, is_held, learners, retired, id_floor } =
+            &meta.configuration;
         // Before the level has risen an older program must be able to read it. That the level is held is in the file.
         let has_risen = !level.is_first();
-        self.nested(4 + usize::from(has_risen));
+        let has_changed = has_risen && !(learners.is_empty() && retired.is_empty());
+        self.nested(4 + usize::from(has_risen) + usize::from(has_changed));
         self.uint(meta.index.0);
         self.uint(meta.term.0);
         self.bytes(&cluster.0);
@@ -66,15 +69,42 @@ impl<'a> Body<'a> {
             self.nested(3);
             self.uint(voter.id.0);
             self.text(&voter.addr);
-            match voter.dir {
-                Some(dir) => self.bytes(&dir.0),
-                None => self.nil(),
-            }
+            self.dir(voter.dir);
         }
         if has_risen {
             self.nested(2);
             self.uint(u64::from(level.0));
             self.bool(*is_held);
+        }
+        if has_changed {
+            self.non_voters(learners, retired, *id_floor);
+        }
+    }
+
+    fn non_voters(&mut self, learners: &[Learner], retired: &[Retired], id_floor: Option<NodeId>) {
+        self.nested(3);
+        self.nested(learners.len());
+        for Learner { id, addr, dir, is_observer } in learners {
+            self.nested(4);
+            self.uint(id.0);
+            self.text(addr);
+            self.bytes(&dir.0);
+            self.bool(*is_observer);
+        }
+        self.nested(retired.len());
+        for Retired { id, dir, is_replaced } in retired {
+            self.nested(3);
+            self.uint(id.0);
+            self.dir(*dir);
+            self.bool(*is_replaced);
+        }
+        self.uint(id_floor.unwrap_or_default().0);
+    }
+
+    fn dir(&mut self, dir: Option<DirId>) {
+        match dir {
+            Some(dir) => self.bytes(&dir.0),
+            None => self.nil(),
         }
     }
 }
@@ -105,7 +135,7 @@ pub(crate) fn bytes16(reader: &mut Reader<'_>) -> Result<[u8; 16], PackError> {
 
 pub(crate) fn meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackError> {
     let fields = reader.array_head()?;
-    if !(4..=5).contains(&fields) {
+    if !(4..=6).contains(&fields) {
         return Err(PackError::Mismatch(format!("a snapshot's head of {fields} elements")));
     }
     let (index, term) = (index(reader)?, term(reader)?);
@@ -122,12 +152,50 @@ pub(crate) fn meta(reader: &mut Reader<'_>) -> Result<SnapshotMeta, PackError> {
         }
         voters.push(voter);
     }
-    let (level, is_held) = if fields == 5 { risen(reader)? } else { (Level::FIRST, false) };
-    Ok(SnapshotMeta {
-        index,
-        term,
-        configuration: Configuration { cluster, voters, level, is_held },
+    let (level, is_held) = if fields >= 5 { risen(reader)? } else { (Level::FIRST, false) };
+    let mut configuration =
+        Configuration { cluster, voters, level, is_held, ..Configuration::default() };
+    if fields == 6 {
+        open(reader, 3)?;
+        configuration.learners = list(reader, LEARNERS_MAX, learner)?;
+        configuration.retired = list(reader, RETIRED_MAX, retired)?;
+        configuration.id_floor = Some(NodeId(reader.unsigned()?)).filter(|id| id.0 > 0);
+        if configuration.retired.is_empty() && configuration.id_floor.is_some() {
+            return Err(PackError::Mismatch("a floor of ids, and nobody has left".into()));
+        }
+    }
+    Ok(SnapshotMeta { index, term, configuration })
+}
+
+fn list<T>(
+    reader: &mut Reader<'_>,
+    max: usize,
+    item: fn(&mut Reader<'_>) -> Result<T, PackError>,
+) -> Result<Vec<T>, PackError> {
+    let count = reader.array_head()?;
+    if count > max {
+        return Err(PackError::Mismatch(format!("{count} nodes where {max} belong at most")));
+    }
+    (0..count).map(|_| item(reader)).collect()
+}
+
+fn learner(reader: &mut Reader<'_>) -> Result<Learner, PackError> {
+    open(reader, 4)?;
+    let (id, addr) = (NodeId(reader.unsigned()?), reader.str()?.to_owned());
+    Ok(Learner { id, addr, dir: DirId(bytes16(reader)?), is_observer: reader.boolean()? })
+}
+
+fn retired(reader: &mut Reader<'_>) -> Result<Retired, PackError> {
+    open(reader, 3)?;
+    Ok(Retired {
+        id: NodeId(reader.unsigned()?),
+        dir: dir(reader)?,
+        is_replaced: reader.boolean()?,
     })
+}
+
+fn dir(reader: &mut Reader<'_>) -> Result<Option<DirId>, PackError> {
+    Ok(if reader.nil()? { None } else { Some(DirId(bytes16(reader)?)) })
 }
 
 fn risen(reader: &mut Reader<'_>) -> Result<(Level, bool), PackError> {
@@ -141,6 +209,5 @@ fn voter(reader: &mut Reader<'_>) -> Result<Voter, PackError> {
     open(reader, 3)?;
     let id = NodeId(reader.unsigned()?);
     let addr = reader.str()?.to_owned();
-    let dir = if reader.nil()? { None } else { Some(DirId(bytes16(reader)?)) };
-    Ok(Voter { id, addr, dir })
+    Ok(Voter { id, addr, dir: dir(reader)? })
 }

@@ -63,6 +63,7 @@ impl Reply {
             Self::ClusterStatus(_) => kind::CLUSTER_STATUS,
             Self::Log(_) => kind::LOG,
             Self::Transferred { .. } => kind::TRANSFERRED,
+            Self::MembersChanged(_) => kind::MEMBERS_CHANGED,
             Self::LevelHeld { .. } => kind::LEVEL_HELD,
             Self::KeysChanged => kind::KEYS_CHANGED,
             Self::Tokens { .. } => kind::TOKENS,
@@ -259,6 +260,7 @@ impl Reply {
             kind::TRANSFERRED => {
                 named::decode(name, body).map(|ToBody { to }| Self::Transferred { to })
             }
+            kind::MEMBERS_CHANGED => named::decode(name, body).map(Self::MembersChanged),
             kind::LEVEL_HELD => {
                 named::decode(name, body).map(|HoldBody { hold }| Self::LevelHeld { hold })
             }
@@ -339,6 +341,7 @@ impl Reply {
             Self::ClusterStatus(status) => named::encode(status),
             Self::Log(entries) => named::encode(&List { key: "entries", items: entries }),
             Self::Transferred { to } => named::encode(&ToBody { to: *to }),
+            Self::MembersChanged(done) => named::encode(done),
             Self::LevelHeld { hold } => named::encode(&HoldBody { hold: *hold }),
             Self::Watched(watched) => named::encode(watched),
             Self::BatchClosed(members) => named::encode(members),

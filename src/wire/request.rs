@@ -16,6 +16,7 @@ use crate::wire::bodies::{
 };
 use crate::wire::error::{WireError, check_count, check_header, not};
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
+use crate::wire::members::ChangeMembersBody;
 use crate::wire::message::{HELD_MAX, Request};
 use crate::wire::{kind, named, plain, reads, rights};
 
@@ -75,6 +76,8 @@ impl Request {
             Level::FIRST.next()
         } else if let Self::ChangeKeys(_) | Self::ListTokens = self {
             Level::KEYS
+        } else if let Self::ChangeMembers(_) = self {
+            Level::MEMBERS
         } else {
             Level::FIRST
         }
@@ -174,6 +177,7 @@ impl Request {
                 named::append(&ListLogBody { from: *from, limit: *limit }, out);
             }
             Self::TransferLeadership { to } => named::append(&TransferBody { to: *to }, out),
+            Self::ChangeMembers(change) => named::append(&ChangeMembersBody::from(change), out),
             Self::HoldLevel { hold } => named::append(&HoldBody { hold: *hold }, out),
             Self::ChangeKeys(change) => named::append(&KeysBody { change: change.clone() }, out),
             Self::By { by, request } => rights::append(by, request, out),
@@ -242,6 +246,7 @@ impl Request {
             kind::TRANSFER_LEADERSHIP => {
                 named::decode(name, body).map(|TransferBody { to }| Self::TransferLeadership { to })
             }
+            kind::CHANGE_MEMBERS => ChangeMembersBody::read(name, body).map(Self::ChangeMembers),
             kind::HOLD_LEVEL => {
                 named::decode(name, body).map(|HoldBody { hold }| Self::HoldLevel { hold })
             }

@@ -274,6 +274,7 @@ fn view(of_cluster: bool) -> View {
         |id: u8| Voter { id: NodeId(id.into()), addr: format!("127.0.0.1:710{id}"), dir: dir(id) };
     let cluster = if of_cluster { ClusterId([9; 16]) } else { ClusterId::default() };
     View {
+        routes: Vec::new(),
         node: NodeId(1),
         leads: false,
         term: Term(3),

@@ -151,12 +151,30 @@ impl Cluster {
         peers.join(",")
     }
 
-    /// Returns the command that starts a node.
+    /// Gives one more node an address, and returns its number; it is not started.
+    pub fn add_node(&mut self) -> usize {
+        self.nodes.push(Node { child: None, addr: String::new() });
+        self.move_node(self.nodes.len());
+        self.nodes.len()
+    }
+
+    /// Gives a node another address from its next start on.
+    pub fn move_node(&mut self, id: usize) {
+        self.nodes[id - 1].addr = format!("127.0.0.1:{}", free_ports(1)[0]);
+    }
+
+    /// Returns the command that starts a node as one of the founders.
     pub fn node_command(&self, id: usize) -> Command {
+        let mut command = self.bare_command(id);
+        command.args(["--id", &id.to_string(), "--peers", &self.peers()]);
+        command
+    }
+
+    /// Returns the command that starts a node, without `--id` and `--peers`.
+    pub fn bare_command(&self, id: usize) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
         command
-            .args(["node", "--id", &id.to_string(), "--listen", self.addr(id)])
-            .args(["--peers", &self.peers(), "--data"])
+            .args(["node", "--listen", self.addr(id), "--data"])
             .arg(self.data(id))
             .args(&self.flags)
             .env("XDG_CONFIG_HOME", self.settings())
@@ -175,12 +193,20 @@ impl Cluster {
 
     /// Starts a node that is down, with more flags for this once.
     pub fn spawn_with(&mut self, id: usize, more: &[&str]) {
+        self.launch(id, self.node_command(id), more);
+    }
+
+    /// Starts a node that is down, with these flags in the place of `--id` and `--peers`.
+    pub fn spawn_bare(&mut self, id: usize, flags: &[&str]) {
+        self.launch(id, self.bare_command(id), flags);
+    }
+
+    fn launch(&mut self, id: usize, mut command: Command, more: &[&str]) {
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.dir.join(format!("node{id}.log")))
             .expect("a log file");
-        let mut command = self.node_command(id);
         command.args(more).stdout(Stdio::null()).stderr(log);
         self.nodes[id - 1].child = Some(command.spawn().expect("the node starts"));
     }

@@ -317,6 +317,7 @@ pub(crate) fn bad_peers(
             short_of_memory: false,
             short_of_disk: false,
             level_max: raftq::types::Level::NEWEST,
+            addr: None,
         }),
         ..Hello::client("raftq-node/0")
     };

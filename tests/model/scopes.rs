@@ -253,6 +253,10 @@ pub(crate) fn planted(bug: raftq::planted::Bug) -> Option<Scope> {
         | Bug::AfterIgnored
         | Bug::BatchEarly
         | Bug::FoundUnasked
+        | Bug::ChangeUncommitted
+        | Bug::LearnerCounts
+        | Bug::OldDiskCounts
+        | Bug::NonVoterCampaigns
         | Bug::BelowLevel
         | Bug::LevelUnasked => return None,
     };

@@ -159,6 +159,7 @@ fn requests() -> Vec<Request> {
         Request::WhyJob { id },
         Request::ReadOutput(ReadOutput { id, ..ReadOutput::default() }),
         Request::HoldLevel { hold: true },
+        Request::ChangeMembers(raftq::wire::members::MemberChange::Remove(NodeId(2))),
         Request::ChangeKeys(KeyChange::Required(false)),
         Request::ListTokens,
     ]
@@ -208,7 +209,7 @@ fn every_request_in_every_role_is_let_through_or_refused_as_its_row_says() {
     );
     assert_eq!(
         needing(Right::Admin),
-        "TRANSFER_LEADERSHIP CHANGE_QUEUE PURGE_JOBS ADD_CRON CHANGE_CRON CHANGE_WORKER HOLD_LEVEL CHANGE_KEYS LIST_TOKENS"
+        "TRANSFER_LEADERSHIP CHANGE_QUEUE PURGE_JOBS ADD_CRON CHANGE_CRON CHANGE_WORKER HOLD_LEVEL CHANGE_MEMBERS CHANGE_KEYS LIST_TOKENS"
     );
 }
 

@@ -218,6 +218,7 @@ pub(crate) fn waiter(ask: Ask) -> ReplyTo {
 /// The view of a node that leads.
 pub(crate) fn leader_view(id: u64) -> View {
     View {
+        routes: Vec::new(),
         node: NodeId(id),
         leads: true,
         term: Term(4),

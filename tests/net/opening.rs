@@ -154,7 +154,10 @@ fn caller_that_is_not_welcome_hears_why_and_what_to_do() {
         ("means to reach node 3", hello(&|it| peer(it, &|p| p.expects = NodeId(3)))),
         ("--id 1", hello(&|it| peer(it, &|p| p.node = NodeId(1)))),
         ("no voter", hello(&|it| peer(it, &|p| p.node = NodeId(8)))),
-        ("the peer lists differ", hello(&|it| peer(it, &|p| p.peers_crc = 5))),
+        (
+            "the peer lists differ",
+            hello(&|it| peer(it, &|p| (p.peers_crc, p.dir) = (5, DirId([99; 16])))),
+        ),
         ("forgotten its votes", hello(&|it| peer(it, &|p| p.dir = DirId([99; 16])))),
     ];
     for (words, hello) in cases {

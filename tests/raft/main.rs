@@ -15,6 +15,7 @@ mod disk;
 mod founding;
 mod golden;
 mod healing;
+mod members;
 mod paper;
 mod quorum;
 mod random;

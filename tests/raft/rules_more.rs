@@ -85,12 +85,12 @@ fn r33_older_or_contradicting_snapshot_is_not_installed() {
     assert_eq!((world.node(1).installs, world.raft(1).last_index()), (0, Index(3)));
 }
 
-/// A snapshot with other voters is none of this cluster.
 #[test]
-fn snapshot_of_other_voters_is_refused() {
+fn snapshot_of_another_cluster_is_refused() {
     let mut world = World::new(3);
     world.inject(2, 1, append(1, (0, 0), &[], 0));
-    let configuration = crate::world::configuration(5);
+    let mut configuration = crate::world::configuration(3);
+    configuration.cluster.0 = [2; 16];
     let foreign = SnapshotMeta { index: Index(9), term: Term(1), configuration };
     world.raft_mut(1).snapshot_received(NodeId(2), &foreign);
     world.raft_mut(1).step(NodeId(2), Message::InstallSnapshot { term: Term(1), meta: foreign });

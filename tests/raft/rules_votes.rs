@@ -203,8 +203,8 @@ fn r12_stranger_is_ignored_and_counted() {
     let before = world.status(1);
     let accepted = raftq::raft::message::AppendOutcome::Accepted { match_index: Index(2) };
     for message in [
-        vote(9, (9, 9)),
-        append(9, (0, 0), &[], 0),
+        vote(9, (1, 1)),
+        vote_reply(9, true),
         Message::AppendReply {
             term: Term(1),
             outcome: accepted,

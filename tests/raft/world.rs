@@ -96,6 +96,13 @@ impl World {
         Self::tuned(count, 1, patient)
     }
 
+    /// Makes a cluster, and further nodes that are no members of it.
+    pub(crate) fn with_spares(voters: u64, spares: u64) -> Self {
+        let mut world = Self { configuration: configuration(voters), ..Self::new(voters + spares) };
+        world.ids().into_iter().for_each(|id| world.restart(id));
+        world
+    }
+
     /// Makes nodes that know no cluster, and have not met.
     pub(crate) fn strangers(count: u64) -> Self {
         let mut world = Self::new(count);
@@ -259,7 +266,9 @@ impl World {
             // What a disk that was damaged since held then, nobody knows.
             let holders =
                 self.nodes.values().filter(|n| n.disk.holds(commit, entry_term) || n.disk.healing);
-            let needed = majority(self.nodes.len());
+            let needed = majority(
+                self.raft(id).configuration().voters.len().min(self.configuration.voters.len()),
+            );
             assert!(holders.count() >= needed, "{id} commits {commit} without a durable majority");
             self.high_commit = self.high_commit.max(commit);
         }

@@ -23,7 +23,7 @@ use raftq::jobs::options::{DURATION_MS_MAX, Options, PRIORITY_MAX, RETRIES_MAX, 
 use raftq::jobs::rules::{LIMIT_MAX, QueueChange, RATE_COUNT_MAX, Rate, Retain};
 use raftq::jobs::setup::Setup;
 use raftq::raft::message::{
-    AppendOutcome, Configuration, Entry, EntryKind, Message, SnapshotMeta, Voter,
+    AppendOutcome, Configuration, Entry, EntryKind, Learner, Message, Retired, SnapshotMeta, Voter,
 };
 use raftq::types::{
     ClusterId, CronName, DirId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName,
@@ -33,6 +33,7 @@ use raftq::wire::bulk::BulkMessage;
 use raftq::wire::crons::{CronAdded, CronChanged, CronFilter};
 use raftq::wire::hello::Reject;
 use raftq::wire::hello::{Hello, Holding, PeerHello, Role, Welcome};
+use raftq::wire::members::{Applicant, MemberChange, MembersChanged};
 use raftq::wire::message::{
     ClusterStatus, Code, Filter, LeaderHint, LogLine, NodeStatus, QueueChanged, QueueFilter,
     QueueView, Refusal, Reply, Request, Submitted, WAIT_MS_MAX, Watch, Watched, Withdrawn,
@@ -404,6 +405,20 @@ fn requests() -> impl Strategy<Value = Request> {
         (number(), 0..=LIST_LOG_MAX)
             .prop_map(|(from, limit)| Request::ListLog { from: Index(from), limit }),
         option::of(number()).prop_map(|to| Request::TransferLeadership { to: to.map(NodeId) }),
+        number().prop_map(|id| Request::ChangeMembers(MemberChange::Remove(NodeId(id)))),
+        (option::of(number()), any::<([u8; 16], bool, bool)>(), "[a-z0-9.:]{0,30}").prop_map(
+            |(id, (dir, observer, replace), addr)| {
+                let (id, dir, level_max) = (id.map(NodeId), DirId(dir), Level::NEWEST);
+                Request::ChangeMembers(MemberChange::Join(Applicant {
+                    id,
+                    dir,
+                    addr,
+                    level_max,
+                    observer,
+                    replace,
+                }))
+            }
+        ),
         any::<bool>().prop_map(|hold| Request::HoldLevel { hold }),
         keys::changes().prop_map(Request::ChangeKeys),
         Just(Request::ListTokens),
@@ -594,6 +609,9 @@ fn cluster_status() -> impl Strategy<Value = Reply> {
             level_max: Level(level),
             level_is_held: level.is_multiple_of(2),
             level_waits_for: (0..u64::from(level % 4)).map(NodeId).collect(),
+            learners: (0..term % 3).map(NodeId).collect(),
+            in_sync: (0..term % 5).map(NodeId).collect(),
+            committed_voters: (0..term % 2).map(NodeId).collect(),
         }))
     })
 }
@@ -679,6 +697,9 @@ fn replies() -> impl Strategy<Value = Reply> {
             Reply::Log(lines.into_iter().map(line).collect())
         }),
         number().prop_map(|to| Reply::Transferred { to: NodeId(to) }),
+        (number(), any::<(bool, u32)>()).prop_map(|(id, (changed, voters))| Reply::MembersChanged(
+            MembersChanged { id: NodeId(id), changed, voters }
+        )),
         any::<bool>().prop_map(|hold| Reply::LevelHeld { hold }),
         Just(Reply::KeysChanged),
         keys::tokens(),
@@ -694,6 +715,11 @@ fn meta() -> impl Strategy<Value = SnapshotMeta> {
             let voters = voters.into_iter().zip(1..);
             let voters =
                 voters.map(|((addr, dir), id)| Voter { id: NodeId(id), addr, dir: dir.map(DirId) });
+            let (some, dir) = (level.saturating_sub(5) as usize, DirId(cluster));
+            let learner =
+                |id| Learner { id: NodeId(id), addr: format!("h:{id}"), dir, is_observer: is_held };
+            let retired =
+                |id| Retired { id: NodeId(id), dir: is_held.then_some(dir), is_replaced: is_held };
             SnapshotMeta {
                 index: Index(index),
                 term: Term(term),
@@ -703,6 +729,9 @@ fn meta() -> impl Strategy<Value = SnapshotMeta> {
                     level: Level(level),
                     // Before the level has risen only the file says so.
                     is_held: is_held && level > 1,
+                    learners: (8..).take(some).map(learner).collect(),
+                    retired: (20..).take(some / 2).map(retired).collect(),
+                    id_floor: (some > 2).then_some(NodeId(19)),
                 },
             }
         },
@@ -820,6 +849,7 @@ fn holding() -> impl Strategy<Value = Option<Holding>> {
         healing,
         recorded: recorded.map(DirId),
         holds_level: healing,
+        retired: !healing,
     }))
 }
 
@@ -836,6 +866,7 @@ fn handshakes() -> impl Strategy<Value = Any> {
             short_of_memory: false,
             short_of_disk: false,
             level_max: Level::NEWEST,
+            addr: bulk.then(|| format!("h:{a}")),
         });
         let role = match (&peer, bulk) {
             (None, _) => Role::Client,

@@ -28,6 +28,7 @@ use raftq::wire::frame::{Frame, FrameCodec};
 use raftq::wire::hello::Reject;
 use raftq::wire::hello::{Hello, Holding, PeerHello, Role, Welcome};
 use raftq::wire::kind;
+use raftq::wire::members::{MemberChange, MembersChanged};
 use raftq::wire::message::{
     ClusterStatus, Code, Filter, LeaderHint, LogLine, NodeStatus, QueueChanged, QueueFilter,
     QueueView, Refusal, Reply, Request, Submitted, Watch, Watched, Withdrawn, WorkerView,
@@ -210,6 +211,7 @@ fn handshake() -> Vec<(&'static str, u32, Any)> {
         short_of_memory: false,
         short_of_disk: false,
         level_max: raftq::types::Level::INTERRUPTIONS,
+        addr: None,
     };
     let node = Hello {
         role: Role::Raft,
@@ -670,6 +672,7 @@ fn views() -> Vec<(&'static str, u32, Any)> {
                 level_max: raftq::types::Level::INTERRUPTIONS,
                 level_is_held: false,
                 level_waits_for: vec![NodeId(1)],
+                ..ClusterStatus::default()
             }))),
         ),
         ("LIST_LOG", 11, Any::Request(Request::ListLog { from: Index(120), limit: 1 })),
@@ -693,6 +696,20 @@ fn views() -> Vec<(&'static str, u32, Any)> {
         ("TRANSFERRED", 12, Any::Reply(Reply::Transferred { to: NodeId(3) })),
         ("HOLD_LEVEL", 13, Any::Request(Request::HoldLevel { hold: true })),
         ("LEVEL_HELD", 13, Any::Reply(Reply::LevelHeld { hold: true })),
+        (
+            "CHANGE_MEMBERS",
+            13,
+            Any::Request(Request::ChangeMembers(MemberChange::Remove(NodeId(4)))),
+        ),
+        (
+            "MEMBERS_CHANGED",
+            13,
+            Any::Reply(Reply::MembersChanged(MembersChanged {
+                id: NodeId(4),
+                changed: true,
+                voters: 3,
+            })),
+        ),
     ]
 }
 

@@ -54,9 +54,9 @@ pub(super) async fn metrics(call: Call) -> Result<Response, Refusal> {
     let text = if id == call.ctx.config.node {
         http::metrics(&call.ctx.shared, false)
     } else {
-        let peer = call.site.peers.iter().find(|(peer, _)| *peer == id);
+        let peer = call.ctx.nodes().into_iter().find(|(peer, _)| *peer == id);
         let (_, address) = peer.ok_or_else(|| Refusal::not_found(format!("no node {id}")))?;
-        elsewhere::metrics(&call.ctx, address).await.map_err(Refusal::unavailable)?
+        elsewhere::metrics(&call.ctx, &address).await.map_err(Refusal::unavailable)?
     };
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
     Ok(answer::bytes(StatusCode::OK, kind, text))

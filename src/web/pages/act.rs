@@ -83,7 +83,7 @@ impl Deed {
 pub(super) async fn answer(mut call: Call) -> Response {
     let is_script = call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain");
     let back = back(&call);
-    let (nodes, up) = (call.site.peers.clone(), "");
+    let (nodes, up) = (call.ctx.nodes(), "");
     let done = match call.body().await {
         Ok(body) => act_on(&call, &mut Query::new(&body)).await,
         Err(refusal) => Err(refusal),

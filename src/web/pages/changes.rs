@@ -53,7 +53,7 @@ pub(super) async fn page(mut call: Call) -> Result<Response, Refusal> {
         match call.query.get("queue").and_then(|queue| Ok((queue, call.query.get("job")?))) {
             Ok(meant) => meant,
             Err(refusal) => {
-                let nodes = &call.site.peers;
+                let nodes = &call.ctx.nodes();
                 return Ok(refused_in(&refusal, Tab::Log, "", nodes, |frame| search(&said, frame)));
             }
         };

@@ -121,7 +121,7 @@ pub(super) async fn draw(
     let _part = call.query.text("part")?;
     call.query.end()?;
     let query = without_moment(&call.uri_query);
-    let nodes = call.site.peers.clone();
+    let nodes = call.ctx.nodes();
     let title = title.to_owned();
     let finish = move |seen: &Seen<'_>, now_at, past_from| {
         let failed = seen.machine.counts().failed;

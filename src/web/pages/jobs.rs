@@ -29,7 +29,7 @@ pub(super) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let filter = match filter(&mut call.query) {
         Ok(filter) => filter,
         Err(refusal) => {
-            let nodes = &call.site.peers;
+            let nodes = &call.ctx.nodes();
             return Ok(refused_in(&refusal, Tab::Jobs, "", nodes, |frame| search(&said, frame)));
         }
     };

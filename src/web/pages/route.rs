@@ -23,7 +23,7 @@ pub(in crate::web) async fn answer(call: Call) -> Response {
     if !is_read && path != "/do" {
         return not_allowed(&["GET", "HEAD"]);
     }
-    let (nodes, up) = (call.site.peers.clone(), if words.len() > 1 { "../" } else { "" });
+    let (nodes, up) = (call.ctx.nodes(), if words.len() > 1 { "../" } else { "" });
     if !matches!(words.as_slice(), ["ui", _, _])
         && let Err(refusal) = rights::check(&call.pass, &Request::ListWorkers)
     {

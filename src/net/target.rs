@@ -1,0 +1,103 @@
+//! Whom a link is to reach: the addresses to try, and the directory that must answer there.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::types::DirId;
+
+/// What is asked of a link.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// Where to look, the most likely place first.
+    pub addrs: Vec<String>,
+    /// The directory that must answer; `None`: any.
+    pub dir: Option<DirId>,
+}
+
+/// Shared by the Raft thread, which says what is wanted, and the link's task, which says what it has reached.
+#[derive(Debug)]
+pub struct Target(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    wanted: Wanted,
+    reached: Option<(String, DirId)>,
+}
+
+impl Target {
+    /// Begins with nothing reached.
+    #[must_use]
+    pub fn new(wanted: Wanted) -> Self {
+        Self(Mutex::new(State { wanted, reached: None }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the addresses to try.
+    #[must_use]
+    pub fn addrs(&self) -> Vec<String> {
+        self.state().wanted.addrs.clone()
+    }
+
+    /// Returns where the node was reached, or else where it most likely is.
+    #[must_use]
+    pub fn addr(&self) -> Option<String> {
+        let state = self.state();
+        state.reached.as_ref().map(|(addr, _)| addr).or(state.wanted.addrs.first()).cloned()
+    }
+
+    /// Notes who has answered. Returns whether that is the one wanted.
+    #[must_use]
+    pub fn reach(&self, addr: &str, dir: DirId) -> bool {
+        let mut state = self.state();
+        let is_wanted = state.wanted.dir.is_none_or(|wanted| wanted == dir);
+        state.reached = is_wanted.then(|| (addr.to_owned(), dir));
+        is_wanted
+    }
+
+    /// Notes that the connection has ended.
+    pub fn lose(&self) {
+        self.state().reached = None;
+    }
+
+    /// Changes what is wanted. Returns `false` if that takes a new link: this one leads elsewhere, or would dial too late.
+    #[must_use]
+    pub fn change(&self, wanted: &Wanted) -> bool {
+        let mut state = self.state();
+        let former = std::mem::replace(&mut state.wanted, wanted.clone());
+        let first = wanted.addrs.first();
+        let fits = |(addr, dir): &(String, DirId)| {
+            wanted.dir.is_none_or(|wanted| wanted == *dir)
+                && (first == former.addrs.first() || first == Some(addr))
+        };
+        former == *wanted || state.reached.as_ref().is_some_and(fits)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wanted(addrs: &[&str], dir: Option<u8>) -> Wanted {
+        let addrs = addrs.iter().map(ToString::to_string).collect();
+        Wanted { addrs, dir: dir.map(|byte| DirId([byte; 16])) }
+    }
+
+    #[test]
+    fn a_link_stays_only_while_it_leads_to_the_directory_and_place_that_are_wanted() {
+        let linked = || {
+            let target = Target::new(wanted(&["old:1", "new:1"], None));
+            assert!(target.reach("new:1", DirId([1; 16])));
+            target
+        };
+        assert!(
+            linked().change(&wanted(&["old:1", "new:1"], Some(1))),
+            "its directory is recorded"
+        );
+        assert!(linked().change(&wanted(&["new:1"], None)), "its move is recorded");
+        assert!(!linked().change(&wanted(&["new:1"], Some(2))), "it is replaced");
+        assert!(!linked().change(&wanted(&["newer:1", "new:1"], None)), "it has moved again");
+        assert!(!Target::new(wanted(&["old:1"], Some(2))).reach("old:1", DirId([1; 16])));
+    }
+}

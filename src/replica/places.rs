@@ -1,0 +1,226 @@
+//! Who gets or loses a place in the cluster: the next configuration for a change that was asked for, or why there is none.
+
+use crate::raft::config::PEER_NUMBER_MAX;
+use crate::raft::configuration::{LEARNERS_MAX, Member};
+use crate::raft::message::{Configuration, Learner};
+use crate::raft::quorum::{VOTERS_MAX, majority};
+use crate::types::NodeId;
+use crate::wire::members::{Applicant, MemberChange, is_address};
+use crate::wire::message::{Code, Refusal};
+
+/// Observers, at most: each costs the leader a stream of the whole log.
+pub const OBSERVERS_MAX: usize = 4;
+
+const _: () = assert!(OBSERVERS_MAX + VOTERS_MAX - 1 <= LEARNERS_MAX);
+
+/// How a member is, as its leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// It could be part of a majority right now.
+    Responsive,
+    /// It answers, and does not count: it heals, or needs a snapshot.
+    Behind,
+    /// It has just fallen silent, or the leader is new. Some seconds will tell.
+    Unsure,
+    /// It has not been heard for 3 s.
+    Gone,
+}
+
+/// Returns the node that a change is about, and the configuration after it; the same one if it is so already.
+///
+/// # Errors
+/// `UNAVAILABLE` where asking again will bring a clear answer, else why it cannot be and what to do.
+pub fn decide(
+    known: &Configuration,
+    change: &MemberChange,
+    health: &dyn Fn(NodeId) -> Health,
+) -> Result<(NodeId, Configuration), Refusal> {
+    let places = Places { known, health };
+    match change {
+        MemberChange::Join(new) => places.join(new),
+        MemberChange::Remove(id) => Ok((*id, places.remove(*id)?)),
+    }
+}
+
+struct Places<'a> {
+    known: &'a Configuration,
+    health: &'a dyn Fn(NodeId) -> Health,
+}
+
+fn cannot(why: String) -> Refusal {
+    Refusal::new(Code::FailedPrecondition, why)
+}
+
+impl Places<'_> {
+    fn join(&self, new: &Applicant) -> Result<(NodeId, Configuration), Refusal> {
+        self.check(new)?;
+        let known = self.known;
+        let again = known.members().find(|member| member.dir == Some(new.dir));
+        let place = again.or_else(|| known.member(new.id?));
+        if new.replace && place.is_none() {
+            let id = new.id.ok_or_else(|| Refusal::invalid("to replace a node takes its id"))?;
+            return Err(self.nobody(id, ". To add a node, leave out --replace"));
+        }
+        if let Some(member) = place {
+            self.check_place(new, member)?;
+        }
+        let mut next = known.clone();
+        self.free_address(&mut next, &new.addr, place.map(|member| member.id))?;
+        let Some(member) = place else { return self.add(new, next) };
+        next.replace(member.id, new.dir);
+        next.set_address(member.id, &new.addr);
+        Ok((member.id, next))
+    }
+
+    fn check(&self, new: &Applicant) -> Result<(), Refusal> {
+        if !is_address(&new.addr) {
+            return Err(Refusal::invalid("the address of a node is HOST:PORT"));
+        }
+        if new.id.is_some_and(|id| !(1..=PEER_NUMBER_MAX).contains(&id.0)) {
+            return Err(Refusal::invalid(format!("the id of a node is 1 to {PEER_NUMBER_MAX}")));
+        }
+        if new.level_max < self.known.level {
+            return Err(cannot(format!(
+                "this raftq knows up to level {}, and the cluster has level {}: use the program of the other nodes",
+                new.level_max, self.known.level
+            )));
+        }
+        match self.known.retired.iter().find(|retired| retired.dir == Some(new.dir)) {
+            Some(retired) => Err(cannot(format!(
+                "this data directory was node {}'s, and has left the cluster for good: use an empty one",
+                retired.id
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that an applicant may have the place of this member.
+    fn check_place(&self, new: &Applicant, member: Member<'_>) -> Result<(), Refusal> {
+        let Member { id, addr, .. } = member;
+        if new.id.is_some_and(|wanted| wanted != id) {
+            return Err(cannot(format!(
+                "this data directory has joined as node {id}: say --id {id}"
+            )));
+        }
+        if member.dir == Some(new.dir) {
+            return Ok(());
+        }
+        // A founder that has never been heard has no directory to replace.
+        if !new.replace && member.dir.is_some() {
+            return Err(cannot(format!(
+                "there is a node {id} already, at {addr}. If its data is lost, add --replace; for one more node, take \
+                 another --id, or none"
+            )));
+        }
+        if new.observer && !member.is_observer {
+            return Err(cannot(format!("node {id} is no observer: leave out --observer")));
+        }
+        match (self.health)(id) {
+            Health::Gone => Ok(()),
+            Health::Unsure => Err(unsure(id)),
+            Health::Responsive | Health::Behind => Err(cannot(format!(
+                "node {id} is running, at {addr}, and is not replaced while it does. Check --id, or stop it first"
+            ))),
+        }
+    }
+
+    /// Sees to it that no other member has this address. A learner that has gone away gives it up.
+    fn free_address(
+        &self,
+        next: &mut Configuration,
+        addr: &str,
+        own: Option<NodeId>,
+    ) -> Result<(), Refusal> {
+        let has_it = |member: &Member<'_>| member.addr == addr && Some(member.id) != own;
+        let Some(Member { id, is_voter, .. }) = self.known.members().find(has_it) else {
+            return Ok(());
+        };
+        match (self.health)(id) {
+            Health::Gone if !is_voter => {
+                next.remove(id);
+                Ok(())
+            }
+            Health::Unsure if !is_voter => Err(unsure(id)),
+            Health::Gone | Health::Unsure | Health::Behind | Health::Responsive => {
+                Err(cannot(format!(
+                    "{addr} is the address of node {id}. If this machine takes its place, say --id {id} --replace; \
+                 otherwise use another address"
+                )))
+            }
+        }
+    }
+
+    fn add(
+        &self,
+        new: &Applicant,
+        mut next: Configuration,
+    ) -> Result<(NodeId, Configuration), Refusal> {
+        let id = new.id.unwrap_or_else(|| next.next_id());
+        if next.was_removed(id) {
+            return Err(cannot(format!(
+                "node {id} was removed, and an id is never used twice: take --id {}, or none",
+                next.next_id()
+            )));
+        }
+        let (what, max) =
+            if new.observer { ("observers", OBSERVERS_MAX) } else { ("voters", VOTERS_MAX) };
+        let alike = || next.members().filter(|member| member.is_observer == new.observer);
+        if alike().count() >= max {
+            let gives_way = |member: &Member<'_>| {
+                !member.is_voter && !member.is_observer && (self.health)(member.id) == Health::Gone
+            };
+            let full =
+                format!("a cluster has {max} {what} at most: raftq cluster remove ID makes room");
+            let gone = alike().find(gives_way).ok_or_else(|| cannot(full))?.id;
+            next.remove(gone);
+        }
+        next.add(Learner { id, addr: new.addr.clone(), dir: new.dir, is_observer: new.observer });
+        Ok((id, next))
+    }
+
+    fn remove(&self, id: NodeId) -> Result<Configuration, Refusal> {
+        let mut next = self.known.clone();
+        match self.known.member(id) {
+            None if self.known.was_removed(id) => return Ok(next),
+            None => return Err(self.nobody(id, "")),
+            Some(member) => {
+                next.remove(id);
+                if !member.is_voter {
+                    return Ok(next);
+                }
+            }
+        }
+        if next.voters.is_empty() {
+            return Err(cannot(format!("node {id} is the last voter: a cluster needs one")));
+        }
+        let rest = || next.voters.iter().map(|voter| voter.id);
+        let with = |wanted| rest().filter(move |id| (self.health)(*id) == wanted);
+        let (up, needed) = (with(Health::Responsive).count(), majority(next.voters.len()));
+        if up >= needed {
+            return Ok(next);
+        }
+        if let Some(id) = with(Health::Unsure).next() {
+            return Err(unsure(id));
+        }
+        Err(cannot(format!(
+            "without node {id} there would be no majority: {needed} of the nodes {} are needed, and node {} is down or \
+             catching up. Bring that back first, or remove it instead",
+            NodeId::list(rest()),
+            NodeId::list(rest().filter(|id| (self.health)(*id) != Health::Responsive)),
+        )))
+    }
+
+    fn nobody(&self, id: NodeId, advice: &str) -> Refusal {
+        let members = NodeId::list(self.known.members().map(|member| member.id));
+        Refusal::new(
+            Code::NotFound,
+            format!("there is no node {id}: the members are {members}{advice}"),
+        )
+    }
+}
+
+fn unsure(id: NodeId) -> Refusal {
+    Refusal::unavailable(format!(
+        "it is not clear yet whether node {id} is running; ask again in a moment"
+    ))
+}

@@ -1,0 +1,229 @@
+//! Real nodes that join, move, are replaced and removed, and what each command says at the wrong moment. The numbers are
+//! those of the rules in `docs/raft-rules.md`.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    unreachable_pub,
+    reason = "a test that meets the unexpected fails there; it watches the real clock"
+)]
+
+#[expect(dead_code, reason = "shared with the tests of whole clusters")]
+mod harness;
+
+use std::fs;
+use std::process::{Command, Output};
+
+use harness::{Cluster, until};
+
+const JOBS: usize = 5;
+
+/// The exit code of a node that was removed or replaced.
+const RETIRED: Option<i32> = Some(10);
+
+fn fill(cluster: Cluster) -> Cluster {
+    (0..JOBS).for_each(|_| drop(cluster.ok(&["submit", "--queue", "kept", "--payload", "x"])));
+    cluster
+}
+
+fn with_jobs(name: &str, nodes: usize) -> Cluster {
+    fill(Cluster::start(name, nodes, &["--slots", "0"]))
+}
+
+fn jobs(cluster: &Cluster) -> usize {
+    cluster.ok(&["list", "--queue", "kept", "--json"]).lines().count()
+}
+
+/// Waits until the leader shows a node alive, at its address, in one of these roles.
+fn wait_role(cluster: &Cluster, id: usize, roles: &[&str]) {
+    until(&format!("node {id} as {roles:?}"), || {
+        let status = cluster.status()?;
+        let node = status["nodes"].as_array()?.iter().find(|node| node["id"] == id)?;
+        let is_there = node["is_alive"] == true && node["addr"] == cluster.addr(id);
+        (is_there && roles.contains(&node["role"].as_str()?)).then_some(())
+    });
+}
+
+fn wait_voter(cluster: &Cluster, id: usize) {
+    cluster.ok(&["--addrs", cluster.addr(id), "cluster", "ready", "--wait", "--timeout", "60s"]);
+    wait_role(cluster, id, &["follower", "leader"]);
+}
+
+#[track_caller]
+fn says(output: &Output, code: i32, words: &str) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(code) && said.contains(words), "{output:?}");
+}
+
+#[test]
+fn m4_m9_m11_a_lost_directory_is_replaced_and_the_old_one_ends_for_good() {
+    let mut cluster = with_jobs("replace", 3);
+    let seed = cluster.addr(1).to_owned();
+    let spare = cluster.add_node();
+    let ask = |flags: &[&str]| {
+        cluster.bare_command(spare).args(["--join", &seed]).args(flags).output().unwrap()
+    };
+    says(&ask(&["--replace"]), 2, "--id N");
+    says(&ask(&["--id", "3", "--replace"]), 1, "node 3 is running");
+    says(&ask(&["--id", "9", "--replace"]), 1, "there is no node 9: the members are 1, 2, 3");
+    says(&ask(&["--id", "3"]), 1, "add --replace");
+
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.data(spare)).unwrap();
+    fs::rename(cluster.data(3), cluster.data(spare)).unwrap();
+    says(&cluster.bare_command(3).args(["--join", &seed]).output().unwrap(), 1, "--id 3 --replace");
+    let line = ["--id", "3", "--join", &seed, "--replace"];
+    cluster.spawn_bare(3, &line);
+    wait_voter(&cluster, 3);
+
+    says(&cluster.bare_command(spare).output().unwrap(), 10, "node 3 was replaced");
+    [1, 2, 3].into_iter().for_each(|id| cluster.kill(id));
+    says(&cluster.bare_command(spare).output().unwrap(), 10, "never starts again");
+
+    // The same line starts it again, with its seed down; and it takes its vote to have a leader.
+    cluster.spawn_bare(3, &line);
+    cluster.spawn_bare(2, &[]);
+    cluster.leader();
+    assert_eq!(jobs(&cluster), JOBS);
+}
+
+#[test]
+fn m6_m8_m10_a_cluster_grows_and_its_founder_leaves_with_its_command_finished() {
+    let mut cluster = fill(Cluster::start("grow", 1, &[]));
+    says(&cluster.raftq(&["cluster", "remove", "1"]), 1, "the last voter");
+    let go = cluster.dir().join("go");
+    let waits = [
+        "submit",
+        "--",
+        "sh",
+        "-c",
+        "until [ -e \"$0\" ]; do sleep 0.1; done",
+        go.to_str().unwrap(),
+    ];
+    let job = cluster.ok(&waits);
+    until("the command runs", || {
+        (cluster.json(&["get", job.trim()])["status"] == "running").then_some(())
+    });
+    let seed = cluster.addr(1).to_owned();
+    for id in [cluster.add_node(), cluster.add_node()] {
+        cluster.spawn_bare(id, &["--join", &seed]);
+        wait_role(&cluster, id, &["learner", "follower"]);
+    }
+    [2, 3].into_iter().for_each(|id| wait_voter(&cluster, id));
+
+    says(&cluster.raftq(&["cluster", "remove", "1"]), 0, "both must be up");
+    until("the word", || cluster.log(1).contains("node 1 was removed").then_some(()));
+    fs::write(&go, "").unwrap();
+    assert_eq!(cluster.wait_end(1), RETIRED);
+    let done = cluster.json(&["wait", job.trim()]);
+    assert_eq!(
+        (&done["status"], &done["worker"]),
+        (&"completed".into(), &"node-1".into()),
+        "{done}"
+    );
+    assert_eq!(jobs(&cluster), JOBS);
+
+    says(&cluster.raftq(&["cluster", "remove", "1"]), 0, "removed already");
+    says(&cluster.raftq(&["cluster", "remove", "9"]), 3, "no node 9");
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    let again = cluster.bare_command(1).args(["--id", "1", "--join", cluster.addr(2)]).output();
+    says(&again.unwrap(), 1, "never used twice: take --id 4");
+}
+
+#[test]
+fn m9_m11_nothing_is_removed_or_stopped_that_the_majority_needs() {
+    let mut cluster = with_jobs("remove", 3);
+    cluster.ok(&["cluster", "may-stop", "3", "--wait", "--timeout", "60s"]);
+    says(&cluster.raftq(&["cluster", "may-stop", "2", "3"]), 5, "it takes 2");
+    says(&cluster.raftq(&["cluster", "may-stop", "4"]), 3, "no node 4");
+    cluster.kill(3);
+    says(&cluster.raftq(&["cluster", "remove", "2", "--timeout", "60s"]), 1, "no majority");
+    says(&cluster.raftq(&["cluster", "may-stop", "2"]), 5, "catching up: node 3");
+    cluster.ok(&["cluster", "remove", "3"]);
+    // It was down when it was removed, and is told when it comes back.
+    cluster.spawn(3);
+    assert_eq!(cluster.wait_end(3), RETIRED);
+    cluster.ok(&["cluster", "remove", "2"]);
+    assert_eq!(cluster.wait_end(2), RETIRED);
+    assert_eq!(jobs(&cluster), JOBS);
+}
+
+#[test]
+fn p8_one_node_moves_and_then_all_at_once() {
+    let mut cluster = with_jobs("move", 3);
+    let leader = cluster.leader();
+    cluster.kill(leader);
+    cluster.move_node(leader);
+    cluster.spawn_bare(leader, &[]);
+    wait_voter(&cluster, leader);
+    for id in cluster.ids() {
+        cluster.kill(id);
+        cluster.move_node(id);
+    }
+    cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
+    cluster.ids().into_iter().for_each(|id| wait_voter(&cluster, id));
+    assert_eq!(jobs(&cluster), JOBS);
+}
+
+#[test]
+fn an_observer_reads_and_runs_commands_and_is_not_missed() {
+    let mut cluster = fill(Cluster::start("observer", 1, &[]));
+    let (seed, id) = (cluster.addr(1).to_owned(), cluster.add_node());
+    cluster.spawn_bare(id, &["--join", &seed, "--observer", "--tag", "far"]);
+    wait_role(&cluster, id, &["observer"]);
+    assert_eq!(
+        cluster.ok(&["submit", "--tag", "far", "--wait", "--", "echo", "hello"]).trim(),
+        "hello"
+    );
+    let read = ["--addrs", cluster.addr(id), "list", "--stale", "--queue", "kept", "--json"];
+    assert_eq!(cluster.ok(&read).lines().count(), JOBS);
+    says(&cluster.raftq(&["cluster", "transfer", "--to", "2"]), 1, "no voter");
+    cluster.ok(&["cluster", "may-stop", "2"]);
+    cluster.kill(id);
+    assert_eq!(jobs(&fill(cluster)), 2 * JOBS);
+}
+
+#[test]
+fn m5_a_node_that_was_away_votes_for_a_directory_that_it_never_heard_of() {
+    let mut cluster = with_jobs("stranger", 5);
+    let seed = cluster.addr(1).to_owned();
+    wait_voter(&cluster, 5);
+    [4, 5].into_iter().for_each(|id| cluster.kill(id));
+    fs::remove_dir_all(cluster.data(4)).unwrap();
+    cluster.move_node(4);
+    cluster.spawn_bare(4, &["--id", "4", "--join", &seed, "--replace"]);
+    wait_voter(&cluster, 4);
+    ["1", "2"].into_iter().for_each(|id| drop(cluster.ok(&["cluster", "remove", id])));
+    [1, 2].into_iter().for_each(|id| assert_eq!(cluster.wait_end(id), RETIRED));
+    cluster.kill(3);
+    cluster.spawn_bare(5, &[]);
+    wait_voter(&cluster, 5);
+    assert_eq!(jobs(&cluster), JOBS);
+}
+
+#[test]
+fn b10_an_older_copy_of_a_directory_is_named_with_what_to_do() {
+    let mut cluster = with_jobs("older copy", 1);
+    let (seed, id) = (cluster.addr(1).to_owned(), cluster.add_node());
+    let copy = cluster.dir().join("copy");
+    let catch_up = |cluster: &mut Cluster| {
+        cluster.spawn_bare(id, &["--join", &seed, "--observer"]);
+        until("the whole log", || {
+            let status = cluster.status()?;
+            (status["nodes"][1]["match_index"] == status["commit_index"]).then_some(())
+        });
+        cluster.kill(id);
+    };
+    catch_up(&mut cluster);
+    assert!(
+        Command::new("cp").arg("-a").args([&cluster.data(id), &copy]).status().unwrap().success()
+    );
+    cluster = fill(cluster);
+    catch_up(&mut cluster);
+    fs::remove_dir_all(cluster.data(id)).unwrap();
+    fs::rename(&copy, cluster.data(id)).unwrap();
+    cluster.spawn_bare(id, &[]);
+    until("a word in the log", || cluster.log(1).contains("is an older copy").then_some(()));
+    says(&cluster.raftq(&["cluster", "status"]), 5, "--id 2 --join ADDR --replace");
+}
