@@ -37,8 +37,8 @@ for bug in "${bugs[@]}"; do
 done
 
 # The model of tests/model takes these over when the simulator did not see them, and the second ones in any case.
-model_bugs=" ack-before-sync vote-not-persisted old-term-commit commit-unverified truncate-without-conflict stale-read snapshot-without-term "
-model_too=" old-term-commit "
+model_bugs=" ack-before-sync vote-not-persisted old-term-commit commit-unverified truncate-without-conflict stale-read snapshot-without-term change-uncommitted "
+model_too=" old-term-commit change-uncommitted "
 
 # Has the model search for a bug; says what it saw.
 in_model() {

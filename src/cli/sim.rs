@@ -194,7 +194,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report) -> [(&'static str, u64); 17] {
+fn figures(report: &Report) -> [(&'static str, u64); 20] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -204,6 +204,9 @@ fn figures(report: &Report) -> [(&'static str, u64); 17] {
         ("disks_damaged", report.damaged),
         ("nodes_healed", report.healed),
         ("disks_changed", report.new_disks),
+        ("voters_changed", report.reconfigured),
+        ("replaced", report.replaced),
+        ("told_to_leave", report.retired),
         ("entries_committed", report.committed),
         ("submits_acknowledged", report.acknowledged),
         ("reads_answered", report.reads),

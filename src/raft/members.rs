@@ -46,7 +46,6 @@ impl Raft {
     /// was removed and not told disturbs nobody.
     #[must_use]
     pub fn admits(&self, from: NodeId, dir: Option<DirId>, message: &Message) -> bool {
-        let dir = dir.filter(|_| !is_planted(Bug::OldDiskCounts));
         if self.peer(from).is_some_and(|peer| is_same(peer.dir, dir)) {
             return true;
         }
@@ -169,5 +168,5 @@ impl Raft {
 
 /// Tells whether two directories can be the same one: the first leader records a founder's only once it has heard it.
 fn is_same(one: Option<DirId>, other: Option<DirId>) -> bool {
-    one.zip(other).is_none_or(|(one, other)| one == other)
+    one.zip(other).is_none_or(|(one, other)| one == other) || is_planted(Bug::OldDiskCounts)
 }

@@ -24,6 +24,8 @@ pub enum Actor {
     Worker(usize),
     /// Somebody who watches, by the place.
     Watcher(usize),
+    /// Who changes the members, and looks at what is committed instead of at answers.
+    Operator,
 }
 
 /// In the history newcomers are numbered from here on.
@@ -130,6 +132,7 @@ impl Actors {
     /// Hands an answer to whoever asked.
     pub fn answered(&mut self, actor: Actor, corr: u64, reply: Reply, now: u64) {
         match actor {
+            Actor::Operator => {}
             Actor::Client(at) => {
                 if let Some(client) = self.clients.get_mut(at) {
                     client.answered(corr, reply, now);

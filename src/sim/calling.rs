@@ -85,7 +85,7 @@ pub fn addr_of(node: NodeId) -> Addr {
 
 /// Returns the node at an address of a simulated cluster.
 #[must_use]
-pub fn node_at(addr: &Addr) -> Option<NodeId> {
+pub fn node_at(addr: &str) -> Option<NodeId> {
     addr.strip_prefix("sim:")?.parse().ok().map(NodeId)
 }
 

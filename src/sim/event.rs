@@ -31,9 +31,12 @@ pub(super) enum Happening {
     },
     Message {
         from: NodeId,
-        /// The sender's directory.
+        /// The node that the sender is, and its directory.
+        name: NodeId,
         dir: DirId,
         to: NodeId,
+        /// The directory at the other end of its link.
+        to_dir: DirId,
         message: Box<PeerMessage>,
     },
     PeerLost {
@@ -85,6 +88,7 @@ pub(super) enum Happening {
         reply: Box<Reply>,
     },
     Actors,
+    Operator,
     Start(NodeId),
     /// Nodes that got new disks get their old ones back, if it is still the same time.
     OldDisks(u64),

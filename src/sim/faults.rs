@@ -112,6 +112,19 @@ pub(super) enum What {
     Guard { seed: u64 },
     /// Nodes are stopped gently, and come back; `signals_all`: their guards and commands get the signal too.
     Stop { who: Victim, signals_all: bool },
+    /// The members change.
+    Members { chore: Chore, seed: u64 },
+}
+
+/// What an operator does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Chore {
+    Add,
+    Remove,
+    ReplaceLost,
+    /// The old one is only cut off for a while.
+    ReplaceRunning,
+    BringBack,
 }
 
 /// A fault, when, and by what number it is known.
@@ -215,6 +228,13 @@ impl fmt::Display for What {
                 let which = if *is_older { "the older program again" } else { "the newer program" };
                 write!(f, "node {node} gets {which}")
             }
+            Self::Members { chore, .. } => f.write_str(match chore {
+                Chore::Add => "a node is added",
+                Chore::Remove => "a node is removed",
+                Chore::ReplaceLost => "a disk is lost, and its node replaced",
+                Chore::ReplaceRunning => "a node is cut off, and replaced while it runs",
+                Chore::BringBack => "a disk that was lost comes back",
+            }),
             Self::Worker { .. } => f.write_str("a worker dies or stands still"),
             Self::Guard { .. } => f.write_str("a guard dies or stands still"),
             Self::Stop { who, signals_all: false } => write!(f, "{who} is stopped gently"),
@@ -364,6 +384,26 @@ pub(super) fn draw(
     if groups != Groups::NONE && sleep.u32(0..3) == 0 {
         faults.extend(programs(nodes, rounds, sleep));
     }
+    numbered(faults)
+}
+
+/// Adds changes of members. They take the place of the faults that need the same machines all the time.
+pub(super) fn with_chores(mut faults: Vec<Fault>, rounds: &[u64], rng: &mut Rng) -> Vec<Fault> {
+    use Chore::{Add, BringBack, Remove, ReplaceLost, ReplaceRunning};
+    faults.retain(|fault| !matches!(fault.what, What::NewDisks { .. } | What::Program { .. }));
+    let every_ms = 1000 << rng.u32(0..3);
+    for (round, faulty_ms) in rounds.iter().enumerate() {
+        for _ in 0..faulty_ms / every_ms {
+            let chores = [Add, Add, Add, Remove, Remove, ReplaceLost, ReplaceRunning, BringBack];
+            let what =
+                What::Members { chore: rng.choice(chores).unwrap_or(Add), seed: rng.u64(..) };
+            faults.push(Fault { id: 0, round, at_ms: rng.u64(0..*faulty_ms), what });
+        }
+    }
+    numbered(faults)
+}
+
+fn numbered(mut faults: Vec<Fault>) -> Vec<Fault> {
     faults.sort_by_key(|fault| (fault.round, fault.at_ms));
     for (id, fault) in (1..).zip(&mut faults) {
         fault.id = id;

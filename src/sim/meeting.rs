@@ -4,8 +4,8 @@
 use crate::net::handshake;
 use crate::net::meeting;
 use crate::net::shared::{NetConfig, Patience};
-use crate::replica::founding::Met;
 use crate::replica::input::Input;
+use crate::sim::calling::node_at;
 use crate::sim::event::Happening;
 use crate::sim::node::Node;
 use crate::sim::violation::Violation;
@@ -20,6 +20,9 @@ const PAUSE_MS_MAX: u64 = 1000;
 impl World {
     /// Lets a node that has just started call the others.
     pub(super) fn call_others(&mut self, id: NodeId, life: u64) {
+        if self.has_operator() {
+            return;
+        }
         for to in (1..=self.plan.nodes).map(NodeId).filter(|to| *to != id) {
             let after = self.network.takes(self.now);
             let call = Happening::Call { from: id, life, to, pause_ms: PAUSE_MS_MIN };
@@ -35,64 +38,110 @@ impl World {
         to: NodeId,
         pause_ms: u64,
     ) -> Result<(), Violation> {
-        let now = self.now;
-        if self.alive(from, life).is_none() {
-            return Ok(());
-        }
-        let reaches = self.network.reaches(now, from, to) && self.network.reaches(now, to, from);
-        let heard = if reaches { self.greet(from, to) } else { None };
-        let Some((by_callee, by_caller)) = heard else {
+        if self.alive(from, life).is_some() && !self.greet(from, to, to)? {
             let next_ms = (pause_ms * 2).min(PAUSE_MS_MAX);
             self.later(pause_ms, Happening::Call { from, life, to, pause_ms: next_ms });
-            return Ok(());
-        };
-        if let Some(met) = by_callee {
-            self.turn(to, Input::Met { who: from, met })?;
         }
-        match by_caller {
-            Some(met) => self.turn(from, Input::Met { who: to, met }),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
-    /// Goes through the handshake; returns what each end has heard of the other, if it wants to know. `None`: nobody
-    /// answers.
-    fn greet(&self, from: NodeId, to: NodeId) -> Option<(Option<Met>, Option<Met>)> {
-        let caller = self.nodes.get(place(from))?;
-        let callee = self.nodes.get(place(to))?;
-        if callee.replica.is_none() || self.now < callee.paused_until {
-            return None;
+    /// Has every node dial those of its routes to which it has no link, where members change.
+    pub(super) fn dial_routes(&mut self) -> Result<(), Violation> {
+        let mut calls = Vec::new();
+        for node in self.nodes.iter().filter(|node| self.now >= node.paused_until) {
+            let routes = node.view.iter().flat_map(|view| &view.routes);
+            let unlinked = routes
+                .filter(|route| route.id != node.name && self.reached(node.id, route.id).is_none());
+            calls.extend(
+                unlinked.filter_map(|route| Some((node.id, node_at(&route.addr)?, route.id))),
+            );
         }
-        let (calling, called) = (caller.view.as_ref()?, callee.view.as_ref()?);
-        let config = self.net_config(callee);
-        let hello = handshake::hello(&self.net_config(caller), calling, Role::Raft, to);
-        let (by_callee, greeting) = match handshake::check(&hello, &config, called) {
-            Ok(guest) => {
-                let welcome = handshake::welcome(&config, called, &guest);
-                (Some(meeting::of_caller(&hello, callee.dir)), Greeting::Welcome(welcome))
-            }
-            Err(reject) => (None, Greeting::Reject(reject)),
+        calls
+            .into_iter()
+            .try_for_each(|(from, to, expects)| self.greet(from, to, expects).map(drop))
+    }
+
+    /// Returns the machine that gets what a machine sends to a node: as on real links, by its routes.
+    pub(super) fn reached(&self, from: NodeId, name: NodeId) -> Option<NodeId> {
+        if !self.has_operator() {
+            return Some(name);
+        }
+        let caller = self.nodes.get(place(from))?;
+        let route = caller.view.as_ref()?.routes.iter().find(|route| route.id == name)?;
+        let callee = self.nodes.get(place(node_at(&route.addr)?))?;
+        let stands = caller.links.get(&callee.id) == Some(&callee.life)
+            && callee.name == name
+            && route.dir.is_none_or(|dir| dir == callee.dir)
+            && callee.view.as_ref()?.configuration.retirement(caller.name, caller.dir).is_none();
+        stands.then_some(callee.id)
+    }
+
+    /// Returns which node a machine is.
+    pub(super) fn name(&self, id: NodeId) -> NodeId {
+        self.nodes.get(place(id)).map_or(id, |node| node.name)
+    }
+
+    /// Goes through the handshake with the machine where a node is expected. Returns whether anybody answers.
+    fn greet(&mut self, from: NodeId, to: NodeId, expects: NodeId) -> Result<bool, Violation> {
+        let now = self.now;
+        let up = |id| {
+            let node = self.nodes.get(place(id)).filter(|node| node.replica.is_some())?;
+            Some((node, node.view.as_ref()?, self.net_config(node)))
         };
-        let by_caller = meeting::of_answer(&greeting, to, caller.dir);
-        Some((by_callee, by_caller))
+        let (Some((caller, calling, own)), Some((callee, called, other))) = (up(from), up(to))
+        else {
+            return Ok(false);
+        };
+        if now < callee.paused_until
+            || !self.network.reaches(now, from, to)
+            || !self.network.reaches(now, to, from)
+        {
+            return Ok(false);
+        }
+        let hello = handshake::hello(&own, calling, Role::Raft, expects);
+        let (who, life) = (caller.name, callee.life);
+        let greeting = match handshake::check(&hello, &other, called) {
+            Ok(guest) => {
+                let welcome = handshake::welcome(&other, called, &guest);
+                if handshake::check_welcome(&welcome, expects, &own, calling).is_ok()
+                    && let Some(caller) = self.node(from)
+                {
+                    caller.links.insert(to, life);
+                }
+                self.turn(to, Input::Met { who, met: meeting::of_caller(&hello, other.dir) })?;
+                Greeting::Welcome(welcome)
+            }
+            Err(reject) if reject.log.is_some_and(|log| log.retired) => {
+                return self.retire(from).map(|()| true);
+            }
+            Err(reject) => Greeting::Reject(reject),
+        };
+        if let Some(met) = meeting::of_answer(&greeting, expects, own.dir) {
+            self.turn(from, Input::Met { who: expects, met })?;
+        }
+        Ok(true)
     }
 
     fn net_config(&self, node: &Node) -> NetConfig {
         NetConfig {
-            node: node.id,
+            node: node.name,
             dir: node.dir,
             listen: String::new(),
-            peers: self.peers(),
-            peers_crc: 0,
+            peers: if node.has_joined {
+                vec![(node.name, format!("sim:{}", node.id))]
+            } else {
+                self.peers()
+            },
+            peers_crc: u32::from(node.has_joined),
             level_max: node.level_max,
             connections_max: 0,
             patience: Patience::default(),
         }
     }
 
-    /// Returns the list of nodes, as each is told it.
+    /// Returns the list of founders, as each is told it.
     pub(super) fn peers(&self) -> Vec<(NodeId, String)> {
-        (1..=self.plan.nodes).map(|id| (NodeId(id), format!("sim:{id}"))).collect()
+        (1..=self.founders).map(|id| (NodeId(id), format!("sim:{id}"))).collect()
     }
 
     /// Tells whether there can be a link between two nodes: the program of each can follow the other one, and neither has

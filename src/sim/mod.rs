@@ -6,6 +6,7 @@
 //! - `node`: one node; `starting`: its starts, whole or healing; `store`: the production storage under it; `disk`: what of it survives; `settings`: its limits;
 //! - `faults`: what goes wrong, as a list; `trouble`: how it does; `network`: who hears whom;
 //! - `meeting`: how nodes hear of each other's clusters; `new_disks`: nodes that come back empty;
+//! - `operator`: members that come and go; `quorums`: what must hold of them;
 //! - `oracle`: what must hold of every node at every step; `healing`: and of one that heals, its disk damaged;
 //! - `actors`: everybody outside: each `client`, `newcomer` and `worker`, with the production's own decisions
 //!   (`calling`, `process`); `guard`: the commands of a worker; `habits`: how its jobs go; `conduct`: what it owes them;
@@ -40,9 +41,11 @@ mod network;
 mod new_disks;
 pub mod newcomer;
 mod node;
+mod operator;
 mod oracle;
 mod process;
 mod programs;
+mod quorums;
 pub mod recorder;
 pub mod reference;
 pub mod rereads;

@@ -1,5 +1,7 @@
 //! One simulated node: its replica and its disk, its clock, and what ails it.
 
+use std::collections::BTreeMap;
+
 use fastrand::Rng;
 
 use crate::raft::effects::Persist;
@@ -37,7 +39,14 @@ pub(super) struct Rot {
 
 /// A node.
 pub(super) struct Node {
+    /// The number of its machine, by which the world knows it.
     pub(super) id: NodeId,
+    /// Its id in the cluster: the same, for a founder.
+    pub(super) name: NodeId,
+    /// It is no founder.
+    pub(super) has_joined: bool,
+    /// Where members change: the machines that have let it in, each with its life then.
+    pub(super) links: BTreeMap<NodeId, u64>,
     pub(super) disk: SimDisk,
     pub(super) rng: Rng,
     pub(super) replica: Option<Replica<Asker>>,
@@ -91,6 +100,9 @@ impl Node {
         let wall_ahead_ms = if id == NodeId(1) { rng.i64(-1..=1) * 3_600_000 } else { 0 };
         Self {
             id,
+            name: id,
+            has_joined: false,
+            links: BTreeMap::new(),
             disk: SimDisk::default(),
             settings: Settings::draw(id, &mut rng),
             rng,

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::core::Role;
+use crate::raft::core::{Raft, Role};
 use crate::raft::effects::Persist;
-use crate::raft::message::{AppendOutcome, Entry, Message};
+use crate::raft::message::{AppendOutcome, Configuration, Entry, Message, Voter};
 use crate::raft::quorum::majority;
 use crate::replica::core::Replica;
-use crate::sim::healing;
 use crate::sim::store::Durable;
 use crate::sim::violation::Violation;
 use crate::sim::world::place;
-use crate::types::{Index, NodeId, Term};
+use crate::sim::{healing, quorums};
+use crate::types::{DirId, Index, NodeId, Term};
 
 /// Entries, committed indexes and digests remembered, at most; the oldest are forgotten first.
 const REMEMBERED_MAX: usize = 8192;
@@ -42,9 +42,31 @@ pub(super) struct Oracle {
     /// For whom each node said that it votes.
     votes: BTreeMap<(Term, NodeId), NodeId>,
     seen: BTreeMap<NodeId, Seen>,
+    /// Which node each machine is, with which directory.
+    disks: BTreeMap<NodeId, (NodeId, DirId)>,
+    /// The newest committed configuration, and how often its voters have changed.
+    members: Configuration,
+    reconfigured: u64,
+    /// The configuration with which each machine led last, with its term and its index.
+    led_with: BTreeMap<NodeId, ((Term, Index), Configuration)>,
 }
 
 impl Oracle {
+    /// Notes which node a machine is, with which directory.
+    pub(super) fn has_disk(&mut self, machine: NodeId, name: NodeId, dir: DirId) {
+        self.disks.insert(machine, (name, dir));
+    }
+
+    /// Returns the newest committed configuration; one without voters before anything is committed.
+    pub(super) fn members(&self) -> &Configuration {
+        &self.members
+    }
+
+    /// Returns how many changes of the voters were committed.
+    pub(super) fn reconfigured(&self) -> u64 {
+        self.reconfigured
+    }
+
     /// Takes a batch that goes to a disk: one index and one term are one entry, everywhere and for ever.
     pub(super) fn written(&mut self, node: NodeId, batch: &Persist) -> Result<(), Violation> {
         for entry in &batch.entries {
@@ -103,10 +125,11 @@ impl Oracle {
     pub(super) fn leaves(
         &mut self,
         from: NodeId,
+        name: NodeId,
         to: NodeId,
         message: &Message,
     ) -> Result<(), Violation> {
-        let Some(candidate) = granted(from, to, message) else { return Ok(()) };
+        let Some(candidate) = granted(name, to, message) else { return Ok(()) };
         let term = message.term();
         let voted = *self.votes.entry((term, from)).or_insert(candidate);
         while self.votes.len() > REMEMBERED_MAX {
@@ -181,7 +204,20 @@ impl Oracle {
             seen.applied_index = applied;
         }
         self.seen.insert(node, seen);
-        Ok(())
+        self.configured(node, raft)
+    }
+
+    /// Looks at the configuration by which a node acts.
+    fn configured(&mut self, node: NodeId, raft: &Raft) -> Result<(), Violation> {
+        self.disks.get(&node).map_or(Ok(()), |(_, dir)| quorums::may_campaign(raft, *dir))?;
+        let since = (raft.term(), raft.configuration_index());
+        if raft.role() != Role::Leader
+            || self.led_with.get(&node).is_some_and(|(known, _)| *known == since)
+        {
+            return Ok(());
+        }
+        self.led_with.insert(node, (since, raft.configuration().clone()));
+        quorums::may_lead(raft, &self.members, self.top.1)
     }
 
     /// A leader is alone in its term, and has all that is committed (Raft paper §5.4.3).
@@ -234,13 +270,33 @@ impl Oracle {
         if commit > self.top.0
             && let Some(term) = raft.term_at(commit)
         {
-            let holders = durable.iter().filter(|disk| disk.counts(commit, term)).count();
-            if holders < majority(durable.len()) {
+            let holds = |voter: &&Voter| {
+                self.disks.iter().any(|(machine, (name, dir))| {
+                    *name == voter.id
+                        && voter.dir.is_none_or(|recorded| recorded == *dir)
+                        && durable
+                            .get(place(*machine))
+                            .is_some_and(|disk| disk.counts(commit, term))
+                })
+            };
+            let holders = |known: &Configuration| known.voters.iter().filter(holds).count();
+            let is_held = |known: &Configuration| holders(known) >= majority(known.voters.len());
+            // It may have got another configuration later in the same turn.
+            let before = self.led_with.get(&node).map(|(_, known)| known);
+            if !is_held(raft.configuration()) && !before.is_some_and(is_held) {
                 return Err(format!(
-                    "node {node}: entry {commit} of term {term} counts as committed, and only {holders} of {} \
+                    "node {node}: entry {commit} of term {term} counts as committed, and only {} of {} \
                      disks have it",
-                    durable.len()
+                    holders(raft.configuration()),
+                    raft.configuration().voters.len()
                 ));
+            }
+            let members = raft.committed_configuration();
+            if *members != self.members {
+                let is_change = !self.members.voters.is_empty()
+                    && !self.members.voters_changed(members).is_empty();
+                self.reconfigured += u64::from(is_change);
+                self.members = members.clone();
             }
             self.top = (commit, term);
         }

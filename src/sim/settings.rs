@@ -32,7 +32,7 @@ pub(super) fn limits(rng: &mut Rng) -> Limits {
 impl Settings {
     /// Draws the limits of a life.
     pub(super) fn draw(id: NodeId, rng: &mut Rng) -> Self {
-        let mut raft = RaftConfig::new(id);
+        let mut raft = RaftConfig { promotion_ticks: 1_000 / TICK_MS, ..RaftConfig::new(id) };
         let small = |rng: &mut Rng| rng.u32(0..3) == 0;
         raft.window_entries_max = if rng.bool() { rng.usize(0..16) } else { rng.usize(16..200) };
         if small(rng) {

@@ -36,7 +36,7 @@ impl World {
             node.disk.cut_after(calls);
         }
         node.disk.set_full(now < node.full_until);
-        node.settings = Settings::draw(id, &mut node.rng);
+        node.settings = Settings::draw(node.name, &mut node.rng);
         match Store::open(&node.disk, id, &node.settings.storage, heals) {
             Ok(opened) => self.begin_life(id, opened),
             Err(refused) => self.refused(id, heals, refused),
@@ -91,8 +91,8 @@ impl World {
         let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
         node.disk.mend();
         node.dir = recovered.dir;
-        let boot = boot(&peers, recovered, snapshot)?;
-        node.view = Some(first_view(id, &boot));
+        let boot = boot(if node.has_joined { &[] } else { &peers }, recovered, snapshot)?;
+        node.view = Some(first_view(node.name, &boot));
         let config = Config {
             raft: node.settings.raft.clone(),
             dir: node.dir,
@@ -104,6 +104,10 @@ impl World {
             seed: node.rng.u128(..),
         };
         node.life += 1;
+        node.links.clear();
+        if node.old_disk.is_none() {
+            self.oracle.has_disk(id, node.name, node.dir);
+        }
         node.started = now;
         node.paused_until = 0;
         node.store = Some(store);

@@ -65,21 +65,29 @@ enum End {
 impl World {
     /// Begins to send the newest snapshot; a former transfer between the two ends without a word.
     pub(super) fn begin_transfer(&mut self, from: NodeId, send: SendSnapshot) {
-        let lives = (self.life(from), self.life(send.to));
+        self.transfers.under_way.retain(|(sender, _), it| (*sender, it.send.to) != (from, send.to));
+        let Some(to) = self.reached(from, send.to) else {
+            let life = self.life(from);
+            return self
+                .later(1, Happening::SnapshotEnded { from, life, to: send.to, outcome: None });
+        };
+        let lives = (self.life(from), self.life(to));
         let transfers = &mut self.transfers;
         transfers.tokens += 1;
         let token = transfers.tokens;
         let chunk_bytes = 1 << transfers.rng.u32(7..16);
         let transfer =
             Transfer { token, send, lives, attempt: 1, chunk_bytes, file: None, offset: None };
-        transfers.under_way.insert((from, send.to), transfer);
+        transfers.under_way.insert((from, to), transfer);
         let after = transfers.rng.u64(1..20);
-        self.later(after, Happening::Bulk { from, to: send.to, token, step: Step::Connect });
+        self.later(after, Happening::Bulk { from, to, token, step: Step::Connect });
     }
 
     /// Breaks a transfer off, and tells its sender so.
     pub(super) fn abort_transfer(&mut self, from: NodeId, to: NodeId) {
-        if self.transfers.under_way.remove(&(from, to)).is_some() {
+        let is_it =
+            |(sender, _): &(NodeId, NodeId), it: &mut Transfer| (*sender, it.send.to) == (from, to);
+        if self.transfers.under_way.extract_if(.., is_it).count() > 0 {
             let life = self.life(from);
             self.later(1, Happening::SnapshotEnded { from, life, to, outcome: None });
         }
@@ -112,9 +120,10 @@ impl World {
         if met_anew {
             transfer.lives = lives;
         }
-        let now = self.now;
+        let (now, addressee) = (self.now, transfer.send.to);
         let up = |node: &super::node::Node| node.replica.is_some();
         let reaches = self.may_link(from, to)
+            && self.reached(from, addressee) == Some(to)
             && self.network.reaches(now, from, to)
             && self.network.reaches(now, to, from);
         let there = self.nodes.get(super::world::place(to)).is_some_and(up);
@@ -167,11 +176,16 @@ impl World {
             (transfer.file, transfer.offset) = (Some(file), None);
         }
         self.later(VERDICT_MS, Happening::Bulk { from, to, token, step: Step::NoVerdict });
-        self.turn(to, Input::SnapshotOffered { from, dir, term, meta })
+        self.turn(to, Input::SnapshotOffered { from: self.name(from), dir, term, meta })
     }
 
     /// The replica to which a snapshot was offered says what it thinks of it.
-    pub(super) fn verdict(&mut self, from: NodeId, to: NodeId, index: Index, offer: Offer) {
+    pub(super) fn verdict(&mut self, sender: NodeId, to: NodeId, index: Index, offer: Offer) {
+        let mut ends = self.transfers.under_way.keys().copied();
+        let Some((from, _)) = ends.find(|(from, into)| *into == to && self.name(*from) == sender)
+        else {
+            return;
+        };
         let Some(transfer) = self.transfers.under_way.get(&(from, to)) else { return };
         let Some(file) = transfer.file.clone().filter(|file| file.meta.index == index) else {
             return;
@@ -294,13 +308,13 @@ impl World {
         let after = self.network.takes(self.now);
         self.later(after, Happening::Bulk { from, to, token, step });
         let bytes = file.bytes;
-        self.turn(to, Input::SnapshotReceived { from, meta, bytes, machine })
+        self.turn(to, Input::SnapshotReceived { from: self.name(from), meta, bytes, machine })
     }
 
     /// Ends a step: with another attempt, or with a word to the sender.
     fn end_step(&mut self, from: NodeId, to: NodeId, end: &End) {
         let Some(transfer) = self.transfers.under_way.get_mut(&(from, to)) else { return };
-        let (token, life) = (transfer.token, transfer.lives.0);
+        let (token, life, addressee) = (transfer.token, transfer.lives.0, transfer.send.to);
         let outcome = match end {
             End::Broken if transfer.attempt < ATTEMPTS_MAX => {
                 transfer.attempt += 1;
@@ -320,7 +334,7 @@ impl World {
         };
         self.transfers.under_way.remove(&(from, to));
         self.note(token);
-        self.later(1, Happening::SnapshotEnded { from, life, to, outcome });
+        self.later(1, Happening::SnapshotEnded { from, life, to: addressee, outcome });
     }
 
     /// The sender hears how a transfer ended.

@@ -78,7 +78,7 @@ impl World {
             for peer in (1..=self.plan.nodes).map(NodeId).filter(|peer| *peer != id) {
                 if self.network.reaches(now, id, peer) {
                     let after = self.network.takes(now);
-                    self.later(after, Happening::PeerLost { node: peer, lost: id });
+                    self.later(after, Happening::PeerLost { node: peer, lost: self.name(id) });
                 }
             }
         }
@@ -162,6 +162,7 @@ impl World {
             }
             What::NewDisks { who, for_ms } => self.take_disks(who, for_ms),
             What::Program { node, is_older } => self.change_program(node, is_older),
+            What::Members { chore, seed } => self.begin_chore(chore, &mut Rng::with_seed(seed)),
             What::Worker { seed } => {
                 let mut rng = Rng::with_seed(seed);
                 self.actors.trouble_a_worker(now, &mut rng, &mut self.checks);
@@ -214,6 +215,11 @@ impl World {
         let is_hurt = |node: &Node| node.rotted || node.rots.is_some() || node.old_disk.is_some();
         let rotted = self.nodes.iter().filter(|node| is_hurt(node)).count();
         let spared = self.nodes.get(place(id)).is_none_or(is_hurt);
+        let is_off = self.nodes.get(place(id)).is_none_or(|node| node.out.is_some());
+        let heals = self.durable.get(place(id)).is_some_and(|disk| disk.healing);
+        if self.has_operator() && (is_off || heals || !self.can_spare(Some(self.name(id)), None)) {
+            return;
+        }
         if spared || (rotted + 1) * 2 >= self.nodes.len() {
             return;
         }

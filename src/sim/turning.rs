@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Takes a turn with all that waits, and further ones while the replica has more to do.
-    fn turns(&mut self, id: NodeId) -> Result<(), Violation> {
+    pub(super) fn turns(&mut self, id: NodeId) -> Result<(), Violation> {
         loop {
             let Some(node) = self.nodes.get_mut(place(id)) else { return Ok(()) };
             let turn = Turn { now: node.ticks(self.now), wall: node.wall(self.now) };
@@ -174,17 +174,24 @@ impl World {
         self.node(id).map_or(1, |node| node.sync_ms(now))
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, message: PeerMessage) -> Result<(), Violation> {
+    fn send(
+        &mut self,
+        from: NodeId,
+        addressee: NodeId,
+        message: PeerMessage,
+    ) -> Result<(), Violation> {
         let now = self.now;
         let Some(disk) = self.durable.get(place(from)) else { return Ok(()) };
-        may_leave(from, to, &message.message, disk)?;
+        let name = self.name(from);
+        may_leave(name, addressee, &message.message, disk)?;
         let Some(node) = self.nodes.get(place(from)) else { return Ok(()) };
         let dir = node.dir;
-        if !self.may_link(from, to) {
+        let Some(to) = self.reached(from, addressee).filter(|to| self.may_link(from, *to)) else {
             return Ok(());
-        }
+        };
+        let to_dir = self.nodes.get(place(to)).map(|node| node.dir).unwrap_or_default();
         if node.old_disk.is_none() {
-            self.oracle.leaves(from, to, &message.message)?;
+            self.oracle.leaves(from, name, addressee, &message.message)?;
         }
         self.questions.leaves(from, to, &message.message, self.oracle.committed())?;
         self.sampled += 1;
@@ -198,10 +205,10 @@ impl World {
         if self.network.repeats(now) {
             let again = self.network.takes(now) + self.network.takes(now);
             let message = message.clone();
-            self.later(again, Happening::Message { from, dir, to, message });
+            self.later(again, Happening::Message { from, name, dir, to, to_dir, message });
         }
         let after = self.network.takes(now);
-        self.later(after, Happening::Message { from, dir, to, message });
+        self.later(after, Happening::Message { from, name, dir, to, to_dir, message });
         Ok(())
     }
 

@@ -11,10 +11,11 @@ use crate::sim::actors::Actors;
 use crate::sim::checks::Checks;
 use crate::sim::crons::CronPatience;
 use crate::sim::event::{Asker, Event, Happening, Queue};
-use crate::sim::faults::{Fault, Groups, draw};
+use crate::sim::faults::{Fault, Groups, draw, with_chores};
 use crate::sim::healing::Questions;
 use crate::sim::network::Network;
 use crate::sim::node::Node;
+use crate::sim::operator::{Operator, SPARES};
 use crate::sim::oracle::Oracle;
 use crate::sim::settings::limits;
 use crate::sim::store::Durable;
@@ -87,6 +88,12 @@ pub struct Report {
     pub healed: u64,
     /// How often nodes came back with new disks for a while.
     pub new_disks: u64,
+    /// Changes of the voters that were committed.
+    pub reconfigured: u64,
+    /// Nodes that got another directory.
+    pub replaced: u64,
+    /// Nodes that were told that they had left the cluster.
+    pub retired: u64,
     /// Entries committed.
     pub committed: u64,
     /// Slots of crons that became jobs.
@@ -113,6 +120,9 @@ impl Report {
         self.damaged += other.damaged;
         self.healed += other.healed;
         self.new_disks += other.new_disks;
+        self.reconfigured += other.reconfigured;
+        self.replaced += other.replaced;
+        self.retired += other.retired;
         self.committed += other.committed;
         self.slots += other.slots;
     }
@@ -137,7 +147,11 @@ impl fmt::Display for Broken {
 
 /// A simulated cluster with its clients and workers.
 pub struct World {
+    /// Its `nodes` are all machines, the spare ones too.
     pub(super) plan: Plan,
+    /// How many of them found the cluster.
+    pub(super) founders: u64,
+    pub(super) operator: Operator,
     pub(super) rng: Rng,
     pub(super) now: u64,
     pub(super) queue: Queue,
@@ -176,7 +190,11 @@ impl World {
     /// Builds a world from its plan.
     #[must_use]
     pub fn new(plan: Plan) -> Self {
-        let nodes = plan.nodes.clamp(1, NODES_MAX);
+        let founders = plan.nodes.clamp(1, NODES_MAX);
+        let mut chores = Rng::with_seed(mix(0x6f70_6572_6174_6f72, plan.seed));
+        let changes = plan.groups.net && plan.groups.disk && chores.u32(0..3) == 0;
+        // A set of machines has eight bits.
+        let nodes = if changes { (founders + SPARES).min(8) } else { founders };
         let mut rng = Rng::with_seed(mix(0x7261_6674_712d_7369, plan.seed));
         // With these generators of their own newcomers and sleep leave the rest of the world as it is.
         let mut own = Rng::with_seed(mix(0x6e65_7763_6f6d_6572, plan.seed));
@@ -184,10 +202,15 @@ impl World {
         fastrand::seed(rng.u64(..));
         let rounds: Vec<u64> = (0..rng.usize(1..=4)).map(|_| rng.u64(3_000..60_000)).collect();
         let mut faults = draw(plan.groups, nodes, &rounds, &mut rng.fork(), &mut own.fork());
+        if changes {
+            faults = with_chores(faults, &rounds, &mut chores);
+        }
         if let Some(only) = &plan.only {
             faults.retain(|fault| only.contains(&fault.id));
         }
         let mut world = Self {
+            founders,
+            operator: Operator::default(),
             now: BEGIN_MS,
             queue: Queue::default(),
             nodes: (1..=nodes).map(|id| Node::new(NodeId(id), rng.fork())).collect(),
@@ -213,6 +236,7 @@ impl World {
             rng,
         };
         world.begin_with_programs();
+        world.begin_with_spares();
         for id in 1..=nodes {
             world.start_at(NodeId(id), BEGIN_MS);
         }
@@ -232,6 +256,7 @@ impl World {
         report.reread = self.actors.reread();
         let checked = self.checks.total();
         (report.histories, report.operations) = (checked.histories, checked.operations);
+        report.reconfigured = self.oracle.reconfigured();
         report.committed = self.oracle.commit_index().0;
         report.slots = self.checks.crons_fired();
         report
@@ -286,7 +311,7 @@ impl World {
     pub(super) fn leader(&self) -> Option<NodeId> {
         let leading = self.nodes.iter().filter_map(|node| {
             let raft = node.replica.as_ref()?.raft();
-            (raft.leader() == Some(node.id)).then(|| (raft.term(), node.id))
+            (raft.leader() == Some(node.name)).then(|| (raft.term(), node.id))
         });
         leading.max().map(|(_, id)| id)
     }
@@ -294,6 +319,7 @@ impl World {
     fn begin_round(&mut self) {
         self.round_began = self.now;
         self.healed_at = None;
+        self.operator = Operator::default();
         for (number, fault) in self.faults.iter().enumerate() {
             if fault.round == self.round {
                 self.queue.at(self.now + fault.at_ms, Happening::Fault(number));
@@ -313,8 +339,9 @@ impl World {
         match what {
             Happening::Tick { node, life } => self.tick(node, life),
             Happening::Call { from, life, to, pause_ms } => self.call(from, life, to, pause_ms),
-            Happening::Message { from, dir, to, message } => {
-                if !self.may_link(from, to) {
+            Happening::Message { from, name, dir, to, to_dir, message } => {
+                let is_wiped = |node: &Node| node.has_joined && node.dir != to_dir;
+                if !self.may_link(from, to) || self.nodes.get(place(to)).is_some_and(is_wiped) {
                     // A connection does not outlive the disk at its end.
                     return Ok(());
                 }
@@ -324,7 +351,7 @@ impl World {
                     let last = replica.raft().last_index();
                     self.questions.arrives(from, to, &message.message, last);
                 }
-                self.turn(to, Input::Peer { from, dir, message: *message })
+                self.turn(to, Input::Peer { from: name, dir, message: *message })
             }
             Happening::PeerLost { node, lost } => self.turn(node, Input::PeerLost(lost)),
             Happening::Synced { node, life, seq } => self.synced(node, life, seq),
@@ -353,6 +380,7 @@ impl World {
                 Ok(())
             }
             Happening::Actors => self.act(),
+            Happening::Operator => self.operate(),
             Happening::Start(id) => self.start(id),
             Happening::OldDisks(number) => {
                 if number == self.report.new_disks {
@@ -406,6 +434,7 @@ impl World {
             | Happening::Ask { .. }
             | Happening::Answered { .. }
             | Happening::Actors
+            | Happening::Operator
             | Happening::Start(_)
             | Happening::OldDisks(_)
             | Happening::Relapse { .. }
@@ -457,6 +486,7 @@ impl World {
 
     /// Looks whether a healed world is whole, and ends the round if it is. Returns false after the last one.
     fn settle(&mut self) -> Result<bool, Violation> {
+        self.follow_members();
         let replica = self.leader().and_then(|id| self.nodes.get(place(id))?.replica.as_ref());
         // With the smallest limits a leader takes seconds to work through its log, and until then it fires nothing.
         let replica = replica.filter(|replica| replica.raft().own_term_applied());
@@ -533,8 +563,14 @@ impl World {
             (Some(replica), _) => {
                 let raft = replica.raft();
                 let healing = if raft.is_healing() { " that heals" } else { "" };
+                let voters = NodeId::list(raft.configuration().voters.iter().map(|voter| voter.id));
+                let of = if self.has_operator() {
+                    format!(" (id {}; voters {voters})", node.name)
+                } else {
+                    String::new()
+                };
                 format!(
-                    "  node {}: {:?}{healing} in term {}, log {}, committed {}, applied {}, {:?}\n",
+                    "  node {}{of}: {:?}{healing} in term {}, log {}, committed {}, applied {}, {:?}\n",
                     node.id,
                     raft.role(),
                     raft.term(),

@@ -115,7 +115,9 @@ impl State {
             let on_disk = |node: &&Arc<_>| node_holds(node, entry.index, entry);
             // A disk that lost everything takes its copies along.
             let lost = usize::from(self.damages);
-            if (self.nodes.iter().filter(on_disk).count() + lost) * 2 <= NODES {
+            // Three voters and two both take two disks; after a second change one voter may be alone.
+            let needed = if self.changes > 1 { 1 } else { 2 };
+            if self.nodes.iter().filter(on_disk).count() + lost < needed {
                 self.break_promise(Check::DurableOnMajority);
             }
             let lacks = |node: &&Arc<crate::world::Node>| {

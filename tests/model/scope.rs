@@ -9,7 +9,7 @@ use raftq::types::{Index, NodeId, Term};
 
 use crate::check::Check;
 use crate::disk::Disk;
-use crate::world::{Action, History, NODES, State};
+use crate::world::{Action, History, NODES, State, id};
 
 /// How far a search goes. Whatever would go further is not looked at.
 #[derive(Clone, Debug)]
@@ -32,6 +32,10 @@ pub(crate) struct Scope {
     pub(crate) duplicates: u8,
     /// Reads in all.
     pub(crate) reads: u8,
+    /// Changes of the voters in all.
+    pub(crate) changes: u8,
+    /// The third node begins as a learner.
+    pub(crate) has_learner: bool,
     /// Clients propose; without it there are the leaders' own entries only.
     pub(crate) proposes: bool,
     /// Leaders send heartbeats beside what they have to say.
@@ -94,6 +98,10 @@ pub(crate) enum Sight {
     Healed,
     /// ... and leads.
     HealedLeads,
+    /// A change of the voters is committed.
+    Changed,
+    /// ... or was taken back by a later leader.
+    ChangeUndone,
 }
 
 impl Sight {
@@ -112,6 +120,8 @@ impl Sight {
             Self::ReadAnswered => "a read answered",
             Self::Healed => "a node healed",
             Self::HealedLeads => "a node that healed leads",
+            Self::Changed => "a change of voters committed",
+            Self::ChangeUndone => "a change of voters undone",
         }
     }
 
@@ -125,6 +135,14 @@ impl Sight {
             Self::Commit => first.is_some(),
             Self::CommitOfTwoTerms => committed.iter().any(|(entry, _)| Some(entry.term) != first),
             Self::CommitAfterCrash => state.crashes > 0 && first.is_some(),
+            Self::Changed => {
+                committed.iter().any(|(entry, _)| entry.kind == EntryKind::Configuration)
+            }
+            Self::ChangeUndone => {
+                state.changes > 0
+                    && state.crashes == 0
+                    && state.nodes.iter().all(|node| node.raft.configuration_index() == Index(0))
+            }
             Self::Install => *installs > 0,
             Self::CommitAfterInstall => {
                 let last = &state.nodes[NODES - 1];
@@ -266,6 +284,16 @@ impl Scope {
             }
             if is_leader && self.proposes && own.raft.last_index().0 < self.entries {
                 actions.push(Action::Propose(node));
+            }
+            if state.changes < self.changes && own.raft.may_change_members() {
+                // With a learner, the first change is its promotion.
+                let first = if self.has_learner && state.changes == 0 { NODES - 1 } else { 0 };
+                let is_other = |other: &usize| {
+                    *other != node && own.raft.configuration().member(id(*other)).is_some()
+                };
+                actions.extend(
+                    (first..NODES).filter(is_other).map(|other| Action::Change(node, other)),
+                );
             }
             let held = own.disk.snapshot.as_ref().map_or(Index(0), |(meta, _)| meta.index);
             if self.compacts && own.raft.applied_index() > held {

@@ -13,6 +13,8 @@ const LEAST: Scope = Scope {
     damages: 0,
     duplicates: 0,
     reads: 0,
+    changes: 0,
+    has_learner: false,
     proposes: false,
     heartbeats: false,
     compacts: false,
@@ -110,6 +112,26 @@ pub(crate) const HEALING: Scope = Scope {
     ..LEAST
 };
 
+/// One of three voters is removed, with a crash and an election at any moment of it.
+pub(crate) const REMOVAL: Scope = Scope {
+    name: "removal of a voter",
+    start: Start::Led,
+    entries: 3,
+    changes: 1,
+    crashes: 1,
+    syncs_at_once: true,
+    sights: &[Sight::Changed, Sight::ChangeUndone, Sight::CommitOfTwoTerms],
+    ..LEAST
+};
+
+/// The same while a learner becomes the third voter.
+pub(crate) const PROMOTION: Scope = Scope {
+    name: "promotion of a learner",
+    has_learner: true,
+    sights: &[Sight::Changed, Sight::CommitOfTwoTerms],
+    ..REMOVAL
+};
+
 /// How long a search may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Size {
@@ -134,6 +156,8 @@ pub(crate) fn scopes(size: Size) -> Vec<Scope> {
             Scope { terms: 1, entries: 2, sights: &[Sight::CommitAfterCrash], ..COMPACTED },
             Scope { terms: 3, sights: &[Sight::Danger, Sight::DangerCommitted], ..FIGURE_8 },
             READS,
+            Scope { messages: 1, ..REMOVAL },
+            Scope { messages: 1, ..PROMOTION },
             Scope {
                 start: Start::Led,
                 terms: 1,
@@ -160,6 +184,8 @@ pub(crate) fn scopes(size: Size) -> Vec<Scope> {
             FIGURE_8,
             Scope { messages: 3, ..READS },
             HEALING,
+            REMOVAL,
+            PROMOTION,
         ],
         Size::Large => vec![
             Scope { entries: 1, syncs_at_once: true, messages: 4, ..BIRTH },
@@ -200,6 +226,8 @@ pub(crate) fn custom(words: &str) -> Scope {
             "crashes" => scope.crashes = number(),
             "damages" => scope.damages = number(),
             "duplicates" => scope.duplicates = number(),
+            "changes" => scope.changes = number(),
+            "has_learner" => scope.has_learner = number() > 0,
             "reads" => scope.reads = number(),
             "proposes" => scope.proposes = number() > 0,
             "heartbeats" => scope.heartbeats = number() > 0,
@@ -231,6 +259,7 @@ pub(crate) fn planted(bug: raftq::planted::Bug) -> Option<Scope> {
         Bug::TruncateWithoutConflict => {
             Scope { terms: 1, messages: 3, one_by_one: true, heartbeats: false, ..CHANGE }
         }
+        Bug::ChangeUncommitted => Scope { changes: 2, crashes: 0, ..REMOVAL },
         Bug::StaleRead => READS,
         Bug::SnapshotWithoutTerm => COMPACTED,
         Bug::DirectoryNotSynced
@@ -253,7 +282,6 @@ pub(crate) fn planted(bug: raftq::planted::Bug) -> Option<Scope> {
         | Bug::AfterIgnored
         | Bug::BatchEarly
         | Bug::FoundUnasked
-        | Bug::ChangeUncommitted
         | Bug::LearnerCounts
         | Bug::OldDiskCounts
         | Bug::NonVoterCampaigns

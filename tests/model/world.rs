@@ -9,8 +9,10 @@ use bytes::Bytes;
 use raftq::raft::core::{Config, Raft, Role};
 use raftq::raft::effects::{Effects, Offer, Persist};
 use raftq::raft::fingerprint::{hash_hard_state, hash_message, hash_meta, session_of};
-use raftq::raft::message::{Configuration, Entry, EntryKind, Message, SnapshotMeta, Voter};
-use raftq::types::{ClusterId, Index, NodeId, Term, Ticks};
+use raftq::raft::message::{
+    Configuration, Entry, EntryKind, Learner, Message, SnapshotMeta, Voter,
+};
+use raftq::types::{ClusterId, DirId, Index, NodeId, Term, Ticks};
 
 use crate::check::Check;
 use crate::disk::Disk;
@@ -85,6 +87,9 @@ pub(crate) struct State {
     pub(crate) damaged: Option<usize>,
     pub(crate) duplicates: u8,
     pub(crate) reads: u8,
+    pub(crate) changes: u8,
+    /// Nodes differ in nothing but their names: no configuration names one of them apart.
+    is_symmetric: bool,
     pub(crate) broken: Option<Check>,
     /// What this state is known by; see [`State::seal`].
     pub(crate) print: u64,
@@ -118,9 +123,11 @@ pub(crate) enum Action {
     Compact(usize),
     /// Somebody asks a leader for the state.
     Read(usize),
+    /// A leader removes another voter, or promotes a learner.
+    Change(usize, usize),
 }
 
-fn id(node: usize) -> NodeId {
+pub(crate) fn id(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
@@ -128,11 +135,19 @@ fn at(id: NodeId) -> usize {
     usize::try_from(id.0).unwrap() - 1
 }
 
-fn configuration() -> Configuration {
+fn configuration(scope: &Scope) -> Configuration {
     let voter = |node| Voter { id: id(node), addr: String::new(), dir: None };
+    let learner = |node| Learner {
+        id: id(node),
+        addr: String::new(),
+        dir: DirId::default(),
+        is_observer: false,
+    };
+    let voters = NODES - usize::from(scope.has_learner);
     Configuration {
         cluster: ClusterId([1; 16]),
-        voters: (0..NODES).map(voter).collect(),
+        voters: (0..voters).map(voter).collect(),
+        learners: (voters..NODES).map(learner).collect(),
         ..Configuration::default()
     }
 }
@@ -153,7 +168,7 @@ impl Node {
     /// Starts on a disk; `starts` counts such starts, so that no two draw the same numbers.
     pub(crate) fn start(scope: &Scope, node: usize, disk: Disk, starts: u8) -> Self {
         let config = config(scope, node);
-        let boot = disk.boot(&configuration(), config.window_entries_max);
+        let boot = disk.boot(&configuration(scope), config.window_entries_max);
         let machine = disk.snapshot.as_ref().map_or(Vec::new(), |(_, held)| held.clone());
         Self { raft: Raft::new(config, boot, starts.into()), disk, outstanding: None, machine }
     }
@@ -217,6 +232,8 @@ impl State {
             damaged: None,
             duplicates: 0,
             reads: 0,
+            changes: 0,
+            is_symmetric: scope.changes == 0 && !scope.has_learner,
             broken: None,
             print: 0,
         };
@@ -249,6 +266,21 @@ impl State {
             Action::Propose(node) => {
                 let data = vec![Bytes::from_static(b"x")];
                 self.node_mut(node).raft.propose(EntryKind::Command, data).unwrap();
+                self.turn(scope, node);
+            }
+            Action::Change(node, other) => {
+                self.changes += 1;
+                let raft = &mut self.node_mut(node).raft;
+                let mut next = raft.configuration().clone();
+                match next.voter(id(other)) {
+                    Some(_) => next.remove(id(other)),
+                    None => next.promote(id(other)),
+                }
+                raft.propose(
+                    EntryKind::Configuration,
+                    vec![raftq::raft::configuration::encode(&next)],
+                )
+                .unwrap();
                 self.turn(scope, node);
             }
             Action::Synced(node) => {
@@ -291,9 +323,14 @@ impl State {
     fn time_out(&mut self, scope: &Scope, node: usize) {
         let raft = &mut self.node_mut(node).raft;
         raft.campaign();
-        if !scope.pre_votes && raft.role() == Role::PreCandidate {
-            let term = raft.term().next();
-            raft.step(id((node + 1) % NODES), Message::PreVoteReply { term, granted: true });
+        for other in 1..NODES {
+            if !scope.pre_votes && raft.role() == Role::PreCandidate {
+                let term = raft.term().next();
+                raft.step(
+                    id((node + other) % NODES),
+                    Message::PreVoteReply { term, granted: true },
+                );
+            }
         }
         self.turn(scope, node);
     }
@@ -470,7 +507,8 @@ impl State {
             }
         }
         let names = ORDERS.map(|order| Renamed { order, sessions: &sessions });
-        self.print = names.iter().map(|names| self.print(names)).min().unwrap();
+        let orders = if self.is_symmetric { ORDERS.len() } else { 1 };
+        self.print = names.iter().take(orders).map(|names| self.print(names)).min().unwrap();
     }
 
     fn print(&self, names: &Renamed<'_>) -> u64 {
@@ -504,7 +542,8 @@ impl State {
         (committed, endangered, installs).hash(&mut hasher);
         self.read.map(|read| (names.order[read.node], read.floor)).hash(&mut hasher);
         self.damaged.map(|node| names.order[node]).hash(&mut hasher);
-        let counts = (self.crashes, self.damages, self.duplicates, self.reads, self.broken);
+        let counts =
+            (self.crashes, self.damages, self.duplicates, self.reads, self.changes, self.broken);
         counts.hash(&mut hasher);
         hasher.finish()
     }

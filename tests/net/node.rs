@@ -68,6 +68,8 @@ pub(crate) fn dir_of(id: u64) -> DirId {
 
 /// Settings of a test's node.
 pub(crate) struct Plan {
+    /// It knows no cluster.
+    pub(crate) is_blank: bool,
     pub(crate) id: u64,
     pub(crate) listen: String,
     pub(crate) peers: Vec<(NodeId, String)>,
@@ -93,6 +95,7 @@ impl Default for Plan {
             patience: Patience { request: LONG, ..Patience::default() },
             names: Names::default(),
             files: Arc::default(),
+            is_blank: false,
             auth: None,
             tls: None,
         }
@@ -116,9 +119,13 @@ impl Plan {
 
     pub(crate) fn start(self) -> Node {
         let (inbox, outlets) = lanes();
+        let mut view = leader_view(self.id);
+        if self.is_blank {
+            view.configuration.cluster = ClusterId::default();
+        }
         let shared = Arc::new(Shared {
             leaders: Leaders::default(),
-            view: ViewCell::new(leader_view(self.id)),
+            view: ViewCell::new(view),
             inbox,
             clock,
             wall: || Millis(1_700_000_000_000),

@@ -189,7 +189,7 @@ fn node_that_lost_its_directory_is_not_linked_to() {
     let (one, two) = two_plans();
     let one = one.start();
     one.publish(|view| view.configuration = configuration(Some(raftq::types::DirId([77; 16]))));
-    let two = two.start();
+    let two = Plan { is_blank: true, ..two }.start();
     until("both have tried", || {
         two.metrics().handshakes_accepted.value() > 0
             && one.metrics().handshakes_refused.value() > 0

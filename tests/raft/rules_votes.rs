@@ -194,7 +194,7 @@ fn r11_late_pre_vote_replies_are_inert() {
     assert_eq!(world.raft(2).role(), Role::Follower);
 }
 
-/// Who is not in the configuration is not heard (NATS f618bca80, ra 56e2f0e2).
+/// Who is not in the configuration is not counted, and starts no election that it cannot win (NATS f618bca80, ra 56e2f0e2).
 #[test]
 fn r12_stranger_is_ignored_and_counted() {
     let mut world = World::new(3);
