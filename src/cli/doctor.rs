@@ -73,7 +73,7 @@ fn is_foreign(path: &Path, foreign: Foreign) -> Failure {
     match foreign {
         Foreign::Empty => {
             Failure::new(Exit::NotFound, format!("{shown} is no data directory: it is empty")).hint(
-                "A new node may be started with it. One that has run before has lost its data.",
+                "A new node may be started with it. One that has run before has lost its data: start it with --join ADDR --replace.",
             )
         }
         Foreign::Others => Failure::new(
@@ -243,7 +243,7 @@ impl Patient<'_> {
             Advice::RestoreIdentity => "without its identity the node knows neither itself nor its votes, and the log \
                  cannot be checked; it refuses to start. Put the file `identity` of this very directory back, if there \
                  is a copy. Else keep the directory for a look, and let the other nodes go on: they have a quorum \
-                 without this one."
+                 without this one. Then start it with an empty directory and --join ADDR --replace."
                 .into(),
             Advice::OtherVersion => {
                 "another version of raftq wrote this directory: use that one to look at it and to run it.".into()

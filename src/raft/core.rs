@@ -542,10 +542,13 @@ fn boot_configurations(boot: &Boot) -> Configurations {
 }
 
 /// Returns the configuration before any that was logged: the command line's, or, if that names
-/// other voters than the log does, the log's voters with nothing known about them.
+/// other founders than the log does, the log's voters with nothing known about them.
 fn bootstrap(boot: &Boot) -> Configuration {
     match boot.configurations.first() {
-        Some((_, logged)) if !configuration::same_voters(logged, &boot.configuration) => {
+        Some((_, logged))
+            if boot.configuration.cluster.is_unknown()
+                && !configuration::same_voters(logged, &boot.configuration) =>
+        {
             let mut voters = logged.voters.clone();
             voters.iter_mut().for_each(|voter| voter.dir = None);
             Configuration { voters, ..Configuration::default() }

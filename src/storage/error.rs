@@ -145,7 +145,7 @@ impl OpenError {
             Self::Identity { .. } => Some(format!(
                 "It cannot be healed: the other nodes know this one by the id in that file. `raftq doctor \
                  --data {}` shows what is there. Keep the directory, and let the other nodes go on: they \
-                 have a quorum without this one",
+                 have a quorum without this one. Then start it with an empty directory and --join ADDR --replace",
                 data.display()
             )),
             error if error.can_heal() => Some(advice(data)),

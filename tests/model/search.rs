@@ -47,7 +47,8 @@ impl Model for Scope {
             )*};
         }
         sometimes!(Leader TwoLeaders Commit CommitOfTwoTerms CommitAfterCrash Install
-            CommitAfterInstall Danger DangerOverwritten DangerCommitted ReadAnswered Healed HealedLeads);
+            CommitAfterInstall Danger DangerOverwritten DangerCommitted ReadAnswered Healed HealedLeads
+            Changed ChangeUndone);
         properties
     }
 }

@@ -47,7 +47,13 @@ fn m1_voters_change_only_after_the_last_change_and_an_entry_of_the_own_term_are_
     let mut world = World::new(5);
     world.raft_mut(1).campaign();
     world.turn(1);
-    world.talk_until(1, |world| world.raft(1).role() == Role::Leader);
+    while world.raft(1).role() != Role::Leader {
+        for id in world.ids() {
+            world.persist(id);
+        }
+        assert!(!world.wire.is_empty(), "nobody is elected");
+        world.deliver(0);
+    }
     let remove = |world: &mut World, id| change(world, 1, |next| next.remove(NodeId(id)));
     assert_eq!(remove(&mut world, 5), Err(ProposeError::Reconfiguring));
     world.settle();
