@@ -19,6 +19,7 @@ use crate::cli::logs::LogsArgs;
 use crate::cli::node::NodeArgs;
 use crate::cli::queues::QueueArgs;
 use crate::cli::saying::{ProgressArgs, ResultArgs};
+use crate::cli::service::ServiceVerb;
 use crate::cli::show::ShowArgs;
 use crate::cli::sim::SimArgs;
 use crate::cli::submit::SubmitArgs;
@@ -180,6 +181,9 @@ pub enum Verb {
     Bench(BenchArgs),
     /// Say why a job is where it is: what it waits for, who runs it, how it ended.
     Why(WhyArgs),
+    /// The verbs for packages, service managers and containers.
+    #[command(flatten)]
+    Service(ServiceVerb),
     /// Start and end the commands of a node; nodes start it themselves.
     #[command(hide = true)]
     Guard(GuardArgs),

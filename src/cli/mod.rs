@@ -6,6 +6,7 @@
 //!   [`saying`] (progress, result), [`logs`], [`watch`], [`top`], [`cluster`], [`log`], [`node`], [`sim`], [`mod@bench`],
 //!   [`bench_jobs`] and [`bench_end`], [`doctor`].
 //! - [`token`] (and `auth`), `cert` (and `cluster invite`), `join` (`node --join`); [`credentials`] finds what the program shows itself.
+//! - [`service`] (health, `man`, completions) and [`config`]; `config_file` reads `--config`, `config_flags` makes flags of it.
 //! - Shared: [`progress`], [`target`] (which nodes to ask), [`session`]
 //!   (the client library and what its errors mean for a user),
 //!   [`out`] (stdout, tables), [`exit`] (exit codes), [`deadline`] (time left),
@@ -27,6 +28,9 @@ pub mod bench_say;
 #[cfg(feature = "tls")]
 pub mod cert;
 pub mod cluster;
+pub mod config;
+mod config_file;
+mod config_flags;
 pub mod credentials;
 pub mod cron;
 pub mod dead;
@@ -42,6 +46,7 @@ pub mod keys;
 pub mod list_watch;
 pub mod log;
 pub mod logs;
+mod man;
 pub mod node;
 pub mod out;
 #[cfg(feature = "tls")]
@@ -55,6 +60,7 @@ mod resolve;
 pub mod run;
 pub mod saying;
 pub mod screen;
+pub mod service;
 pub mod session;
 pub mod show;
 pub mod sim;

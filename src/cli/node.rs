@@ -53,6 +53,10 @@ pub struct NodeArgs {
     #[arg(long)]
     pub heal: bool,
 
+    /// Read options from this TOML file, whose keys are the long flags. Flags and the environment win over it.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+
     /// How many commands this node runs at once; 0: none.
     #[arg(long, value_name = "N", default_value_t = 4, allow_negative_numbers = true)]
     pub slots: u32,

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
 use clap::error::{ContextKind, ErrorKind};
+use clap::{CommandFactory, Parser};
 
 use crate::cli::args::{Cli, Verb};
 use crate::cli::exit::{Exit, Failure, narrate};
@@ -19,6 +19,7 @@ use crate::cli::{
 };
 #[cfg(feature = "tls")]
 use crate::cli::{cert, join};
+use crate::cli::{config_flags, service};
 use crate::worker::surroundings::Surroundings;
 use crate::worker::{guard, launch};
 
@@ -28,8 +29,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(code) = launch::step_between(&args).or_else(|| init::run_if_first(&args)) {
         return code;
     }
+    let args = config_flags::expand(args, Cli::command);
     #[cfg(feature = "tls")]
-    let args = match join::expand(args) {
+    let args = args.and_then(join::expand);
+    let args = match args {
         Ok(args) => args,
         Err(failure) => {
             failure.report();
@@ -92,6 +95,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         | Verb::Cluster(_)
         | Verb::Token(_)
         | Verb::Auth(_)
+        | Verb::Service(_)
         | Verb::Log(_)
         | Verb::Why(_)
         | Verb::Doctor(_) => {
@@ -139,6 +143,7 @@ fn is_shown(verb: &Verb) -> bool {
         | Verb::Cancel(_)
         | Verb::Progress(_)
         | Verb::Result(_)
+        | Verb::Service(_)
         | Verb::Sim(_)
         | Verb::Bench(_)
         | Verb::Guard(_) => false,
@@ -182,6 +187,10 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
     if let Verb::Doctor(args) = &cli.verb {
         return doctor::run(args, cli.global.json, &mut Out::stdout());
     }
+    if let Verb::Service(verb) = &cli.verb {
+        let (timeout, json) = (cli.global.timeout, cli.global.json);
+        return service::run(verb, Cli::command(), || target(cli), timeout, json);
+    }
     let session = open(cli)?;
     let mut out = Out::stdout();
     match &cli.verb {
@@ -211,9 +220,12 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
         Verb::Auth(args) => token::auth(args, &session, &mut out),
         Verb::Log(args) => log::run(args, &session, &mut out),
         Verb::Why(args) => why::run(args, &session, &mut out),
-        Verb::Node(_) | Verb::Sim(_) | Verb::Bench(_) | Verb::Doctor(_) | Verb::Guard(_) => {
-            Err(Failure::usage("this verb asks no cluster"))
-        }
+        Verb::Node(_)
+        | Verb::Sim(_)
+        | Verb::Bench(_)
+        | Verb::Doctor(_)
+        | Verb::Service(_)
+        | Verb::Guard(_) => Err(Failure::usage("this verb asks no cluster")),
         #[cfg(feature = "tls")]
         Verb::Cert(args) => cert::run(args, &mut out),
     }
@@ -221,10 +233,13 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
 
 /// Finds the nodes to ask; nothing is connected before the first request.
 fn open(cli: &Cli) -> Result<Session, Failure> {
+    Session::open(target(cli)?, cli.global.timeout, cli.global.json)
+}
+
+fn target(cli: &Cli) -> Result<Target, Failure> {
     let from = std::env::current_dir().unwrap_or_else(|_gone| PathBuf::from("."));
     let dir = std::env::var_os("CLUSTER_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let target = Target::find(cli.global.addrs.as_ref(), dir.as_deref(), &from)?;
-    Session::open(target, cli.global.timeout, cli.global.json)
+    Target::find(cli.global.addrs.as_ref(), dir.as_deref(), &from)
 }
 
 /// Says what went wrong and returns the exit code.

@@ -59,6 +59,10 @@ pub struct WorkerArgs {
     #[command(subcommand)]
     pub verb: Option<WorkerVerb>,
 
+    /// Read options from this TOML file, whose keys are the long flags. Flags and the environment win over it.
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+
     /// A queue whose payloads it takes. May be given up to 64 times.
     #[arg(long = "queue", value_name = "Q")]
     pub queues: Vec<QueueName>,
@@ -248,7 +252,7 @@ fn left(worker: &WorkerId, workers: &[WorkerView]) -> Left {
 }
 
 /// Checks what clap cannot.
-fn check(args: &WorkerArgs) -> Result<(), Failure> {
+pub(super) fn check(args: &WorkerArgs) -> Result<(), Failure> {
     let bytes: usize = args.exec.iter().map(|word| word.len() + 8).sum();
     let fault = if args.queues.is_empty() {
         "a worker needs a queue: --queue Q".into()
@@ -289,7 +293,13 @@ fn work(args: &WorkerArgs, session: &Session) -> Outcome {
         slots: args.slots,
         tags: Tags::new(args.tags.iter().cloned()),
         guard: std::env::current_exe().map_err(|error| cannot(error.to_string()))?,
-        guard_args: vec!["guard".into(), "--addrs".into(), session.target().addrs.join(",")],
+        guard_args: vec![
+            "guard".into(),
+            "--addrs".into(),
+            session.target().addrs.join(","),
+            // Its commands are the worker's own program, and `raftq progress` in them needs its token.
+            "--command-env=RAFTQ_TOKEN_FILE".into(),
+        ],
         adopts: true,
         grace: args.grace,
         first: Incarnation::first(clock::wall(), fastrand::u64(..)),

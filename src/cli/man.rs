@@ -1,0 +1,44 @@
+//! Manual pages and shell completions, made from the grammar so that they cannot differ from `--help`.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use clap::Command;
+use clap_complete::Shell;
+use clap_mangen::Man;
+
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::out::Out;
+
+/// Writes `raftq.1`, and a page for each verb, into a directory.
+pub(super) fn pages(grammar: Command, dir: &Path) -> Outcome {
+    let mut grammar = grammar.disable_help_subcommand(true);
+    grammar.build();
+    fs::create_dir_all(dir).and_then(|()| write_pages(&grammar, dir)).map_err(|error| {
+        Failure::new(Exit::Failure, format!("cannot write pages to {}: {error}", dir.display()))
+    })?;
+    Ok(Exit::Ok)
+}
+
+/// Prints the script by which a shell completes verbs and flags.
+pub(super) fn completions(grammar: &Command, shell: Shell, out: &mut Out) -> Outcome {
+    // The generators would offer hidden verbs too, and panic where they cannot write.
+    let mut public = Command::new("raftq")
+        .version(env!("CARGO_PKG_VERSION"))
+        .args(grammar.get_arguments())
+        .subcommands(public_verbs(grammar));
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut public, "raftq", &mut script);
+    out.bytes(&script)?;
+    out.flush().map(|()| Exit::Ok)
+}
+
+fn write_pages(verb: &Command, dir: &Path) -> io::Result<()> {
+    Man::new(verb.clone()).source(concat!("raftq ", env!("CARGO_PKG_VERSION"))).generate_to(dir)?;
+    public_verbs(verb).try_for_each(|verb| write_pages(verb, dir))
+}
+
+fn public_verbs(verb: &Command) -> impl Iterator<Item = &Command> {
+    verb.get_subcommands().filter(|verb| !verb.is_hide_set())
+}

@@ -1,0 +1,80 @@
+//! The verbs for packages, service managers and containers. None of them needs a leader or a token.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Command, Subcommand};
+use clap_complete::Shell;
+
+use crate::cli::config::{self, ConfigArgs};
+use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::man;
+use crate::cli::out::Out;
+use crate::cli::target::Target;
+use crate::client::one_request;
+
+/// How long `health` waits for a node, unless `--timeout` is given.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The verbs.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ServiceVerb {
+    /// Check a config file, or show where each setting comes from.
+    Config(ConfigArgs),
+    /// Say whether a node's process works, with or without a leader.
+    ///
+    /// Asks /healthz of each node in --addrs. Exit code 0 or 1, as the health check of a container needs it. To see whether
+    /// a node can serve: raftq cluster ready.
+    Health,
+    /// Write the manual pages.
+    #[command(hide = true)]
+    Man {
+        /// Where they go; made if it is missing.
+        dir: PathBuf,
+    },
+    /// Print the completions for a shell.
+    #[command(hide = true)]
+    Completions {
+        /// The shell.
+        shell: Shell,
+    },
+}
+
+/// Runs one of the verbs.
+pub(super) fn run(
+    verb: &ServiceVerb,
+    grammar: Command,
+    target: impl FnOnce() -> Result<Target, Failure>,
+    timeout: Option<Duration>,
+    json: bool,
+) -> Outcome {
+    let out = &mut Out::stdout();
+    let shown = match verb {
+        ServiceVerb::Health => return health(&target()?, timeout.unwrap_or(PATIENCE), json, out),
+        ServiceVerb::Config(args) => config::run(args, grammar, json, out),
+        ServiceVerb::Man { dir } => man::pages(grammar, dir),
+        ServiceVerb::Completions { shell } => man::completions(&grammar, *shell, out),
+    };
+    shown.or_else(|failure| if failure.is_unread { Ok(Exit::Ok) } else { Err(failure) })
+}
+
+fn health(target: &Target, patience: Duration, json: bool, out: &mut Out) -> Outcome {
+    let mut exit = Exit::Ok;
+    for addr in &target.addrs {
+        // A node with certificates answers this one question in plain text too.
+        let (is_healthy, text) = match one_request::ask(addr, "/healthz", None, None, patience) {
+            Ok((status, text)) => (status == 200, text),
+            Err(why) => (false, why),
+        };
+        let text = text.lines().next().unwrap_or_default();
+        if json {
+            out.json(&serde_json::json!({ "addr": addr, "is_healthy": is_healthy, "text": text }))?;
+        } else {
+            out.line(&format!("{addr}  {}", text.escape_debug()))?;
+        }
+        if !is_healthy {
+            exit = Exit::Failure;
+        }
+    }
+    out.flush().map(|()| exit)
+}
