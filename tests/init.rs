@@ -212,8 +212,8 @@ fn second_ctrl_c_ends_at_once_with_the_code_of_the_node() {
 }
 
 #[test]
-fn signal_that_ends_the_node_is_in_the_exit_code() {
-    let Some(mut container) = Container::node(PLAIN) else { return };
+fn signal_that_ends_the_child_is_in_the_exit_code() {
+    let Some(mut container) = Container::worker() else { return };
     kill_process(container.first, Signal::HUP).unwrap();
     assert_eq!(container.exit_code(), Some(129), "{}", container.log());
 }

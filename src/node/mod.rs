@@ -5,12 +5,14 @@
 //! - `thread`: the Raft thread's loop;
 //! - `turn_slot`: where it leaves its state, so that others can run a turn inline;
 //! - `snapshots`, `host`, `outputs`: what the sockets and the built-in worker need of the rest;
+//! - `notify`: what a service manager is told;
 //! - `process`: start, signals, stop; `stop`: why it ended by itself.
 
 pub mod config;
 mod files;
 pub(crate) mod host;
 pub mod memory;
+mod notify;
 mod outputs;
 pub mod process;
 pub(crate) mod snapshots;

@@ -28,6 +28,7 @@ use crate::node::config::{Config, peers_text};
 use crate::node::files;
 use crate::node::host::NodeHost;
 use crate::node::memory::{self, Lookout};
+use crate::node::notify::Notifier;
 use crate::node::outputs::LiveOutputs;
 use crate::node::snapshots::{Files, load};
 use crate::node::stop::Stop;
@@ -72,6 +73,7 @@ const CLOSING: Duration = Duration::from_secs(2);
 /// SIGINT, 1 when it could not start or had to stop, with the reason on stderr.
 #[must_use]
 pub fn run(config: Config) -> i32 {
+    let notifier = Notifier::start();
     let files = files::raise_limit();
     huge_pages::turn_off();
     start_executor();
@@ -79,9 +81,10 @@ pub fn run(config: Config) -> i32 {
         .map_err(Stop::Fault)
         .and_then(|connections_max| Node::start(config, connections_max));
     match started {
-        Ok(node) => node.run(),
+        Ok(node) => node.run(&notifier),
         Err(why) => {
             log::error!("{why}");
+            notifier.failed(&why.to_string());
             why.exit_code()
         }
     }
@@ -161,7 +164,7 @@ struct Node {
     control: Sender<Control>,
     /// The Raft thread's last word; the channel closes with the thread.
     ended: Receiver<Result<(), Stop>>,
-    signals: Receiver<i32>,
+    signals: Heard,
     worker: Option<Runner>,
     _socket: Option<LocalSocket>,
 }
@@ -169,7 +172,7 @@ struct Node {
 impl Node {
     fn start(mut config: Config, connections_max: usize) -> Result<Self, Stop> {
         // Signals first, so that none is missed while the disk is read.
-        let signals = signals(config.tls.is_some())?;
+        let signals = signals()?;
         let tls = certificates(&config)?;
         if config.peers.len().is_multiple_of(2) {
             log::warn!(
@@ -268,7 +271,8 @@ impl Node {
     }
 
     /// Waits for the end and brings it about in order.
-    fn run(mut self) -> i32 {
+    fn run(mut self, notifier: &Notifier) -> i32 {
+        notifier.ready(&self.shared.metrics);
         self.measure_certificate();
         let daily = if self.shared.tls.is_some() { tick(DAY) } else { never() };
         loop {
@@ -276,12 +280,14 @@ impl Node {
                 recv(self.ended) -> word => return last_word(word.ok()),
                 // Whoever renews certificates may have forgotten to say so.
                 recv(daily) -> _ => self.renew_certificates(),
-                recv(self.signals) -> signal => match signal {
-                    Ok(SIGHUP) => self.renew_certificates(),
-                    signal => {
-                        log::info!("signal {}: ending gently", signal.unwrap_or(SIGTERM));
-                        break;
-                    }
+                recv(self.signals.reloads) -> _ => {
+                    log::info!("SIGHUP: only certificates are reloaded; other settings need a restart");
+                    self.renew_certificates();
+                }
+                recv(self.signals.stops) -> signal => {
+                    log::info!("signal {}: ending gently", signal.unwrap_or(SIGTERM));
+                    notifier.stopping();
+                    break;
                 }
             }
         }
@@ -302,7 +308,7 @@ impl Node {
         crossbeam_channel::select! {
             recv(gentle) -> _ => {}
             recv(self.ended) -> word => return last_word(word.ok()),
-            recv(self.signals) -> _ => {
+            recv(self.signals.stops) -> _ => {
                 log::warn!("a second signal: ending at once");
                 return 1;
             }
@@ -586,23 +592,28 @@ fn info(config: &Config) -> Info {
     }
 }
 
-/// Listens for signals. Without certificates to read again SIGHUP ends the node, as when its terminal is closed.
-fn signals(has_certificates: bool) -> Result<Receiver<i32>, String> {
-    let also = has_certificates.then_some(SIGHUP);
-    let mut signals = Signals::new([SIGTERM, SIGINT].into_iter().chain(also))
+/// The signals that have come. SIGHUP is kept apart: it neither counts as a second signal nor crowds out a SIGTERM.
+struct Heard {
+    stops: Receiver<i32>,
+    reloads: Receiver<i32>,
+}
+
+fn signals() -> Result<Heard, String> {
+    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let (heard, signal) = bounded(4);
+    let ((stop, stops), (reload, reloads)) = (bounded(4), bounded(1));
     std::thread::Builder::new()
         .name("signals".into())
         .spawn(move || {
             for number in without_echoes(&mut signals) {
+                let heard = if number == SIGHUP { &reload } else { &stop };
                 if heard.try_send(number).is_err() {
                     log::debug!("a signal more than anybody waits for");
                 }
             }
         })
         .map_err(|error| format!("cannot start a thread: {error}"))?;
-    Ok(signal)
+    Ok(Heard { stops, reloads })
 }
 
 fn random() -> u128 {

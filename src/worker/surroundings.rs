@@ -149,6 +149,13 @@ pub(super) fn identity(start: &Start) -> [(&'static str, String); 4] {
     ]
 }
 
+/// Tells whether a variable is for this process alone. A command that found the manager's would report in the node's name.
+fn is_private(name: &OsStr) -> bool {
+    let is_managers =
+        ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"].iter().any(|it| name == *it);
+    is_managers || name.as_encoded_bytes().starts_with(ENV_TOKEN.as_bytes())
+}
+
 /// The directory and the variables of one command.
 #[derive(Debug, Default)]
 pub(super) struct Environment {
@@ -158,11 +165,11 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// Takes those of this process, but for its token.
+    /// Takes those of this process, but for its token and what its service manager has told it.
     fn inherited() -> Self {
         Self {
             dir: PathBuf::new(),
-            variables: env::vars_os().filter(|(name, _)| name != ENV_TOKEN).collect(),
+            variables: env::vars_os().filter(|(name, _)| !is_private(name)).collect(),
         }
     }
 

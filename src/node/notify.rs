@@ -1,0 +1,138 @@
+//! What a node tells its service manager: that it loads, is ready, still works, and stops (sd_notify(3)).
+
+use std::env;
+use std::ffi::OsStr;
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::net::metrics::Metrics;
+
+/// Time between two reports, at most.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Reports within one interval of the watchdog. With two, one that is left out would already be fatal.
+const REPORTS_PER_INTERVAL: u32 = 4;
+
+/// How long a manager that reads nothing may hold up the node; then the message is dropped.
+const SEND_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Asks for another minute: a large queue loads for longer than any fixed limit.
+const LOADING: &str = "EXTEND_TIMEOUT_USEC=60000000";
+
+/// The way to the service manager. Without one it does nothing.
+#[derive(Debug)]
+pub(super) struct Notifier(Option<Arc<Link>>);
+
+#[derive(Debug)]
+struct Link {
+    socket: UnixDatagram,
+    manager: SocketAddr,
+    /// Set once the node is ready.
+    metrics: OnceLock<Arc<Metrics>>,
+}
+
+impl Notifier {
+    /// Begins to report, if the environment names a manager. One that cannot be reached does not stop the node.
+    pub(super) fn start() -> Self {
+        let name = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty());
+        let told =
+            |error| log::warn!("the service manager is told nothing: NOTIFY_SOCKET: {error}");
+        Self(name.and_then(|name| Link::open(&name).map_err(told).ok()))
+    }
+
+    /// Says that the disk is read and the port is open. It must not wait for a leader: whoever starts nodes one after the
+    /// other would never get to the second.
+    pub(super) fn ready(&self, metrics: &Arc<Metrics>) {
+        let Some(link) = &self.0 else { return };
+        link.metrics.get_or_init(|| Arc::clone(metrics));
+        link.tell("READY=1\nSTATUS=running");
+    }
+
+    /// Says that a gentle stop has begun.
+    pub(super) fn stopping(&self) {
+        self.0.iter().for_each(|link| link.tell("STOPPING=1\nSTATUS=stopping"));
+    }
+
+    /// Leaves the reason of a failed start where `systemctl status` shows it, however many restarts fill the journal.
+    pub(super) fn failed(&self, why: &str) {
+        self.0.iter().for_each(|link| link.tell(&format!("STATUS={}", why.replace('\n', " "))));
+    }
+}
+
+impl Link {
+    /// Sends the first message, and starts the thread that reports for as long as the process lives.
+    fn open(name: &OsStr) -> io::Result<Arc<Self>> {
+        let manager = match name.as_encoded_bytes().strip_prefix(b"@") {
+            Some(name) => SocketAddr::from_abstract_name(name)?,
+            None => SocketAddr::from_pathname(name)?,
+        };
+        let socket = UnixDatagram::unbound()?;
+        socket.set_write_timeout(Some(SEND_TIME_MAX))?;
+        let link = Arc::new(Self { socket, manager, metrics: OnceLock::new() });
+        link.tell(&format!("{LOADING}\nSTATUS=starting"));
+        let reporter = Arc::clone(&link);
+        std::thread::Builder::new().name("notify".into()).spawn(move || reporter.report())?;
+        Ok(link)
+    }
+
+    fn report(&self) {
+        let interval = watchdog_interval();
+        let pause = interval.map_or(PAUSE_MAX, |it| PAUSE_MAX.min(it / REPORTS_PER_INTERVAL));
+        let mut turns_seen = 0;
+        loop {
+            std::thread::sleep(pause);
+            match self.metrics.get() {
+                None => self.tell(LOADING),
+                Some(_) if interval.is_none() => return,
+                Some(metrics) => self.feed_watchdog(metrics, &mut turns_seen),
+            }
+        }
+    }
+
+    /// Vouches for the Raft thread, not for this one. It turns without a leader too, and while the disk hangs.
+    fn feed_watchdog(&self, metrics: &Metrics, turns_seen: &mut u64) {
+        let turns = metrics.turns.count();
+        if std::mem::replace(turns_seen, turns) != turns {
+            self.tell("WATCHDOG=1");
+        }
+    }
+
+    fn tell(&self, message: &str) {
+        if let Err(error) = self.socket.send_to_addr(message.as_bytes(), &self.manager) {
+            log::warn!("the service manager (NOTIFY_SOCKET) did not get {message:?}: {error}");
+        }
+    }
+}
+
+/// Returns the interval of a watchdog that is meant for this process.
+fn watchdog_interval() -> Option<Duration> {
+    let number = |name| env::var(name).ok()?.parse::<u64>().ok();
+    let is_own = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+    number("WATCHDOG_USEC").filter(|micros| is_own && *micros > 0).map(Duration::from_micros)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p3_watchdog_is_fed_only_after_a_turn() {
+        let name = format!("raftq-watchdog-{}", fastrand::u64(..));
+        let manager = SocketAddr::from_abstract_name(name).unwrap();
+        let inbox = UnixDatagram::bind_addr(&manager).unwrap();
+        inbox.set_nonblocking(true).unwrap();
+        let socket = UnixDatagram::unbound().unwrap();
+        let link = Link { socket, manager, metrics: OnceLock::new() };
+        let (metrics, mut turns_seen) = (Metrics::default(), 0);
+        for has_turned in [false, true, false, false, true, true] {
+            if has_turned {
+                metrics.turns.observe(1);
+            }
+            link.feed_watchdog(&metrics, &mut turns_seen);
+            assert_eq!(inbox.recv(&mut [0; 64]).is_ok(), has_turned);
+        }
+    }
+}
