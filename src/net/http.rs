@@ -23,6 +23,7 @@ use crate::jobs::access::Secret;
 use crate::net::auth::Caller;
 use crate::net::conn::{linger, within};
 use crate::net::http_io::{Clock, Socket};
+use crate::net::metrics_state;
 use crate::net::page::{Admitted, Request, Response, text, while_admitted};
 use crate::net::shared::{Ctx, Shared};
 use crate::types::TICK_MS;
@@ -132,7 +133,7 @@ async fn answer(
     let ended = pass.and_then(|pass| ctx.shared.auth.ended(&caller, token, pass, ctx.shared.wall));
     // Who leaves out the host writes requests by hand, and waits for the end of the connection.
     let is_by_hand = !request.headers().contains_key(HOST) && request.uri().host().is_none();
-    let mut answer = match (for_machines(&ctx.shared, &request, &admitted), &ctx.shared.site) {
+    let mut answer = match (for_machines(&ctx, &request, &admitted).await, &ctx.shared.site) {
         (Some(answer), _) => answer,
         (None, Some(site)) if !is_reserved => {
             request.extensions_mut().insert(admitted);
@@ -170,7 +171,8 @@ fn token_in(headers: &HeaderMap) -> Option<Secret> {
 }
 
 /// Answers what monitors ask. They come seldom: their connections are closed.
-fn for_machines(shared: &Shared, request: &Request, admitted: &Admitted) -> Option<Response> {
+async fn for_machines(ctx: &Ctx, request: &Request, admitted: &Admitted) -> Option<Response> {
+    let shared = &ctx.shared;
     let mut answer = match request.uri().path() {
         "/metrics" | "/healthz" | "/readyz"
             if !matches!(*request.method(), Method::GET | Method::HEAD) =>
@@ -181,7 +183,8 @@ fn for_machines(shared: &Shared, request: &Request, admitted: &Admitted) -> Opti
         }
         "/metrics" => match may_measure(shared, admitted) {
             Ok(()) => {
-                let mut page = text(StatusCode::OK, metrics(shared, true));
+                let all = metrics(shared, true) + &metrics_state::render(ctx).await;
+                let mut page = text(StatusCode::OK, all);
                 let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
                 page.headers_mut().insert(CONTENT_TYPE, kind);
                 page

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
 use crate::raft::core::{Raft, Role};
-use crate::types::Ticks;
+use crate::types::{Level, Ticks};
 use crate::wire::message::Code;
 
 /// A number that anybody may raise or set. Relaxed everywhere: the numbers are for people and
@@ -225,6 +225,8 @@ pub struct Metrics {
     pub level: Number,
     /// Bytes the queue keeps in memory, by its own count.
     pub machine_bytes: Number,
+    /// The limit on those.
+    pub machine_limit_bytes: Number,
     /// Reports refused because their attempts had been taken away, as this node has applied them.
     pub stale_reports: Number,
     /// The limit on memory with the least left, in bytes; 0 where the system tells none.
@@ -300,6 +302,7 @@ impl Metrics {
         self.crons_fired.set(machine.crons_fired());
         self.workers_live.set(counts.workers_live);
         self.machine_bytes.set(counts.resident_bytes);
+        self.machine_limit_bytes.set(machine.limits().resident_bytes_max);
         self.level.set(u64::from(machine.level().0));
     }
 
@@ -508,6 +511,16 @@ impl Metrics {
             &self.level,
         );
         page.gauge(
+            "level_max",
+            "The highest level that this program knows.",
+            &Number(u64::from(Level::NEWEST.0).into()),
+        );
+        page.gauge(
+            "machine_limit_bytes",
+            "Bytes of the queue above which submits are refused.",
+            &self.machine_limit_bytes,
+        );
+        page.gauge(
             "machine_bytes",
             "Bytes the queue keeps, by its own count.",
             &self.machine_bytes,
@@ -557,8 +570,8 @@ fn number(count: usize) -> u64 {
 
 /// A page of Prometheus text on its way.
 #[derive(Debug, Default)]
-struct Page {
-    text: String,
+pub(super) struct Page {
+    pub(super) text: String,
 }
 
 impl Page {
@@ -577,6 +590,25 @@ impl Page {
     fn gauge(&mut self, name: &str, help: &str, number: &Number) {
         self.head(name, help, "gauge");
         self.line(format_args!("raftq_{name} {}", number.value()));
+    }
+
+    pub(super) fn flag(&mut self, name: &str, help: &str, is_set: bool) {
+        self.head(name, help, "gauge");
+        self.line(format_args!("raftq_{name} {}", u8::from(is_set)));
+    }
+
+    /// Writes a gauge with one label, whose values need no escaping.
+    pub(super) fn gauges(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        rows: impl Iterator<Item = (impl std::fmt::Display, u64)>,
+    ) {
+        self.head(name, help, "gauge");
+        for (value, number) in rows {
+            self.line(format_args!("raftq_{name}{{{label}=\"{value}\"}} {number}"));
+        }
     }
 
     fn counter(&mut self, name: &str, help: &str, number: &Number) {

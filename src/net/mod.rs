@@ -35,6 +35,7 @@ pub mod listener;
 pub mod local_socket;
 pub mod meeting;
 pub mod metrics;
+mod metrics_state;
 pub mod output;
 pub mod page;
 pub mod peer_user;
