@@ -1,0 +1,159 @@
+# Alert rules for Prometheus. Scrape each cluster as one job, whose name begins with raftq.
+groups:
+  - name: raftq
+    rules:
+      - alert: RaftqNoLeader
+        expr: raftq_leader_id == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader."
+          description: Start or reconnect a majority of the nodes.
+
+      - alert: RaftqNotScraped
+        expr: up{job=~"raftq.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} gives no metrics."
+          description: See whether it runs, and whether the token of Prometheus is still valid.
+
+      - alert: RaftqClusterDown
+        expr: max by (job) (up{job=~"raftq.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} gives metrics."
+          description: No other alert can fire meanwhile. See systemctl status raftq.
+
+      - alert: RaftqMemberDown
+        expr: max by (job, member) (raftq_member_alive) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader does not hear node {{ $labels.member }}."
+          description: Start it, replace it, or remove it from the cluster.
+
+      - alert: RaftqMemberBehind
+        expr: max by (job, member) (raftq_member_lag_entries and raftq_member_alive == 1) > 10000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.member }} does not catch up."
+          description: Look at its disk and its network.
+
+      - alert: RaftqNoFailureTolerated
+        expr: min by (job) (raftq_failures_tolerated and raftq_role == 2 and raftq_voters > 1) == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "One more lost node stops {{ $labels.job }}."
+          description: Restart nothing. Bring back the missing voters, or add one.
+
+      - alert: RaftqNotReady
+        expr: raftq_ready == 0 and raftq_leader_id > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a leader and still cannot serve."
+          description: raftq cluster ready says whether it heals or catches up.
+
+      - alert: RaftqFrequentElections
+        expr: max by (job) (raftq_term) - max by (job) (raftq_term offset 1h) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} had more than 3 elections within an hour."
+          description: Unless nodes were restarted, look for a slow disk, a full CPU or lost packets.
+
+      - alert: RaftqSlowDisk
+        expr: histogram_quantile(0.99, rate(raftq_sync_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1% of the syncs of {{ $labels.instance }} take over 100 ms."
+          description: Submits wait for them. Give the node a faster disk, or one of its own.
+
+      - alert: RaftqDigestsDiffer
+        expr: max by (job) (max_over_time(raftq_digests_differ[15m])) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes of {{ $labels.job }} have made different states of the same log."
+          description: This is a bug or bad hardware. Keep the data directories, and report it.
+
+      - alert: RaftqNearLimit
+        expr: max by (job) (raftq_machine_bytes / raftq_machine_limit_bytes) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The jobs of {{ $labels.job }} take over 80% of --resident-max."
+          description: At 100% submits are refused. Add workers, or cancel jobs.
+
+      - alert: RaftqMemoryShort
+        expr: raftq_memory_is_short == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Submits are refused because {{ $labels.instance }} is short of memory."
+          description: Give it more, or let the queue drain.
+
+      - alert: RaftqDiskShort
+        expr: raftq_disk_is_short == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Submits are refused because {{ $labels.instance }} is short of disk."
+          description: Make room, but delete nothing in its data directory.
+
+      - alert: RaftqCertificateExpires
+        expr: (raftq_certificate_expires_seconds > 0) - time() < 21 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends within 21 days."
+          description: See raftq cert renew --help.
+
+      - alert: RaftqBackupOld
+        expr: time() - (raftq_backup_last_success_seconds > 0) > 3 * (raftq_backup_period_seconds > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.instance }} is more than three periods old."
+          description: Its log says what fails.
+
+      - alert: RaftqBackupMissing
+        expr: raftq_backup_last_success_seconds == 0 and raftq_backup_period_seconds > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a backup timetable and no backup."
+          description: Its log says what fails.
+
+      - alert: RaftqQueueWaits
+        expr: max by (job, queue) (raftq_queue_wait_seconds) > 900
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of the queue {{ $labels.queue }} wait for over 15 minutes."
+          description: raftq why ID says what for.
+
+      - alert: RaftqJobsFail
+        expr: min by (job) (raftq_jobs{status="failed"} - raftq_jobs{status="failed"} offset 15m) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of {{ $labels.job }} keep failing."
+          description: See raftq dead list.
+
+      - alert: RaftqFailedJobsDropped
+        expr: min by (job) (raftq_dead_dropped_total - raftq_dead_dropped_total offset 1h) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has forgotten failed jobs, by age or for room."
+          description: Retry or purge those that are left. See raftq dead list.
+
+      - alert: RaftqUpgradeUnfinished
+        expr: max by (job) (raftq_level_max) > max by (job) (raftq_level)
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has run below the level of its newest program for a day."
+          description: raftq cluster level says what it waits for.

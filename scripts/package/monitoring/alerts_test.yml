@@ -1,0 +1,236 @@
+# For promtool test rules. Each alert fires for the cluster raftq-bad, and not for raftq-good, which comes close.
+rule_files: [alerts.yml]
+tests:
+  - name: RaftqNoLeader
+    interval: 1m
+    input_series:
+      - {series: 'raftq_leader_id{job="raftq-bad"}', values: 1 0x9}
+      - {series: 'raftq_leader_id{job="raftq-good"}', values: 1 1 1 0 2}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqNoLeader",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqNotScraped
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftq-bad"}', values: 0x9}
+      - {series: 'up{job="raftq-good"}', values: 1 1 1 0x6}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqNotScraped",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqClusterDown
+    interval: 1m
+    input_series:
+      - {series: 'up{job="raftq-bad"}', values: 0x9}
+      - {series: 'up{job="raftq-bad",instance="b"}', values: 0x9}
+      - {series: 'up{job="raftq-good"}', values: 0x9}
+      - {series: 'up{job="raftq-good",instance="b"}', values: 1x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqClusterDown",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqMemberDown
+    interval: 1m
+    input_series:
+      - {series: 'raftq_member_alive{job="raftq-bad",member="3"}', values: 0x2 stale}
+      - {series: 'raftq_member_alive{job="raftq-bad",instance="b",member="3"}', values: _x3 0x6}
+      - {series: 'raftq_member_alive{job="raftq-good",member="3"}', values: 0x2 stale}
+      - {series: 'raftq_member_alive{job="raftq-good",instance="b",member="3"}', values: _x3 0 1x5}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqMemberDown",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqMemberBehind
+    interval: 1m
+    input_series:
+      - {series: 'raftq_member_lag_entries{job="raftq-bad"}', values: 20000x20}
+      - {series: 'raftq_member_alive{job="raftq-bad"}', values: 1x20}
+      - {series: 'raftq_member_lag_entries{job="raftq-good"}', values: 20000x20}
+      - {series: 'raftq_member_alive{job="raftq-good"}', values: 0x20}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqMemberBehind",alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqNoFailureTolerated
+    interval: 1m
+    input_series:
+      - {series: 'raftq_failures_tolerated{job="raftq-bad"}', values: 0x9}
+      - {series: 'raftq_role{job="raftq-bad"}', values: 2x9}
+      - {series: 'raftq_voters{job="raftq-bad"}', values: 3x9}
+      - {series: 'raftq_failures_tolerated{job="raftq-bad",instance="b"}', values: 0x9}
+      - {series: 'raftq_role{job="raftq-bad",instance="b"}', values: 0x9}
+      - {series: 'raftq_voters{job="raftq-bad",instance="b"}', values: 3x9}
+      - {series: 'raftq_failures_tolerated{job="raftq-good"}', values: 0x9}
+      - {series: 'raftq_role{job="raftq-good"}', values: 2x9}
+      - {series: 'raftq_voters{job="raftq-good"}', values: 1x9}
+      - {series: 'raftq_failures_tolerated{job="raftq-good",instance="b"}', values: 0x9}
+      - {series: 'raftq_role{job="raftq-good",instance="b"}', values: 0x9}
+      - {series: 'raftq_voters{job="raftq-good",instance="b"}', values: 3x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqNoFailureTolerated",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqNotReady
+    interval: 1m
+    input_series:
+      - {series: 'raftq_ready{job="raftq-bad"}', values: 0x20}
+      - {series: 'raftq_leader_id{job="raftq-bad"}', values: 1x20}
+      - {series: 'raftq_ready{job="raftq-good"}', values: 0x9 1x10}
+      - {series: 'raftq_leader_id{job="raftq-good"}', values: 1x20}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqNotReady",alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqFrequentElections
+    interval: 1m
+    input_series:
+      - {series: 'raftq_term{job="raftq-bad"}', values: 5x60 9x10}
+      - {series: 'raftq_term{job="raftq-bad",instance="b"}', values: 5x60 9x10}
+      - {series: 'raftq_term{job="raftq-good"}', values: 5x60 8x10}
+      - {series: 'raftq_term{job="raftq-good",instance="b"}', values: _x60 0 8x10}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqFrequentElections",alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqSlowDisk
+    interval: 1m
+    input_series:
+      - {series: 'raftq_sync_seconds_bucket{job="raftq-bad",le="0.100000"}', values: 0+950x20}
+      - {series: 'raftq_sync_seconds_bucket{job="raftq-bad",le="1.000000"}', values: 0+1000x20}
+      - {series: 'raftq_sync_seconds_bucket{job="raftq-bad",le="+Inf"}', values: 0+1000x20}
+      - {series: 'raftq_sync_seconds_bucket{job="raftq-good",le="0.100000"}', values: 0+999x20}
+      - {series: 'raftq_sync_seconds_bucket{job="raftq-good",le="1.000000"}', values: 0+1000x20}
+      - {series: 'raftq_sync_seconds_bucket{job="raftq-good",le="+Inf"}', values: 0+1000x20}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqSlowDisk",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqDigestsDiffer
+    interval: 1m
+    input_series:
+      - {series: 'raftq_digests_differ{job="raftq-bad"}', values: 0 1 0 0}
+      - {series: 'raftq_digests_differ{job="raftq-good"}', values: 0x3}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqDigestsDiffer",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqNearLimit
+    interval: 1m
+    input_series:
+      - {series: 'raftq_machine_bytes{job="raftq-bad"}', values: 81x9}
+      - {series: 'raftq_machine_limit_bytes{job="raftq-bad"}', values: 100x9}
+      - {series: 'raftq_machine_bytes{job="raftq-good"}', values: 79x9}
+      - {series: 'raftq_machine_limit_bytes{job="raftq-good"}', values: 100x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqNearLimit",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqMemoryShort
+    interval: 1m
+    input_series:
+      - {series: 'raftq_memory_is_short{job="raftq-bad"}', values: 1x3}
+      - {series: 'raftq_memory_is_short{job="raftq-good"}', values: 0 0 0 1}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqMemoryShort",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqDiskShort
+    interval: 1m
+    input_series:
+      - {series: 'raftq_disk_is_short{job="raftq-bad"}', values: 1x3}
+      - {series: 'raftq_disk_is_short{job="raftq-good"}', values: 0 0 0 1}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqDiskShort",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqCertificateExpires
+    interval: 1m
+    input_series:
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad"}', values: 1728000x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="b"}', values: 0x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-good"}', values: 1900800x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="b"}', values: 0x1}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqCertificateExpires",alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqBackupOld
+    interval: 1m
+    input_series:
+      - {series: 'raftq_backup_last_success_seconds{job="raftq-bad"}', values: 1x40}
+      - {series: 'raftq_backup_period_seconds{job="raftq-bad"}', values: 600x40}
+      - {series: 'raftq_backup_last_success_seconds{job="raftq-good"}', values: 1x19 1200x20}
+      - {series: 'raftq_backup_period_seconds{job="raftq-good"}', values: 600x40}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqBackupOld",alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqBackupMissing
+    interval: 1m
+    input_series:
+      - {series: 'raftq_backup_last_success_seconds{job="raftq-bad"}', values: 0x70}
+      - {series: 'raftq_backup_period_seconds{job="raftq-bad"}', values: 600x70}
+      - {series: 'raftq_backup_last_success_seconds{job="raftq-good"}', values: 0x70}
+      - {series: 'raftq_backup_period_seconds{job="raftq-good"}', values: 0x70}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqBackupMissing",alertstate="firing"})
+        eval_time: 61m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqQueueWaits
+    interval: 1m
+    input_series:
+      - {series: 'raftq_queue_wait_seconds{job="raftq-bad",queue="mail"}', values: 0+60x40}
+      - {series: 'raftq_queue_wait_seconds{job="raftq-good",queue="mail"}', values: 0x33 9000x3}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqQueueWaits",alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqJobsFail
+    interval: 1m
+    input_series:
+      - {series: 'raftq_jobs{job="raftq-bad",status="failed"}', values: 0+1x60}
+      - {series: 'raftq_jobs{job="raftq-good",status="failed"}', values: 5x40 6x20}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqJobsFail",alertstate="firing"})
+        eval_time: 50m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqFailedJobsDropped
+    interval: 1m
+    input_series:
+      - {series: 'raftq_dead_dropped_total{job="raftq-bad"}', values: 2x60 3x9}
+      - {series: 'raftq_dead_dropped_total{job="raftq-good"}', values: 2x60 0 2x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqFailedJobsDropped",alertstate="firing"})
+        eval_time: 65m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqUpgradeUnfinished
+    interval: 1m
+    input_series:
+      - {series: 'raftq_level_max{job="raftq-bad"}', values: 6x1450}
+      - {series: 'raftq_level{job="raftq-bad"}', values: 5x1450}
+      - {series: 'raftq_level_max{job="raftq-good"}', values: 6x1450}
+      - {series: 'raftq_level{job="raftq-good"}', values: 5x1400 6x50}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqUpgradeUnfinished",alertstate="firing"})
+        eval_time: 1445m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
