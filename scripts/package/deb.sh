@@ -1,0 +1,86 @@
+#!/usr/bin/env bash
+# Builds the Debian package, and prints its path.
+#
+#   deb.sh [--program FILE] [--version VERSION] [--out DIR]
+#
+# Without --program it builds one, with the profile dist. The version is the program's, with the time of the last commit;
+# the package goes to target/package. Needs dpkg-dev and binutils, and no root. DEBFULLNAME and DEBEMAIL name its maintainer.
+set -euo pipefail
+umask 022
+here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+repo=${here%/scripts/package}
+target=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}")
+
+usage() { sed -n '2,7s/^# \?//p' "$here/deb.sh"; }
+die() { echo "deb.sh: $*" >&2; exit 2; }
+
+program='' version='' out=$target/package
+while [ $# -gt 0 ]; do
+    case $1:${2:+value} in
+        --program:value) program=$2 ;;
+        --version:value) version=$2 ;;
+        --out:value) out=$2 ;;
+        -h:* | --help:*) usage; exit 0 ;;
+        *) usage >&2; exit 2 ;;
+    esac
+    shift 2
+done
+command -v dpkg-shlibdeps >/dev/null || die "dpkg-shlibdeps is missing: apt-get install dpkg-dev"
+if [ -z "$program" ]; then
+    cargo build --locked --profile dist --bin raftq --manifest-path "$repo/Cargo.toml" --target-dir "$target"
+    program=$target/dist/raftq
+fi
+program=$(realpath -m "$program")
+"$program" config --help >/dev/null 2>&1 || die "$program is no raftq of this source that runs here: leave out --program"
+
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$repo" log -1 --format=%ct 2>/dev/null || date +%s)}
+export SOURCE_DATE_EPOCH
+version=${version:-$("$program" --version | cut -d' ' -f2)+$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M%S)}
+mkdir -p "$out"
+package=$(realpath "$out")/raftq_${version}_$(dpkg --print-architecture).deb
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+# dpkg-shlibdeps expects the layout of a source package.
+mkdir -p "$work/debian/raftq"
+touch "$work/debian/control"
+cd "$work/debian/raftq"
+
+put() { install -D -m 644 -t "$@"; } # DIRECTORY FILE...
+completions() { "$program" completions "$1" | install -D -m 644 /dev/stdin "usr/share/$2"; }
+
+install -D -s "$program" usr/bin/raftq
+put lib/systemd/system "$here"/*.service
+put etc/raftq "$here"/debian/*.toml
+put usr/share/raftq "$here"/monitoring/{alerts.yml,dashboard.json} "$repo/scripts/raftq.py"
+put usr/share/doc/raftq "$repo"/{README,wire-spec}.md
+put usr/share/doc/raftq/docs "$repo"/docs/*.{md,png}
+gzip -9n <"$repo/CHANGELOG.md" >usr/share/doc/raftq/changelog.gz
+printf 'Apache 2.0 (/usr/share/common-licenses/Apache-2.0) or, at your choice:\n\n' |
+    cat - "$repo/LICENSE-MIT" >usr/share/doc/raftq/copyright
+"$program" man usr/share/man/man1
+gzip -9n usr/share/man/man1/*.1
+completions bash bash-completion/completions/raftq
+completions zsh zsh/vendor-completions/_raftq
+completions fish fish/vendor_completions.d/raftq.fish
+
+install -D -t DEBIAN "$here"/debian/{postinst,prerm,postrm}
+printf '/%s\n' etc/raftq/* >DEBIAN/conffiles
+find lib usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums
+libraries=$(cd "$work" && dpkg-shlibdeps -O debian/raftq/usr/bin/raftq | sed -n 's/^shlibs:Depends=/, /p')
+# procps has the /bin/kill of the unit's reload.
+cat >DEBIAN/control <<END
+Package: raftq
+Version: $version
+Architecture: $(dpkg --print-architecture)
+Maintainer: ${DEBFULLNAME:-raftq maintainers} <${DEBEMAIL:-raftq@example.invalid}>
+Installed-Size: $(du -sk --apparent-size . | cut -f1)
+Depends: adduser, procps$libraries
+Section: admin
+Priority: optional
+Description: replicated job queue in one binary
+ Submit a command, and a node of a small cluster runs it; submit a payload, and
+ one of your own workers gets it. Jobs survive the loss of a machine.
+END
+dpkg-deb --root-owner-group -Zgzip -z6 --build . "$package" >/dev/null
+echo "$package"
