@@ -1,0 +1,381 @@
+//! The program as a service: config files, notifications, signals, manual pages, metrics. P1 to P11 are the rules in
+//! docs/service.md; those about units and manifests are tested in scripts/package/checks.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    unreachable_pub,
+    reason = "a test may fail by it, and waits in real time; its module is no library"
+)]
+
+#[expect(dead_code, reason = "shared with the other tests of real clusters")]
+mod harness;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use clap::CommandFactory;
+use raftq::cli::args::Cli;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use harness::{Cluster, PATIENCE, scratch, until};
+
+/// Metrics of members and backups, which this tree does not have yet.
+const KNOWN_ELSEWHERE: [&str; 5] = [
+    "raftq_voters",
+    "raftq_learners",
+    "raftq_failures_tolerated",
+    "raftq_backup_last_success_seconds",
+    "raftq_backup_period_seconds",
+];
+
+/// Four lines that make a node. None is started with them.
+const NODE: &str = "id = 1\nlisten = '127.0.0.1:1'\npeers = ['1=127.0.0.1:1']\ndata = 'dätä'\n";
+
+/// A directory with the config file `f.toml`.
+struct Folder(PathBuf);
+
+impl Folder {
+    fn with(config: impl AsRef<[u8]>) -> Self {
+        let dir = scratch("service");
+        fs::write(dir.join("f.toml"), config).unwrap();
+        Self(dir)
+    }
+
+    fn raftq(&self, line: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        command.args(line.split(' ')).current_dir(&self.0);
+        command.env("XDG_CONFIG_HOME", &self.0).env_remove("RAFTQ_ADDRS");
+        command
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.0).ok();
+    }
+}
+
+/// A process that ends with the test.
+struct Running(Child);
+
+impl Running {
+    fn start(command: &mut Command) -> Self {
+        Self(command.stderr(Stdio::null()).spawn().unwrap())
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.kill().and_then(|()| self.0.wait()).ok();
+    }
+}
+
+/// The socket of a service manager.
+struct Manager {
+    socket: UnixDatagram,
+    name: String,
+}
+
+impl Manager {
+    fn new() -> Self {
+        let name = format!("raftq-manager-{}", fastrand::u64(..));
+        let socket =
+            UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self { socket, name: format!("@{name}") }
+    }
+
+    fn start(&self, node: &mut Command) -> Running {
+        Running::start(node.env("NOTIFY_SOCKET", &self.name).env("WATCHDOG_USEC", "400000"))
+    }
+
+    fn next(&self) -> String {
+        let mut bytes = [0; 4096];
+        let count = self.socket.recv(&mut bytes).unwrap();
+        String::from_utf8_lossy(&bytes[..count]).into_owned()
+    }
+
+    fn hears(&self, start: &str) -> String {
+        until(start, || Some(self.next()).filter(|message| message.starts_with(start)))
+    }
+}
+
+/// Returns stdout of a command that must succeed, or stderr of one that must end with another code.
+fn ends(code: i32, command: &mut Command) -> String {
+    let done = command.output().unwrap();
+    assert_eq!(done.status.code(), Some(code), "{command:?}: {done:?}");
+    String::from_utf8(if code == 0 { done.stdout } else { done.stderr }).unwrap()
+}
+
+/// Reads `config show --json`: the source and the values of each key.
+fn shown(command: &mut Command) -> BTreeMap<String, Value> {
+    let row = |line| {
+        let row: Value = serde_json::from_str(line).unwrap();
+        (row["key"].as_str().unwrap().to_owned(), json!([row["source"], row["values"]]))
+    };
+    let text = ends(0, command);
+    text.lines().map(row).collect()
+}
+
+fn stopped(count: usize) -> Cluster {
+    let mut cluster = Cluster::start("service", count, &[]);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster
+}
+
+fn scrape(cluster: &Cluster, id: usize) -> String {
+    cluster.text(id, "GET /metrics HTTP/1.0\r\n\r\n")
+}
+
+fn metric(cluster: &Cluster, id: usize, series: &str) -> Option<u64> {
+    scrape(cluster, id).lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+}
+
+#[test]
+fn flag_wins_over_environment_over_file_over_default() {
+    let folder = Folder::with(format!(
+        "{NODE}command-dir = '/file'\ncommand-path = '/file'\nslots = 1_0\ntag = ['a', 'b']\n\
+         inherit-env = true\ninsecure = false\nopen-metrics = true\ncommand-env = ['KEY=secret', 'TZ']"
+    ));
+    let mut show =
+        folder.raftq("config show --json f.toml -- --command-dir /flag --tag c --clean-env");
+    let shown = shown(show.env("RAFTQ_COMMAND_DIR", "/env").env("RAFTQ_COMMAND_PATH", "/env"));
+    assert_eq!(shown["command-dir"], json!(["flag", ["/flag"]]));
+    assert_eq!(shown["command-path"], json!(["environment", ["/env"]]));
+    assert_eq!(shown["slots"], json!(["file", ["10"]]));
+    assert_eq!(shown["grace"], json!(["default", ["10s"]]));
+    assert_eq!(shown["tag"], json!(["flag", ["c"]]), "a list is replaced whole");
+    assert_eq!(shown["inherit-env"], json!(["default", ["false"]]), "its opposite is given");
+    assert_eq!(shown["insecure"], json!(["file", ["false"]]));
+    assert_eq!(shown["open-metrics"], json!(["file", ["true"]]));
+    assert_eq!(shown["command-env"], json!(["file", ["KEY=(hidden)", "TZ"]]));
+}
+
+#[test]
+fn p11_mistakes_are_told_with_their_line_and_nothing_starts() {
+    for (line, told) in [
+        ("slotz = 2", "the nearest is `slots`"),
+        ("data_dir = 'x'", "the nearest is `data`"),
+        ("config = 'f.toml'", "unknown key"),
+        ("timeout = '1s'", "unknown key"),
+        ("[node]\nslots = 2", "no sections"),
+        ("grace = 30s", "The file is TOML"),
+        ("grace = 'soon'", "invalid value \"soon\""),
+        ("slots = -1", "invalid value \"-1\""),
+        ("slots = 1.5", "whole number"),
+        ("tls = ['a', 'b']", "not a list"),
+        ("insecure = 'false'", "true or false"),
+        ("id = 2", "duplicate"),
+        ("log_keep = '2MiB'", "already set in line 5"),
+    ] {
+        let folder = Folder::with(format!("{NODE}log-keep = '1MiB'\n{line}\n"));
+        for verb in ["config check f.toml", "node --config f.toml"] {
+            let text = ends(2, &mut folder.raftq(verb));
+            assert!(text.contains("f.toml, line 6") && text.contains(told), "{line}: {text}");
+        }
+    }
+}
+
+#[test]
+fn p11_check_finds_what_a_start_would_and_changes_nothing() {
+    for (config, told) in [
+        (NODE.replace("data =", "# data ="), "--data"),
+        (NODE.replace("listen = '127.0.0.1", "listen = '0.0.0.0"), "--tls"),
+        (format!("{NODE}tls = 'nowhere'"), "nowhere/ca.crt"),
+        (format!("{NODE}clean-env = true\ninherit-env = true"), "cannot be used with"),
+        ("queue = 'q'\nexec = ['./missing']".into(), "./missing"),
+    ] {
+        let text = ends(2, &mut Folder::with(config).raftq("config check f.toml"));
+        assert!(text.contains(told), "{text}");
+    }
+    let folder = Folder::with(NODE);
+    assert!(ends(0, &mut folder.raftq("config check --config f.toml")).contains("valid"));
+    assert!(ends(2, &mut folder.raftq("node --config g.toml")).contains("g.toml"));
+    assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
+}
+
+#[test]
+fn ticket_in_a_file_is_neither_spent_nor_shown() {
+    let folder = Folder::with("");
+    ends(0, &mut folder.raftq("cert init --peers 1=127.0.0.1:1,2=127.0.0.1:2 tls"));
+    let ticket = ends(0, &mut folder.raftq("cluster invite 2 --tls tls"));
+    let folder = Folder::with(format!("join = '{}'\ndata = 'data'", ticket.trim()));
+    ends(0, &mut folder.raftq("config check f.toml"));
+    assert!(!ends(0, &mut folder.raftq("config show f.toml")).contains(ticket.trim()));
+    let before = format!("node --join {} --config g.toml", ticket.trim());
+    assert!(ends(2, &mut folder.raftq(&before)).contains("g.toml: the config file cannot be read"));
+    assert_eq!(fs::read_dir(&folder.0).unwrap().count(), 1);
+}
+
+#[test]
+fn file_means_the_same_however_it_was_saved() {
+    let plain = format!("{NODE}log-keep = '3MiB'\n");
+    let windows = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
+    let show = |bytes: &[u8]| ends(0, &mut Folder::with(bytes).raftq("config show f.toml"));
+    let expected = show(plain.as_bytes());
+    assert!(expected.contains("dätä") && expected.contains("file, line 5"), "{expected}");
+    for bytes in [
+        windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        plain.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        plain.replace("log-keep", "log_keep").into_bytes(),
+        windows.into_bytes(),
+    ] {
+        assert_eq!(show(&bytes), expected);
+    }
+}
+
+#[test]
+fn node_and_worker_run_from_files() {
+    let cluster = stopped(1);
+    let addr = cluster.addr(1);
+    let node = Folder::with(NODE.replace("127.0.0.1:1", addr) + "slots = 0\ncommand-env = 'A=b c'");
+    let _node = Running::start(&mut node.raftq("--timeout 5s node --config=f.toml --slots 2"));
+    cluster.wait_whole();
+    assert_eq!(cluster.ok(&["submit", "--wait", "--", "printenv", "A"]).trim(), "b c");
+    let echoed = cluster.ok(&["submit", "--wait", "--", "echo", "node", "--config", "x"]);
+    assert_eq!(echoed.trim(), "node --config x");
+
+    let file = Folder::with(format!(
+        "exec = ['echo', '--slots', '--', 'a b']\naddrs = ['{addr}']\nqueue = ['q']"
+    ));
+    for (line, queue, output) in [
+        ("worker --config f.toml --slots 2", "q", "--slots -- a b"),
+        ("worker --queue r --config f.toml --exec echo --config x", "r", "--config x"),
+        (&format!("--addrs {addr} worker --config f.toml --queue s"), "s", "--slots -- a b"),
+    ] {
+        let _worker = Running::start(&mut file.raftq(line));
+        let printed = cluster.ok(&["submit", "--wait", "--queue", queue, "--payload", "x"]);
+        assert_eq!(printed.trim(), output);
+    }
+}
+
+#[test]
+fn p2_p3_node_without_a_leader_is_ready_healthy_and_feeds_the_watchdog() {
+    let (cluster, manager) = (stopped(3), Manager::new());
+    let health = || cluster.raftq(&["--addrs", cluster.addr(1), "health"]).status.code();
+    let mut node = manager.start(&mut cluster.node_command(1));
+    manager.hears("READY=1");
+    assert_eq!(metric(&cluster, 1, "raftq_ready"), Some(0), "the port is open, and nobody leads");
+    manager.hears("WATCHDOG=1");
+    manager.hears("WATCHDOG=1");
+    assert_eq!(health(), Some(0));
+    kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
+    manager.hears("STOPPING=1");
+    drop(manager);
+    assert_eq!(node.0.wait().unwrap().code(), Some(0));
+    assert_eq!(health(), Some(1));
+}
+
+#[test]
+fn p2_p4_slow_start_asks_for_time_and_a_failed_one_says_why() {
+    let (folder, manager) = (Folder::with(NODE), Manager::new());
+    // Reading a pipe takes as long as the test wants.
+    let slow = folder.0.join("ca.crt");
+    ends(0, Command::new("mkfifo").arg(&slow));
+    let mut node = manager.start(&mut folder.raftq("node --config f.toml --tls ."));
+    for _ in 0..3 {
+        assert!(manager.next().starts_with("EXTEND_TIMEOUT_USEC="));
+    }
+    fs::write(slow, "").unwrap();
+    assert!(manager.hears("STATUS=").contains("node.crt"));
+    assert_eq!(node.0.wait().unwrap().code(), Some(1));
+}
+
+#[test]
+fn p6_commands_inherit_neither_the_manager_nor_the_token() {
+    let cluster = stopped(1);
+    let private =
+        ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE"];
+    let nowhere = cluster.dir().join("nowhere");
+    let mut node = cluster.node_command(1);
+    node.arg("--inherit-env").env("KEPT", "1").envs(private.map(|name| (name, &nowhere)));
+    let _node = Running::start(&mut node);
+    cluster.wait_whole();
+    let line =
+        [&["submit", "--wait", "--", "sh", "-c", "printenv \"$@\"; :", "sh", "KEPT"], &private[..]];
+    assert_eq!(cluster.ok(&line.concat()).trim(), "1");
+}
+
+#[test]
+fn sighup_ends_no_node_and_cuts_no_stop_short() {
+    for start in [Cluster::start, Cluster::start_encrypted] {
+        let mut cluster = start("service", 1, &["--grace", "60s"]);
+        cluster.signal(1, "HUP");
+        until("the reload", || cluster.log(1).contains("SIGHUP").then_some(()));
+        cluster.ok(&["health"]);
+        let dir = cluster.dir().to_owned();
+        let script = "cd \"$0\"; echo >>ran; until [ -e open ]; do sleep 0.05; done; touch ended";
+        cluster.ok(&["submit", "--", "sh", "-c", script, dir.to_str().unwrap()]);
+        until("the command", || dir.join("ran").exists().then_some(()));
+        cluster.signal(1, "TERM");
+        until("the stop", || cluster.log(1).contains("ending gently").then_some(()));
+        cluster.signal(1, "HUP");
+        fs::write(dir.join("open"), "").unwrap();
+        assert_eq!(cluster.wait_end(1), Some(0));
+        assert!(dir.join("ended").exists());
+    }
+}
+
+#[test]
+fn every_public_verb_has_a_page_and_is_completed() {
+    let folder = Folder::with("");
+    ends(0, &mut folder.raftq("man pages"));
+    fs::write(folder.0.join("bash"), ends(0, &mut folder.raftq("completions bash"))).unwrap();
+    let tab = ". ./bash; COMP_WORDS=(raftq ''); COMP_CWORD=1; _raftq raftq '' raftq; echo ${COMPREPLY[*]}";
+    let offered = ends(0, Command::new("bash").args(["-c", tab]).current_dir(&folder.0));
+    for verb in Cli::command().get_subcommands() {
+        let (name, is_public) = (verb.get_name(), !verb.is_hide_set());
+        assert_eq!(folder.0.join(format!("pages/raftq-{name}.1")).exists(), is_public, "{name}");
+        assert_eq!(offered.split_whitespace().any(|word| word == name), is_public, "{name}");
+    }
+    let page = |name: &str| fs::read_to_string(folder.0.join("pages").join(name)).unwrap();
+    assert!(page("raftq.1").contains("A replicated job queue"));
+    assert!(page("raftq-node.1").contains(r"\-\-config"));
+}
+
+#[test]
+fn every_metric_of_alerts_and_dashboard_exists() {
+    let cluster = Cluster::start("service", 1, &[]);
+    cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
+    let page = until("queues", || Some(scrape(&cluster, 1)).filter(|page| page.contains("mail")));
+    let served = page.lines().filter_map(|line| line.split([' ', '{']).next());
+    let served: BTreeSet<&str> = served.chain(KNOWN_ELSEWHERE).collect();
+    for text in [
+        include_str!("../scripts/package/monitoring/alerts.yml"),
+        include_str!("../scripts/package/monitoring/dashboard.json"),
+    ] {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let named: BTreeSet<&str> = words.filter(|word| word.starts_with("raftq_")).collect();
+        assert!(named.len() > 10, "{named:?}");
+        assert_eq!(&named - &served, BTreeSet::new());
+    }
+}
+
+#[test]
+fn leader_measures_members_and_queues() {
+    let mut cluster = Cluster::start("service", 3, &["--slots", "0"]);
+    let lost = cluster.leader() % 3 + 1;
+    cluster.kill(lost);
+    cluster.ok(&["submit", "--queue", "late", "--in", "3s", "--payload", "x"]);
+    cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
+    let value = |series: &str| until(series, || metric(&cluster, cluster.leader(), series));
+    let waited = |queue| value(&format!("raftq_queue_wait_seconds{{queue=\"{queue}\"}}"));
+    let late = until("the end of the delay", || Some(waited("late")).filter(|it| *it > 0));
+    assert!(waited("mail") > late, "a delay is no waiting");
+    assert_eq!(value("raftq_queue_pending{queue=\"mail\"}"), 1);
+    for id in cluster.ids() {
+        let alive = format!("raftq_member_alive{{member=\"{id}\"}}");
+        until(&alive, || (value(&alive) == u64::from(id != lost)).then_some(()));
+    }
+    assert!(value(&format!("raftq_member_lag_entries{{member=\"{lost}\"}}")) >= 2);
+    assert_eq!(value("raftq_digests_differ"), 0);
+    assert_eq!(value("raftq_machine_limit_bytes"), 4 << 30);
+}
