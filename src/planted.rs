@@ -63,6 +63,8 @@ pub enum Bug {
     BelowLevel,
     /// The level rises though a node cannot follow.
     LevelUnasked,
+    /// A restore jumps a fixed distance from its backup, and so falls below the fences of an earlier restore.
+    RestoreFencesFall,
     /// A command that its guard has ended is reported by the exit code of its shell, with the output that it had by then.
     OutputCutOff,
     /// Every job that ran when a guard was lost uses up an attempt.
@@ -73,7 +75,7 @@ pub enum Bug {
 
 impl Bug {
     /// All of them, in order.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -100,6 +102,7 @@ impl Bug {
         Self::FoundUnasked,
         Self::BelowLevel,
         Self::LevelUnasked,
+        Self::RestoreFencesFall,
         Self::OutputCutOff,
         Self::NeighbourBlamed,
         Self::CommandWithoutLease,
@@ -135,6 +138,7 @@ impl Bug {
             Self::FoundUnasked => "found-unasked",
             Self::BelowLevel => "below-level",
             Self::LevelUnasked => "level-unasked",
+            Self::RestoreFencesFall => "restore-fences-fall",
             Self::OutputCutOff => "output-cut-off",
             Self::NeighbourBlamed => "neighbour-blamed",
             Self::CommandWithoutLease => "command-without-lease",

@@ -6,6 +6,7 @@
 //! the counts and the digest. Indexes, counts and hashes are not written: restoring builds them anew
 //! through the very code that keeps them, and the digest says whether all of it came out the same.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,7 @@ use crate::queue::machine::Machine;
 use crate::queue::queues::Rules;
 use crate::queue::registry::Worker;
 use crate::queue::resident::{self, Job};
-use crate::queue::stored::{InRecord, Kept, Whole};
+use crate::queue::stored::{InRecord, Kept, Pinned, Whole};
 use crate::types::{
     ASSIGNMENTS_PER_ENTRY_MAX, Fence, Incarnation, Index, JobId, Level, Millis, QueueName,
     UniqueKey, WorkerId,
@@ -319,6 +320,24 @@ impl Part {
 }
 
 impl Machine {
+    /// Holds open the files that its large payloads lie in. An image that is read slowly needs that: the node may forget a job
+    /// meanwhile, and release the log that has its payload.
+    #[must_use]
+    pub fn pin_payloads(&self) -> Vec<Pinned> {
+        if self.stored_bytes() == 0 {
+            return Vec::new();
+        }
+        let mut shelves = BTreeMap::new();
+        for job in self.jobs.values() {
+            if let Kept::Stored(body) = &job.body
+                && let Some(shelf) = body.shelf()
+            {
+                shelves.entry(Arc::as_ptr(&shelf).addr()).or_insert(shelf);
+            }
+        }
+        shelves.values().filter_map(|shelf| shelf.pin()).collect()
+    }
+
     /// Goes through the records of an image of this machine, each of at most [`RECORD_BYTES_MAX`]
     /// bytes. Equal machines give equal records, byte for byte.
     ///

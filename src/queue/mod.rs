@@ -13,7 +13,7 @@
 //! - [`scheduler`]: which pending job goes to which worker; pure, run by the leader only. `offered` tells it where to look.
 //!   [`cron_slots`]: the next slot of each cron, worked out by the leader only.
 //! - [`list`]: pages of jobs; [`why`]: what a job waits for.
-//! - [`image`]: the machine as records of a snapshot; [`restore`]: the way back.
+//! - [`image`]: the machine as records of a snapshot; [`restore`]: the way back; [`rebase`]: how it goes on in a new cluster.
 //! - [`check`]: everything counted anew, for tests and after a restore.
 //!
 //! Nothing here reads a clock, draws a number or depends on the order of anything but its input.
@@ -47,6 +47,7 @@ mod offered;
 pub mod ordered;
 mod plain;
 pub mod queues;
+pub mod rebase;
 mod registration;
 pub mod registry;
 pub mod resident;

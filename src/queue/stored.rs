@@ -17,6 +17,9 @@ pub const STORED_WEIGHT: u64 = 320;
 /// Bytes of its beginning that stay in memory, for lists.
 const START_BYTES: usize = 128;
 
+/// A file that is held open.
+pub type Pinned = Arc<dyn Send + Sync>;
+
 /// A file that payloads lie in: one of the log, or a snapshot.
 pub trait Shelf: fmt::Debug + Send + Sync {
     /// Reads bytes of it. `None`: it has been let go of, or the disk does not give them back.
@@ -24,6 +27,11 @@ pub trait Shelf: fmt::Debug + Send + Sync {
 
     /// Hears that what lies there is not what was written.
     fn accuse(&self, at: u64);
+
+    /// Keeps it readable, even after it is let go of, as long as the result lives. `None`: there is no need, or no way.
+    fn pin(&self) -> Option<Pinned> {
+        None
+    }
 }
 
 /// Bytes that were read from a file, and where in it.
@@ -128,6 +136,14 @@ impl Stored {
             let old = std::mem::replace(&mut *place, Place::Shelf(Arc::clone(shelf), at));
             drop(place);
             drop(old);
+        }
+    }
+
+    /// Returns the file that it lies in now.
+    pub(in crate::queue) fn shelf(&self) -> Option<Arc<dyn Shelf>> {
+        match &*self.place() {
+            Place::Memory(_) => None,
+            Place::Shelf(shelf, _) => Some(Arc::clone(shelf)),
         }
     }
 

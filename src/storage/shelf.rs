@@ -2,9 +2,9 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use crate::queue::stored::Shelf;
+use crate::queue::stored::{Pinned, Shelf};
 use crate::storage::disk::{Alarm, DiskFile};
 use crate::storage::log::{Catalogue, lock, segment_name};
 
@@ -28,6 +28,8 @@ fn read<F: DiskFile>(file: &F, at: u64, bytes: usize, tell: impl Fn(&str)) -> Op
 pub struct Segment<F> {
     catalogue: Weak<Mutex<Catalogue<F>>>,
     number: u64,
+    /// Its file, while anybody has it pinned: such a file is deleted at its release, and never written to again.
+    pinned: OnceLock<Weak<F>>,
 }
 
 impl<F> fmt::Debug for Segment<F> {
@@ -40,7 +42,7 @@ impl<F: DiskFile> Segment<F> {
     /// Names a segment of a log.
     #[must_use]
     pub fn new(catalogue: Weak<Mutex<Catalogue<F>>>, number: u64) -> Self {
-        Self { catalogue, number }
+        Self { catalogue, number, pinned: OnceLock::new() }
     }
 
     fn tell(&self, at: u64, what: &str) {
@@ -52,6 +54,9 @@ impl<F: DiskFile> Segment<F> {
 
 impl<F: DiskFile> Shelf for Segment<F> {
     fn read(&self, at: u64, bytes: usize) -> Option<Vec<u8>> {
+        if let Some(file) = self.pinned.get().and_then(Weak::upgrade) {
+            return read(&*file, at, bytes, |what| self.tell(at, what));
+        }
         let (file, opener, old) = {
             let catalogue = self.catalogue.upgrade()?;
             let catalogue = lock(&catalogue);
@@ -70,6 +75,14 @@ impl<F: DiskFile> Shelf for Segment<F> {
             }
         };
         read(&*file, at, bytes, |what| self.tell(at, what))
+    }
+
+    /// Only the newest segments, which are open anyway: a long log has thousands.
+    fn pin(&self) -> Option<Pinned> {
+        let catalogue = self.catalogue.upgrade()?;
+        let file = lock(&catalogue).segments.get(&self.number)?.0.clone()?;
+        self.pinned.get_or_init(|| Arc::downgrade(&file));
+        Some(file)
     }
 
     fn accuse(&self, at: u64) {

@@ -247,6 +247,7 @@ pub(crate) fn planted(bug: raftq::planted::Bug) -> Option<Scope> {
         | Bug::AtomicInPart
         | Bug::QuietIgnored
         | Bug::CronStuck
+        | Bug::RestoreFencesFall
         | Bug::OutputCutOff
         | Bug::NeighbourBlamed
         | Bug::CommandWithoutLease
