@@ -41,7 +41,7 @@ mod outcomes;
 mod own;
 mod packed;
 pub mod past;
-mod payloads;
+pub(crate) mod payloads;
 mod peers;
 pub mod rates;
 mod readiness;

@@ -7,6 +7,7 @@ use crate::jobs::change::Position;
 use crate::jobs::command::{Command, NotTaken, Registration, StatusUpdate, SubmitOutcome};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::layout::Layout;
+use crate::queue::rebase::is_before_restore;
 use crate::queue::resident::Job;
 use crate::raft::core::Role;
 use crate::replica::core::Replica;
@@ -452,6 +453,16 @@ impl<W> Replica<W> {
                 self.arriving_reads.push(Read::Client { waiter, request, arrived });
             }
             Consistency::Stale => self.serve_read(waiter, request, arrived),
+            Consistency::MinIndex(index)
+                if is_before_restore(
+                    index,
+                    self.raft.configuration().cluster,
+                    self.machine.applied_index(),
+                ) =>
+            {
+                let text = format!("entry {index} is from before a restore, and may be lost");
+                self.refuse(waiter, Refusal::failed_precondition(text));
+            }
             Consistency::MinIndex(index) | Consistency::AtIndex(index)
                 if index <= self.machine.applied_index() =>
             {

@@ -15,7 +15,7 @@ pub enum OpenError {
     /// It holds something that is not raftq's.
     #[error(
         "{0} is not empty and is no data directory of raftq (it has no identity file); name an empty \
-         or a new one"
+         or a new one. If `raftq recover` or `raftq backup restore` was interrupted there, run it again"
     )]
     Foreign(PathBuf),
     /// It belongs to another node.

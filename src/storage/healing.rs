@@ -159,15 +159,19 @@ pub fn begin_anew<D: Disk>(
 pub fn resume<D: Disk>(disk: &D, identity: Identity) -> Result<Identity, OpenError> {
     let Mark::SettingAside(number) = identity.mark else { return Ok(identity) };
     let into = format!("{ASIDE}{number}");
-    let failed = |error| OpenError::io(into.as_str())(error);
-    disk.make_dir(&into).map_err(failed)?;
-    disk.sync_dir().map_err(failed)?;
-    for name in disk.list().map_err(failed)? {
+    move_aside(disk, &into).map_err(OpenError::io(into))?;
+    identity::mark(disk, identity, Mark::Healing)
+}
+
+/// Moves log and snapshots into a directory inside this one, durably.
+pub(super) fn move_aside<D: Disk>(disk: &D, into: &str) -> io::Result<()> {
+    disk.make_dir(into)?;
+    disk.sync_dir()?;
+    for name in disk.list()? {
         if MOVED.iter().any(|prefix| name.starts_with(prefix)) {
-            disk.rename(&name, &format!("{into}/{name}")).map_err(failed)?;
+            disk.rename(&name, &format!("{into}/{name}"))?;
         }
     }
-    disk.sync_inner(&into).map_err(failed)?;
-    disk.sync_dir().map_err(failed)?;
-    identity::mark(disk, identity, Mark::Healing)
+    disk.sync_inner(into)?;
+    disk.sync_dir()
 }

@@ -11,9 +11,13 @@
 //! - `identity`: whose directory it is, and the lock on it;
 //! - `doctor`: what a directory holds and what of it is broken, with `autopsy`, which reads a log past its
 //!   damage, and `read_only`, a disk that cannot be changed;
+//! - `backup`: the bytes of a backup; `backup_file`: one on its way into a file; `survivor`: all that a stopped node
+//!   has; `new_cluster`: the directory that a restore or a forced recovery makes of either;
 //! - `threads`: the handle the Raft thread holds, and what works behind it.
 
 pub mod autopsy;
+pub mod backup;
+pub mod backup_file;
 pub mod blocks;
 mod clock;
 pub mod disk;
@@ -24,10 +28,12 @@ pub mod healing;
 pub mod identity;
 pub mod log;
 pub mod memory;
+pub mod new_cluster;
 pub mod payloads;
 pub mod read_only;
 pub mod recover;
 pub mod shelf;
 pub mod snapshot;
 pub mod snapshot_file;
+pub mod survivor;
 pub mod threads;

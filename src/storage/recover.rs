@@ -17,8 +17,8 @@ use crate::storage::format::{
 };
 use crate::storage::identity::{self, Identity};
 use crate::storage::log::{
-    Catalogue, Files, Log, MakeNow, OPEN_MAX, Opener, Options, Pace, make_segment, read_entries,
-    segment_name,
+    Catalogue, Files, Log, MakeNow, OPEN_MAX, Opener, Options, Pace, Shared, make_segment,
+    read_entries, segment_name,
 };
 use crate::storage::payloads::{Large, Payloads, Shelves, is_large};
 use crate::storage::shelf::Segment;
@@ -182,6 +182,12 @@ impl<D: Disk> Survey<D> {
         self.story.blocks.first_index()
     }
 
+    /// Returns the log to be read as it is, with term and vote, and the commit index.
+    pub(super) fn into_readable(self, disk: &D) -> (Shared<D::File>, HardState, Index) {
+        let Story { blocks, payloads, hard, commit_index, .. } = self.story;
+        (catalogue(disk, blocks, payloads, self.segments), hard, commit_index)
+    }
+
     /// Cuts a torn end, makes the rest durable and prepares it for writing.
     ///
     /// # Errors
@@ -213,18 +219,7 @@ impl<D: Disk> Survey<D> {
         self.harden(file.as_ref(), number, from, length)?;
         disk.sync_dir().map_err(OpenError::io("the data directory"))?;
         let Self { story, segments, .. } = self;
-        let shared = Arc::new_cyclic(|shared: &Weak<Mutex<Catalogue<D::File>>>| {
-            let shared = shared.clone();
-            Mutex::new(Catalogue {
-                blocks: story.blocks.clone(),
-                segments,
-                opener: Opener::of(disk),
-                payloads: story.payloads,
-                shelves: Shelves::by(move |number| Arc::new(Segment::new(shared.clone(), number))),
-                alarm: Alarm::default(),
-                old: Arc::default(),
-            })
-        });
+        let shared = catalogue(disk, story.blocks.clone(), story.payloads, segments);
         let log = Log {
             disk: disk.clone(),
             salt,
@@ -284,6 +279,26 @@ impl<D: Disk> Survey<D> {
             .and_then(|()| file.sync())
             .map_err(OpenError::io(name))
     }
+}
+
+fn catalogue<D: Disk>(
+    disk: &D,
+    blocks: Blocks,
+    payloads: Payloads,
+    segments: Files<D::File>,
+) -> Shared<D::File> {
+    Arc::new_cyclic(|shared: &Weak<Mutex<Catalogue<D::File>>>| {
+        let shared = shared.clone();
+        Mutex::new(Catalogue {
+            blocks,
+            segments,
+            opener: Opener::of(disk),
+            payloads,
+            shelves: Shelves::by(move |number| Arc::new(Segment::new(shared.clone(), number))),
+            alarm: Alarm::default(),
+            old: Arc::default(),
+        })
+    })
 }
 
 /// Lists the segments in order, and those that were not finished.

@@ -234,11 +234,21 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// What the system says.
     pub fn open(disk: &D) -> Result<Self, SnapshotError> {
+        let names = disk.list()?;
+        let found = Self::among(disk, names.clone())?;
+        if names.iter().any(|name| name == UNFINISHED) {
+            disk.remove(UNFINISHED)?;
+        }
+        // A rename that the end of a process kept from being synced reads well and may not last.
+        disk.sync_dir()?;
+        Ok(found)
+    }
+
+    /// Does the same with these files, and changes nothing.
+    pub(super) fn among(disk: &D, names: Vec<String>) -> Result<Self, SnapshotError> {
         let (mut known, mut doubtful) = (Vec::new(), Vec::new());
-        for name in disk.list()? {
-            if name == UNFINISHED {
-                disk.remove(&name)?;
-            } else if name.starts_with("snap-") {
+        for name in names {
+            if name.starts_with("snap-") {
                 let file = disk.open(&name)?;
                 match read_head(&file, &name) {
                     Ok((head, _start)) if name_of(&head) == name => known.push(head),
@@ -253,8 +263,6 @@ impl<D: Disk> Snapshots<D> {
                 }
             }
         }
-        // A rename that the end of a process kept from being synced reads well and may not last.
-        disk.sync_dir()?;
         known.sort_by_key(|file| file.meta.index);
         let state = State { known, doubtful, sending: VecDeque::new() };
         Ok(Self {
