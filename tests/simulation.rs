@@ -67,6 +67,7 @@ fn worlds_with_faults_keep_every_promise() {
         sum.slots,
         sum.watched,
         sum.reread,
+        sum.restores,
     ];
     assert!(
         least.iter().all(|count| *count > 0),

@@ -194,7 +194,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report) -> [(&'static str, u64); 17] {
+fn figures(report: &Report) -> [(&'static str, u64); 18] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -203,6 +203,7 @@ fn figures(report: &Report) -> [(&'static str, u64); 17] {
         ("snapshots_installed", report.installs),
         ("disks_damaged", report.damaged),
         ("nodes_healed", report.healed),
+        ("restores", report.restores),
         ("disks_changed", report.new_disks),
         ("entries_committed", report.committed),
         ("submits_acknowledged", report.acknowledged),

@@ -15,6 +15,7 @@
 //! - `history`, `rules`: what clients asked and were told, and the rules for all of it;
 //! - `generate`: histories that are legal by construction;
 //! - `linear`, `job_model`: whether a history is one that a single copy could have produced;
+//! - `restores`: the clusters that are restored or recovered from a world after its end;
 //! - `runner`: many worlds, one after the other, and what came of them; `shrink`: fewer faults that do the same.
 
 pub mod actors;
@@ -46,6 +47,7 @@ mod programs;
 pub mod recorder;
 pub mod reference;
 pub mod rereads;
+mod restores;
 pub mod rules;
 pub mod runner;
 mod settings;

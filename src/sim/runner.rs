@@ -5,6 +5,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::sim::faults::{Fault, Groups};
+use crate::sim::restores::Restores;
 use crate::sim::shrink::shrink;
 use crate::sim::world::{Broken, Plan, Report, World, mix};
 
@@ -103,15 +104,14 @@ impl Setup {
 pub fn run(plan: Plan) -> Result<Report, Broken> {
     let mut world = World::new(plan);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        loop {
-            match world.step() {
-                Ok(true) => {}
-                other => return other,
-            }
+        let mut restores = Restores::new(&world);
+        while world.step()? {
+            restores.watch(&world);
         }
+        restores.follow(&mut world)
     }));
     match outcome {
-        Ok(Ok(_)) => Ok(world.report()),
+        Ok(Ok(())) => Ok(world.report()),
         Ok(Err(what)) => Err(world.broken(what)),
         Err(panic) => {
             let what = said(panic.as_ref());

@@ -91,6 +91,8 @@ pub struct Report {
     pub committed: u64,
     /// Slots of crons that became jobs.
     pub slots: u64,
+    /// New clusters that were restored or recovered from it.
+    pub restores: u64,
 }
 
 impl Report {
@@ -115,6 +117,7 @@ impl Report {
         self.new_disks += other.new_disks;
         self.committed += other.committed;
         self.slots += other.slots;
+        self.restores += other.restores;
     }
 }
 
@@ -291,7 +294,7 @@ impl World {
         leading.max().map(|(_, id)| id)
     }
 
-    fn begin_round(&mut self) {
+    pub(super) fn begin_round(&mut self) {
         self.round_began = self.now;
         self.healed_at = None;
         for (number, fault) in self.faults.iter().enumerate() {
