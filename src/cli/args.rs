@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::cli::backup::BackupArgs;
 use crate::cli::batches::BatchArgs;
 use crate::cli::bench_args::BenchArgs;
 #[cfg(feature = "tls")]
@@ -18,6 +19,7 @@ use crate::cli::log::LogArgs;
 use crate::cli::logs::LogsArgs;
 use crate::cli::node::NodeArgs;
 use crate::cli::queues::QueueArgs;
+use crate::cli::recover::RecoverArgs;
 use crate::cli::saying::{ProgressArgs, ResultArgs};
 use crate::cli::show::ShowArgs;
 use crate::cli::sim::SimArgs;
@@ -174,6 +176,10 @@ pub enum Verb {
     Log(LogArgs),
     /// Look at a node's data directory: what is there, what is broken, what to do. Changes nothing.
     Doctor(DoctorArgs),
+    /// Save a backup while the cluster works, look into one, or restore it as a new cluster.
+    Backup(BackupArgs),
+    /// Make a new cluster of a surviving data directory, after a majority is lost for good.
+    Recover(RecoverArgs),
     /// Simulate clusters with faults of all kinds, and check every promise.
     Sim(SimArgs),
     /// Measure a cluster, beside a floor that only writes, syncs and counts.

@@ -6,6 +6,7 @@
 //!   [`saying`] (progress, result), [`logs`], [`watch`], [`top`], [`cluster`], [`log`], [`node`], [`sim`], [`mod@bench`],
 //!   [`bench_jobs`] and [`bench_end`], [`doctor`].
 //! - [`token`] (and `auth`), `cert` (and `cluster invite`), `join` (`node --join`); [`credentials`] finds what the program shows itself.
+//! - [`backup`] with [`backup_save`], and [`recover`]; [`new_cluster`] is what a restore and a recovery share.
 //! - Shared: [`progress`], [`target`] (which nodes to ask), [`session`]
 //!   (the client library and what its errors mean for a user),
 //!   [`out`] (stdout, tables), [`exit`] (exit codes), [`deadline`] (time left),
@@ -16,6 +17,8 @@
 
 pub mod args;
 pub mod atomic;
+pub mod backup;
+pub mod backup_save;
 pub mod batch;
 pub mod batch_lines;
 pub mod batches;
@@ -42,6 +45,7 @@ pub mod keys;
 pub mod list_watch;
 pub mod log;
 pub mod logs;
+pub mod new_cluster;
 pub mod node;
 pub mod out;
 #[cfg(feature = "tls")]
@@ -51,6 +55,7 @@ mod owned_files;
 pub mod progress;
 pub mod queues;
 pub mod reads;
+pub mod recover;
 mod resolve;
 pub mod run;
 pub mod saying;

@@ -10,6 +10,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::forms::values::{self, Peers};
 use crate::jobs::command::Limits;
 use crate::jobs::options::Tags;
+use crate::node::backups::Timetable;
 use crate::node::config::{Config, Elsewhere};
 use crate::node::process;
 use crate::types::{NodeId, Tag};
@@ -166,6 +167,10 @@ pub struct NodeArgs {
     #[arg(help_heading = "Limits of the cluster")]
     pub resident_max: u64,
 
+    /// Backups on a timetable.
+    #[command(flatten)]
+    pub backups: Timetable,
+
     /// What commands find.
     #[command(flatten)]
     pub commands: CommandDefaults,
@@ -189,6 +194,7 @@ pub fn config(args: NodeArgs) -> Config {
         run_as: args.run_as,
         commands: args.commands,
         open_metrics: args.open_metrics,
+        backups: args.backups,
         log_keep_bytes: args.log_keep,
         // Log is let go of by whole files and behind a snapshot: to keep little, both must be small.
         segment_bytes: args.segment.unwrap_or(args.log_keep.clamp(1 << 20, 16 << 20)),

@@ -14,8 +14,8 @@ use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::cli::target::Target;
 use crate::cli::{
-    batch, batches, bench, cluster, cron, dead, doctor, init, jobs, list_watch, log, logs, node,
-    queues, saying, show, sim, submit, token, top, watch, why, worker, workers,
+    backup, batch, batches, bench, cluster, cron, dead, doctor, init, jobs, list_watch, log, logs,
+    node, queues, recover, saying, show, sim, submit, token, top, watch, why, worker, workers,
 };
 #[cfg(feature = "tls")]
 use crate::cli::{cert, join};
@@ -94,6 +94,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         | Verb::Auth(_)
         | Verb::Log(_)
         | Verb::Why(_)
+        | Verb::Backup(_)
+        | Verb::Recover(_)
         | Verb::Doctor(_) => {
             // A worker that runs goes on for long: what troubles it is said meanwhile.
             let is_worker = matches!(&cli.verb, Verb::Worker(args) if args.verb.is_none());
@@ -133,6 +135,8 @@ fn is_shown(verb: &Verb) -> bool {
         Verb::Batch(args) => args.is_shown(),
         Verb::Token(args) => args.is_shown(),
         Verb::Auth(args) => args.verb.is_none(),
+        Verb::Backup(args) => matches!(args.verb, backup::BackupVerb::Inspect { .. }),
+        Verb::Recover(args) => args.dry_run,
         Verb::Node(_)
         | Verb::Submit(_)
         | Verb::Wait(_)
@@ -182,6 +186,12 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
     if let Verb::Doctor(args) = &cli.verb {
         return doctor::run(args, cli.global.json, &mut Out::stdout());
     }
+    if let Verb::Backup(args) = &cli.verb {
+        return backup::run(args, || open(cli), cli.global.json, &mut Out::stdout());
+    }
+    if let Verb::Recover(args) = &cli.verb {
+        return recover::run(args, cli.global.json, &mut Out::stdout());
+    }
     let session = open(cli)?;
     let mut out = Out::stdout();
     match &cli.verb {
@@ -211,9 +221,13 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
         Verb::Auth(args) => token::auth(args, &session, &mut out),
         Verb::Log(args) => log::run(args, &session, &mut out),
         Verb::Why(args) => why::run(args, &session, &mut out),
-        Verb::Node(_) | Verb::Sim(_) | Verb::Bench(_) | Verb::Doctor(_) | Verb::Guard(_) => {
-            Err(Failure::usage("this verb asks no cluster"))
-        }
+        Verb::Node(_)
+        | Verb::Sim(_)
+        | Verb::Bench(_)
+        | Verb::Doctor(_)
+        | Verb::Backup(_)
+        | Verb::Recover(_)
+        | Verb::Guard(_) => Err(Failure::usage("this verb asks no cluster")),
         #[cfg(feature = "tls")]
         Verb::Cert(args) => cert::run(args, &mut out),
     }

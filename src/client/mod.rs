@@ -99,6 +99,8 @@ pub mod core;
 pub mod crons;
 mod deciding;
 mod describe;
+#[cfg(feature = "server")]
+pub(crate) mod download;
 pub mod duty;
 pub mod error;
 pub mod handler;

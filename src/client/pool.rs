@@ -40,6 +40,8 @@ pub(crate) struct Pool {
     /// The node that last asked for another key than ours.
     no_key: Mutex<Option<(Addr, Box<Refusal>)>>,
     is_closed: AtomicBool,
+    /// A node has turned it away, and the log says so.
+    was_rejected: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -70,6 +72,7 @@ impl Pool {
             connect_timeout,
             no_key: Mutex::default(),
             is_closed: AtomicBool::new(false),
+            was_rejected: AtomicBool::new(false),
         })
     }
 
@@ -208,6 +211,9 @@ impl Pool {
                 log::debug!("cannot connect to {}", error.why);
                 if let Some(refusal) = &error.no_key {
                     *self.no_key() = Some((addr.clone(), refusal.clone()));
+                } else if error.is_rejected && !self.was_rejected.swap(true, Ordering::Relaxed) {
+                    // A worker tries for ever, and would idle without a word.
+                    log::warn!("{} (after a restore, restart this program)", error.why);
                 }
                 self.cluster().failed(addr, clock::now());
                 self.slots().remove(addr);

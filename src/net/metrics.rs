@@ -235,6 +235,10 @@ pub struct Metrics {
     pub certificate_expires: Number,
     /// Times that certificates were to be read again and were wrong.
     pub certificate_faults: Number,
+    /// When the last good backup of the timetable was taken, in seconds since 1970; 0: never.
+    pub backup_last_success: Number,
+    /// From one such backup to the next, in seconds; 0: there is no timetable.
+    pub backup_period: Number,
     /// What is left of the disk.
     pub disk_free_bytes: Number,
     /// Bytes of payloads that lie on the disk and not in memory.
@@ -527,6 +531,16 @@ impl Metrics {
             "certificate_faults_total",
             "Times that the certificates were to be read again and were wrong; the former ones stayed.",
             &self.certificate_faults,
+        );
+        page.gauge(
+            "backup_last_success_seconds",
+            "When this node took its last good scheduled backup, in seconds since 1970; 0 if it has none.",
+            &self.backup_last_success,
+        );
+        page.gauge(
+            "backup_period_seconds",
+            "--backup-every; 0 without --backup-dir.",
+            &self.backup_period,
         );
         page.gauge(
             "memory_is_short",

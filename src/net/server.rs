@@ -90,6 +90,11 @@ fn spawn(ctx: &Arc<Ctx>, alive: &Sender<()>, work: impl Future<Output = ()> + Se
 }
 
 impl Net {
+    /// Returns what its connections share.
+    pub(crate) fn ctx(&self) -> &Arc<Ctx> {
+        &self.ctx
+    }
+
     /// Sends a message to a peer, or drops it and counts that: no link, no room, no such peer. Returns
     /// whether it is on its way, which says nothing about its arrival.
     #[must_use]

@@ -10,6 +10,7 @@ use rustix::process::geteuid;
 use crate::jobs::command::Limits;
 use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::jobs::options::Tags;
+use crate::node::backups::Timetable;
 use crate::types::NodeId;
 use crate::worker::surroundings::CommandDefaults;
 use crate::worker::user::User;
@@ -48,6 +49,8 @@ pub struct Config {
     pub commands: CommandDefaults,
     /// Its metrics are shown without a token.
     pub open_metrics: bool,
+    /// The backups that it saves by itself.
+    pub backups: Timetable,
     /// Log kept on disk behind a snapshot, in bytes.
     pub log_keep_bytes: u64,
     /// Size of one file of the log, in bytes.
@@ -241,6 +244,7 @@ mod tests {
             slots: 4,
             tags: Tags::default(),
             ui_hosts: Vec::new(),
+            backups: Timetable::default(),
             insecure: false,
             trust_local: false,
             tls: None,

@@ -1,12 +1,14 @@
 //! Wiring: a node's configuration, its threads, its start and its end.
 //!
 //! - `config`: what a node is told, checked;
+//! - `backups`: those that it saves on a timetable;
 //! - `memory`: how much memory there is, and what is left of it;
 //! - `thread`: the Raft thread's loop;
 //! - `turn_slot`: where it leaves its state, so that others can run a turn inline;
 //! - `snapshots`, `host`, `outputs`: what the sockets and the built-in worker need of the rest;
 //! - `process`: start, signals, stop; `stop`: why it ended by itself.
 
+pub mod backups;
 pub mod config;
 mod files;
 pub(crate) mod host;

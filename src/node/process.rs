@@ -247,6 +247,7 @@ impl Node {
         let net_config = net_config(&config, dir, connections_max);
         let net =
             Arc::new(server::start(net_config, Arc::clone(&shared)).map_err(|e| e.to_string())?);
+        config.backups.start(net.ctx())?;
         let (control, control_out) = bounded(8);
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let raft_thread = RaftThread {

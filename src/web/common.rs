@@ -19,6 +19,8 @@ pub struct Inner {
     pub cluster: Cluster,
     /// Places among the streams that stay open.
     pub streams: Places,
+    /// Places among the backups that are being sent.
+    pub backups: Places,
     /// The names by which this node may be called.
     pub hosts: Hosts,
 }

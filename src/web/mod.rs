@@ -9,7 +9,7 @@
 //! What changes something goes through the client library, as any program's request: to whoever leads, with its retries.
 
 pub mod answer;
-mod api;
+pub(crate) mod api;
 pub mod call;
 pub mod cluster;
 pub mod common;

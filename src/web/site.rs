@@ -32,6 +32,9 @@ const API: &str = "/api/v1/";
 /// Streams of events open at once; one more is told to ask again later.
 const STREAMS_MAX: usize = 200;
 
+/// Backups sent at once, each of which holds an old image in memory; one more is told to ask again later.
+const BACKUPS_MAX: usize = 2;
+
 /// What a site is made of.
 #[derive(Clone, Debug)]
 pub struct SiteConfig {
@@ -75,6 +78,7 @@ impl Pages {
             peers,
             cluster: Cluster::default(),
             streams: Places::new(STREAMS_MAX),
+            backups: Places::new(BACKUPS_MAX),
             hosts,
         })))
     }

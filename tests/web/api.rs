@@ -46,6 +46,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("GET", "nodes/2/metrics".into(), NONE),
         ("GET", "log?limit=5".into(), NONE),
         ("GET", "rates?step=15s".into(), NONE),
+        ("GET", "backup".into(), NONE),
         ("GET", "openapi.json".into(), NONE),
     ]
 }

@@ -1,6 +1,7 @@
 //! The API below `/api/v1/`: `routes` has one row for each thing that can be asked, `openapi` makes its description of these
 //! rows, and the other files answer, one for each kind of thing.
 
+pub(crate) mod backup;
 mod batch;
 mod cluster;
 mod crons;

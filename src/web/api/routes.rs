@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use crate::net::page::Response;
 use crate::web::answer;
 use crate::web::api::openapi::{self, Route, Sees};
-use crate::web::api::{batch, cluster, crons, events, jobs, output, queues, workers};
+use crate::web::api::{backup, batch, cluster, crons, events, jobs, output, queues, workers};
 use crate::web::call::Call;
 use crate::web::site::not_allowed;
 use crate::wire::message::Refusal;
@@ -69,6 +69,8 @@ pub(super) const ROUTES: &[Route] = &[
     route!("GET" "nodes/{id}/metrics", All, "The metrics of a node, as Prometheus text.", [], "" => "text/plain", cluster::metrics),
     route!("GET" "log", All, "List entries of this node's log.", ["from", "limit"], "" => "Log", cluster::log),
     route!("GET" "rates", All, "What happened lately, step by step: in all, or in one queue.", ["queue", "step"], "" => "Rates", cluster::rates),
+    route!("GET" "backup", Asked, "A backup of everything, as `raftq backup save` writes it. For admins only.",
+        ["consistency", "min_index", "at_index"], "" => "application/octet-stream", backup::get),
     route!("GET" "openapi.json", Any, "This description.", [], "" => "application/json", description),
 ];
 

@@ -1,0 +1,234 @@
+//! Backups on a timetable: a node that is told to saves its own, hands each to a command, and removes the oldest.
+
+use std::error::Error;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use async_std::task::block_on;
+use clap::Args;
+use rustix::fs::{Access, access, statvfs};
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::clock;
+use crate::forms::values;
+use crate::forms::words::moment;
+use crate::net::shared::Ctx;
+use crate::storage::backup_file::{BackupFile, PARTIAL};
+use crate::storage::disk::{Directory, Disk};
+use crate::storage::threads::in_background;
+use crate::types::{Index, Millis};
+use crate::web::api::backup::Backup;
+use crate::wire::reads::Consistency;
+
+const EVERY: Duration = Duration::from_secs(3600);
+const KEEP: u64 = 24;
+const ENDING: &str = ".backup";
+
+/// How soon what has failed is tried again, unless the period is shorter.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// How long the command may take, unless the period is longer; then it is killed.
+const COMMAND_TIME: Duration = Duration::from_secs(3600);
+
+/// How often the end of the command, and the first readiness of the node, are looked for.
+const POLL: Duration = Duration::from_millis(100);
+
+/// What a backup leaves free on its disk, at least: the log may be on the same one.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// The options of a node for its backups.
+#[derive(Clone, Debug, Default, Args)]
+pub struct Timetable {
+    /// Save backups into this directory, which is made if it is missing. Give it to two nodes, on other disks than --data.
+    #[arg(long, value_name = "DIR", help_heading = "Backups")]
+    pub backup_dir: Option<PathBuf>,
+
+    /// How often; none is saved if nothing has changed [default: 1h].
+    #[arg(long, value_name = "DUR", value_parser = period, allow_hyphen_values = true)]
+    #[arg(requires = "backup_dir", help_heading = "Backups")]
+    pub backup_every: Option<Duration>,
+
+    /// How many of this node's backups are kept there [default: 24].
+    #[arg(long, value_name = "N", value_parser = values::count, allow_negative_numbers = true)]
+    #[arg(requires = "backup_dir", help_heading = "Backups")]
+    pub backup_keep: Option<u64>,
+
+    /// A shell command to run after each one, with the file as "$1", such as 'rclone copy "$1" remote:raftq'. The backup
+    /// counts as a success only if it exits with 0.
+    #[arg(long, value_name = "CMD", requires = "backup_dir", help_heading = "Backups")]
+    pub backup_then: Option<String>,
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    let period = values::duration(text)?;
+    if period < Duration::from_secs(1) { Err("at least 1s".into()) } else { Ok(period) }
+}
+
+impl Timetable {
+    /// Starts the thread that keeps to it, if there is a directory. It ends with the process.
+    pub(super) fn start(&self, ctx: &Arc<Ctx>) -> Result<(), String> {
+        let Some(dir) = &self.backup_dir else { return Ok(()) };
+        let failed = |error: io::Error| format!("--backup-dir {}: {error}", dir.display());
+        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+        access(dir, Access::WRITE_OK).map_err(|error| failed(error.into()))?;
+        let saver = Saver {
+            ctx: Arc::clone(ctx),
+            dir: std::path::absolute(dir).map_err(failed)?,
+            every: self.backup_every.unwrap_or(EVERY),
+            keep: usize::try_from(self.backup_keep.unwrap_or(KEEP)).unwrap_or(usize::MAX).max(1),
+            then: self.backup_then.clone(),
+        };
+        ctx.metrics().backup_period.set(saver.every.as_secs());
+        let run = move || in_background("backups", move || saver.run());
+        thread::Builder::new().name("timetable".into()).spawn(run).map(drop).map_err(failed)
+    }
+}
+
+/// A backup that was saved.
+struct Saved {
+    path: PathBuf,
+    index: Index,
+    /// When it was last known to hold everything.
+    current_at: Millis,
+    /// The command has ended well on it, or there is none.
+    is_handed_on: bool,
+}
+
+struct Saver {
+    ctx: Arc<Ctx>,
+    dir: PathBuf,
+    every: Duration,
+    keep: usize,
+    then: Option<String>,
+}
+
+impl Saver {
+    fn run(&self) {
+        // A node that restarts again and again must not rotate its older backups away.
+        let noted = fs::read_to_string(self.note()).ok().and_then(|it| it.trim().parse().ok());
+        if let Some(at) = noted.map(Millis) {
+            self.ctx.metrics().backup_last_success.set(at.0 / 1000);
+            thread::sleep(
+                self.every.saturating_sub(Duration::from_millis(clock::wall().since(at))),
+            );
+        }
+        while !self.ctx.shared.view.load().ready {
+            thread::sleep(POLL);
+        }
+        let (mut last, mut due) = (None, Duration::ZERO);
+        while !self.ctx.shared.view.load().stopping {
+            let began = clock::monotonic();
+            // A command that has failed gets the same file again until the next one is due.
+            let saved = match began >= due {
+                true => self.save(&mut last).map(|()| due = began.saturating_add(self.every)),
+                false => Ok(()),
+            };
+            match saved.and_then(|()| last.as_mut().map_or(Ok(()), |it| self.hand_on(it))) {
+                Ok(()) => thread::sleep(due.saturating_sub(clock::monotonic())),
+                Err(why) => {
+                    let (dir, pause) = (self.dir.display(), RETRY.min(self.every));
+                    log::error!(
+                        "the backup into {dir} failed, and is tried again in {pause:?}: {why}"
+                    );
+                    thread::sleep(pause);
+                }
+            }
+        }
+    }
+
+    /// Returns what the names of its files begin with. It leaves all others alone: those of other nodes, and those of the cluster
+    /// that this one was restored from.
+    fn prefix(&self) -> String {
+        let view = self.ctx.shared.view.load();
+        format!("raftq-{:.8}-node{}-", view.configuration.cluster.to_string(), view.node)
+    }
+
+    /// Returns the file that has the time of the last success.
+    fn note(&self) -> PathBuf {
+        self.dir.join(format!(".{}last-success", self.prefix()))
+    }
+
+    fn save(&self, last: &mut Option<Saved>) -> Result<(), Box<dyn Error>> {
+        let backup = block_on(Backup::take(&self.ctx, Consistency::Linearizable))
+            .map_err(|refusal| refusal.message)?;
+        let (index, current_at) = (backup.head.index, backup.head.taken_ms);
+        if let Some(same) = last.as_mut().filter(|it| it.index == index && it.path.exists()) {
+            same.current_at = current_at;
+            return Ok(());
+        }
+        self.prune()?;
+        let disk = statvfs(&self.dir)?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let needed = backup.machine.bytes() + FREE_BYTES_MIN;
+        // Some network file systems report no size at all.
+        if disk.f_blocks > 0 && free < needed {
+            let (free, needed) = (free >> 20, needed >> 20);
+            return Err(format!("{free} MiB are free there, and {needed} MiB are needed: make room, or lower --backup-keep").into());
+        }
+        let time = moment(current_at).replace(['-', ':'], "");
+        let path = self.dir.join(format!("{}{time:.15}Z-{index}{ENDING}", self.prefix()));
+        let mut file = BackupFile::create(&path)?;
+        backup.write(&mut file)?;
+        let bytes = file.finish()?.bytes;
+        log::info!("a backup is saved and verified: {}, {bytes} bytes", path.display());
+        *last = Some(Saved { path, index, current_at, is_handed_on: false });
+        Ok(self.prune()?)
+    }
+
+    fn hand_on(&self, saved: &mut Saved) -> Result<(), Box<dyn Error>> {
+        if let Some(command) = self.then.as_ref().filter(|_| !saved.is_handed_on) {
+            run_command(command, &saved.path, COMMAND_TIME.max(self.every))
+                .map_err(|why| format!("--backup-then: {why}"))?;
+        }
+        saved.is_handed_on = true;
+        fs::write(self.note(), format!("{}\n", saved.current_at))?;
+        self.ctx.metrics().backup_last_success.set(saved.current_at.0 / 1000);
+        Ok(())
+    }
+
+    /// Removes what a crash has left, and all but the newest backups: by index, so that a wrong clock cannot make the newest go.
+    fn prune(&self) -> io::Result<()> {
+        let (dir, prefix) = (Directory::new(&self.dir), self.prefix());
+        let index_in =
+            |name: &str| name.strip_suffix(ENDING)?.rsplit_once("Z-")?.1.parse::<u64>().ok();
+        let mut whole = Vec::new();
+        for name in dir.list()?.into_iter().filter(|name| name.starts_with(&prefix)) {
+            if name.strip_suffix(PARTIAL).and_then(index_in).is_some() {
+                dir.remove(&name)?;
+            } else if let Some(index) = index_in(&name) {
+                whole.push((index, name));
+            }
+        }
+        whole.sort_unstable();
+        whole.iter().rev().skip(self.keep).try_for_each(|(_, name)| dir.remove(name))
+    }
+}
+
+/// Runs the operator's command on a file. What it prints goes into the node's log.
+fn run_command(command: &str, file: &Path, limit: Duration) -> Result<(), Box<dyn Error>> {
+    let mut child = Command::new("/bin/sh")
+        .args(["-c", command, "backup-then"])
+        .arg(file)
+        .stdin(Stdio::null())
+        .stdout(io::stderr())
+        .process_group(0)
+        .spawn()?;
+    let began = clock::monotonic();
+    while clock::monotonic().saturating_sub(began) < limit {
+        match child.try_wait()? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(status.to_string().into()),
+            None => thread::sleep(POLL),
+        }
+    }
+    kill_process_group(Pid::from_child(&child), Signal::KILL)?;
+    child.wait()?;
+    Err(format!("it was killed after {limit:?}").into())
+}

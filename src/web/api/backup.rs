@@ -1,0 +1,154 @@
+//! A backup of the queue as this node has it, written from an image while the node goes on.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_std::channel::{Sender, bounded};
+use async_std::task::{block_on, spawn_blocking};
+use bytes::Bytes;
+use futures::TryStreamExt;
+use http_body_util::StreamBody;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper::StatusCode;
+use hyper::body::Frame;
+use hyper::header::HeaderValue;
+
+use crate::clock;
+use crate::jobs::access::Role;
+use crate::net::asking;
+use crate::net::metrics::Metrics;
+use crate::net::page::Response;
+use crate::net::shared::Ctx;
+use crate::queue::machine::Machine;
+use crate::storage::backup::{self, Head};
+use crate::storage::threads::in_background;
+use crate::types::Index;
+use crate::web::call::Call;
+use crate::web::{answer, see};
+use crate::wire::message::{Code, Refusal};
+use crate::wire::reads::Consistency;
+
+/// Bytes that are gathered before they are handed on. A longer record goes as it is.
+const CHUNK_BYTES: usize = 128 << 10;
+
+/// Chunks that wait for the socket, at most; then the writer waits.
+const CHUNKS_MAX: usize = 2;
+
+/// How many times as long as it has worked the writer rests while the node is busy.
+const REST: u32 = 4;
+
+/// One rest, at most.
+const REST_MAX: Duration = Duration::from_millis(50);
+
+/// A node counts as busy for this long after it has applied an entry.
+const BUSY: Duration = Duration::from_millis(50);
+
+/// A backup that is yet to be written.
+pub(crate) struct Backup {
+    pub(crate) head: Head,
+    pub(crate) machine: Machine,
+    metrics: Arc<Metrics>,
+}
+
+impl Backup {
+    /// Takes an image of the queue, which costs the Raft thread a pointer.
+    pub(crate) async fn take(ctx: &Ctx, consistency: Consistency) -> Result<Self, Refusal> {
+        let machine = asking::queue(ctx, consistency, Machine::clone).await?;
+        let view = ctx.shared.view.load();
+        let is_blank =
+            view.configuration.cluster.is_unknown() || machine.applied_index() == Index(0);
+        if is_blank || view.healing {
+            return Err(Refusal::unavailable("this node does not have the cluster's data yet"));
+        }
+        let mut head =
+            Head::of(&machine, &view.configuration, view.node, view.term, (ctx.shared.wall)());
+        head.is_stale = consistency != Consistency::Linearizable;
+        Ok(Self { head, machine, metrics: Arc::clone(&ctx.shared.metrics) })
+    }
+
+    /// Writes it, and blocks meanwhile. On a busy node it takes a fifth of a core.
+    pub(crate) fn write(self, sink: &mut dyn Write) -> io::Result<()> {
+        let (metrics, applied) = (&*self.metrics, self.head.index.0);
+        let paced = Paced {
+            sink,
+            metrics,
+            applied,
+            busy_until: Duration::ZERO,
+            worked: clock::thread_cpu(),
+        };
+        backup::write(&self.head, &self.machine, &mut BufWriter::with_capacity(CHUNK_BYTES, paced))
+    }
+}
+
+pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
+    if call.pass.role != Role::Admin {
+        let (name, role) = (&call.pass.name, call.pass.role.as_str());
+        let text = format!("the role of {name} is {role}; to save a backup needs the role admin");
+        return Err(Refusal::new(Code::PermissionDenied, text));
+    }
+    let consistency = see::consistency(&mut call.query)?;
+    call.query.end()?;
+    let busy =
+        || Refusal::exhausted("this node is sending as many backups as it can at once", 1000);
+    let place = call.site.backups.take().ok_or_else(busy)?;
+    let backup = Backup::take(&call.ctx, consistency).await?;
+    let index = backup.head.index;
+    log::info!("{} saves a backup at entry {index}", call.pass.name);
+    let (chunks, body) = bounded(CHUNKS_MAX);
+    spawn_blocking(move || {
+        let mut sink = Chunks(chunks.clone());
+        let written = in_background("backup", move || backup.write(&mut sink)).flatten();
+        drop(place);
+        if let Err(error) = written {
+            log::warn!("the backup at entry {index} broke off: {error}");
+            let _reader_has_gone = block_on(chunks.send(Err(error))).is_err();
+        }
+    });
+    let kind = HeaderValue::from_static("application/octet-stream");
+    let mut answer = answer::bytes(StatusCode::OK, kind, Bytes::new());
+    *answer.body_mut() = UnsyncBoxBody::new(StreamBody::new(body.map_ok(Frame::data)));
+    Ok(answer::at(index, false, answer))
+}
+
+/// The way into the body of an answer.
+struct Chunks(Sender<io::Result<Bytes>>);
+
+impl Write for Chunks {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = block_on(self.0.send(Ok(Bytes::copy_from_slice(bytes))));
+        sent.map(|()| bytes.len()).map_err(|_closed| io::Error::other("its reader has gone"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Rests between writes while entries are being applied. A low priority is not enough: the socket and the disk have none.
+struct Paced<'a> {
+    sink: &'a mut dyn Write,
+    metrics: &'a Metrics,
+    applied: u64,
+    busy_until: Duration,
+    /// The CPU time of this thread at the last write.
+    worked: Duration,
+}
+
+impl Write for Paced<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (now, applied) = (clock::monotonic(), self.metrics.applied_index.value());
+        if std::mem::replace(&mut self.applied, applied) != applied {
+            self.busy_until = now + BUSY;
+        }
+        let before = std::mem::replace(&mut self.worked, clock::thread_cpu());
+        if now < self.busy_until {
+            std::thread::sleep((self.worked.saturating_sub(before) * REST).min(REST_MAX));
+        }
+        self.sink.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.sink.flush()
+    }
+}
