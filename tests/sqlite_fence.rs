@@ -252,3 +252,45 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
     );
     assert!(stale_reports > 0 && refused.iter().all(|count| *count > 0), "this has shown nothing");
 }
+
+/// B4, B5: jobs that were booked after a backup run again after its restore, and the store takes every one of these writes.
+#[test]
+fn store_refuses_no_write_after_a_restore() {
+    const PAYMENTS: i64 = 10;
+    let mut cluster = Cluster::start("fence restore", 1, &["--slots", "0"]);
+    let path = cluster.dir().join("bank.db");
+    let store = store(&path);
+    let count = |query: &str| store.query_row(query, [], |row| row.get::<_, i64>(0)).unwrap();
+    let submit = |_| cluster.ok(&["submit", "--queue", "payments", "--payload", "25"]);
+    let ids: String = (0..PAYMENTS).map(submit).collect();
+    let wait: Vec<&str> = ["wait"].into_iter().chain(ids.lines()).collect();
+    let [file, data] =
+        [cluster.dir().join("backup"), cluster.data(1)].map(|it| it.display().to_string());
+    cluster.ok(&["backup", "save", &file]);
+    // The workers of the clusters before go on running, and must get nothing.
+    let mut banks = Vec::new();
+    for life in 1..=3 {
+        if life > 1 {
+            cluster.kill(1);
+            fs::remove_dir_all(&data).unwrap();
+            cluster.ok(&[
+                "backup",
+                "restore",
+                &file,
+                "--data",
+                &data,
+                "--advertise",
+                cluster.addr(1),
+            ]);
+            cluster.spawn(1);
+        }
+        banks.push(Bank::start(&cluster, &path, &format!("bank-{life}")));
+        cluster.ok(&wait);
+        assert_eq!(
+            count(&format!("SELECT count(*) FROM effects WHERE worker = 'bank-{life}'")),
+            PAYMENTS
+        );
+        assert_eq!(count("SELECT sum(amount) FROM effects"), 25 * PAYMENTS);
+    }
+    assert_eq!(banks.iter().map(Bank::refused).sum::<usize>(), 0);
+}
