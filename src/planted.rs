@@ -71,6 +71,8 @@ pub enum Bug {
     OldDiskCounts,
     /// A node campaigns though the configuration in force does not name it as a voter.
     NonVoterCampaigns,
+    /// A restore jumps a fixed distance from its backup, and so falls below the fences of an earlier restore.
+    RestoreFencesFall,
     /// A command that its guard has ended is reported by the exit code of its shell, with the output that it had by then.
     OutputCutOff,
     /// Every job that ran when a guard was lost uses up an attempt.
@@ -81,7 +83,7 @@ pub enum Bug {
 
 impl Bug {
     /// All of them, in order.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -112,6 +114,7 @@ impl Bug {
         Self::LearnerCounts,
         Self::OldDiskCounts,
         Self::NonVoterCampaigns,
+        Self::RestoreFencesFall,
         Self::OutputCutOff,
         Self::NeighbourBlamed,
         Self::CommandWithoutLease,
@@ -151,6 +154,7 @@ impl Bug {
             Self::LearnerCounts => "learner-counts",
             Self::OldDiskCounts => "old-disk-counts",
             Self::NonVoterCampaigns => "non-voter-campaigns",
+            Self::RestoreFencesFall => "restore-fences-fall",
             Self::OutputCutOff => "output-cut-off",
             Self::NeighbourBlamed => "neighbour-blamed",
             Self::CommandWithoutLease => "command-without-lease",

@@ -7,6 +7,7 @@
 //!   [`bench_jobs`] and [`bench_end`], [`doctor`].
 //! - [`token`] (and `auth`), `cert` (and `cluster invite`), `join` (`node --join`); [`credentials`] finds what the program shows itself.
 //! - [`service`] (health, `man`, completions) and [`config`]; `config_file` reads `--config`, `config_flags` makes flags of it.
+//! - [`backup`] with [`backup_save`], and [`recover`]; [`new_cluster`] is what a restore and a recovery share.
 //! - Shared: [`progress`], [`target`] (which nodes to ask), [`session`]
 //!   (the client library and what its errors mean for a user),
 //!   [`out`] (stdout, tables), [`exit`] (exit codes), [`deadline`] (time left),
@@ -17,6 +18,8 @@
 
 pub mod args;
 pub mod atomic;
+pub mod backup;
+pub mod backup_save;
 pub mod batch;
 pub mod batch_lines;
 pub mod batches;
@@ -48,6 +51,7 @@ pub mod log;
 pub mod logs;
 mod man;
 pub mod members;
+pub mod new_cluster;
 pub mod node;
 pub mod out;
 #[cfg(feature = "tls")]
@@ -57,6 +61,7 @@ mod owned_files;
 pub mod progress;
 pub mod queues;
 pub mod reads;
+pub mod recover;
 mod resolve;
 pub mod run;
 pub mod saying;

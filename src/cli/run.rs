@@ -14,8 +14,8 @@ use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::cli::target::Target;
 use crate::cli::{
-    batch, batches, bench, cluster, cron, dead, doctor, init, jobs, list_watch, log, logs, node,
-    queues, saying, show, sim, submit, token, top, watch, why, worker, workers,
+    backup, batch, batches, bench, cluster, cron, dead, doctor, init, jobs, list_watch, log, logs,
+    node, queues, recover, saying, show, sim, submit, token, top, watch, why, worker, workers,
 };
 #[cfg(feature = "tls")]
 use crate::cli::{cert, join};
@@ -98,6 +98,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         | Verb::Service(_)
         | Verb::Log(_)
         | Verb::Why(_)
+        | Verb::Backup(_)
+        | Verb::Recover(_)
         | Verb::Doctor(_) => {
             // A worker that runs goes on for long: what troubles it is said meanwhile.
             let is_worker = matches!(&cli.verb, Verb::Worker(args) if args.verb.is_none());
@@ -137,6 +139,8 @@ fn is_shown(verb: &Verb) -> bool {
         Verb::Batch(args) => args.is_shown(),
         Verb::Token(args) => args.is_shown(),
         Verb::Auth(args) => args.verb.is_none(),
+        Verb::Backup(args) => matches!(args.verb, backup::BackupVerb::Inspect { .. }),
+        Verb::Recover(args) => args.dry_run,
         Verb::Node(_)
         | Verb::Submit(_)
         | Verb::Wait(_)
@@ -191,6 +195,12 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
         let (timeout, json) = (cli.global.timeout, cli.global.json);
         return service::run(verb, Cli::command(), || target(cli), timeout, json);
     }
+    if let Verb::Backup(args) = &cli.verb {
+        return backup::run(args, || open(cli), cli.global.json, &mut Out::stdout());
+    }
+    if let Verb::Recover(args) = &cli.verb {
+        return recover::run(args, cli.global.json, &mut Out::stdout());
+    }
     let session = open(cli)?;
     let mut out = Out::stdout();
     match &cli.verb {
@@ -225,6 +235,8 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
         | Verb::Bench(_)
         | Verb::Doctor(_)
         | Verb::Service(_)
+        | Verb::Backup(_)
+        | Verb::Recover(_)
         | Verb::Guard(_) => Err(Failure::usage("this verb asks no cluster")),
         #[cfg(feature = "tls")]
         Verb::Cert(args) => cert::run(args, &mut out),

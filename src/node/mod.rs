@@ -1,6 +1,7 @@
 //! Wiring: a node's configuration, its threads, its start and its end.
 //!
 //! - `config`: what a node is told, checked;
+//! - `backups`: those that it saves on a timetable;
 //! - `memory`: how much memory there is, and what is left of it;
 //! - `place`: its id and address, and how it joins a cluster;
 //! - `thread`: the Raft thread's loop;
@@ -9,6 +10,7 @@
 //! - `notify`: what a service manager is told;
 //! - `process`: start, signals, stop; `stop`: why it ended by itself.
 
+pub mod backups;
 pub mod config;
 mod files;
 pub(crate) mod host;

@@ -98,6 +98,8 @@ pub struct Report {
     pub committed: u64,
     /// Slots of crons that became jobs.
     pub slots: u64,
+    /// New clusters that were restored or recovered from it.
+    pub restores: u64,
 }
 
 impl Report {
@@ -125,6 +127,7 @@ impl Report {
         self.retired += other.retired;
         self.committed += other.committed;
         self.slots += other.slots;
+        self.restores += other.restores;
     }
 }
 
@@ -316,7 +319,7 @@ impl World {
         leading.max().map(|(_, id)| id)
     }
 
-    fn begin_round(&mut self) {
+    pub(super) fn begin_round(&mut self) {
         self.round_began = self.now;
         self.healed_at = None;
         self.operator = Operator::default();
