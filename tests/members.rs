@@ -227,3 +227,62 @@ fn b10_an_older_copy_of_a_directory_is_named_with_what_to_do() {
     until("a word in the log", || cluster.log(1).contains("is an older copy").then_some(()));
     says(&cluster.raftq(&["cluster", "status"]), 5, "--id 2 --join ADDR --replace");
 }
+
+#[test]
+fn m12_m15_p9_a_blank_majority_says_what_to_do_and_that_brings_all_jobs_back() {
+    let mut cluster = with_jobs("blank majority", 3);
+    let name = until("a leader", || cluster.status())["cluster_id"].as_str().unwrap().to_owned();
+    let (seed, data) = (cluster.addr(3).to_owned(), cluster.data(3));
+    let kept = ["--addrs", &seed, "list", "--stale", "--json"];
+    until("node 3 has all", || (cluster.ok(&kept).lines().count() == JOBS).then_some(()));
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    for id in [1, 2] {
+        // As a new file system looks.
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        fs::create_dir_all(cluster.data(id).join("lost+found")).unwrap();
+    }
+    cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
+    for words in ["raftq recover DIR  on node 3", &format!("each empty node  --join {seed}")] {
+        until(words, || cluster.log(1).contains(words).then_some(()));
+    }
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.ok(&["recover", data.to_str().unwrap(), "--confirm", &name]);
+    cluster.spawn(3);
+    [1, 2].into_iter().for_each(|id| cluster.spawn_with(id, &["--join", &seed]));
+    [1, 2].into_iter().for_each(|id| wait_voter(&cluster, id));
+    cluster.kill(3);
+    assert_eq!(jobs(&cluster), JOBS);
+}
+
+#[test]
+fn a_ticket_adds_a_node_to_an_encrypted_cluster_and_another_replaces_it() {
+    let mut cluster = with_jobs("ticket", 1);
+    let tls = cluster.dir().join("authority").display().to_string();
+    cluster.ok(&["cert", "init", "--peers", &cluster.peers(), &tls]);
+    cluster.kill(1);
+    cluster.spawn_with(1, &["--tls", &tls]);
+    cluster.wait_whole();
+    let id = cluster.add_node();
+    says(&cluster.raftq(&["cluster", "invite", "2", "--tls", &tls]), 2, "--at HOST:PORT");
+    for flag in ["--observer", "--replace"] {
+        let ticket =
+            cluster.ok(&["cluster", "invite", "2", "--tls", &tls, "--at", cluster.addr(id)]);
+        cluster.spawn_bare(id, &["--join", ticket.trim(), flag]);
+        cluster.ok(&[
+            "--addrs",
+            cluster.addr(id),
+            "cluster",
+            "ready",
+            "--wait",
+            "--timeout",
+            "60s",
+        ]);
+        wait_role(&cluster, id, &["observer"]);
+        assert!(cluster.log(1).contains(&format!("node 2 at {}, encrypted", cluster.addr(id))));
+        cluster.kill(id);
+        cluster.move_node(id);
+        for dir in ["node2", "node2-tls"] {
+            fs::remove_dir_all(cluster.dir().join(dir)).unwrap();
+        }
+    }
+}

@@ -11,6 +11,8 @@
 mod blame;
 #[path = "replica/level.rs"]
 mod level;
+#[path = "replica/members.rs"]
+mod members;
 #[path = "replica/placing.rs"]
 mod placing;
 #[path = "replica/reads.rs"]
@@ -60,6 +62,9 @@ struct World {
     replica: Replica<u64>,
     now: u64,
     peers: Peers,
+    /// Those of them that say nothing, and what the others say that they have applied.
+    silent: Vec<NodeId>,
+    peers_applied: Index,
     /// Its disk writes nothing.
     disk_stalls: bool,
     /// What is on its disk from before.
@@ -135,6 +140,8 @@ impl World {
             replica: Replica::new(config, boot(count, &log), Machine::new(), turn),
             now: 0,
             peers: Peers::Prompt,
+            silent: Vec::new(),
+            peers_applied: Index(0),
             disk_stalls: false,
             log,
             keeps_log: false,
@@ -189,7 +196,8 @@ impl World {
                 let entries = self.log.iter().filter(wanted).cloned().collect();
                 inputs.push(Input::LogRead { token: read.token, result: Ok(entries) });
             }
-            for (to, message) in output.send {
+            for (to, message) in output.send.into_iter().filter(|(to, _)| !self.silent.contains(to))
+            {
                 inputs.extend(self.reply(message.message).map(|message| self.said(to, message)));
             }
             if inputs.is_empty() && !output.again {
@@ -206,7 +214,7 @@ impl World {
         let message = PeerMessage {
             group: 0,
             wall_ms: Millis(1000 + self.now * 10),
-            applied_index: Index(0),
+            applied_index: self.peers_applied,
             digests: Vec::new(),
             message,
         };

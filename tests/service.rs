@@ -26,15 +26,6 @@ use serde_json::{Value, json};
 
 use harness::{Cluster, PATIENCE, scratch, until};
 
-/// Metrics of members and backups, which this tree does not have yet.
-const KNOWN_ELSEWHERE: [&str; 5] = [
-    "raftq_voters",
-    "raftq_learners",
-    "raftq_failures_tolerated",
-    "raftq_backup_last_success_seconds",
-    "raftq_backup_period_seconds",
-];
-
 /// Four lines that make a node. None is started with them.
 const NODE: &str = "id = 1\nlisten = '127.0.0.1:1'\npeers = ['1=127.0.0.1:1']\ndata = 'dätä'\n";
 
@@ -347,7 +338,7 @@ fn every_metric_of_alerts_and_dashboard_exists() {
     cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
     let page = until("queues", || Some(scrape(&cluster, 1)).filter(|page| page.contains("mail")));
     let served = page.lines().filter_map(|line| line.split([' ', '{']).next());
-    let served: BTreeSet<&str> = served.chain(KNOWN_ELSEWHERE).collect();
+    let served: BTreeSet<&str> = served.collect();
     for text in [
         include_str!("../scripts/package/monitoring/alerts.yml"),
         include_str!("../scripts/package/monitoring/dashboard.json"),

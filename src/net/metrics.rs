@@ -607,8 +607,12 @@ impl Page {
     }
 
     pub(super) fn flag(&mut self, name: &str, help: &str, is_set: bool) {
+        self.count(name, help, usize::from(is_set));
+    }
+
+    pub(super) fn count(&mut self, name: &str, help: &str, count: usize) {
         self.head(name, help, "gauge");
-        self.line(format_args!("raftq_{name} {}", u8::from(is_set)));
+        self.line(format_args!("raftq_{name} {count}"));
     }
 
     /// Writes a gauge with one label, whose values need no escaping.

@@ -10,6 +10,7 @@ use crate::net::metrics::Page;
 use crate::net::shared::Ctx;
 use crate::queue::machine::Machine;
 use crate::queue::resident::Job;
+use crate::raft::quorum::majority;
 use crate::types::Millis;
 use crate::wire::message::ClusterStatus;
 
@@ -33,6 +34,9 @@ pub(super) async fn render(ctx: &Ctx) -> String {
         "1 while this node fetches what it lost, and does not vote.",
         view.healing,
     );
+    let known = &view.configuration;
+    page.count("voters", "Members that vote.", known.voters.len());
+    page.count("learners", "Members that do not: learners and observers.", known.learners.len());
     // Only the leader hears all members, and a queue that every node told of would be counted several times.
     if !view.leads {
         return page.text;
@@ -57,6 +61,8 @@ fn members(status: &ClusterStatus, page: &mut Page) {
     let commit = status.commit_index.0;
     let lags = nodes().map(|node| (node.id, commit.saturating_sub(node.match_index.0)));
     page.gauges("member_lag_entries", "Committed entries that this member lacks.", "member", lags);
+    let spare = status.in_sync.len().saturating_sub(majority(status.voters().count()));
+    page.count("failures_tolerated", "How many more voters may fail.", spare);
     let help = "1 while two members have made different states of the same log.";
     page.flag("digests_differ", help, differ(nodes().map(|node| node.digest.as_str())));
 }

@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::net::shared::{CONNECTIONS_MAX, RESERVE};
+use crate::raft::quorum::VOTERS_MAX;
+use crate::replica::places::OBSERVERS_MAX;
 use crate::storage::disk::RESERVE_FILES;
 use crate::storage::log::LOG_FILES_MAX;
 use crate::storage::snapshot::SNAPSHOT_FILES_MAX;
@@ -45,6 +47,16 @@ static FOUND: OnceLock<u64> = OnceLock::new();
 /// Returns the soft limit on open files that this process has found, if it has raised it: what it starts is to have that.
 pub(super) fn limit_found() -> Option<u64> {
     FOUND.get().copied()
+}
+
+/// Returns for how many nodes descriptors are set aside: for the largest cluster, as this one may grow, unless the limit is
+/// lower than any system's default. Then for the founders, or for three where none are named.
+pub(super) fn nodes_max(files: usize, founders: usize) -> usize {
+    match founders {
+        _ if files >= 1024 => VOTERS_MAX + OBSERVERS_MAX,
+        0 => 3,
+        named => named,
+    }
 }
 
 /// Raises the soft limit on open files towards [`FILES_MAX`], as far as the hard limit allows, and returns it.

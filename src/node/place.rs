@@ -171,9 +171,10 @@ fn place(config: &Config, known: Option<&Configuration>, addr: String) -> Place 
     let given = config.peers_sorted();
     let voters = known.iter().flat_map(|known| &known.voters);
     let voters: Vec<_> = voters.map(|voter| (voter.id, voter.addr.clone())).collect();
-    if known.is_some() && !given.is_empty() && given != voters {
+    if known.is_some() && config.join.is_none() && !given.is_empty() && given != voters {
         log::warn!(
-            "--peers differs from the members, which are {}: it only says where else to look for them",
+            "--peers differs from the members, which are {}: it only says where else to look for them. Add --join ADDR, \
+             so that this line founds no second cluster should the directory be lost",
             peers_text(&voters)
         );
     }

@@ -17,7 +17,7 @@ use crate::clock;
 use crate::dial::plain::OrPlain;
 use crate::dial::tls::node_of;
 use crate::net::auth::{Auth, Trust};
-use crate::net::inbox::lanes;
+use crate::net::inbox::{ReplyTo, lanes};
 use crate::net::local_socket::LocalSocket;
 use crate::net::metrics::Metrics;
 use crate::net::printed::Outputs;
@@ -34,7 +34,9 @@ use crate::node::place::{Finding, Place, boot, first_view};
 use crate::node::snapshots::{Files, load};
 use crate::node::stop::Stop;
 use crate::node::thread::{Control, RaftThread};
-use crate::raft::core::Config as RaftConfig;
+use crate::queue::machine::Machine;
+use crate::raft::core::{Boot, Config as RaftConfig};
+use crate::raft::message::SnapshotMeta;
 use crate::replica::core::{Config as ReplicaConfig, Replica};
 use crate::replica::input::Turn;
 use crate::replica::view::Notice;
@@ -43,8 +45,8 @@ use crate::storage::error::OpenError;
 use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
-use crate::storage::threads::{Event, Opened, open};
-use crate::types::{DirId, Incarnation, Level, WorkerId};
+use crate::storage::threads::{Event, Opened, Storage, open};
+use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
 use crate::worker::huge_pages;
 use crate::worker::live::Live;
@@ -78,9 +80,10 @@ pub fn run(config: Config) -> i32 {
     let files = files::raise_limit();
     huge_pages::turn_off();
     start_executor();
-    let started = files::connections_max(files, config.peers.len().max(1), config.slots)
-        .map_err(Stop::Fault)
-        .and_then(|connections_max| Node::start(config, connections_max));
+    let started =
+        files::connections_max(files, files::nodes_max(files, config.peers.len()), config.slots)
+            .map_err(Stop::Fault)
+            .and_then(|connections_max| Node::start(config, connections_max));
     match started {
         Ok(node) => node.run(&notifier),
         Err(why) => {
@@ -159,6 +162,63 @@ fn fit_memory(config: &mut Config) -> (Lookout, RaftConfig) {
     (lookout, raft_config)
 }
 
+/// Loads the newest snapshot, unless memory runs out on the way.
+fn load_within(
+    storage: &Storage,
+    lookout: &Lookout,
+    data: &Path,
+) -> Result<(Option<SnapshotMeta>, Machine), String> {
+    let snapshot_bytes = storage.snapshots().newest().map_or(0, |file| file.bytes);
+    let before = lookout.look();
+    let mut look = |loaded| match (&before, lookout.look()) {
+        (Some(before), Some(now)) => memory::check_load(before, &now, loaded, snapshot_bytes),
+        _ => Ok(()),
+    };
+
+    load(&storage.snapshots(), storage.log_first(), data, &mut look)
+}
+
+fn tell_start(id: NodeId, boot: &Boot) {
+    log::info!(
+        "node {id} starts: log {} to {}, snapshot at {}, term {}",
+        boot.first_index,
+        boot.last_index,
+        boot.applied_index,
+        boot.hard_state.term
+    );
+    if boot.healing {
+        log::warn!(
+            "this node heals: it neither votes nor counts until it holds all that its leader had \
+                 committed when a majority of the other nodes confirmed it"
+        );
+    }
+}
+
+fn start_replica(
+    config: &Config,
+    raft_config: RaftConfig,
+    storage: &Storage,
+    boot: Boot,
+    machine: Machine,
+) -> Replica<ReplyTo> {
+    let turn = Turn { now: clock::ticks(), wall: clock::wall() };
+    let replica_config = ReplicaConfig {
+        raft: RaftConfig { id: config.id, ..raft_config },
+        dir: storage.keeper().now().dir,
+        level_max: Level::NEWEST,
+        limits: config.limits,
+        snapshot_bytes_min: config.snapshot_bytes_min,
+        history_bytes_max: config.history_bytes_max,
+        snapshot_bytes: storage.snapshots().newest().map_or(0, |file| file.bytes),
+        seed: random(),
+    };
+    let mut replica = Replica::new(replica_config, boot, machine, turn);
+    if let Some(space) = memory::look_at_disk(&config.data) {
+        replica.look_at_disk(space);
+    }
+    replica
+}
+
 /// A started node.
 struct Node {
     config: Config,
@@ -186,51 +246,17 @@ impl Node {
             Options { segment_bytes: config.segment_bytes, log_keep_bytes: config.log_keep_bytes };
         let (events, storage_events) = bounded(STORAGE_EVENTS_MAX);
         let Opened { storage, recovered } = open_disk(&config, &options, events)?;
-        let snapshot_bytes = storage.snapshots().newest().map_or(0, |file| file.bytes);
-        let before = lookout.look();
-        let mut look = |loaded| match (&before, lookout.look()) {
-            (Some(before), Some(now)) => memory::check_load(before, &now, loaded, snapshot_bytes),
-            _ => Ok(()),
-        };
-        let (snapshot, machine) =
-            load(&storage.snapshots(), storage.log_first(), &config.data, &mut look)?;
+        let (snapshot, machine) = load_within(&storage, &lookout, &config.data)?;
         let (dir, keeper) = (recovered.dir, storage.keeper());
         let founders = if config.join.is_some() { Vec::new() } else { config.peers_sorted() };
         let mut boot = boot(&founders, recovered, snapshot)?;
         let is_stopped_within = &|pause| signals.stops.recv_timeout(pause).is_ok();
         let finding = Finding { keeper: &keeper, tls: connector.clone(), is_stopped_within };
         let place = finding.find(&mut config, &mut boot)?;
-        log::info!(
-            "node {} starts: log {} to {}, snapshot at {}, term {}",
-            config.id,
-            boot.first_index,
-            boot.last_index,
-            machine.applied_index(),
-            boot.hard_state.term
-        );
-        if boot.healing {
-            log::warn!(
-                "this node heals: it neither votes nor counts until it holds all that its leader had \
-                 committed when a majority of the other nodes confirmed it"
-            );
-        }
-        let turn = Turn { now: clock::ticks(), wall: clock::wall() };
-        let replica_config = ReplicaConfig {
-            raft: RaftConfig { id: config.id, ..raft_config },
-            dir,
-            level_max: Level::NEWEST,
-            limits: config.limits,
-            snapshot_bytes_min: config.snapshot_bytes_min,
-            history_bytes_max: config.history_bytes_max,
-            snapshot_bytes,
-            seed: random(),
-        };
+        tell_start(config.id, &boot);
         let view = first_view(config.id, &boot);
-        let mut replica = Replica::new(replica_config, boot, machine, turn);
+        let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
-        if let Some(space) = memory::look_at_disk(&config.data) {
-            replica.look_at_disk(space);
-        }
 
         let (inbox, outlets) = lanes();
         let metrics = Arc::new(Metrics::default());
@@ -310,11 +336,11 @@ impl Node {
                 }
                 recv(self.signals.stops) -> signal => {
                     log::info!("signal {}: ending gently", signal.unwrap_or(SIGTERM));
-                    notifier.stopping();
                     break;
                 }
             }
         }
+        notifier.stopping();
         let code = self.wind_down();
         retired.map_or(code, |why| last_word(Some(Err(why))))
     }

@@ -70,12 +70,12 @@ impl<W> Replica<W> {
         others.unwrap_or(self.config.level_max).min(self.config.level_max)
     }
 
-    fn other_members(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn other_members(&self) -> impl Iterator<Item = NodeId> {
         let members = self.raft.configuration().members().map(|member| member.id);
         members.filter(|id| *id != self.config.raft.id)
     }
 
-    fn announced(&self, id: NodeId) -> Level {
+    pub(super) fn announced(&self, id: NodeId) -> Level {
         self.peers.get(&id).map_or(Level::FIRST, |facts| facts.level_max)
     }
 

@@ -48,12 +48,12 @@ impl<W> Replica<W> {
         if !self.raft.may_change_members() {
             return Err(self.not_proposed(&ProposeError::Reconfiguring));
         }
-        if let Some(refusal) = self.below_level(Level::MEMBERS) {
-            let rises = !self.is_level_held() && self.level_waits_for().is_empty();
-            return Err(if rises { Refusal::unavailable(refusal.message) } else { refusal });
-        }
         let peers = self.raft.status().peers;
         let (id, next) = decide(self.raft.configuration(), change, &|id| self.health(id, &peers))?;
+        if let Some(refusal) = self.below_level(Level::MEMBERS) {
+            let rises = self.hasten_level(id, &peers);
+            return Err(if rises { Refusal::unavailable(refusal.message) } else { refusal });
+        }
         if next.voter(self.raft.id()).is_none() {
             if let Ok(to) = self.raft.transfer(self.successor()) {
                 log::info!("this node is to be removed: leadership goes to node {to} first");
@@ -77,6 +77,25 @@ impl<W> Replica<W> {
         }
         let voters = next.members().filter(|member| !member.is_observer).count();
         Ok(MembersChanged { id, changed, voters: u32::try_from(voters).unwrap_or(u32::MAX) })
+    }
+
+    /// Raises the level by one for a change of the member `id` that would be made otherwise. Returns whether it is worth
+    /// asking again. If that member is gone, nobody who is gone is waited for: a lost machine is never upgraded.
+    fn hasten_level(&mut self, id: NodeId, peers: &[PeerStatus]) -> bool {
+        let health = |id| self.health(id, peers);
+        let is_member = self.raft.configuration().member(id).is_some();
+        let is_lost = is_member && matches!(health(id), Health::Gone | Health::Unsure);
+        let older = self.other_members().filter(|other| self.announced(*other) < Level::MEMBERS);
+        let older: Vec<Health> = older.map(health).collect();
+        let may_be_left = |it: &Health| is_lost && matches!(it, Health::Gone | Health::Unsure);
+        if self.is_level_held() || !older.iter().all(may_be_left) {
+            return false;
+        }
+        let next = self.raft.configuration().level.next();
+        if !older.contains(&Health::Unsure) && self.propose_configuration(|it| it.level = next) {
+            log::info!("the members are to change: the cluster rises to level {next}");
+        }
+        true
     }
 
     fn health(&self, id: NodeId, peers: &[PeerStatus]) -> Health {

@@ -214,7 +214,7 @@ pub fn enter(path: &Path, node: NodeId) -> Result<(Directory, Identity, File), O
 pub fn is_known<D: Disk>(disk: &D, path: &Path) -> Result<bool, OpenError> {
     let names = disk.list().map_err(OpenError::io(path.display().to_string()))?;
     let known = names.iter().any(|name| name == NAME);
-    if !known && names.iter().any(|name| name != ASIDE && name != LOCK) {
+    if !known && names.iter().any(|name| ![ASIDE, LOCK, "lost+found"].contains(&name.as_str())) {
         return Err(OpenError::Foreign(path.to_path_buf()));
     }
     Ok(known)

@@ -93,9 +93,11 @@ impl<F: DiskFile> Survivor<F> {
     /// Tells whether its node could vote, as far as it knows itself.
     #[must_use]
     pub fn can_vote(&self) -> bool {
-        let Identity { node, dir, mark, .. } = self.identity;
+        let Identity { node, dir, mark, is_retired, .. } = self.identity;
         let mut voters = self.configuration.voters.iter();
-        mark == Mark::Whole && voters.any(|it| it.id == node && it.dir.is_none_or(|it| it == dir))
+        mark == Mark::Whole
+            && !is_retired
+            && voters.any(|it| it.id == node && it.dir.is_none_or(|it| it == dir))
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), Box<dyn Error>> {

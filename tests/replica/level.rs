@@ -7,7 +7,7 @@ use raftq::raft::configuration::encode;
 use super::*;
 
 /// A leader of three whose program knows the newest level, and so do those of the others who were `met`.
-fn leader(known: &[(u64, Level)]) -> World {
+pub(crate) fn leader(known: &[(u64, Level)]) -> World {
     let mut world = World::new(3);
     let voters = configuration(3);
     let first = Configuration { cluster: ClusterId([5; 16]), ..voters };
