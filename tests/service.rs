@@ -370,3 +370,26 @@ fn leader_measures_members_and_queues() {
     assert_eq!(value("raftq_digests_differ"), 0);
     assert_eq!(value("raftq_machine_limit_bytes"), 4 << 30);
 }
+
+/// A counter that came back from the log after a restart would have all of history counted once more.
+#[test]
+fn counters_begin_at_zero_and_count_an_event_on_one_node() {
+    let mut cluster = Cluster::start("counters", 3, &["--slots", "0"]);
+    let fired = |cluster: &Cluster| -> usize {
+        let value = |page: String| {
+            page.lines().find_map(|line| {
+                line.strip_prefix("raftq_crons_fired_total ")?.parse::<usize>().ok()
+            })
+        };
+        cluster.ids().into_iter().map(|id| value(scrape(cluster, id)).unwrap()).sum()
+    };
+    cluster.ok(&["cron", "add", "beat", "@every 1s", "--queue", "beats", "--payload", "x"]);
+    until("a slot", || (fired(&cluster) > 0).then_some(()));
+    cluster.ok(&["cron", "pause", "beat"]);
+    let jobs = cluster.ok(&["list", "--json"]).lines().count();
+    assert!(fired(&cluster) <= jobs);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
+    cluster.ok(&["cluster", "ready", "--wait", "--timeout", "60s"]);
+    assert_eq!(fired(&cluster), 0);
+}

@@ -60,21 +60,29 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 /// partition and find out seconds after the end of it; a link that breaks is dialled anew at once.
 const PEER_UNACKED: Duration = Duration::from_secs(2);
 
-/// Binds the listening socket. What is set on it holds for the connections accepted from it.
+/// Binds the listening socket, at the first address of a name that this machine has.
 ///
 /// # Errors
 /// What went wrong, with the address and what to do.
 pub fn listen(addr: &str) -> io::Result<std::net::TcpListener> {
-    let at = addr.to_socket_addrs().and_then(|mut found| {
-        found.next().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no such host"))
-    });
-    let at = at.map_err(|error| {
+    listen_all(addr).map(|(first, _others)| first)
+}
+
+/// The sockets that a node listens on: one, and any more.
+pub type Listeners = (std::net::TcpListener, Vec<std::net::TcpListener>);
+
+/// Binds a listening socket at each address of a name. What is set on them holds for the connections accepted from them.
+///
+/// # Errors
+/// What went wrong, with the address and what to do.
+pub fn listen_all(addr: &str) -> io::Result<Listeners> {
+    let found = addr.to_socket_addrs().map_err(|error| {
         io::Error::new(
             error.kind(),
             format!("cannot listen on {addr}: {error}; --listen takes HOST:PORT"),
         )
     })?;
-    bind(at).map_err(|error| {
+    bind_all(found).map_err(|error| {
         #[expect(clippy::wildcard_enum_match_arm, reason = "advice for the likely ones")]
         let advice = match error.kind() {
             io::ErrorKind::AddrInUse => {
@@ -86,6 +94,32 @@ pub fn listen(addr: &str) -> io::Result<std::net::TcpListener> {
         };
         io::Error::new(error.kind(), format!("cannot listen on {addr}: {error}; {advice}"))
     })
+}
+
+/// Leaves out addresses that this machine does not have, such as `::1` without IPv6, as long as one is left. A port that is
+/// taken at any of them is an error: callers of the name would reach somebody else.
+fn bind_all(found: impl Iterator<Item = std::net::SocketAddr>) -> io::Result<Listeners> {
+    let mut bound: Vec<(std::net::SocketAddr, std::net::TcpListener)> = Vec::new();
+    let mut missing = Vec::new();
+    for mut at in found {
+        at.set_port(bound.first().map_or(at.port(), |(first, _)| first.port()));
+        if bound.iter().any(|(other, _)| *other == at) {
+            continue;
+        }
+        match bind(at) {
+            Ok(listener) => bound.push((listener.local_addr()?, listener)),
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
+            Err(error) => missing.push((at, error)),
+        }
+    }
+    let mut listeners = bound.into_iter().map(|(_, listener)| listener);
+    let Some(first) = listeners.next() else {
+        return Err(missing
+            .pop()
+            .map_or_else(|| io::Error::other("no such host"), |(_, error)| error));
+    };
+    missing.iter().for_each(|(at, error)| log::info!("not listening on {at}: {error}"));
+    Ok((first, listeners.collect()))
 }
 
 fn bind(at: std::net::SocketAddr) -> io::Result<std::net::TcpListener> {
@@ -498,6 +532,19 @@ async fn say_hello(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_address_of_a_name_is_listened_on_that_this_machine_has() {
+        let addrs =
+            |all: &[&str]| all.iter().map(|it| it.parse().unwrap()).collect::<Vec<_>>().into_iter();
+        let (first, others) =
+            bind_all(addrs(&["192.0.2.1:0", "127.0.0.1:0", "127.0.0.2:0", "127.0.0.1:0"])).unwrap();
+        let port = first.local_addr().unwrap().port();
+        let second = format!("127.0.0.2:{port}");
+        assert!(others.len() == 1 && std::net::TcpStream::connect(&second).is_ok());
+        let taken = bind_all(addrs(&[&format!("127.0.0.3:{port}"), &second]));
+        assert_eq!(taken.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 
     #[test]
     fn urgent_byte_is_read_like_any_other() {

@@ -105,8 +105,12 @@ pub async fn serve(
 /// Turns a connection away with a few words, and none of its requests read.
 pub async fn refuse(ctx: &Ctx, mut stream: Stream, status: &str, why: &str) {
     let later = if status.starts_with("503") { "Retry-After: 1\r\n" } else { "" };
+    let now = i64::try_from((ctx.shared.wall)().0)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let date = now.unwrap_or_default().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
     let text = format!(
-        "HTTP/1.1 {status}\r\n{later}Content-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\n\
+        "HTTP/1.1 {status}\r\nDate: {date}\r\n{later}Content-Type: text/plain; charset=utf-8\r\nContent-Length: {}\r\n\
          Connection: close\r\n\r\n{why}\n",
         why.len() + 1
     );
@@ -127,11 +131,18 @@ async fn answer(
     is_reserved: bool,
 ) -> Response {
     ctx.metrics().http_requests.raise();
+    if request.headers().get_all(HOST).iter().count() > 1 {
+        // RFC 9112 §3.2: a proxy may have gone by the other one.
+        let mut no = text(StatusCode::BAD_REQUEST, "a request has one Host\n");
+        no.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        return no;
+    }
     let token = token_in(request.headers());
     let admitted = Admitted(ctx.shared.admit(&caller, token.as_ref()));
     let pass = admitted.0.as_ref().ok();
     let ended = pass.and_then(|pass| ctx.shared.auth.ended(&caller, token, pass, ctx.shared.wall));
-    // Who leaves out the host writes requests by hand, and waits for the end of the connection.
+    // Who leaves out the host writes requests by hand, and waits for the end of the connection. The RFC wants 400 for
+    // that, but the first release answered it, and probes rely on it.
     let is_by_hand = !request.headers().contains_key(HOST) && request.uri().host().is_none();
     let mut answer = match (for_machines(&ctx, &request, &admitted).await, &ctx.shared.site) {
         (Some(answer), _) => answer,

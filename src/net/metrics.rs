@@ -301,13 +301,20 @@ impl Metrics {
         }
         self.jobs_held.set(counts.held);
         self.dead_bytes.set(counts.dead_bytes);
-        self.dead_dropped.set(counts.dead_dropped);
         self.crons.set(number(machine.crons().len()));
-        self.crons_fired.set(machine.crons_fired());
         self.workers_live.set(counts.workers_live);
         self.machine_bytes.set(counts.resident_bytes);
         self.machine_limit_bytes.set(machine.limits().resident_bytes_max);
         self.level.set(u64::from(machine.level().0));
+    }
+
+    /// Counts what a leader's turn has added to [`Machine::totals`]. The totals themselves are no counters: a node that
+    /// starts goes through older values of them, and every node has the same.
+    pub fn count_led(&self, before: [u64; 2], after: [u64; 2]) {
+        let counters = [&self.dead_dropped, &self.crons_fired];
+        for ((counter, before), after) in counters.into_iter().zip(before).zip(after) {
+            counter.set(counter.value() + after.saturating_sub(before));
+        }
     }
 
     /// Tells the metrics as Prometheus text. A scrape begins the "recent" maxima anew; a look by a
@@ -494,13 +501,13 @@ impl Metrics {
         page.gauge("dead_bytes", "Bytes of the jobs kept that failed.", &self.dead_bytes);
         page.counter(
             "dead_dropped_total",
-            "Jobs that failed and were forgotten for want of room or by age, not by a user.",
+            "Jobs that failed and were forgotten for want of room or by age, not by a user, while this process led.",
             &self.dead_dropped,
         );
         page.gauge("crons", "Crons.", &self.crons);
         page.counter(
             "crons_fired_total",
-            "Jobs that crons have submitted at their slots.",
+            "Jobs that crons have submitted at their slots, while this process led.",
             &self.crons_fired,
         );
         page.counter(

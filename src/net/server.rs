@@ -61,12 +61,14 @@ pub fn start(config: NetConfig, shared: Arc<Shared>) -> io::Result<Net> {
 /// # Errors
 /// As [`start`].
 pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
-    let bound = conn::listen(&config.listen)?;
-    let local_addr = bound.local_addr()?;
-    bound.set_nonblocking(true)?;
+    let (first, others) = conn::listen_all(&config.listen)?;
+    let local_addr = first.local_addr()?;
     let ctx = Arc::new(Ctx::new(config, shared, names));
     let (alive, ended) = channel::bounded(1);
-    task::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
+    for bound in std::iter::once(first).chain(others) {
+        bound.set_nonblocking(true)?;
+        task::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
+    }
     spawn(&ctx, &alive, shortage::tell(Arc::clone(&ctx)));
     let net =
         Net { ctx, local_addr, links: Mutex::default(), alive: Mutex::new(Some(alive)), ended };

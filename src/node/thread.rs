@@ -271,7 +271,11 @@ impl RaftThread {
         let began = clock::monotonic();
         let turn = Turn { now: clock::ticks(), wall: clock::wall() };
         let inputs = std::mem::take(&mut state.inputs);
+        let led = self.replica.raft().own_term_applied().then(|| self.replica.machine().totals());
         let output = self.replica.turn(turn, inputs);
+        if let Some(before) = led {
+            self.shared.metrics.count_led(before, self.replica.machine().totals());
+        }
         if let Some(why) = output.unknown {
             state.failed = Some(Stop::OtherProgram(why));
             return false;

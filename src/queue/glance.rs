@@ -15,6 +15,12 @@ const LINES_MAX: usize = 64;
 const FOUND_MAX: usize = 100_000;
 
 impl Machine {
+    /// Returns how many failed jobs were dropped, and how many slots of crons fired, since the cluster began.
+    #[must_use]
+    pub fn totals(&self) -> [u64; 2] {
+        [self.dead_dropped, self.crons_fired]
+    }
+
     /// Returns the job that waits longest in a queue, of those that wait for nothing but their turn.
     #[must_use]
     pub fn first_waiting(&self, queue: &QueueName) -> Option<&Arc<Job>> {

@@ -7,8 +7,10 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use rustix::process::{
-    Pid, PidfdFlags, Signal, WaitOptions, getpid, pidfd_open, pidfd_send_signal, waitpid,
+    Pid, PidfdFlags, Signal, WaitOptions, getpid, kill_process, pidfd_open, pidfd_send_signal,
+    waitpid,
 };
 
 use crate::worker::clock::Moment;
@@ -62,6 +64,21 @@ impl Remains {
     }
 }
 
+/// Says what the kernel lacks for commands, if anything. The call is tried, since a version number says nothing of backports
+/// and filters.
+pub(super) fn kernel_fault() -> Option<String> {
+    let error =
+        pidfd_open(getpid(), PidfdFlags::empty()).err().filter(|error| is_missing(*error))?;
+    Some(format!(
+        "pidfd_open: {error}. raftq wants Linux 5.3 or later, and no seccomp filter against that call. Commands run without \
+         it, but their ends are noticed later"
+    ))
+}
+
+fn is_missing(error: Errno) -> bool {
+    matches!(error, Errno::NOSYS | Errno::PERM)
+}
+
 /// Kills whoever `has` means, and waits until they are gone, for [`PATIENCE`] at most. Returns how many there were.
 fn end_all(has: impl Fn(Pid) -> bool) -> usize {
     let patience_ends = Moment::now().after(PATIENCE);
@@ -78,11 +95,15 @@ fn end_all(has: impl Fn(Pid) -> bool) -> usize {
         for pid in found {
             // The descriptor holds on to the process that is looked at again before it is killed:
             // its number cannot pass to another in between.
-            let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { continue };
-            if !has(pid) {
+            let process = pidfd_open(pid, PidfdFlags::empty());
+            if process.as_ref().is_err_and(|error| !is_missing(*error)) || !has(pid) {
                 continue;
             }
-            match pidfd_send_signal(&process, Signal::KILL) {
+            let sent = match process {
+                Ok(process) => pidfd_send_signal(&process, Signal::KILL),
+                Err(_missing) => kill_process(pid, Signal::KILL),
+            };
+            match sent {
                 Ok(()) => drop(killed.insert(pid.as_raw_pid())),
                 Err(error) => log::debug!("cannot kill {pid:?}: {error}"),
             }

@@ -26,6 +26,7 @@ use crate::worker::link::{FromGuard, Link};
 use crate::worker::live::Live;
 use crate::worker::parting::{self, Parting};
 use crate::worker::protocol::{Event, Order, Start};
+use crate::worker::remains::kernel_fault;
 use crate::worker::supervisor::{Action, Input, Supervisor};
 
 /// Messages that wait for the task, at most. Full: whoever brings one waits, and the replica's notices with them.
@@ -126,6 +127,7 @@ impl Runner {
         if config.slots == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a worker without a slot"));
         }
+        kernel_fault().inspect(|fault| log::warn!("{fault}"));
         if config.adopts {
             set_child_subreaper(Some(getpid()))?;
         }

@@ -119,3 +119,21 @@ fn readiness_follows_the_view_and_health_the_raft_thread() {
     let healthy = get(&node, "GET /healthz HTTP/1.1\r\n\r\n");
     assert!(healthy.starts_with("HTTP/1.1 200"), "no leader is no reason to restart: {healthy}");
 }
+
+/// RFC 9112 §3.2 and §3.2.2, RFC 9110 §6.6.1.
+#[test]
+fn a_whole_url_is_taken_two_hosts_are_not_and_every_answer_has_a_date() {
+    let node = Node::start();
+    for (request, status) in [
+        ("GET http://127.0.0.1:1/readyz HTTP/1.1\r\nHost: x\r\n\r\n", "200"),
+        ("GET /readyz HTTP/1.1\r\nHost: x\r\nHost: y\r\n\r\n", "400"),
+        ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "400"),
+    ] {
+        let answer = get(&node, request);
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
+        assert!(
+            answer.lines().any(|line| line.starts_with("Date: ") && line.ends_with(" GMT")),
+            "{answer}"
+        );
+    }
+}

@@ -144,7 +144,7 @@ groups:
           description: See raftq dead list.
 
       - alert: RaftqFailedJobsDropped
-        expr: min by (job) (raftq_dead_dropped_total - raftq_dead_dropped_total offset 1h) > 0
+        expr: sum by (job) (increase(raftq_dead_dropped_total[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has forgotten failed jobs, by age or for room."

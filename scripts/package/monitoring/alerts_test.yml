@@ -217,7 +217,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'raftq_dead_dropped_total{job="raftq-bad"}', values: 2x60 3x9}
-      - {series: 'raftq_dead_dropped_total{job="raftq-good"}', values: 2x60 0 2x9}
+      - {series: 'raftq_dead_dropped_total{job="raftq-good"}', values: 2x60 0x9}
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="RaftqFailedJobsDropped",alertstate="firing"})
         eval_time: 65m
