@@ -9,7 +9,7 @@ ON_DISK = {
     "raftq": "the entry is synced (fdatasync) on a majority of the nodes",
     "etcd": "the entry is synced (fdatasync) on a majority of the nodes",
     "rabbitmq": "the quorum queue's log is synced on a majority of the nodes",
-    "nats": "NOTHING is synced: it is in the memory of the kernel on a majority, and synced every 2 minutes. A killed "
+    "nats": "NOTHING is synced: it is in the memory of the kernel on a majority, and synced every minute (from 2.10 on, every two). A killed "
             "process loses nothing; a power cut of a majority loses what was acknowledged",
     "floor": "the bytes are synced (fdatasync) on a majority of the nodes; there is nothing else: no consensus, no queue",
 }

@@ -9,6 +9,7 @@
     reason = "a test that meets the unexpected fails there; it watches the real clock"
 )]
 
+#[expect(dead_code, reason = "shared with the tests of members")]
 mod harness;
 
 use std::collections::BTreeSet;
@@ -530,7 +531,7 @@ print("all is well")
 #[test]
 fn the_python_client_speaks_to_the_cluster() {
     let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        println!("left out: RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
+        harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
         return;
     };
     let cluster = Cluster::start("python", 3, &[]);

@@ -400,9 +400,7 @@ fn interruptions_are_counted_told_and_limited() {
 #[test]
 fn python_has_streams_options_and_whole_exceptions() {
     let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        return eprintln!(
-            "left out: RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)"
-        );
+        return harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
     };
     let cluster = Cluster::start("python commands", 1, &[]);
     let root = env!("CARGO_MANIFEST_DIR");

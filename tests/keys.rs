@@ -206,7 +206,7 @@ fn worker_reports_only_the_jobs_that_it_was_given() {
 #[test]
 fn command_runs_as_the_user_that_the_node_names() {
     if !rustix::process::geteuid().is_root() {
-        println!("left out: only root can run commands as somebody else");
+        harness::left_out("only root can run commands as somebody else");
         return;
     }
     let cluster = Cluster::start("run-as", 1, &["--run-as", "nobody"]);

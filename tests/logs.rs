@@ -295,7 +295,7 @@ fn output_of_a_worker_of_ones_own_is_seen_at_its_end() {
 #[test]
 fn python_client_sees_what_a_job_prints() {
     let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        eprintln!("left out: RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
+        harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
         return;
     };
     let cluster = Cluster::start("logs python", 3, &[]);

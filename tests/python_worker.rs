@@ -43,7 +43,7 @@ struct Python {
 impl World {
     fn new(name: &str) -> Option<Self> {
         let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-            eprintln!("left out: RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
+            harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
             return None;
         };
         let cluster = Cluster::start(name, 3, &["--slots", "0"]);

@@ -39,7 +39,7 @@ The log goes to stderr; RUST_LOG=debug says more.";
 #[command(after_help = EXAMPLES)]
 pub struct NodeArgs {
     /// This node's number, 1 or more; each node of a cluster has its own, for ever. Needed to found a cluster or to replace a node.
-    #[arg(long, value_name = "N", value_parser = values::number, allow_negative_numbers = true)]
+    #[arg(long, value_name = "N", value_parser = id, allow_negative_numbers = true)]
     pub id: Option<u64>,
 
     /// Where to listen: for other nodes, clients, `nc` and `curl` alike.
@@ -68,7 +68,7 @@ pub struct NodeArgs {
     #[arg(long, requires = "join")]
     pub observer: bool,
 
-    /// The directory of this node's log and snapshots; made if it is missing. Never put an older copy back: it
+    /// The directory of this node's log and snapshots; made if it is missing and its parent is not. Not below /tmp, which systems clean up. Never put an older copy back: it
     /// has forgotten its votes. If it is lost, use --replace.
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
@@ -198,6 +198,13 @@ pub struct NodeArgs {
     pub commands: CommandDefaults,
 }
 
+fn id(text: &str) -> Result<u64, String> {
+    match values::number(text)? {
+        0 => Err("a node's id is 1 or more".into()),
+        id => Ok(id),
+    }
+}
+
 /// Turns the options into a node's configuration, field by field; nothing is checked here.
 #[must_use]
 pub fn config(args: NodeArgs) -> Config {
@@ -249,10 +256,8 @@ pub fn config(args: NodeArgs) -> Config {
 /// A [`Failure`] of usage when the options make no node.
 pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     let ends_with_stdin = args.end_with_stdin;
-    let id =
-        if args.id == Some(0) { Err("--id 0: a node's id is 1 or more".into()) } else { Ok(()) };
     let config = config(args);
-    id.and_then(|()| config.check()).map_err(|why| {
+    config.check().map_err(|why| {
         Failure::usage(why).hint("For the options and an example: raftq node --help")
     })?;
     match config.reached_elsewhere() {

@@ -173,6 +173,10 @@ fn misread(error: &clap::Error) -> Exit {
     if error.kind() == ErrorKind::UnknownArgument && is_word && is_submit {
         narrate("A command to submit comes after two dashes: raftq submit -- echo hello");
     }
+    let verb = about(ContextKind::InvalidSubcommand);
+    if ["status", "leader", "ready", "may-stop"].contains(&verb.as_str()) {
+        narrate(&format!("For the cluster: raftq cluster {verb}"));
+    }
     if error.kind() == ErrorKind::InvalidUtf8 {
         narrate("Words and RAFTQ_ADDRS are UTF-8. For other bytes: raftq submit --payload @FILE");
     }

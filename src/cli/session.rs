@@ -482,6 +482,10 @@ pub fn failure_of(error: &Error, effect: Effect, target: &Target) -> Failure {
         Error::Unknown(why) => {
             Failure::new(Exit::Unreachable, format!("no answer {why} (nodes: {asked})"))
         }
+        Error::Unreachable(_) if target.origin == Origin::Default => {
+            Failure::new(Exit::Unreachable, format!("{error} (nodes: {asked})"))
+                .hint("Name all nodes: --addrs HOST:PORT,... or RAFTQ_ADDRS")
+        }
         Error::Unreachable(_) | Error::NoLeader(_) | Error::Timeout(_) => {
             Failure::new(Exit::Unreachable, format!("{error} (nodes: {asked})"))
         }

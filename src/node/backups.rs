@@ -26,6 +26,7 @@ use crate::storage::threads::in_background;
 use crate::types::{Index, Millis};
 use crate::web::api::backup::Backup;
 use crate::wire::reads::Consistency;
+use crate::worker::surroundings::is_private;
 
 const EVERY: Duration = Duration::from_secs(3600);
 const KEEP: u64 = 24;
@@ -216,6 +217,8 @@ fn run_command(command: &str, file: &Path, limit: Duration) -> Result<(), Box<dy
     let mut child = Command::new("/bin/sh")
         .args(["-c", command, "backup-then"])
         .arg(file)
+        .env_clear()
+        .envs(std::env::vars_os().filter(|(name, _)| !is_private(name)))
         .stdin(Stdio::null())
         .stdout(io::stderr())
         .process_group(0)

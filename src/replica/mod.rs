@@ -43,7 +43,7 @@ mod outcomes;
 mod own;
 mod packed;
 pub mod past;
-pub(crate) mod payloads;
+pub mod payloads;
 mod peers;
 pub mod places;
 pub mod rates;

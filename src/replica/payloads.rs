@@ -29,7 +29,8 @@ fn large(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> {
 }
 
 /// Finds the payloads that an entry has brought into the queue, which has applied it: they are slices of its data.
-pub(crate) fn brought(entry: &Entry, stamped: &Stamped, machine: &Machine) -> Vec<InEntry> {
+#[must_use]
+pub fn brought(entry: &Entry, stamped: &Stamped, machine: &Machine) -> Vec<InEntry> {
     if entry.data.len() < STORED_BYTES_MIN {
         return Vec::new();
     }

@@ -150,7 +150,7 @@ pub(super) fn identity(start: &Start) -> [(&'static str, String); 4] {
 }
 
 /// Tells whether a variable is for this process alone. A command that found the manager's would report in the node's name.
-fn is_private(name: &OsStr) -> bool {
+pub(crate) fn is_private(name: &OsStr) -> bool {
     let is_managers =
         ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"].iter().any(|it| name == *it);
     is_managers || name.as_encoded_bytes().starts_with(ENV_TOKEN.as_bytes())

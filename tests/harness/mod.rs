@@ -35,6 +35,12 @@ pub fn scratch(name: &str) -> PathBuf {
     dir
 }
 
+/// Says that a test is left out, and why. It writes past the capture of output, which would show a plain `ok`.
+pub fn left_out(why: &str) {
+    let test = std::thread::current().name().unwrap_or("a test").to_owned();
+    writeln!(std::io::stderr(), "LEFT OUT: {test}: {why}").expect("stderr");
+}
+
 /// Finds free ports below those that the kernel hands out: there any connection could take one before its node has, or
 /// while it is down. Each process goes through the range from a place of its own.
 fn free_ports(count: usize) -> Vec<u16> {

@@ -10,7 +10,7 @@ use crate::lines::{path, text};
 /// Returns the Python that these tests need, if there is one.
 fn python() -> Option<Command> {
     let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        eprintln!("left out: RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
+        crate::harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
         return None;
     };
     let mut command = Command::new(python);

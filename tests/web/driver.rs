@@ -20,7 +20,7 @@ impl Browser {
     pub fn start() -> Option<Self> {
         let started = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
         let Ok(mut driver) = started else {
-            eprintln!("left out: no chromedriver (apt-get install chromium chromium-driver)");
+            crate::harness::left_out("no chromedriver (apt-get install chromium chromium-driver)");
             return None;
         };
         let lines = BufReader::new(driver.stdout.take().unwrap()).lines();

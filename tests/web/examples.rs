@@ -41,7 +41,7 @@ fn start(cluster: &Cluster, program: &str, ending: &str, name: &str) -> Option<R
     for tool in needed {
         let found = Command::new(tool).arg("--version").stdout(Stdio::null()).status();
         if !found.is_ok_and(|status| status.success()) {
-            eprintln!("left out: {tool} is not installed");
+            crate::harness::left_out(&format!("{tool} is not installed"));
             return None;
         }
     }

@@ -67,6 +67,7 @@ class Container(Case):
         for id, more in [(3, ["--replace"]), (4, [])]:
             flags = self.flags(id, replace="3")
             self.assertEqual(flags, ["--id", str(id), "--join", ",".join(NAMES[:3]), "--advertise", NAMES[id - 1], *more])
+            self.assert_valid(flags)
 
     def test_p10_nothing_loosens_a_default(self) -> None:
         config = PACKAGE / "container/raftq.toml"
