@@ -156,7 +156,11 @@ fn node_that_cannot_be_is_refused_with_the_reason() {
     );
     assert_usage(&node("1", here, "1=127.0.0.1:7101", &["--slots", "99999"]), &["--slots"]);
     assert_usage(&node("1", here, "1=127.0.0.1:7101", &["--segment", "1"]), &["--segment"]);
-    assert_usage(&raftq(&["node", "--id", "1"]), &["--peers", "--data"]);
+    assert_usage(&raftq(&["node", "--id", "1"]), &["--listen", "--data"]);
+    assert_usage(
+        &raftq(&["node", "--listen", here, "--data", "no such dir"]),
+        &["--peers", "--join"],
+    );
 }
 
 #[test]

@@ -55,6 +55,7 @@ Exit codes:
   1 failure             4 no leader, or no answer  7 not allowed
   2 wrong command line  5 the cluster is not well  8 the job waited for failed
   9 a node met what a newer raftq wrote: start it with that program
+ 10 a node was removed from its cluster, or replaced
 
 Of several jobs, the first of 6, 7, 4, 2, 3, 1, 8 that holds for any. What could not be written to \
 stdout is exit code 1, but for a closed pipe where raftq only shows (raftq list | head).";

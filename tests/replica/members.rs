@@ -84,9 +84,11 @@ fn the_level_rises_without_a_node_that_is_gone_once_that_is_to_be_removed() {
     let remove = MemberChange::Remove(NodeId(3));
     let mut older = leader(&[(2, Level::COMMANDS)]);
     older.silent = vec![NodeId(3)];
+    older.turns(20);
     assert_eq!(change(&mut older, &remove), Err(Code::FailedPrecondition));
     let mut world = leader(&[(2, Level::NEWEST)]);
     world.silent = vec![NodeId(3)];
+    world.turns(20);
     assert_eq!(change(&mut world, &join(4, false)), Err(Code::FailedPrecondition));
     assert_eq!(change(&mut world, &MemberChange::Remove(NodeId(9))), Err(Code::NotFound));
     assert_eq!(world.replica.machine().level(), Level::FIRST);
