@@ -217,6 +217,9 @@ impl Patient<'_> {
             plain(&self.path.display().to_string())
         );
         match self.report.advice {
+            Advice::Nothing if self.report.identity.is_some_and(|identity| identity.is_retired) => {
+                "nothing is broken, but its node was removed or replaced, and never starts again: it can be deleted.".into()
+            }
             Advice::Nothing => "nothing is broken, and nothing is to be done.".into(),
             Advice::CutTorn => {
                 let mut text = String::from(

@@ -392,9 +392,22 @@ pub(super) fn with_chores(mut faults: Vec<Fault>, rounds: &[u64], rng: &mut Rng)
     use Chore::{Add, BringBack, Remove, ReplaceLost, ReplaceRunning};
     faults.retain(|fault| !matches!(fault.what, What::NewDisks { .. } | What::Program { .. }));
     let every_ms = 1000 << rng.u32(0..3);
+    // Where nodes are added often, no machine is left for a replacement.
+    let chores = match rng.bool() {
+        true => [Add, Add, Add, Remove, Remove, ReplaceLost, ReplaceRunning, BringBack],
+        false => [
+            Add,
+            Remove,
+            ReplaceLost,
+            ReplaceLost,
+            ReplaceLost,
+            ReplaceRunning,
+            ReplaceRunning,
+            BringBack,
+        ],
+    };
     for (round, faulty_ms) in rounds.iter().enumerate() {
         for _ in 0..faulty_ms / every_ms {
-            let chores = [Add, Add, Add, Remove, Remove, ReplaceLost, ReplaceRunning, BringBack];
             let what =
                 What::Members { chore: rng.choice(chores).unwrap_or(Add), seed: rng.u64(..) };
             faults.push(Fault { id: 0, round, at_ms: rng.u64(0..*faulty_ms), what });

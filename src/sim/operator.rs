@@ -67,16 +67,17 @@ impl World {
         let first = members.iter().find(is_out).filter(|_| rng.bool());
         let Some(member) = first.or(rng.choice(&members)).copied() else { return };
         let Some(machine) = self.machine_of(member).map(|node| node.id) else { return };
+        let has_spare = self.spare().is_some();
         match chore {
             Chore::Add => self.apply_for(None, rng.u32(0..5) == 0),
             Chore::Remove if self.can_spare(None, Some(member.id)) => {
                 self.operator.leaving.insert(member.id);
             }
-            Chore::ReplaceLost if self.can_spare(Some(member.id), None) => {
+            Chore::ReplaceLost if has_spare && self.can_spare(Some(member.id), None) => {
                 self.switch_off(machine, LOST);
                 self.apply_for(Some(member.id), false);
             }
-            Chore::ReplaceRunning if self.can_spare(Some(member.id), None) => {
+            Chore::ReplaceRunning if has_spare && self.can_spare(Some(member.id), None) => {
                 let it = Nodes(1 << place(machine));
                 self.network.cut(self.now, it, Nodes(!it.0), true, 0, rng.u64(3_000..5_000));
                 self.apply_for(Some(member.id), false);
@@ -141,17 +142,18 @@ impl World {
         Ok(())
     }
 
-    /// Wipes a machine that is no member, and has it ask for a place.
-    fn apply_for(&mut self, replaces: Option<NodeId>, observer: bool) {
+    /// Finds a machine that is no member, and asks for no place; one that has an old disk only if there is no other.
+    fn spare(&self) -> Option<NodeId> {
         let is_free = |node: &&Node| {
             !self.is_member(node) && !self.operator.applicants.contains_key(&node.id)
         };
         let free = self.nodes.iter().filter(is_free);
-        let Some(id) =
-            free.min_by_key(|node| node.out.as_deref() != Some(SPARE)).map(|node| node.id)
-        else {
-            return;
-        };
+        free.min_by_key(|node| node.out.as_deref() != Some(SPARE)).map(|node| node.id)
+    }
+
+    /// Wipes a machine that is no member, and has it ask for a place.
+    fn apply_for(&mut self, replaces: Option<NodeId>, observer: bool) {
+        let Some(id) = self.spare() else { return };
         self.switch_off(id, APPLIES);
         let (Some(node), Some(durable)) =
             (self.nodes.get_mut(place(id)), self.durable.get_mut(place(id)))
