@@ -14,6 +14,7 @@ pub mod job_options;
 pub mod new_job;
 pub mod number;
 pub mod rules;
+pub mod saved_text;
 pub mod shape;
 pub mod ticket;
 pub mod timeline;
