@@ -1,7 +1,9 @@
 //! The ids of jobs that are forgotten, kept a while so that a late repeat of a submit is known.
 
+use crate::jobs::job::Status;
 use crate::queue::digest::{Content, Fold, Sum};
 use crate::queue::ordered::Ordered;
+use crate::queue::resident::status_code;
 use crate::types::{JobId, Millis};
 
 /// What one forgotten id weighs in the limit on resident bytes.
@@ -14,11 +16,18 @@ pub struct Forgotten {
     pub content: Content,
     /// When the id is dropped too.
     pub expires_ms: Millis,
+    /// How it ended; `None` if it was forgotten below [`crate::types::Level::MEMBERS`].
+    pub status: Option<Status>,
 }
 
 impl Forgotten {
     fn record(&self, id: JobId) -> u128 {
-        Fold::new(b'f').id(&id.0).id(&self.content.0).millis(self.expires_ms).finish()
+        let mut fold = Fold::new(b'f');
+        fold.id(&id.0).id(&self.content.0).millis(self.expires_ms);
+        if let Some(status) = self.status {
+            fold.u8(status_code(status));
+        }
+        fold.finish()
     }
 }
 

@@ -275,6 +275,9 @@ pub(in crate::queue) struct ForgottenRecord {
     pub(in crate::queue) id: JobId,
     pub(in crate::queue) content: Content,
     pub(in crate::queue) expires_ms: Millis,
+    /// Of [`Level::MEMBERS`]. It is the last element, and left out where it is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) status: Option<u8>,
 }
 
 /// Something due. Without a status it is a batch whose members have ended.
@@ -403,6 +406,7 @@ impl Machine {
                 id,
                 content: it.content,
                 expires_ms: it.expires_ms,
+                status: it.status.map(resident::status_code),
             });
             Some(part(FORGOTTEN, &group.collect::<Vec<_>>()))
         });

@@ -352,7 +352,11 @@ impl Restore {
         if machine.jobs.contains_key(&it.id) {
             return Err(contradiction(&format!("job {} is kept and forgotten", it.id)));
         }
-        let forgotten = Forgotten { content: it.content, expires_ms: it.expires_ms };
+        let status = it.status.and_then(resident::status_from_code).filter(|it| it.is_final());
+        if status.is_some() != it.status.is_some() {
+            return Err(contradiction(&format!("job {} is forgotten and has not ended", it.id)));
+        }
+        let forgotten = Forgotten { content: it.content, expires_ms: it.expires_ms, status };
         machine.forgotten.keep(it.id, forgotten);
         Ok(())
     }

@@ -1,12 +1,13 @@
 //! What is forgotten, and when: finished jobs by count, age and bytes, by the rules of their queues, their ids by time.
 
+use crate::jobs::job::Status;
 use crate::jobs::rules::RULE_KEEPS_MS;
 use crate::queue::forgotten::Forgotten;
 use crate::queue::machine::Machine;
 use crate::queue::ordered::Ordered;
 use crate::queue::queues::Retaining;
 use crate::queue::resident::Job;
-use crate::types::{JobId, Millis, QueueName};
+use crate::types::{JobId, Level, Millis, QueueName};
 
 /// How many jobs, and how many ids, one entry forgets at most, beside two for each job that ended in
 /// it. So an entry's cost is bounded by what is in it, and forgetting keeps ahead of ending; a limit
@@ -229,6 +230,13 @@ impl Machine {
         let job = self.jobs.remove(&id).expect("the job to forget is there");
         self.note_forgotten(&job);
         self.indexes.leave(&job);
-        self.forgotten.keep(id, Forgotten { content: job.content, expires_ms });
+        let status = (self.level >= Level::MEMBERS).then_some(job.status);
+        self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });
+    }
+
+    /// Returns the status of a job that is kept, or how one ended whose id is still known.
+    #[must_use]
+    pub fn status_of(&self, id: JobId) -> Option<Status> {
+        self.jobs.get(&id).map(|job| job.status).or_else(|| self.forgotten.get(id)?.status)
     }
 }

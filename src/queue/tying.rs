@@ -38,13 +38,13 @@ impl Machine {
     ) -> Result<Tie, SubmitOutcome> {
         let mut tie = Tie::default();
         for (bit, id) in options.after.as_slice().iter().enumerate() {
-            let Some(job) = self.jobs.get(id) else { return Err(unknown(new.id, *id, entry)) };
-            match job.status {
+            let Some(status) = self.status_of(*id) else { return Err(unknown(new.id, *id, entry)) };
+            match status {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
                 Status::Pending | Status::Running => tie.waits |= 1 << bit,
                 Status::Completed => {}
                 Status::Failed | Status::Cancelled => {
-                    tie.lost = tie.lost.or(Some((*id, job.status)));
+                    tie.lost = tie.lost.or(Some((*id, status)));
                 }
             }
         }

@@ -97,7 +97,9 @@ pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
 #[must_use]
 pub fn no_such_job(machine: &Machine, id: JobId) -> Refusal {
     let text = if machine.is_known(id) {
-        format!("job {id} has ended and was forgotten")
+        let how =
+            machine.status_of(id).map(|status| format!("; its status was {}", status.as_str()));
+        format!("job {id} has ended and was forgotten{}", how.unwrap_or_default())
     } else {
         format!("no job {id}")
     };
