@@ -193,6 +193,7 @@ fn batch_line_asks_for_what_flags_ask_for() {
         batch: Some(JobId([0xc; 16])),
         hold: false,
         interruptions: Some(2),
+        replace: false,
         setup: None,
     };
     assert_eq!(asked.as_deref(), Some(&expected));

@@ -17,6 +17,7 @@ use crate::cli::session::Session;
 use crate::cli::submit::{self, SubmitArgs};
 use crate::cli::workers::{self, Need};
 use crate::cli::{atomic, jobs};
+use crate::forms::job_options::JobOptions;
 use crate::forms::shape::BatchShape;
 use crate::forms::times;
 use crate::jobs::job::Status;
@@ -51,6 +52,7 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
     let options =
         resolve(args.options.clone(), source != Path::new("-")).map_err(Failure::usage)?;
     options.options().map_err(Failure::usage)?;
+    let options = JobOptions { replace: args.replace.then_some(true), ..options };
     let defaults = Defaults { queue: args.queue.clone(), options };
     if args.atomic {
         return run_atomic(&file, &defaults, args, session, out);

@@ -8,7 +8,7 @@ use crate::cli::deadline::Deadline;
 use crate::cli::exit::narrate;
 use crate::cli::session::Session;
 use crate::forms::words::quote;
-use crate::jobs::job::{Body, JobView, NewJob};
+use crate::jobs::job::{Body, JobView, NewJob, Status};
 use crate::jobs::options::Options;
 use crate::types::JobId;
 
@@ -31,9 +31,20 @@ fn difference(mine: &NewJob, holder: &JobView) -> Option<String> {
     if *theirs != mine.body {
         return Some(format!("{}, not yours", in_words(theirs)));
     }
-    let options = |it: Option<&Options>| it.unwrap_or(Options::NONE).clone();
+    let options =
+        |it: Option<&Options>| Options { replace: false, ..it.unwrap_or(Options::NONE).clone() };
     let is_same = options(holder.options.as_deref()) == options(mine.options.as_deref());
     (!is_same).then(|| "which is the same with other options".into())
+}
+
+/// Offers `--replace` where the job that has the key still waits.
+fn offer(holder: &JobView) -> &'static str {
+    let is_in_batch = holder.options.as_ref().is_some_and(|it| it.hold || it.batch.is_some());
+    if holder.status == Status::Pending && !is_in_batch {
+        "; --replace puts yours in its place"
+    } else {
+        ""
+    }
 }
 
 /// Says what another job does, as a part of a sentence about it.
@@ -80,7 +91,8 @@ pub fn told(mine: &NewJob, id: JobId, session: &Session) -> String {
     let holder = session.get_within(id, LOOK_TIME);
     let mut told = match holder.as_ref().and_then(|holder| difference(mine, holder)) {
         Some(difference) => {
-            format!("the key '{}' belongs to job {id}, {difference}: no other was made", key(mine))
+            let (key, offer) = (key(mine), holder.as_ref().map_or("", offer));
+            format!("the key '{key}' belongs to job {id}, {difference}: no other was made{offer}")
         }
         None => format!("job {id} has this key: no other was made"),
     };
@@ -107,7 +119,7 @@ pub fn of_refusal(mine: &NewJob, refusal: &str, session: &Session) -> Option<Str
     let id: JobId = before.rsplit(' ').next()?.parse().ok()?;
     let holder = session.get_within(id, LOOK_TIME)?;
     let difference = difference(mine, &holder)?;
-    Some(format!("The key '{}' belongs to job {id}, {difference}.", key(mine)))
+    Some(format!("The key '{}' belongs to job {id}, {difference}{}.", key(mine), offer(&holder)))
 }
 
 /// The lines of a batch that made no job.
@@ -146,9 +158,9 @@ impl Keys {
         let difference = difference(mine, holder)?;
         self.differing += 1;
         (self.differing <= NAMED_MAX).then(|| {
-            let key = key(mine);
+            let (key, offer) = (key(mine), offer(holder));
             format!(
-                "line {line}: the key '{key}' belongs to job {id}, {difference}: no other was made"
+                "line {line}: the key '{key}' belongs to job {id}, {difference}: no other was made{offer}"
             )
         })
     }

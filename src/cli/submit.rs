@@ -111,6 +111,11 @@ pub struct SubmitArgs {
     #[arg(long)]
     pub show_index: bool,
 
+    /// If a job with the same --unique key has not begun, or waits for a retry, cancel it and take its key. Exit code 1 if
+    /// it runs, or if other jobs wait for it. In a batch it holds for the lines that have a key.
+    #[arg(long)]
+    pub replace: bool,
+
     /// When, before whom, where, for how long and how often.
     #[command(flatten)]
     pub options: JobOptions,
@@ -123,7 +128,11 @@ pub struct SubmitArgs {
 impl SubmitArgs {
     /// Returns what the job asks for.
     fn asked(&self) -> JobOptions {
-        JobOptions { hold: self.hold, ..self.options.clone() }
+        JobOptions {
+            hold: self.hold,
+            replace: self.replace.then_some(true),
+            ..self.options.clone()
+        }
     }
 }
 

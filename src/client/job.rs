@@ -135,6 +135,14 @@ impl Job {
         self
     }
 
+    /// Lets it take its [`Job::unique`] key from a job that has not begun or waits for a retry, which is cancelled. It is
+    /// refused if a different job with the key runs, or has others waiting for it. The cluster needs level 6 for it.
+    #[must_use]
+    pub fn replace(mut self) -> Self {
+        self.options.replace = true;
+        self
+    }
+
     /// Makes it unique for a time, whatever becomes of it meanwhile; see [`Job::unique`].
     #[must_use]
     pub fn unique_for(self, key: UniqueKey, time: Duration) -> Self {

@@ -143,6 +143,10 @@ pub struct JobOptions {
     #[serde(alias = "stdin_base64")]
     pub stdin_base64: Option<String>,
 
+    /// It takes the place of the job that has its key. The flag is `submit`'s own: for `cron add` the word means the cron.
+    #[arg(skip)]
+    pub replace: Option<bool>,
+
     /// It is the callback of a batch: only `batch open` says so.
     #[arg(skip)]
     #[serde(skip)]
@@ -177,6 +181,8 @@ impl JobOptions {
     pub fn or(self, defaults: &Self) -> Self {
         let says_when = self.delay.is_some() || self.at.is_some();
         let when = if says_when { &self } else { defaults };
+        let has_key = self.unique.is_some() || defaults.unique.is_some();
+        let replace = self.replace.or(defaults.replace.filter(|_| has_key));
         Self {
             priority: self.priority.or(defaults.priority),
             delay: when.delay,
@@ -204,6 +210,7 @@ impl JobOptions {
             ok_codes: self.ok_codes.or_else(|| defaults.ok_codes.clone()),
             stdin: self.stdin.or_else(|| defaults.stdin.clone()),
             hold: self.hold || defaults.hold,
+            replace,
             ..self
         }
     }
@@ -248,6 +255,7 @@ impl JobOptions {
             batch: self.in_batch,
             hold: self.hold,
             interruptions: self.interruptions.map(|times| times.0),
+            replace: self.replace.unwrap_or_default(),
             setup: self.setup()?.shared(),
         };
         options.fault().map_or(Ok(Options::shared(options)), Err)
@@ -306,6 +314,9 @@ impl JobOptions {
         flag("kill-after", shown(&self.kill_after));
         self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
         flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
+        if self.replace == Some(true) {
+            flags.push_str(" --replace");
+        }
         flags
     }
 }

@@ -534,6 +534,12 @@ pub enum Untied {
     NotABatch(JobId),
     /// It is in the batch of this job, and that batch is over.
     BatchEnded(JobId),
+    /// It is to replace this job, which runs.
+    HolderRuns(JobId),
+    /// It is to replace this job, which has done its work and holds the key for a time.
+    HolderEnded(JobId),
+    /// It is to replace this job, which others are after, or which belongs to a batch.
+    HolderAwaited(JobId),
 }
 
 /// What became of jobs that were to be taken together: whether each is new, in order; or why none was taken.

@@ -104,6 +104,9 @@ impl NewCron {
         if options.at_ms.is_some() {
             return Some("the jobs of a cron begin at its slots: name a delay, not a time".into());
         }
+        if options.replace {
+            return Some("the jobs of a cron replace no others: leave `replace` out".into());
+        }
         if options.is_tied() {
             return Some(
                 "the jobs of a cron are tied to no others: no after, batch or hold".into(),

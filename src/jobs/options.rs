@@ -129,6 +129,8 @@ options! {
     /// How often it may be interrupted; once more, and it fails. `None`: as often as it happens. Of
     /// [`Level::INTERRUPTIONS`].
     interruptions: Option<u32> = None,
+    /// If a pending job holds the `unique` key, that one is cancelled and this one takes the key. Of [`Level::MEMBERS`].
+    replace: bool = false,
 }
 
 impl Default for Options {
@@ -179,6 +181,11 @@ impl Options {
         if self.unique_for_ms.is_some() && self.unique.is_none() {
             return Some("a time to be unique for, and no unique key: name the key".into());
         }
+        if self.replace && self.unique.is_none() {
+            return Some(
+                "`replace` finds the other job by its key: name that with `unique`".into(),
+            );
+        }
         let count = self.after.as_slice().len();
         if count > AFTER_MAX {
             return Some(format!("{count} jobs to be after; at most {AFTER_MAX}"));
@@ -222,7 +229,9 @@ impl Options {
     /// Returns the level from which on they mean something.
     #[must_use]
     pub fn level(&self) -> Level {
-        if self.setup.is_some() {
+        if self.replace {
+            Level::MEMBERS
+        } else if self.setup.is_some() {
             Level::COMMANDS
         } else if self.interruptions.is_some() {
             Level::INTERRUPTIONS
@@ -463,6 +472,7 @@ mod tests {
             batch: Some(JobId([7; 16])),
             hold: true,
             interruptions: Some(2),
+            replace: true,
             setup: Setup { ok_codes: [0, 1].into(), ..Setup::default() }.shared(),
         };
         assert_eq!(rmp_serde::from_slice::<Options>(&options.to_bytes()).unwrap(), options);

@@ -46,9 +46,10 @@ impl Machine {
             Some(_) => return SubmitOutcome::AlreadyExists,
             None => {}
         }
-        if let Some(holder) = options.and_then(|options| self.holder_of(&new.queue, options)) {
-            return SubmitOutcome::Taken(holder);
-        }
+        let replaced = match options.map_or(Ok(None), |options| self.to_replace(new, options)) {
+            Ok(replaced) => replaced,
+            Err(outcome) => return outcome,
+        };
         if self.is_full_for(new) {
             return SubmitOutcome::Exhausted;
         }
@@ -60,6 +61,11 @@ impl Machine {
             Ok(tie) => tie,
             Err(refused) => return refused,
         };
+        // Only now that nothing can refuse the new job is the old one given up.
+        if let Some(old) = replaced {
+            let reason = format!("replaced by job {}", new.id);
+            self.end(old, End::decided(Status::Cancelled, &reason), events);
+        }
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         let job = Job {

@@ -27,7 +27,15 @@ impl Machine {
         let together = Together::new(jobs);
         let mut created = Vec::with_capacity(jobs.len());
         for (position, job) in jobs.iter().enumerate() {
-            let outcome = match self.submit(job, &together, events) {
+            // A job does not replace another of the same batch: that would be fewer jobs than were sent.
+            let replaces = job.options.as_ref().filter(|options| options.replace);
+            let holder = replaces.and_then(|options| self.holder_of(&job.queue, options));
+            let alone =
+                match holder.filter(|holder| *holder != job.id && places.contains_key(holder)) {
+                    Some(holder) => SubmitOutcome::Taken(holder),
+                    None => self.submit(job, &together, events),
+                };
+            let outcome = match alone {
                 taken @ (SubmitOutcome::Created | SubmitOutcome::Known) => {
                     created.push(taken == SubmitOutcome::Created);
                     continue;

@@ -1,8 +1,10 @@
 //! Which jobs take unique keys, and when they give them back.
 
+use crate::jobs::command::{SubmitOutcome, Untied};
+use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
 use crate::queue::machine::Machine;
-use crate::queue::resident::Job;
+use crate::queue::resident::{self, Job};
 use crate::queue::unique::{Lock, Place};
 use crate::types::{JobId, Millis, QueueName};
 
@@ -23,6 +25,45 @@ impl Machine {
     ) -> Option<JobId> {
         let key = options.unique.as_ref()?;
         self.uniques.holder(&(queue.clone(), key.clone()), self.now)
+    }
+
+    /// Decides whether a new job may have its key, and returns the pending job that has to be cancelled for it.
+    pub(in crate::queue) fn to_replace(
+        &self,
+        new: &NewJob,
+        options: &Options,
+    ) -> Result<Option<JobId>, SubmitOutcome> {
+        let Some(holder) = self.holder_of(&new.queue, options) else { return Ok(None) };
+        if !options.replace {
+            return Err(SubmitOutcome::Taken(holder));
+        }
+        // To cancel a job that others depend on would decide them, too.
+        let is_awaited = self.dependencies.is_awaited(holder)
+            || options.after.contains(holder)
+            || self
+                .jobs
+                .get(&holder)
+                .is_some_and(|job| job.options().hold || job.batch().is_some());
+        let why = match self.status_of(holder) {
+            Some(Status::Pending) if is_awaited => Untied::HolderAwaited(holder),
+            Some(Status::Pending) => return Ok(Some(holder)),
+            Some(Status::Failed | Status::Cancelled) => return Ok(None),
+            Some(Status::Running) => Untied::HolderRuns(holder),
+            Some(Status::Completed) | None => Untied::HolderEnded(holder),
+        };
+        // Of a corrected file that is submitted again, most lines are as they were.
+        let is_same = self.is_same_but_for_replace(holder, new, options);
+        Err(if is_same { SubmitOutcome::Taken(holder) } else { SubmitOutcome::Untied(why) })
+    }
+
+    fn is_same_but_for_replace(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
+        let (kind, body) = resident::pack(&new.body);
+        let body = body.here().expect("what was packed now is in memory");
+        [false, true].into_iter().any(|replace| {
+            let options = Options { replace, ..options.clone() };
+            self.content(holder)
+                == Some(resident::job_content(&new.queue, kind, &body, Some(&options)))
+        })
     }
 
     /// Gives a job the key that it holds until it ends, if it has one and has not ended.

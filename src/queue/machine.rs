@@ -429,11 +429,14 @@ impl Machine {
         self.resident_bytes().saturating_add(weight) > self.limits.resident_bytes_max
     }
 
-    /// Tells whether a submit of this job, decided now, would add one: neither its id nor its unique key is known.
+    /// Tells whether a submit of this job, decided now, may add one: its id is not known, and its key is free or to be taken over.
     #[must_use]
     pub fn is_new(&self, new: &NewJob) -> bool {
         self.content(new.id).is_none()
-            && new.options.as_ref().is_none_or(|it| self.holder_of(&new.queue, it).is_none())
+            && new
+                .options
+                .as_ref()
+                .is_none_or(|it| it.replace || self.holder_of(&new.queue, it).is_none())
     }
 
     /// Goes through the queues that some job is in or that have rules, in order of name.

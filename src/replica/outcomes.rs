@@ -84,6 +84,16 @@ pub(super) fn untied(why: Untied) -> Refusal {
         Untied::NoBatch(callback) => Refusal::not_found(format!(
             "no job {callback} (any more), the callback of the batch that this one is to be in"
         )),
+        Untied::HolderRuns(holder) => Refusal::failed_precondition(format!(
+            "job {holder} has the key and is running, so it was not replaced; `raftq cancel {holder}`, then submit again"
+        )),
+        Untied::HolderEnded(holder) => Refusal::failed_precondition(format!(
+            "job {holder} has ended and holds the key for its `unique-for`, so it was not replaced; use another key"
+        )),
+        Untied::HolderAwaited(holder) => Refusal::failed_precondition(format!(
+            "job {holder} has the key, and other jobs or a batch depend on it, so it was not replaced; if they may take it \
+             as cancelled: `raftq cancel {holder}`, then submit again"
+        )),
         Untied::NotABatch(callback) => not_a_batch(callback),
         Untied::BatchEnded(callback) => Refusal::failed_precondition(format!(
             "the batch of job {callback} is over and takes in no more jobs; open a new one"

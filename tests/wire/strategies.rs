@@ -178,6 +178,7 @@ fn options() -> impl Strategy<Value = Option<Arc<Options>>> {
                     unique: key.0,
                     unique_for_ms: key.1,
                     interruptions: (retries > 0).then_some(retries),
+                    replace: false,
                     setup: Setup {
                         kill_after_ms: ttl_ms.map(|ms| ms % 60_000),
                         ..Setup::default()
