@@ -390,6 +390,7 @@ fn job() -> JobView {
         held_ms: None,
         progress: None,
         waits_for: 0,
+        preview: None,
         members: None,
         interrupted: 0,
         past: Vec::new(),

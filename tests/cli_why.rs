@@ -239,6 +239,7 @@ fn list_asks_for_its_filters_and_goes_on_over_pages_without_a_job() {
         tag: Tag::new("gpu").ok(),
         text: Some("a b".into()),
         until_ms: Some(Millis(1_795_773_600_000)),
+        previews: true,
         ..Filter::default()
     };
     assert_eq!(**filter, expected);

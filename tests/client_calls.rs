@@ -64,6 +64,7 @@ fn view(id: JobId, status: Status) -> JobView {
         held_ms: None,
         progress: None,
         waits_for: 0,
+        preview: None,
         members: None,
         interrupted: 0,
         past: Vec::new(),

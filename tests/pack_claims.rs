@@ -132,6 +132,7 @@ fn lean_job(queue: QueueName) -> JobView {
         held_ms: None,
         progress: None,
         waits_for: 0,
+        preview: None,
         members: None,
         interrupted: 0,
         past: Vec::new(),

@@ -130,6 +130,7 @@ fn job(id: u8, output: usize, body: Option<Body>) -> JobView {
         held_ms: None,
         progress: None,
         waits_for: 0,
+        preview: None,
         members: None,
         interrupted: 0,
         past: Vec::new(),

@@ -9,12 +9,12 @@ use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, show_failed};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::progress::Progress;
+use crate::cli::reader::Reader;
 use crate::cli::session::{REQUEST_TIME, Session};
 use crate::cli::show;
 use crate::forms::number::Number;
 use crate::forms::shape::{ChangedShape, JobShape};
 use crate::forms::values;
-use crate::forms::words::moment;
 use crate::jobs::job::{JobView, Status};
 use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
@@ -62,6 +62,10 @@ pub struct DeadListArgs {
     /// Only jobs of this queue.
     #[arg(long, value_name = "Q")]
     pub queue: Option<QueueName>,
+
+    /// The newest jobs first.
+    #[arg(long)]
+    pub newest: bool,
 
     /// The most jobs to list.
     #[arg(long, value_name = "N", default_value_t = 100)]
@@ -185,16 +189,26 @@ fn pick(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcom
 }
 
 fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
-    let mut table = Table::new(&[
+    let reader = Reader::of_stdout();
+    let mut columns = vec![
         Column::Left("ID"),
         Column::Left("QUEUE"),
         Column::Right("ATTEMPTS"),
         Column::Left("FAILED"),
         Column::Left("ERROR"),
-    ]);
+    ];
+    // For a script the error is the rest of the line.
+    if reader != Reader::Program {
+        columns.push(Column::Left("JOB"));
+    }
+    let mut table = Table::new(&columns);
     let (mut after, mut left, mut is_first) = (args.after, args.limit, true);
     loop {
-        let (jobs, more) = page(args.queue.as_ref(), after, left, session)?;
+        let (jobs, more) = session.list(Filter {
+            newest: args.newest,
+            previews: true,
+            ..page(args.queue.as_ref(), after, left)
+        })?;
         for job in &jobs {
             if session.json() {
                 out.json(&JobShape::from(job))?;
@@ -203,8 +217,9 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
                     job.id.to_string(),
                     job.queue.to_string(),
                     job.attempt.to_string(),
-                    job.finished_ms.map(moment).unwrap_or_default(),
+                    job.finished_ms.map(|at| reader.time(at)).unwrap_or_default(),
                     cut(job.error.as_deref().unwrap_or_default()),
+                    reader.job(job),
                 ]);
             }
         }
@@ -224,21 +239,16 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-/// Asks for the next jobs that failed, up to a limit, and whether there are more.
-fn page(
-    queue: Option<&QueueName>,
-    after: Option<JobId>,
-    limit: u64,
-    session: &Session,
-) -> Result<(Vec<JobView>, bool), Failure> {
+/// Makes the filter for the next jobs that failed, up to a limit.
+fn page(queue: Option<&QueueName>, after: Option<JobId>, limit: u64) -> Filter {
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
-    session.list(Filter {
+    Filter {
         status: Some(Status::Failed),
         queue: queue.cloned(),
         after,
         limit: u32::try_from(limit.min(page_max)).unwrap_or(u32::MAX),
         ..Filter::default()
-    })
+    }
 }
 
 /// Cuts an error to what a list shows of it: one line, and not too long.
@@ -401,7 +411,7 @@ struct Dead {
 fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<Dead>, Failure> {
     let (mut dead, mut after) = (Vec::new(), args.after);
     loop {
-        let (jobs, more) = page(args.queue.as_ref(), after, u64::MAX, session)?;
+        let (jobs, more) = session.list(page(args.queue.as_ref(), after, u64::MAX))?;
         dead.extend(jobs.iter().map(|job| Dead { id: job.id, finished_ms: job.finished_ms }));
         let (Some(last), true) = (jobs.last(), more) else { return Ok(dead) };
         after = Some(last.id);

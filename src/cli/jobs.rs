@@ -7,6 +7,7 @@ use clap::Args;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::out::{Column, Out, Table};
+use crate::cli::reader::Reader;
 use crate::cli::reads::{ReadArgs, Seen};
 use crate::cli::session::{REQUEST_TIME, Session};
 use crate::cli::show;
@@ -90,6 +91,10 @@ pub struct ListArgs {
     #[arg(allow_hyphen_values = true)]
     pub until: Option<Millis>,
 
+    /// The newest jobs first.
+    #[arg(long)]
+    pub newest: bool,
+
     /// The most jobs to list.
     #[arg(long, value_name = "N", default_value_t = 100)]
     #[arg(value_parser = values::count, allow_negative_numbers = true)]
@@ -163,6 +168,8 @@ pub fn table() -> Table {
         Column::Right("EXIT"),
         Column::Right("DONE"),
         Column::Left("CREATED"),
+        // Last, for it has blanks, and scripts count the columns before it.
+        Column::Left("JOB"),
     ])
 }
 
@@ -172,13 +179,14 @@ pub fn table() -> Table {
 /// A [`Failure`] of a request or of stdout.
 pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut table = table();
+    let reader = Reader::of_stdout();
     let mut is_first = true;
     let next = pages(args, args.limit, session, |jobs| {
         for job in jobs {
             if session.json() {
                 out.json(&JobShape::from(job))?;
             } else {
-                table.row(row(job));
+                table.row(row(job, reader));
             }
         }
         if !session.json() {
@@ -188,7 +196,8 @@ pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
         out.flush()
     })?;
     if let Some(next) = next {
-        narrate(&format!("raftq: there are more: add --after {next} or raise --limit"));
+        let other_end = if args.newest { "" } else { "; --newest begins at the other end" };
+        narrate(&format!("raftq: there are more: add --after {next} or raise --limit{other_end}"));
     }
     Ok(Exit::Ok)
 }
@@ -219,6 +228,9 @@ pub fn pages(
             text: args.text.clone(),
             since_ms: args.since,
             until_ms: args.until,
+            id_part: None,
+            newest: args.newest,
+            previews: true,
         };
         let page = args.reads.page(filter, session)?;
         seen.note(page.index);
@@ -228,7 +240,9 @@ pub fn pages(
         is_first = false;
         left = left.saturating_sub(u64::try_from(page.jobs.len()).unwrap_or(u64::MAX));
         // A page that leads no further ends the list, whatever it says.
-        let leads_on = page.next.filter(|next| after.is_none_or(|after| *next > after));
+        let leads_on = page.next.filter(|next| {
+            after.is_none_or(|after| if args.newest { *next < after } else { *next > after })
+        });
         if leads_on.is_none() || left == 0 {
             break leads_on;
         }
@@ -244,7 +258,7 @@ fn text(text: &str) -> Result<String, String> {
 
 /// Makes the row of a job.
 #[must_use]
-pub fn row(job: &JobView) -> Vec<String> {
+pub(super) fn row(job: &JobView, reader: Reader) -> Vec<String> {
     vec![
         job.id.to_string(),
         job.queue.to_string(),
@@ -253,7 +267,8 @@ pub fn row(job: &JobView) -> Vec<String> {
         or_nothing(job.worker.as_ref()),
         or_nothing(job.exit_code),
         or_nothing(job.progress.as_ref().map(|it| format!("{} %", it.percent))),
-        moment(job.created_ms),
+        reader.time(job.created_ms),
+        reader.job(job),
     ]
 }
 

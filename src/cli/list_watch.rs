@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::jobs::{ListArgs, pages, row, table};
 use crate::cli::out::{Out, Table};
+use crate::cli::reader::Reader;
 use crate::cli::screen::{self, Screen};
 use crate::cli::session::Session;
 use crate::clock;
@@ -51,8 +52,9 @@ pub fn run(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
 /// Asks for the list, and whether there is more of it.
 fn look(args: &ListArgs, limit: u64, session: &Session) -> Result<(Table, bool), Failure> {
     let mut table = table();
+    let reader = Reader::of_stdout();
     let next = pages(args, limit, session, |jobs| {
-        jobs.iter().for_each(|job| table.row(row(job)));
+        jobs.iter().for_each(|job| table.row(row(job, reader)));
         Ok(())
     })?;
     Ok((table, next.is_some()))

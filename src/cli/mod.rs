@@ -51,6 +51,7 @@ mod own_settings;
 mod owned_files;
 pub mod progress;
 pub mod queues;
+mod reader;
 pub mod reads;
 mod resolve;
 pub mod run;

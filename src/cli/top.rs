@@ -9,17 +9,18 @@ use clap::Args;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::out::{Column, Out, Table};
+use crate::cli::reader::Reader;
 use crate::cli::screen::{self, Screen};
 use crate::cli::session::Session;
 use crate::client::blocking::Watcher;
 use crate::client::watch::From;
 use crate::clock;
 use crate::forms::values;
-use crate::forms::words::{moment, plain};
+use crate::forms::words::{moment, or_nothing, plain};
 use crate::jobs::change::{Event, What};
-use crate::jobs::job::Status;
+use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::roughly;
-use crate::types::{Millis, QueueName};
+use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{ClusterStatus, Filter, QueueView, WorkerView};
 
 /// The time from one screen to the next.
@@ -34,6 +35,9 @@ const RATE_SECS: u64 = 5;
 /// Failures shown, at most: the last ones.
 const FAILURES_MAX: usize = 5;
 
+/// Running jobs shown, at most: the oldest.
+const RUNNING_MAX: u32 = 50;
+
 /// Lines of each table, at most, where the screen has no end.
 const LINES_MAX: usize = 50;
 
@@ -43,7 +47,7 @@ const ROWS_AROUND: usize = 18;
 /// Options of `top`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Shows the nodes, the queues with what they take and end in a second, the workers with their slots, the job \
+    after_help = "Shows the nodes, the queues with what they take and end in a second, the workers with their slots, the jobs that run, the one \
     that waits longest, and the last failures. Ctrl-c ends it and leaves the terminal as it was. Where stdout is no \
     terminal, one screen follows the other as text; --count 1 shows one."
 )]
@@ -197,9 +201,25 @@ fn frame(session: &Session, seen: &Mutex<Seen>, rows: usize) -> Result<Vec<Strin
     let status = session.status()?;
     let queues = session.queues()?;
     let workers = session.workers()?;
-    let oldest = Filter { status: Some(Status::Pending), limit: 1, ..Filter::default() };
+    let oldest =
+        Filter { status: Some(Status::Pending), limit: 1, previews: true, ..Filter::default() };
     let (pending, _) = session.list(oldest)?;
+    let (running, _) = session.list(Filter {
+        status: Some(Status::Running),
+        limit: RUNNING_MAX,
+        previews: true,
+        ..Filter::default()
+    })?;
     let now = clock::wall();
+    let failures = lock(seen).failures.clone();
+    let failures: Vec<String> = failures
+        .iter()
+        .rev()
+        .map(|event| {
+            let what = event.change.job.and_then(|id| preview(id, session));
+            failure(event, now) + &in_brackets(what.as_deref())
+        })
+        .collect();
     let seen = lock(seen);
     let room = rows.saturating_sub(ROWS_AROUND + status.nodes.len()).clamp(4, 2 * LINES_MAX) / 2;
     let mut lines = vec![head(&status, now), String::new()];
@@ -212,16 +232,56 @@ fn frame(session: &Session, seen: &Mutex<Seen>, rows: usize) -> Result<Vec<Strin
     lines.push(match pending.first() {
         None => "no job waits".into(),
         Some(job) => format!(
-            "the oldest job that waits: {} in {}, for {}",
+            "the oldest job that waits: {} in {}, for {}{}",
             job.id,
             job.queue,
-            roughly(now.since(job.created_ms))
+            roughly(now.since(job.created_ms)),
+            in_brackets(job.preview.as_deref())
         ),
     });
     lines.push(String::new());
-    lines.push(if seen.failures.is_empty() { "no failures" } else { "last failures" }.into());
-    lines.extend(seen.failures.iter().rev().map(|event| failure(event, now)));
+    lines.push(if failures.is_empty() { "no failures" } else { "last failures" }.into());
+    lines.extend(failures);
+    if !running.is_empty() {
+        // They get the rows that are left, less an empty one, their head, and the count of the others.
+        let room = rows.saturating_sub(lines.len() + 3).min(running.len());
+        let count: u64 = queues.iter().map(|queue| queue.running).sum();
+        lines.push(String::new());
+        lines.extend(cut(
+            running_table(&running, room),
+            usize::try_from(count).unwrap_or(usize::MAX),
+            room,
+            "running jobs",
+        ));
+    }
     Ok(lines)
+}
+
+fn running_table(jobs: &[JobView], room: usize) -> Table {
+    let reader = Reader::of_stdout();
+    let mut table = Table::new(&["RUNNING JOB", "ON", "STARTED", "JOB"].map(Column::Left));
+    for job in jobs.iter().take(room) {
+        let started = or_nothing(job.started_ms.map(|at| reader.time(at)));
+        table.row(vec![
+            job.id.to_string(),
+            or_nothing(job.worker.as_ref()),
+            started,
+            reader.job(job),
+        ]);
+    }
+    table
+}
+
+/// Asks what a job is, by a page that begins with it: the job itself would come with all its payload.
+fn preview(id: JobId, session: &Session) -> Option<String> {
+    let after = u128::from_be_bytes(id.0).checked_sub(1).map(|before| JobId(before.to_be_bytes()));
+    let (jobs, _) =
+        session.list(Filter { after, limit: 1, previews: true, ..Filter::default() }).ok()?;
+    jobs.into_iter().find(|job| job.id == id)?.preview
+}
+
+fn in_brackets(preview: Option<&str>) -> String {
+    preview.map(|text| format!("  ({})", plain(text))).unwrap_or_default()
 }
 
 fn head(status: &ClusterStatus, now: Millis) -> String {

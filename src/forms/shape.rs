@@ -54,6 +54,8 @@ pub struct JobShape {
     progress: Option<ProgressShape>,
     #[serde(skip_serializing_if = "is_zero")]
     interrupted: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    preview: Option<String>,
     #[serde(flatten)]
     body: Option<BodyShape>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -129,6 +131,7 @@ impl From<&JobView> for JobShape {
             members: job.members.as_ref().map(MembersShape::from),
             progress: job.progress.as_ref().map(ProgressShape::from),
             interrupted: job.interrupted,
+            preview: job.preview.clone(),
             body: None,
             timeline: None,
         }

@@ -1,4 +1,8 @@
-//! A text looked for in what jobs are, upper and lower case alike.
+//! A text looked for in what jobs are, upper and lower case alike, and a part looked for in their ids.
+
+use std::fmt;
+
+use crate::types::JobId;
 
 /// Bytes of a text that is looked for, at most; a longer one is refused.
 pub const TEXT_BYTES_MAX: usize = 256;
@@ -42,6 +46,57 @@ impl Text {
             let shown = window.iter().map(|byte| if *byte == 0 { gap } else { *byte });
             shown.map(|byte| byte.to_ascii_lowercase()).eq(wanted.iter().copied())
         })
+    }
+}
+
+/// The first or the last 4 to 31 hexadecimal digits of an id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdPart {
+    value: u128,
+    digits: usize,
+}
+
+impl IdPart {
+    /// The digits at the start of an id that are the time when it was made; the others are random.
+    const TIME_DIGITS: usize = 12;
+
+    /// Random digits that tell a job from all others, also from those that are not kept any more.
+    const SURE_DIGITS: usize = 8;
+
+    /// Reads the digits.
+    #[must_use]
+    pub fn new(text: &str) -> Option<Self> {
+        let is_part =
+            (4..32).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_hexdigit());
+        let value = u128::from_str_radix(text, 16).ok().filter(|_| is_part)?;
+        Some(Self { value, digits: text.len() })
+    }
+
+    /// Tells whether an id begins or ends with it.
+    #[must_use]
+    pub fn fits(self, id: JobId) -> bool {
+        self.begins(id) || self.ends(id)
+    }
+
+    /// Tells whether it fits by more than chance. The start of a forgotten job's id fits every job of the same minute.
+    #[must_use]
+    pub fn surely_means(self, id: JobId) -> bool {
+        self.ends(id) && self.digits >= Self::SURE_DIGITS
+            || self.begins(id) && self.digits >= Self::TIME_DIGITS + Self::SURE_DIGITS
+    }
+
+    fn begins(self, id: JobId) -> bool {
+        u128::from_be_bytes(id.0) >> (128 - 4 * self.digits) == self.value
+    }
+
+    fn ends(self, id: JobId) -> bool {
+        u128::from_be_bytes(id.0) & ((1 << (4 * self.digits)) - 1) == self.value
+    }
+}
+
+impl fmt::Display for IdPart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:01$x}", self.value, self.digits)
     }
 }
 

@@ -259,6 +259,9 @@ pub struct JobView {
     /// [`PAST_MAX`] of them; left out of lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
     pub past: Vec<AttemptView>,
+    /// The start of its command or payload, for people; only in lists that ask for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<String>,
     /// What it is; left out of lists.
     pub body: Option<Body>,
 }

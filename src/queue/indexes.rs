@@ -41,7 +41,7 @@ pub struct Ended {
 /// - `wide` names exactly the queues that are open and wide ([`Queue::is_wide`]).
 /// - `timers` names exactly the jobs and queues that wait for a time.
 /// - `finished` names exactly the jobs that ended and did not fail, by the order of their endings, and
-///   `dead` those that failed.
+///   `dead` those that failed; `dead_ids` has those by id.
 /// - `ended` has, for each queue with a rule for what is kept of it, those of its jobs in `finished` and `dead` whose
 ///   places the rule has come to ([`crate::queue::queues::Retaining::has`]); none of its entries is empty.
 /// - `touched` names queues with such a rule in which a job ended; it is empty between two entries.
@@ -54,6 +54,7 @@ pub struct Indexes {
     timers: Ordered<(Millis, Timer), ()>,
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
+    dead_ids: Ordered<JobId, ()>,
     queues: OrdMap<QueueName, Queue>,
     ended: OrdMap<QueueName, Ended>,
     touched: Vec<QueueName>,
@@ -103,6 +104,7 @@ impl Indexes {
                 self.dead_bytes += job.weight();
                 self.dead_stored_bytes += job.stored_bytes();
                 self.dead.insert(ending.order, job.id);
+                self.dead_ids.insert(job.id, ());
             }
             (Status::Completed | Status::Cancelled, Some(ending)) => {
                 self.finished_bytes += job.weight();
@@ -162,6 +164,12 @@ impl Indexes {
         [first(&self.finished), first(&self.dead)].into_iter().flatten().min()
     }
 
+    /// Returns the jobs that failed, in order of id.
+    #[must_use]
+    pub fn dead_ids(&self) -> &Ordered<JobId, ()> {
+        &self.dead_ids
+    }
+
     /// Returns the index of a queue's jobs that ended, if it has a rule and such jobs.
     #[must_use]
     pub fn ended(&self, queue: &QueueName) -> Option<&Ended> {
@@ -184,6 +192,7 @@ impl Indexes {
                 self.dead_bytes -= job.weight();
                 self.dead_stored_bytes -= job.stored_bytes();
                 self.dead.remove(&ending.order).expect("a job that failed has its place");
+                self.dead_ids.remove(&job.id);
             }
             (Status::Completed | Status::Cancelled, Some(ending)) => {
                 self.finished_bytes -= job.weight();

@@ -1,8 +1,11 @@
 //! Pages of jobs in order of id, up or down, which is the order of the times at which their ids were made.
 
-use crate::jobs::find::Text;
+use std::collections::BinaryHeap;
+
+use crate::jobs::find::{IdPart, Text};
 use crate::jobs::job::{JobView, Status};
 use crate::queue::machine::Machine;
+use crate::queue::ordered::Ordered;
 use crate::queue::resident::{Job, Kind};
 use crate::types::{JobId, Millis, QueueName, Tag, WorkerId};
 
@@ -18,6 +21,13 @@ pub const SEARCHED_BYTES_MAX: usize = 32 << 20;
 
 /// What a payload on the disk counts among them, at least: to read a small one takes as long.
 const READ_BYTES: usize = 64 << 10;
+
+/// Ids of running or finished jobs that are collected for one page, at most. Where there are more, pages walk through all
+/// jobs instead: to collect them anew for each page would be quadratic.
+const COLLECTED_MAX: usize = 1 << 17;
+
+/// Bytes of a command or payload in [`JobView::preview`], at most.
+const PREVIEW_BYTES: usize = 120;
 
 /// A page of jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +59,10 @@ pub struct Filter {
     pub after: Option<JobId>,
     /// From the highest id down, so that the newest come first.
     pub newest: bool,
+    /// Only those whose id begins or ends with this.
+    pub id_part: Option<IdPart>,
+    /// With [`JobView::preview`].
+    pub previews: bool,
     /// The most jobs in the page; 0 asks for none.
     pub limit: usize,
 }
@@ -59,6 +73,7 @@ impl Filter {
             && self.queue.as_ref().is_none_or(|queue| job.queue == *queue)
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
             && self.is_to_come(job.id)
+            && self.id_part.is_none_or(|part| part.fits(job.id))
             && self.since.is_none_or(|since| job.created_ms >= since)
             && self.until.is_none_or(|until| job.created_ms <= until)
             && self.tag.as_ref().is_none_or(|tag| job.options().tags.as_slice().contains(tag))
@@ -67,6 +82,18 @@ impl Filter {
     /// Tells whether an id comes after those of the pages before.
     fn is_to_come(&self, id: JobId) -> bool {
         self.after.is_none_or(|after| if self.newest { id < after } else { id > after })
+    }
+
+    /// Goes through the ids that are still to come, in the order of the page.
+    fn rest<'a, V: Clone>(
+        &self,
+        all: &'a Ordered<JobId, V>,
+    ) -> Box<dyn Iterator<Item = (&'a JobId, &'a V)> + 'a> {
+        match &self.after {
+            after if self.newest => Box::new(all.below(after.as_ref())),
+            Some(after) => Box::new(all.above(after)),
+            None => Box::new(all.iter()),
+        }
     }
 
     fn finds(&self, job: &Job) -> bool {
@@ -105,40 +132,44 @@ impl Machine {
                 let running = self.registry.get(worker).map(|it| it.running.clone());
                 self.list_ids(filter, running.unwrap_or_default().values().copied().collect())
             }
-            (Some(Status::Running), None) => {
+            (Some(Status::Running), None)
+                if self.indexes.totals().running <= COLLECTED_MAX as u64 =>
+            {
                 let workers = self.registry.iter();
                 let ids = workers.flat_map(|it| it.running.values().copied()).collect();
                 self.list_ids(filter, ids)
             }
             (Some(Status::Completed | Status::Cancelled), _)
-                if self.indexes.finished().len() < self.jobs.len() / 8 =>
+                if self.indexes.finished().len() < COLLECTED_MAX.min(self.jobs.len() / 8) =>
             {
                 self.list_ids(filter, self.indexes.finished().values().copied().collect())
             }
-            (Some(Status::Failed), _) if self.indexes.dead().len() < self.jobs.len() / 8 => {
-                self.list_ids(filter, self.indexes.dead().values().copied().collect())
+            (Some(Status::Failed), _) => {
+                self.page_of(filter, filter.rest(self.indexes.dead_ids()).map(|(id, ())| *id))
             }
-            _ if filter.newest => {
-                page(filter, self.jobs.below(filter.after.as_ref()).map(|(_, job)| &**job))
-            }
-            _ => {
-                let jobs = match &filter.after {
-                    Some(after) => self.jobs.above(after),
-                    None => self.jobs.iter(),
-                };
-                page(filter, jobs.map(|(_, job)| &**job))
-            }
+            _ => page(filter, filter.rest(&self.jobs).map(|(_, job)| &**job)),
         }
     }
 
-    fn list_ids(&self, filter: &Filter, mut ids: Vec<JobId>) -> Page {
-        ids.retain(|id| filter.is_to_come(*id));
-        ids.sort_unstable();
-        if filter.newest {
-            ids.reverse();
-        }
-        page(filter, ids.iter().filter_map(|id| self.jobs.get(id)).map(|job| &**job))
+    /// Makes a page of ids in any order. A heap sorts only as many of them as the page takes.
+    fn list_ids(&self, filter: &Filter, ids: Vec<JobId>) -> Page {
+        let flip = if filter.newest { 0 } else { u128::MAX };
+        let to_come = ids.into_iter().filter(|id| filter.is_to_come(*id));
+        let mut heap: BinaryHeap<u128> =
+            to_come.map(|id| u128::from_be_bytes(id.0) ^ flip).collect();
+        self.page_of(filter, std::iter::from_fn(|| Some(JobId((heap.pop()? ^ flip).to_be_bytes()))))
     }
+
+    fn page_of(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> Page {
+        page(filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
+    }
+}
+
+fn preview(job: &Job) -> String {
+    let start = job.preview(PREVIEW_BYTES);
+    let is_binary =
+        job.kind == Kind::Payload && start.contains([char::REPLACEMENT_CHARACTER, '\0']);
+    if is_binary { format!("{} bytes of payload", job.body.len()) } else { start }
 }
 
 fn page<'a>(filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Page {
@@ -169,7 +200,10 @@ fn page<'a>(filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Page {
                 page.next = next;
                 return page;
             }
-            page.jobs.push(job.view(false));
+            page.jobs.push(JobView {
+                preview: filter.previews.then(|| preview(job)),
+                ..job.view(false)
+            });
         }
         next = Some(job.id);
     }

@@ -500,6 +500,7 @@ impl Job {
             members: self.members().copied(),
             interrupted: self.extra.as_ref().map_or(0, |extra| extra.interrupted),
             past: self.past_views(whole),
+            preview: None,
             body: None,
             layout: ending.map_or(Layout::NONE, Ending::layout),
         }

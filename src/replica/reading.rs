@@ -1,6 +1,6 @@
 //! Answers made from an image of the queue, outside the Raft thread, and lines of the log for people.
 
-use crate::jobs::find::Text;
+use crate::jobs::find::{IdPart, Text};
 use crate::queue::codec;
 use crate::queue::keys::Token;
 use crate::queue::list::Filter as JobFilter;
@@ -119,7 +119,9 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         since: filter.since_ms,
         until: filter.until_ms,
         after: filter.after,
-        newest: false,
+        newest: filter.newest,
+        id_part: filter.id_part.as_deref().and_then(IdPart::new),
+        previews: filter.previews,
         limit: if asked == 0 { LIST_JOBS_DEFAULT } else { asked.min(LIST_JOBS_MAX) },
     }
 }

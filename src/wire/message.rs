@@ -283,6 +283,15 @@ pub struct Filter {
     /// Only those submitted then or earlier.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<Millis>,
+    /// Only those whose id begins or ends with these 4 to 31 hexadecimal digits. A node that knows no level 6 ignores it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id_part: Option<String>,
+    /// From the highest id down; `after` is then an id above those of the page. The node must know level 6.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub newest: bool,
+    /// With [`JobView::preview`], if the node knows level 6.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub previews: bool,
 }
 
 /// What a node answers; every request gets exactly one.

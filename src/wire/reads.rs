@@ -117,6 +117,9 @@ impl Filter {
     /// Says what is out of bounds, in words for the one who asked.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
+        if self.id_part.as_deref().is_some_and(|part| find::IdPart::new(part).is_none()) {
+            return Some("a part of an id is 4 to 31 hexadecimal digits".into());
+        }
         self.text.as_deref().and_then(find::fault)
     }
 }

@@ -397,6 +397,8 @@ fn job_bytes_max(job: &JobView) -> usize {
         job.output.len() + job.layout.memory() + job.error.as_ref().map_or(0, String::len) + note;
     let options = job.options.as_ref().map_or(0, |options| options_bytes_max(options));
     let past: usize = job.past.iter().map(|past| ITEM_OVERHEAD_BYTES + past.error.len()).sum();
+    let texts =
+        texts + job.preview.as_ref().map_or(0, |preview| preview.len() + "preview".len() + 4);
     ITEM_OVERHEAD_BYTES + texts + options + past + job.body.as_ref().map_or(0, body_bytes_max)
 }
 
@@ -448,6 +450,7 @@ fn without_body(job: &JobView) -> JobView {
         held_ms: job.held_ms,
         progress: job.progress.clone(),
         waits_for: job.waits_for,
+        preview: job.preview.clone(),
         members: job.members,
         interrupted: job.interrupted,
         past: Vec::new(),

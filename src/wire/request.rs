@@ -72,6 +72,8 @@ impl Request {
             jobs.iter().map(NewJob::level).max().unwrap_or_default()
         } else if let Self::AddCron(cron) = self {
             cron.options.as_ref().map_or(Level::FIRST, |options| options.level())
+        } else if let Self::ListJobs(filter) = self.plain() {
+            if filter.newest { Level::MEMBERS } else { Level::FIRST }
         } else if let Self::HoldLevel { .. } = self {
             Level::FIRST.next()
         } else if let Self::ChangeKeys(_) | Self::ListTokens = self {

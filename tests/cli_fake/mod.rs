@@ -153,6 +153,7 @@ pub(crate) fn job(id: JobId, status: Status) -> JobView {
         held_ms: None,
         progress: None,
         waits_for: 0,
+        preview: None,
         members: None,
         interrupted: 0,
         past: Vec::new(),

@@ -346,6 +346,7 @@ fn reader_that_does_not_read_is_cut_off() {
         held_ms: None,
         progress: None,
         waits_for: 0,
+        preview: None,
         members: None,
         interrupted: 0,
         past: Vec::new(),

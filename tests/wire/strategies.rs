@@ -357,6 +357,7 @@ fn view(with_body: bool) -> impl Strategy<Value = JobView> {
                     at_ms: Millis(at),
                 }),
                 waits_for: attempt % 3,
+                preview: (attempt % 2 == 1).then(|| "echo hello".into()),
                 members: times.3.map(|count| Members {
                     open: count,
                     closed: count % 2 == 0,

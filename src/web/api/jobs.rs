@@ -50,6 +50,8 @@ pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
         since: query.by("since", times::past_here)?,
         until: query.by("until", times::past_here)?,
         newest: after.is_none(),
+        id_part: None,
+        previews: true,
         after: after.or(before),
         limit: usize::try_from(limit).unwrap_or(LIST_JOBS_MAX).min(LIST_JOBS_MAX),
     })
