@@ -46,6 +46,7 @@ const NEEDS_TOLD_MAX: usize = 16;
 /// # Errors
 /// A [`Failure`]: a malformed line (nothing was sent), or jobs that were refused or are unknown.
 pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
+    let args = &args.with_whole_ids(session)?;
     let mut file = open(source)?;
     times::hold_now();
     // Said once here, not for each line.

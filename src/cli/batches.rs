@@ -4,10 +4,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::exit::{Effect, Exit, Failure, Outcome, narrate};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::cli::show::members_in_words;
 use crate::cli::submit::{self, SubmitArgs};
+use crate::forms::named::Named;
 use crate::forms::shape::MembersShape;
 use crate::jobs::after::Members;
 use crate::types::JobId;
@@ -65,7 +67,7 @@ pub struct OpenArgs {
 pub struct IdArgs {
     /// The batch: the id that `batch open` printed.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 }
 
 impl BatchArgs {
@@ -97,20 +99,21 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         BatchVerb::Open(args) => open(&args.submit, session, out),
         BatchVerb::Close(args) => {
-            let closed = session.client().close_batch(args.id);
+            let id = ids::one(&args.id, Purpose::Change, session)?;
+            let closed = session.client().close_batch(id);
             let members = session.told(closed, Effect::Writes)?;
             if !session.json() {
-                narrate(&format!("raftq: batch {} is closed", args.id));
+                narrate(&format!("raftq: batch {id} is closed"));
             }
-            print(args.id, None, &members, session, out)
+            print(id, None, &members, session, out)
         }
         BatchVerb::Show(args) => {
-            let job = session.get(args.id)?;
+            let job = session.get(ids::to_see(&args.id, session)?)?;
             let Some(members) = job.members else {
-                return Err(Failure::usage(format!("job {} is no batch", args.id))
+                return Err(Failure::usage(format!("job {} is no batch", job.id))
                     .hint("A batch is opened by: raftq batch open -- CMD"));
             };
-            print(args.id, Some(job.status.as_str()), &members, session, out)
+            print(job.id, Some(job.status.as_str()), &members, session, out)
         }
     }
 }

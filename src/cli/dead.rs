@@ -6,12 +6,14 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, show_failed};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::progress::Progress;
 use crate::cli::reader::Reader;
 use crate::cli::session::{REQUEST_TIME, Session};
 use crate::cli::show;
+use crate::forms::named::Named;
 use crate::forms::number::Number;
 use crate::forms::shape::{ChangedShape, JobShape};
 use crate::forms::values;
@@ -80,9 +82,9 @@ pub struct DeadListArgs {
 /// Options of `dead show`.
 #[derive(Clone, Debug, Args)]
 pub struct DeadShowArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 }
 
 /// Options of `dead retry` and `dead purge`.
@@ -93,9 +95,9 @@ pub struct DeadShowArgs {
     With --all the number of jobs, alone: those that had failed when it began, each of them once."
 )]
 pub struct PickArgs {
-    /// The jobs.
+    /// The jobs: ids or their last 8 digits; @FILE or - (stdin) for ids a line, or what list prints.
     #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
-    pub ids: Vec<JobId>,
+    pub ids: Vec<Named>,
 
     /// Every job that failed.
     #[arg(long)]
@@ -168,7 +170,7 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         DeadVerb::List(args) => list(args, session, out),
         DeadVerb::Show(args) => {
-            let job = session.get(args.id)?;
+            let job = session.get(ids::to_see(&args.id, session)?)?;
             if job.status != Status::Failed {
                 let failure = not_dead(&job, session);
                 let message = format!("job {}: {}", job.id, failure.message);
@@ -185,7 +187,7 @@ fn pick(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcom
     if args.all {
         return all(deed, args, session, out);
     }
-    named(deed, &args.ids, session, out)
+    named(deed, &ids::all(&args.ids, Purpose::Change, session)?, session, out)
 }
 
 fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {

@@ -6,12 +6,14 @@ use clap::Args;
 
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::reader::Reader;
 use crate::cli::reads::{ReadArgs, Seen};
 use crate::cli::session::{REQUEST_TIME, Session};
 use crate::cli::show;
 use crate::clock;
+use crate::forms::named::Named;
 use crate::forms::shape::{ChangedShape, FailedShape, JobShape};
 use crate::forms::timeline;
 use crate::forms::words::{moment, or_nothing, plain};
@@ -43,9 +45,9 @@ const TIME_IS_UP: &str = "the time is up";
 /// Options of `get`.
 #[derive(Clone, Debug, Args)]
 pub struct GetArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 
     /// How it is read.
     #[command(flatten)]
@@ -123,9 +125,9 @@ pub struct ListArgs {
     that holds for any."
 )]
 pub struct WaitArgs {
-    /// The jobs.
+    /// The jobs: ids or their last 8 digits; @FILE or - (stdin) for ids a line, or what list prints.
     #[arg(value_name = "ID", required = true)]
-    pub ids: Vec<JobId>,
+    pub ids: Vec<Named>,
 }
 
 /// Options of `cancel`.
@@ -137,9 +139,9 @@ pub struct WaitArgs {
     for any."
 )]
 pub struct CancelArgs {
-    /// The jobs.
+    /// The jobs: ids or their last 8 digits; @FILE or - (stdin) for ids a line, or what list prints.
     #[arg(value_name = "ID", required = true)]
-    pub ids: Vec<JobId>,
+    pub ids: Vec<Named>,
 }
 
 /// Runs `get`.
@@ -147,7 +149,7 @@ pub struct CancelArgs {
 /// # Errors
 /// A [`Failure`], `NotFound` among them.
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
-    let job = args.reads.job(args.id, session)?;
+    let job = args.reads.job(ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?;
     if session.json() {
         out.json(&JobShape::whole(&job))?;
     } else {
@@ -277,10 +279,15 @@ pub(super) fn row(job: &JobView, reader: Reader) -> Vec<String> {
 /// # Errors
 /// A [`Failure`] of a request, of stdout, or that the time ran out.
 pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
+    let ids = ids::all(&args.ids, Purpose::Look(ReadArgs::default()), session)?;
+    // Exit code 0 would say that all went well, behind a submit that has failed.
+    if ids.is_empty() {
+        return Err(Failure::usage("there is no job to wait for"));
+    }
     let deadline = Deadline::after(session.limit());
     let mut shown = 0;
     let mut seen = Exit::Ok;
-    let waited = wait_for_all(session, &args.ids, deadline, |id, result| {
+    let waited = wait_for_all(session, &ids, deadline, |id, result| {
         match result {
             Ok(job) => {
                 if is_open(job) {
@@ -300,8 +307,8 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
         Ok(())
     });
     waited.map_err(|failure| {
-        if args.ids.len() > 1 {
-            for id in args.ids.iter().skip(shown) {
+        if ids.len() > 1 {
+            for id in ids.iter().skip(shown) {
                 narrate(&format!("raftq: job {id}: its end was not seen"));
             }
         }
@@ -464,10 +471,11 @@ pub fn out_of_time(session: &Session, job: &JobView) -> Failure {
 /// # Errors
 /// A [`Failure`] of a request or of stdout.
 pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
+    let ids = ids::all(&args.ids, Purpose::Change, session)?;
     let mut exit = Exit::Ok;
-    for (at, chunk) in args.ids.chunks(ASKED_AT_ONCE_MAX).enumerate() {
+    for (at, chunk) in ids.chunks(ASKED_AT_ONCE_MAX).enumerate() {
         let results = session.cancel(chunk).map_err(|failure| {
-            let unsent = args.ids.iter().skip(at * ASKED_AT_ONCE_MAX + chunk.len());
+            let unsent = ids.iter().skip(at * ASKED_AT_ONCE_MAX + chunk.len());
             name_uncancelled(chunk, unsent, &failure, session);
             Failure { exit: worse(exit, failure.exit), ..failure }
         })?;

@@ -4,14 +4,15 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Outcome, narrate};
+use crate::cli::ids;
 use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::client::output::Heard;
+use crate::forms::named::Named;
 use crate::forms::number::Number;
 use crate::forms::shape::base64_unless_text;
 use crate::forms::words::plain;
 use crate::jobs::job::Status;
-use crate::types::JobId;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -27,9 +28,9 @@ exit code is that of wait: 8 if the job failed or was cancelled.";
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct LogsArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 
     /// Go on until the job ends.
     #[arg(short, long)]
@@ -61,7 +62,7 @@ struct PartShape {
 /// A [`crate::cli::exit::Failure`] of the request, `NotFound` among them, or of stdout. With `--timeout`, or before the
 /// first answer, of a cluster that does not answer for this long.
 pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
-    let mut reader = session.output(args.id, args.follow);
+    let mut reader = session.output(ids::to_see(&args.id, session)?, args.follow);
     let mut attempt = 0;
     let mut was_told = false;
     let mut unfinished = Vec::new();

@@ -9,7 +9,7 @@
 //! - Shared: [`progress`], [`target`] (which nodes to ask), [`session`]
 //!   (the client library and what its errors mean for a user),
 //!   [`out`] (stdout, tables), [`exit`] (exit codes), [`deadline`] (time left),
-//!   [`reads`] (how a read is done).
+//!   [`reads`] (how a read is done), `ids` (which jobs are meant), [`saved`] (files that people bring), `reader` (terminal or pipe).
 //!
 //! Data goes to stdout, everything said to a person goes to stderr, and the exit code tells a
 //! script what happened ([`exit::Exit`]).
@@ -34,6 +34,7 @@ pub mod deadline;
 pub mod doctor;
 pub mod exec;
 pub mod exit;
+mod ids;
 mod init;
 pub mod jobs;
 #[cfg(feature = "tls")]
@@ -55,6 +56,7 @@ mod reader;
 pub mod reads;
 mod resolve;
 pub mod run;
+pub mod saved;
 pub mod saying;
 pub mod screen;
 pub mod session;

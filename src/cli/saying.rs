@@ -3,9 +3,11 @@
 use clap::Args;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::ids;
 use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::cli::submit::print_result;
+use crate::forms::named::Named;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::Status;
 use crate::types::{Fence, JobId};
@@ -38,9 +40,9 @@ pub struct ProgressArgs {
     output it is stdout alone, and above 16 KiB its beginning and its end; a result of a worker's handler is whole or none."
 )]
 pub struct ResultArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 }
 
 /// Runs `progress`.
@@ -74,7 +76,7 @@ fn from_environment<T>(name: &str, parse: impl Fn(&str) -> Option<T>) -> Result<
 /// # Errors
 /// A [`Failure`] of the request or of stdout, or that there is no result.
 pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {
-    let job = session.get(args.id)?;
+    let job = session.get(ids::to_see(&args.id, session)?)?;
     match job.status {
         Status::Completed => {
             print_result(&job, session.json(), out)?;

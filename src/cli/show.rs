@@ -3,10 +3,12 @@
 use clap::Args;
 
 use crate::cli::exit::{Exit, Outcome};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::out::Out;
 use crate::cli::reads::ReadArgs;
 use crate::cli::session::Session;
 use crate::cli::workers::in_a_row;
+use crate::forms::named::Named;
 use crate::forms::number::Number;
 use crate::forms::shape::JobShape;
 use crate::forms::timeline::{Event, asked_until, timeline};
@@ -18,7 +20,7 @@ use crate::jobs::options::{Options, PRIORITY_DEFAULT};
 use crate::jobs::reason::roughly;
 use crate::jobs::rules::in_words as span_in_words;
 use crate::jobs::setup::Setup;
-use crate::types::{JobId, Millis};
+use crate::types::Millis;
 
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
@@ -29,9 +31,9 @@ use crate::types::{JobId, Millis};
     error, note of one that completed and had to be cleared up after), waits (until_ms), ended (at_ms status)."
 )]
 pub struct ShowArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 
     /// How it is read.
     #[command(flatten)]
@@ -43,7 +45,12 @@ pub struct ShowArgs {
 /// # Errors
 /// A [`crate::cli::exit::Failure`], `NotFound` among them.
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
-    show(&args.reads.job(args.id, session)?, args.reads.when(), session, out)
+    show(
+        &args.reads.job(ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?,
+        args.reads.when(),
+        session,
+        out,
+    )
 }
 
 /// Shows a whole job, as it was at `when` ([`ReadArgs::when`]).

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
 
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::out::{Out, stdout_may_be_closed};
 use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
@@ -17,6 +18,7 @@ use crate::cli::workers::{self, Need};
 use crate::cli::{jobs, keys};
 use crate::clock;
 use crate::forms::job_options::{At, JobOptions};
+use crate::forms::named::Named;
 use crate::forms::new_job::fault;
 use crate::forms::shape::{JobShape, SubmittedShape};
 use crate::forms::times;
@@ -126,6 +128,36 @@ pub struct SubmitArgs {
 }
 
 impl SubmitArgs {
+    /// Returns the file that has many jobs, if one is named.
+    #[must_use]
+    pub fn source(&self) -> Option<&Path> {
+        self.batch.as_deref()
+    }
+
+    /// Returns the same with whole ids in place of parts and files.
+    pub(super) fn with_whole_ids(&self, session: &Session) -> Result<Self, Failure> {
+        let mut args = self.clone();
+        if let Some(after) = &mut args.options.after {
+            let inputs = [
+                self.source(),
+                self.options.stdin_file.as_deref(),
+                self.payload.as_deref().map(Path::new),
+            ];
+            if after.contains(&Named::Stdin) && inputs.contains(&Some(Path::new("-"))) {
+                return Err(Failure::usage("stdin can be read only once: write --after @FILE"));
+            }
+            let ids = ids::all(after, Purpose::Change, session)?;
+            if ids.is_empty() {
+                return Err(Failure::usage("--after names no job: leave it out to begin at once"));
+            }
+            *after = ids.into_iter().map(Named::from).collect();
+        }
+        if let Some(batch) = &mut args.options.in_batch {
+            *batch = ids::one(batch, Purpose::Change, session)?.into();
+        }
+        Ok(args)
+    }
+
     /// Returns what the job asks for.
     fn asked(&self) -> JobOptions {
         JobOptions {
@@ -144,6 +176,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     if args.atomic {
         return Err(Failure::usage("--atomic is about a batch: name one with --batch FILE|-"));
     }
+    let args = &args.with_whole_ids(session)?;
     let deadline = Deadline::after(session.limit());
     let id = args.id.unwrap_or_else(Session::new_id);
     let asked = resolve(args.asked(), args.payload.is_none());
@@ -332,8 +365,12 @@ pub(super) fn payload_bytes(text: &str) -> Result<Bytes, Failure> {
     let Some(path) = text.strip_prefix('@') else {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
     };
-    let file = File::open(path)
-        .map_err(|error| Failure::usage(format!("cannot read the payload from {path}: {error}")))?;
+    let file = File::open(path).map_err(|error| {
+        Failure::usage(format!("cannot read the payload from {path}: {error}")).hint(format!(
+            "For a text that begins with @: printf %s {} | raftq submit --payload - ...",
+            quote(text)
+        ))
+    })?;
     read_bounded(file, path)
 }
 

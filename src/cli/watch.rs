@@ -5,14 +5,16 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::cli::exit::{Exit, Outcome, narrate};
+use crate::cli::ids;
 use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::client::watch::From;
 use crate::forms::change::{EventShape, rule_in_words};
+use crate::forms::named::Named;
 use crate::forms::values;
 use crate::forms::words::{moment, plain};
 use crate::jobs::change::{Change, Event, Position, What};
-use crate::types::{JobId, QueueName};
+use crate::types::QueueName;
 
 /// How long a watch is put off, at most, to see whether its place is ahead of the log.
 const LOOK_TIME: Duration = Duration::from_secs(2);
@@ -43,7 +45,7 @@ pub struct WatchArgs {
 
     /// Only what concerns this job.
     #[arg(long, value_name = "ID")]
-    pub job: Option<JobId>,
+    pub job: Option<Named>,
 
     /// Leave out what jobs say of themselves (raftq progress).
     #[arg(long)]
@@ -87,8 +89,8 @@ pub fn run(args: &WatchArgs, session: &Session, out: &mut Out) -> Outcome {
     if let Some(queue) = &args.queue {
         watcher = watcher.queue(queue.clone());
     }
-    if let Some(job) = args.job {
-        watcher = watcher.job(job);
+    if let Some(job) = &args.job {
+        watcher = watcher.job(ids::to_see(job, session)?);
     }
     if args.no_progress {
         watcher = watcher.without_progress();

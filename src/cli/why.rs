@@ -3,14 +3,15 @@
 use clap::Args;
 
 use crate::cli::exit::{Exit, Outcome};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::out::Out;
 use crate::cli::reads::ReadArgs;
 use crate::cli::session::Session;
 use crate::clock;
+use crate::forms::named::Named;
 use crate::forms::why::{WhyShape, lines};
 use crate::forms::words::plain;
 use crate::jobs::reason::Explanation;
-use crate::types::JobId;
 
 /// Options of `why`.
 #[derive(Clone, Debug, Args)]
@@ -22,9 +23,9 @@ use crate::types::JobId;
     behind, next, expires; running; ended; more may come), \"text\", the sentence, and what it speaks of."
 )]
 pub struct WhyArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 
     /// How it is read.
     #[command(flatten)]
@@ -36,7 +37,8 @@ pub struct WhyArgs {
 /// # Errors
 /// A [`crate::cli::exit::Failure`], `NotFound` among them.
 pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
-    let explanation = args.reads.why(args.id, session)?;
+    let explanation =
+        args.reads.why(ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?;
     // What was so at an entry of the past was so then, by the log's clock.
     let explanation = match args.reads.at_index {
         Some(_) => explanation,

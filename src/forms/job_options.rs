@@ -11,6 +11,7 @@ use clap::Args;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 
+use crate::forms::named::Named;
 use crate::forms::variable::Variable;
 use crate::forms::words::quote;
 use crate::forms::{times, values};
@@ -94,10 +95,11 @@ pub struct JobOptions {
     #[serde(deserialize_with = "said")]
     pub unique_for: Option<Span>,
 
-    /// Begin it once this job has ended; with several (again, or with commas), once all have. At most 64.
+    /// Begin it once this job has ended; with several (again, or with commas), once all have. At most 64. @FILE and -
+    /// (stdin) have an id a line.
     #[arg(long = "after", value_name = "ID,...", value_delimiter = ',')]
     #[serde(deserialize_with = "all_said")]
-    pub after: Option<Vec<JobId>>,
+    pub after: Option<Vec<Named>>,
 
     /// What becomes of it when one of those fails or is cancelled: fail (it fails), cancel (it is cancelled), run (as
     /// if that one had completed) [default: fail; of the callback of a batch: run].
@@ -108,7 +110,7 @@ pub struct JobOptions {
     /// Put it into this batch: the id that raftq batch open printed.
     #[arg(long, value_name = "ID")]
     #[serde(deserialize_with = "said")]
-    pub in_batch: Option<JobId>,
+    pub in_batch: Option<Named>,
 
     /// The directory in which the command starts, on the node that runs it; . is where you are [default: the node's
     /// directory for commands].
@@ -198,7 +200,7 @@ impl JobOptions {
             unique_for: self.unique_for.or(defaults.unique_for),
             after: self.after.or_else(|| defaults.after.clone()),
             after_failed: self.after_failed.or(defaults.after_failed),
-            in_batch: self.in_batch.or(defaults.in_batch),
+            in_batch: self.in_batch.or_else(|| defaults.in_batch.clone()),
             chdir: self.chdir.or_else(|| defaults.chdir.clone()),
             env: defaults
                 .env
@@ -238,6 +240,14 @@ impl JobOptions {
             (None, Some(Pause(longest))) => (BACKOFF_MS_DEFAULT.min(longest), longest),
             (None, None) => (BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT),
         };
+        let after: Result<Vec<_>, _> = self.after.iter().flatten().map(Named::whole).collect();
+        let after = after.map_err(|why| format!("after: {why}"))?;
+        let batch = match self.in_batch.as_ref().map(Named::whole) {
+            None => None,
+            Some(Ok([id])) => Some(*id),
+            Some(Ok(_)) => return Err("in-batch: a job is in one batch".into()),
+            Some(Err(why)) => return Err(format!("in-batch: {why}")),
+        };
         let options = Options {
             priority: self.priority.map_or(PRIORITY_DEFAULT, |priority| priority.0),
             delay_ms: self.delay.map(|pause| pause.0),
@@ -250,9 +260,9 @@ impl JobOptions {
             tags: Tags::new(self.tags.iter().flatten().cloned()),
             unique: self.unique.clone(),
             unique_for_ms: self.unique_for.map(|span| span.0),
-            after: JobIds::new(self.after.iter().flatten().copied()),
+            after: JobIds::new(after.into_iter().flatten().copied()),
             after_failed: self.after_failed,
-            batch: self.in_batch,
+            batch,
             hold: self.hold,
             interruptions: self.interruptions.map(|times| times.0),
             replace: self.replace.unwrap_or_default(),
@@ -560,9 +570,9 @@ mod tests {
             tags: tags(&["gpu", "zone=a"]),
             unique: Some(UniqueKey::new("invoice 4711").unwrap()),
             unique_for: Some(Span(60_000)),
-            after: Some(vec![JobId([0xa; 16]), JobId([0xb; 16])]),
+            after: Some(vec![JobId([0xa; 16]).into(), JobId([0xb; 16]).into()]),
             after_failed: Some(AfterFailed::Run),
-            in_batch: Some(JobId([0xc; 16])),
+            in_batch: Some(JobId([0xc; 16]).into()),
             ..JobOptions::default()
         };
         assert_eq!(
