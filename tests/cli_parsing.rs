@@ -1,5 +1,8 @@
 //! What users write, and what they are answered when it is wrong: values, batch lines, JSON, help.
 
+#[path = "cli_parsing/files.rs"]
+mod files;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -9,10 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{CommandFactory, Parser};
 use raftq::cli::args::{Cli, Verb};
-use raftq::cli::batch_lines::{Defaults, Items, LINE_BYTES_MAX, parse_line};
+use raftq::cli::batch_lines::{Defaults, Items, parse_line};
 use raftq::cli::exit::{Effect, Exit, exit_of, worse};
 use raftq::cli::node;
 use raftq::cli::out::{Column, Out, Table};
+use raftq::cli::saved::LINE_BYTES_MAX;
 use raftq::cli::target::{Origin, Target};
 use raftq::forms::new_job::{WORD_BYTES_MAX, fault};
 use raftq::forms::number::{EXACT_MAX, Number};
@@ -243,13 +247,10 @@ fn batch_line_that_is_wrong_says_why() {
         (r#"{"command":["a"],"tag":[1.10]}"#, "tag: expected a text, or a list of texts"),
         ("{", "EOF"),
         ("nonsense", "expected"),
-        ("[]", "a JSON array begins here: write an object a line"),
-        ("[", "a JSON array begins here"),
-        ("\u{feff}{\"command\":[\"a\"]}", "byte order mark (BOM)"),
-        ("{\"command\":", "one job spread over lines"),
+        ("{\"command\":", "closing quote or brace"),
         ("\"echo\"", "expected an object in braces"),
         (r#"{"command":["a"]} x"#, "trailing"),
-        (r#"{"command":"echo hello"}"#, "sequence"),
+        (r#"{"command":"echo hello"}"#, r#"write ["sh","-c","echo hello"]"#),
         (r#"{"command":[]}"#, "name a program"),
         (r#"{"command":[""]}"#, "name a program"),
         (r#"{"command":["a\u0000"]}"#, "zero byte"),
@@ -265,8 +266,6 @@ fn batch_line_that_is_wrong_says_why() {
         assert!(!error.contains("at line"), "{text}: {error}");
     }
     assert!(parse_line(1, b"{\"payload\":\"\xff\"}", &Defaults::default()).is_err());
-    let utf16 = parse_line(1, b"\xff\xfe{\0\"\0", &Defaults::default()).unwrap_err();
-    assert!(utf16.contains("UTF-16"), "{utf16}");
     let large = format!(r#"{{"payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX + 1));
     assert!(line(&large).unwrap_err().contains("at most"));
     let fits = format!(r#"{{"payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX));

@@ -247,9 +247,9 @@ fn batch_of_nothing_submits_nothing_and_succeeds() {
 #[test]
 fn batch_that_is_no_list_of_lines_is_told_what_it_is() {
     for (input, line, word) in [
-        (&b"\xef\xbb\xbf{\"command\":[\"true\"]}\n"[..], "line 1", "byte order mark"),
-        (b"[\n{\"command\":[\"true\"]}\n]\n", "line 1", "JSON array"),
-        (b"{\n\"command\":[\"true\"]\n}\n", "line 1", "spread over lines"),
+        (&b"gzip a.log\n"[..], "line 1", "--lines FILE"),
+        (b"\xef\xbb\xbfname;size\r\n", "line 1", "--csv FILE"),
+        (b"[\n{\"command\":[\"true\"]},\n", "line 3", "cut short"),
     ] {
         let output = raftq_in(&["--addrs", &nowhere(), "submit", "--batch", "-"], input);
         assert_usage(&output, &[line, word, "nothing was submitted"]);

@@ -1,6 +1,6 @@
 //! `submit --batch --atomic`: a batch that is taken as a whole or not at all, and why it was not.
 
-use std::io::BufRead;
+use std::io::Read;
 
 use crate::cli::batch_lines::{Item, Items};
 use crate::cli::exit::{Exit, Failure, narrate};
@@ -14,7 +14,7 @@ use crate::wire::request::BATCH_BYTES_MAX;
 ///
 /// # Errors
 /// A [`Failure`] that names the line: it is malformed, or one too many.
-pub fn collect<R: BufRead>(items: &mut Items<'_, R>) -> Result<Vec<Item>, Failure> {
+pub fn collect<R: Read>(items: &mut Items<'_, R>) -> Result<Vec<Item>, Failure> {
     let (mut all, mut bytes) = (Vec::new(), 0usize);
     while let Some(item) = items.next_item()? {
         bytes = bytes.saturating_add(item.job.body.len());
@@ -23,6 +23,7 @@ pub fn collect<R: BufRead>(items: &mut Items<'_, R>) -> Result<Vec<Item>, Failur
         }
         all.push(item);
     }
+    items.tell_skipped();
     Ok(all)
 }
 

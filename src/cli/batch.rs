@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::cli::batch_lines::{Defaults, Item, Items};
+use crate::cli::batch_lines::{Defaults, Form, Item, Items};
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::keys::Keys;
@@ -47,33 +47,35 @@ const NEEDS_TOLD_MAX: usize = 16;
 /// A [`Failure`]: a malformed line (nothing was sent), or jobs that were refused or are unknown.
 pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     let args = &args.with_whole_ids(session)?;
-    let mut file = open(source)?;
+    let form = form(args)?;
+    let mut input = Input::open(source)?;
     times::hold_now();
     // Said once here, not for each line.
     let options =
         resolve(args.options.clone(), source != Path::new("-")).map_err(Failure::usage)?;
     options.options().map_err(Failure::usage)?;
     let options = JobOptions { replace: args.replace.then_some(true), ..options };
-    let defaults = Defaults { queue: args.queue.clone(), options };
+    let defaults = Defaults { queue: args.queue.clone(), options, form };
     if args.atomic {
-        return run_atomic(&file, &defaults, args, session, out);
+        return run_atomic(input, &defaults, args, session, out);
     }
-    let mut checked = Items::new(BufReader::new(&file), &defaults);
+    let mut checked = Items::new(&mut input, &defaults);
     let mut total = 0;
     while checked.next_item()?.is_some() {
         total += 1;
     }
+    checked.tell_skipped();
     if total == 0 {
         narrate("raftq: nothing to submit: there is no job in the batch");
         return Ok(Exit::Ok);
     }
-    file.seek(SeekFrom::Start(0)).map_err(|error| {
+    input.file.rewind().map_err(|error| {
         Failure::new(Exit::Failure, format!("cannot read the batch again: {error}"))
     })?;
     let deadline = Deadline::after(session.limit());
     let mut sender = Sender::new(session, args.wait);
     sender.count = Count::begin(total, args.progress);
-    let mut items = Items::new(BufReader::new(&file), &defaults);
+    let mut items = Items::new(&input.file, &defaults);
     match sender.send_all(&mut items, out) {
         Ok(()) => sender.finish(deadline, args, out),
         Err(failure) => {
@@ -85,13 +87,13 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
 
 /// Runs `submit --batch --atomic`.
 fn run_atomic(
-    file: &File,
+    input: Input,
     defaults: &Defaults,
     args: &SubmitArgs,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
-    let items = atomic::collect(&mut Items::new(BufReader::new(file), defaults))?;
+    let items = atomic::collect(&mut Items::new(input, defaults))?;
     if items.is_empty() {
         narrate("raftq: nothing to submit: there is no job in the batch");
         return Ok(Exit::Ok);
@@ -153,7 +155,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    fn send_all<R: BufRead>(
+    fn send_all<R: Read>(
         &mut self,
         items: &mut Items<'_, R>,
         out: &mut Out,
@@ -381,41 +383,85 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Opens a batch so that it can be read twice: a plain file as it is, anything else copied.
-fn open(source: &Path) -> Result<File, Failure> {
-    let unreadable = |error: &io::Error| {
-        Failure::usage(format!("cannot read the batch from {}: {error}", source.display()))
-    };
-    if source == Path::new("-") {
-        return spool(io::stdin().lock());
+/// Tells how the jobs are written.
+fn form(args: &SubmitArgs) -> Result<Form, Failure> {
+    if args.csv.is_some() {
+        let JobOptions { unique, chdir, env, .. } = args.options.clone();
+        let command = Some(args.command.clone());
+        return Ok(Form::Csv(Box::new(JobOptions {
+            command,
+            unique,
+            chdir,
+            env,
+            ..JobOptions::default()
+        })));
     }
-    let file = File::open(source).map_err(|error| unreadable(&error))?;
-    let kind = file.metadata().map_err(|error| unreadable(&error))?;
-    if kind.is_dir() {
-        return Err(Failure::usage(format!("{} is a directory, no batch", source.display())));
+    match &args.lines {
+        Some(lines) if args.batch.is_some() && lines != Path::new("-") => {
+            Err(Failure::usage("--batch and --lines name a file each: submit one at a time"))
+        }
+        Some(_) => Ok(Form::Shell),
+        None => Ok(Form::Json),
     }
-    if kind.is_file() { Ok(file) } else { spool(file) }
 }
 
-/// Copies a stream into a file without a name, so that it can be checked before anything is sent.
-fn spool(source: impl Read) -> Result<File, Failure> {
-    let failed = |error: io::Error| {
-        Failure::new(Exit::Failure, format!("cannot keep the batch aside: {error}"))
-    };
-    let path = std::env::temp_dir().join(format!("raftq-batch-{}", Session::new_id()));
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path)
-        .map_err(failed)?;
-    std::fs::remove_file(&path).map_err(failed)?;
-    let copied = io::copy(&mut source.take(SPOOL_BYTES_MAX + 1), &mut file).map_err(failed)?;
-    if copied > SPOOL_BYTES_MAX {
-        return Err(Failure::usage("more than 4 GiB on stdin: put the batch into a file")
-            .hint("raftq submit --batch FILE"));
+/// A batch that can be read twice. A stream is copied while it is checked, so that a wrong line ends both at once.
+struct Input {
+    /// The batch itself, or the copy of what `stream` has given so far.
+    file: File,
+    stream: Option<Box<dyn Read>>,
+    copied_bytes: u64,
+}
+
+impl Input {
+    fn open(source: &Path) -> Result<Self, Failure> {
+        let unreadable = |error: io::Error| {
+            Failure::usage(format!("cannot read the batch from {}: {error}", source.display()))
+        };
+        if source == Path::new("-") {
+            return Self::of_stream(Box::new(io::stdin()));
+        }
+        let file = File::open(source).map_err(unreadable)?;
+        let kind = file.metadata().map_err(unreadable)?;
+        if kind.is_dir() {
+            return Err(Failure::usage(format!("{} is a directory, no batch", source.display())));
+        }
+        if kind.is_file() {
+            Ok(Self { file, stream: None, copied_bytes: 0 })
+        } else {
+            Self::of_stream(Box::new(file))
+        }
     }
-    file.flush().and_then(|()| file.seek(SeekFrom::Start(0))).map_err(failed)?;
-    Ok(file)
+
+    /// Makes a file without a name for the copy.
+    fn of_stream(stream: Box<dyn Read>) -> Result<Self, Failure> {
+        let failed = |error: io::Error| {
+            Failure::new(Exit::Failure, format!("cannot keep the batch aside: {error}"))
+        };
+        let path = std::env::temp_dir().join(format!("raftq-batch-{}", Session::new_id()));
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)
+            .map_err(failed)?;
+        std::fs::remove_file(&path).map_err(failed)?;
+        Ok(Self { file, stream: Some(stream), copied_bytes: 0 })
+    }
+}
+
+impl Read for Input {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let Some(stream) = &mut self.stream else { return self.file.read(into) };
+        let count = stream.read(into)?;
+        self.copied_bytes += count as u64;
+        if self.copied_bytes > SPOOL_BYTES_MAX {
+            return Err(io::Error::other("more than 4 GiB from a pipe: put the batch into a file"));
+        }
+        let copied = self.file.write_all(into.get(..count).unwrap_or_default());
+        copied
+            .map_err(|error| io::Error::other(format!("no copy can be kept in TMPDIR: {error}")))?;
+        Ok(count)
+    }
 }

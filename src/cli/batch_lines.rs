@@ -1,18 +1,30 @@
 //! The lines of a batch: a job each, read and checked in bounded memory.
 
-use std::io::{BufRead, Read};
+use std::io::Read;
 
-use crate::cli::exit::{Exit, Failure};
+use crate::cli::batch_csv::Rows;
+use crate::cli::batch_json::{self, Objects};
+use crate::cli::batch_shell::Commands;
+use crate::cli::exit::{Exit, Failure, narrate};
 use crate::cli::resolve::resolve;
+use crate::cli::saved::Saved;
 use crate::cli::session::Session;
 use crate::forms::job_options::JobOptions;
 use crate::forms::new_job;
-use crate::jobs::job::{BODY_BYTES_MAX, NewJob};
+use crate::jobs::job::NewJob;
 use crate::types::QueueName;
 
-/// Bytes of one line, at most: a payload at its limit with each byte escaped (`\u0000`), and room
-/// for the rest. A longer line is malformed.
-pub const LINE_BYTES_MAX: usize = 6 * BODY_BYTES_MAX + (64 << 10);
+/// How the jobs of a batch are written.
+#[derive(Clone, Debug, Default)]
+pub enum Form {
+    /// As objects in JSON.
+    #[default]
+    Json,
+    /// As lines for a shell.
+    Shell,
+    /// As rows of a table, whose cells are put into this job.
+    Csv(Box<JobOptions>),
+}
 
 /// What lines that do not say otherwise get.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +33,8 @@ pub struct Defaults {
     pub queue: QueueName,
     /// What they ask for.
     pub options: JobOptions,
+    /// How they are written.
+    pub form: Form,
 }
 
 /// A job of a batch.
@@ -43,47 +57,40 @@ pub fn parse_line(number: u64, text: &[u8], defaults: &Defaults) -> Result<Optio
     if text.is_empty() {
         return Ok(None);
     }
-    if let Some(fault) = form_fault(text) {
-        return Err(fault.into());
-    }
-    let asked = resolve(new_job::read(text)?, false)?;
-    let wait = asked.wait;
+    item(number, batch_json::read(text, number)?, defaults).map(Some)
+}
+
+fn item(line: u64, asked: JobOptions, defaults: &Defaults) -> Result<Item, String> {
+    let asked = resolve(asked, false)?;
+    let wait = asked.wait.unwrap_or_default();
     let id = asked.id.unwrap_or_else(Session::new_id);
     let job = new_job::job(asked, id, &defaults.queue, &defaults.options)?;
-    Ok(Some(Item { line: number, job, wait }))
+    Ok(Item { line, job, wait })
 }
 
-/// Says what is wrong with a file that is no list of JSON lines at all, and how to make it one.
-fn form_fault(text: &[u8]) -> Option<&'static str> {
-    let forms: [(&[u8], &str); 4] = [
-        (
-            b"\xef\xbb\xbf",
-            "a UTF-8 byte order mark (BOM) stands before the job: save the file without one, or \
-             take it away: tail -c +4 FILE",
-        ),
-        (b"\xff\xfe", "this is UTF-16: save the file as UTF-8 without a byte order mark"),
-        (b"\xfe\xff", "this is UTF-16: save the file as UTF-8 without a byte order mark"),
-        (
-            b"[",
-            "a JSON array begins here: write an object a line, with no brackets around them and no \
-             commas between them: jq -c '.[]' FILE",
-        ),
-    ];
-    forms.into_iter().find_map(|(start, fault)| text.starts_with(start).then_some(fault))
-}
-
-/// Reads items line by line, in bounded memory.
+/// Reads items one by one, in bounded memory.
 pub struct Items<'a, R> {
-    source: R,
+    text: Saved<R>,
     defaults: &'a Defaults,
-    line: u64,
-    buffer: Vec<u8>,
+    jobs: Jobs<'a>,
 }
 
-impl<'a, R: BufRead> Items<'a, R> {
+/// The reader of a [`Form`]. Each returns the next job, and notes the line on which that or its fault begins.
+enum Jobs<'a> {
+    Json(Objects),
+    Shell(Commands),
+    Csv(Box<Rows<'a>>),
+}
+
+impl<'a, R: Read> Items<'a, R> {
     /// Starts at the first line of a source.
     pub fn new(source: R, defaults: &'a Defaults) -> Self {
-        Self { source, defaults, line: 0, buffer: Vec::new() }
+        let jobs = match &defaults.form {
+            Form::Json => Jobs::Json(Objects::default()),
+            Form::Shell => Jobs::Shell(Commands::default()),
+            Form::Csv(pattern) => Jobs::Csv(Box::new(Rows::new(pattern))),
+        };
+        Self { text: Saved::new(source), defaults, jobs }
     }
 
     /// Returns the next job; `None` at the end.
@@ -91,28 +98,43 @@ impl<'a, R: BufRead> Items<'a, R> {
     /// # Errors
     /// A [`Failure`] that names the line.
     pub fn next_item(&mut self) -> Result<Option<Item>, Failure> {
-        loop {
-            self.buffer.clear();
-            self.line += 1;
-            let limit = u64::try_from(LINE_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
-            let read = (&mut self.source).take(limit).read_until(b'\n', &mut self.buffer).map_err(
-                |error| Failure::new(Exit::Failure, format!("cannot read the batch: {error}")),
-            )?;
-            if read == 0 {
-                return Ok(None);
-            }
-            if self.buffer.len() > LINE_BYTES_MAX {
-                return Err(malformed(self.line, &format!("longer than {LINE_BYTES_MAX} bytes")));
-            }
-            let parsed = parse_line(self.line, &self.buffer, self.defaults);
-            if let Some(item) = parsed.map_err(|why| malformed(self.line, &why))? {
-                return Ok(Some(item));
-            }
+        let mut line = self.text.line_number();
+        let asked = match &mut self.jobs {
+            Jobs::Json(objects) => objects.next(&mut self.text, &mut line),
+            Jobs::Shell(commands) => commands.next(&mut self.text, &mut line),
+            Jobs::Csv(rows) => rows.next(&mut self.text, &mut line),
+        };
+        let item =
+            asked.and_then(|asked| asked.map(|asked| item(line, asked, self.defaults)).transpose());
+        item.map_err(|why| self.malformed(line, &why))
+    }
+
+    /// Tells the user what was left out that might have been jobs.
+    pub fn tell_skipped(&self) {
+        if let Jobs::Csv(rows) = &self.jobs
+            && let Some(remark) = rows.remark()
+        {
+            narrate(&format!("raftq: {remark}"));
         }
     }
-}
 
-fn malformed(line: u64, why: &str) -> Failure {
-    Failure::usage(format!("line {line} of the batch: {why}; nothing was submitted"))
-        .hint(r#"A line is {"command":["echo","hello"]} or {"queue":"mail","payload":"text"}."#)
+    /// Makes the failure. Further lines of `why` are advice.
+    fn malformed(&self, line: u64, why: &str) -> Failure {
+        let mut lines = why.lines();
+        let why = lines.next().unwrap_or_default();
+        let exit = if self.text.is_broken() { Exit::Failure } else { Exit::Usage };
+        let failure = |place: &str| {
+            Failure::new(
+                exit,
+                format!("line {line} of the batch{place}: {why}; nothing was submitted"),
+            )
+        };
+        let failure = match &self.jobs {
+            Jobs::Json(objects) => failure(&objects.place()).hint(
+                r#"A line is {"command":["echo","hello"]} or {"queue":"mail","payload":"text"}."#,
+            ),
+            Jobs::Shell(_) | Jobs::Csv(_) => failure(""),
+        };
+        lines.fold(failure, Failure::hint)
+    }
 }

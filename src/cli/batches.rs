@@ -119,7 +119,7 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 fn open(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
-    if args.batch.is_some() {
+    if args.source().is_some() {
         return Err(Failure::usage(
             "a batch has one job that is run last: --batch FILE submits many",
         )

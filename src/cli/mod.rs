@@ -1,7 +1,7 @@
 //! The command line: one file for each group of verbs, and what they share.
 //!
 //! - [`args`] is the grammar (what clap parses), [`run`] sends each verb to its file; `init` is process 1 of a container.
-//! - Verbs: [`submit`], [`batch`] (its lines: [`batch_lines`]) and [`atomic`], with [`keys`] (whose unique key it is), [`jobs`] (get, list, wait, cancel),
+//! - Verbs: [`submit`], [`batch`] (its jobs: [`batch_lines`], from `batch_json`, `batch_shell`, or `batch_csv` with a `template`) and [`atomic`], with [`keys`] (whose unique key it is), [`jobs`] (get, list, wait, cancel),
 //!   [`list_watch`], [`show`], [`why`], [`dead`], [`queues`], [`cron`], [`batches`], [`workers`], [`worker`] with [`mod@exec`],
 //!   [`saying`] (progress, result), [`logs`], [`watch`], [`top`], [`cluster`], [`log`], [`node`], [`sim`], [`mod@bench`],
 //!   [`bench_jobs`] and [`bench_end`], [`doctor`].
@@ -17,7 +17,10 @@
 pub mod args;
 pub mod atomic;
 pub mod batch;
+mod batch_csv;
+mod batch_json;
 pub mod batch_lines;
+mod batch_shell;
 pub mod batches;
 pub mod bench;
 pub mod bench_args;
@@ -64,6 +67,7 @@ pub mod show;
 pub mod sim;
 pub mod submit;
 pub mod target;
+mod template;
 pub mod token;
 pub mod top;
 pub mod watch;

@@ -185,7 +185,7 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
     let session = open(cli)?;
     let mut out = Out::stdout();
     match &cli.verb {
-        Verb::Submit(args) => match &args.batch {
+        Verb::Submit(args) => match args.source() {
             Some(source) => batch::run(source, args, &session, &mut out),
             None => submit::run(args, &session, &mut out),
         },

@@ -1,6 +1,6 @@
 //! A file or a pipe read as [`saved_text`] reads it, but piece by piece: it may be huge, or have no end.
 
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 
 use crate::forms::saved_text;
 use crate::jobs::job::BODY_BYTES_MAX;
@@ -24,6 +24,7 @@ pub(super) struct Saved<R> {
     line_number: u64,
     has_begun: bool,
     has_ended: bool,
+    is_broken: bool,
     /// The last byte read was a CR: an LF behind it ends no further line.
     is_after_cr: bool,
 }
@@ -37,6 +38,7 @@ impl<R: Read> Saved<R> {
             line_number: 1,
             has_begun: false,
             has_ended: false,
+            is_broken: false,
             is_after_cr: false,
         }
     }
@@ -85,6 +87,16 @@ impl<R: Read> Saved<R> {
         Ok((!bytes.is_empty()).then(|| line.to_owned()))
     }
 
+    /// Tells whether reading has failed, which is no fault of the text.
+    pub(super) fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
+    fn broken(&mut self, error: &io::Error) -> String {
+        self.is_broken = true;
+        format!("cannot read it: {error}")
+    }
+
     fn fill(&mut self) -> Result<(), String> {
         self.taken = 0;
         if std::mem::replace(&mut self.has_begun, true) {
@@ -94,7 +106,7 @@ impl<R: Read> Saved<R> {
             match read {
                 Ok(count) => self.has_ended = count == 0,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(format!("cannot read it: {error}")),
+                Err(error) => return Err(self.broken(&error)),
             }
         } else {
             self.begin()?;
@@ -138,8 +150,7 @@ impl<R: Read> Saved<R> {
 
     fn read_more(&mut self, bytes_max: u64) -> Result<(), String> {
         let read = self.source.by_ref().take(bytes_max).read_to_end(&mut self.piece);
-        self.has_ended =
-            (read.map_err(|error| format!("cannot read it: {error}"))? as u64) < bytes_max;
+        self.has_ended = (read.map_err(|error| self.broken(&error))? as u64) < bytes_max;
         Ok(())
     }
 }

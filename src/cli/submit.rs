@@ -38,6 +38,8 @@ Examples:
   raftq submit --tag gpu --priority 9 -- ./run   on a node with --tag gpu, soon
   raftq submit --chdir . --env CC -- make        in this directory, with your $CC
   raftq submit --after $A,$B -- ./merge          once both have completed
+  raftq submit --csv a.csv -- ./convert {name}   a job a row
+  raftq submit --lines commands.txt              a job a line of shell
   raftq submit --batch jobs.jsonl --atomic       all of them or none
   raftq submit --batch jobs.jsonl                a job a line, an id a line:
       {\"command\":[\"sh\",\"-c\",\"sleep 1; date\"]}
@@ -93,10 +95,20 @@ pub struct SubmitArgs {
     #[arg(conflicts_with = "batch")]
     pub payload: Option<String>,
 
-    /// Many jobs, a JSON object a line, from a file or (-) stdin. If any line is wrong, nothing is
+    /// Many jobs, a JSON object a line or an array of them, from a file or (-) stdin. If any line is wrong, nothing is
     /// submitted. A batch without a job is no mistake.
     #[arg(long, value_name = "FILE|-")]
     pub batch: Option<PathBuf>,
+
+    /// A batch with a job for each row of a table whose first line names the columns. {name} in the command, --env, --chdir
+    /// and --unique is the cell of that column, and stays within its word; {name?} may be empty.
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "payload", "id"])]
+    pub csv: Option<PathBuf>,
+
+    /// A batch with a job for each line of a file or (-) stdin, run by sh -c. Empty lines and comments are skipped.
+    #[arg(long, value_name = "FILE|-", num_args = 0..=1, default_missing_value = "-")]
+    #[arg(conflicts_with_all = ["command", "payload", "id"])]
+    pub lines: Option<PathBuf>,
 
     /// Take all jobs of the batch or none: if one cannot be taken, nothing is, and stderr says which line and
     /// why. At most 1024 jobs and 2 MiB.
@@ -131,7 +143,7 @@ impl SubmitArgs {
     /// Returns the file that has many jobs, if one is named.
     #[must_use]
     pub fn source(&self) -> Option<&Path> {
-        self.batch.as_deref()
+        self.batch.as_deref().or(self.csv.as_deref()).or(self.lines.as_deref())
     }
 
     /// Returns the same with whole ids in place of parts and files.

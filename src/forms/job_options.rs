@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
+use crate::forms::fields::{all_counted, all_said, command, counted, said, variables};
 use crate::forms::named::Named;
 use crate::forms::variable::Variable;
 use crate::forms::words::quote;
@@ -21,7 +21,7 @@ use crate::jobs::options::{
     PRIORITY_MAX, RETRIES_MAX, Tags,
 };
 use crate::jobs::rules::in_words;
-use crate::jobs::setup::{Setup, variable_fault};
+use crate::jobs::setup::Setup;
 use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// What a job asks for; `None` where nothing was said.
@@ -32,7 +32,7 @@ use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
 pub struct JobOptions {
     /// 0 (last) to 9 (first): of two jobs that wait, the higher one is begun first [default: 5].
     #[arg(long, value_name = "0..9", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "counted")]
     pub priority: Option<Priority>,
 
     /// How long to wait before it may begin: 30s, 10m, 1h30m.
@@ -59,7 +59,7 @@ pub struct JobOptions {
 
     /// How often to try it again after an attempt that failed [default: 0].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "counted")]
     pub retries: Option<Times>,
 
     /// The pause before the first retry; it doubles with each further one [default: 1s].
@@ -76,7 +76,7 @@ pub struct JobOptions {
     /// it had run for a second or more. A worker that dies is no interruption: that uses up an attempt, and there are three
     /// [default: it begins anew each time].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "counted")]
     pub interruptions: Option<Times>,
 
     /// Run it on a worker that has this tag (node --tag), such as gpu or zone=a. With several, on one that
@@ -130,7 +130,7 @@ pub struct JobOptions {
 
     /// The exit codes with which the job has completed, such as 0,1 for grep [default: 0].
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
-    #[serde(alias = "ok_codes", deserialize_with = "all_said")]
+    #[serde(alias = "ok_codes", deserialize_with = "all_counted")]
     pub ok_codes: Option<Vec<ExitCodes>>,
 
     /// What the command reads on stdin: a file or (-) your own stdin, read now; 64 KiB at most. In a line of a batch "stdin"
@@ -157,6 +157,7 @@ pub struct JobOptions {
     /// What a line of a batch says beside its options, and the command line in other words: serde knows all keys of an
     /// object only if they stand in one place.
     #[arg(skip)]
+    #[serde(deserialize_with = "command")]
     pub command: Option<Vec<String>>,
     /// See `command`.
     #[arg(skip)]
@@ -174,7 +175,7 @@ pub struct JobOptions {
     pub id: Option<JobId>,
     /// See `command`.
     #[arg(skip)]
-    pub wait: bool,
+    pub wait: Option<bool>,
 }
 
 impl JobOptions {
@@ -456,84 +457,6 @@ impl Display for At {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&times::written(self.0))
     }
-}
-
-/// Reads a value of a line as the command line reads it.
-fn said<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: FromStr<Err: Display>,
-{
-    let word = Option::<Word>::deserialize(deserializer)?;
-    word.map(|word| word.text().parse()).transpose().map_err(D::Error::custom)
-}
-
-/// Reads one value, or a list of them.
-fn all_said<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: FromStr<Err: Display>,
-{
-    let words = match Option::<Words>::deserialize(deserializer)? {
-        None => return Ok(None),
-        Some(Words::One(word)) => vec![word],
-        Some(Words::Many(words)) => words,
-    };
-    let parse = |word: Word| {
-        let text = word.text();
-        text.parse().map_err(|why| D::Error::custom(format!("`{text}`: {why}")))
-    };
-    words.into_iter().map(parse).collect::<Result<_, _>>().map(Some)
-}
-
-/// Reads variables: an object, or one or several as the command line has them.
-fn variables<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<Vec<Variable>>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected an object of texts, or a list of NAME=VALUE")]
-    enum Written {
-        One(String),
-        Many(Vec<String>),
-        Object(BTreeMap<String, Word>),
-    }
-    let pair = |(name, value): (String, Word)| {
-        let value = value.text();
-        variable_fault(&name, &value).map_or(Ok(Variable { name, value: Some(value) }), Err)
-    };
-    let variables = Option::<Written>::deserialize(deserializer)?.map(|written| match written {
-        Written::One(text) => text.parse().map(|variable| vec![variable]),
-        Written::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
-        Written::Object(pairs) => pairs.into_iter().map(pair).collect(),
-    });
-    variables.transpose().map_err(D::Error::custom)
-}
-
-/// A value of a line. Fractions and numbers beyond these would not be read as they are written: they have to be texts.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a text or a whole number")]
-enum Word {
-    Text(String),
-    Number(u64),
-    Negative(i64),
-}
-
-impl Word {
-    fn text(self) -> String {
-        match self {
-            Self::Text(text) => text,
-            Self::Number(number) => number.to_string(),
-            Self::Negative(number) => number.to_string(),
-        }
-    }
-}
-
-/// One value, or a list of them.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a text, or a list of texts")]
-enum Words {
-    One(Word),
-    Many(Vec<Word>),
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //!
 //! - Read: [`job_options`] (what a job asks for, a flag and a key each), [`new_job`] (a job as an object in JSON), [`values`]
 //!   (durations, sizes, addresses), [`times`] (points in time), [`rules`] (of a queue), [`variable`] (for a command).
-//! - [`named`] is how jobs are named, [`saved_text`] how files are encoded.
+//! - [`named`] is how jobs are named, [`saved_text`] how files are encoded, `fields` which forms a value may have in JSON.
 //! - [`ticket`] is how a machine gets its certificate.
 //! - Written: [`shape`] has the JSON objects, with [`cron`], [`change`] and [`why`]; [`timeline`] is what happened to a job,
 //!   [`words`] are times and texts, [`behind`] tells how far a node is that catches up, [`number`] keeps large numbers exact.
@@ -11,6 +11,7 @@
 pub mod behind;
 pub mod change;
 pub mod cron;
+mod fields;
 pub mod job_options;
 pub mod named;
 pub mod new_job;

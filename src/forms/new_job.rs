@@ -2,6 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_path_to_error::Segment;
 
 use crate::forms::job_options::JobOptions;
@@ -12,12 +13,78 @@ use crate::types::{JobId, QueueName};
 /// its end. A longer word fits into a job and can never be run, so that it is refused here.
 pub const WORD_BYTES_MAX: usize = (128 << 10) - 1;
 
+/// How the errors of the JSON parser begin, and what usually helps.
+const ADVICE: [(&str, &str); 7] = [
+    ("EOF", "is a closing quote or brace missing?"),
+    (
+        "expected `,` or",
+        r#"is a comma or a closing bracket missing? A quote within a text is written \""#,
+    ),
+    (
+        "expected value",
+        "write texts in straight double quotes, and true, false or null (for nothing) in lower case",
+    ),
+    ("key must be", "keys stand in straight double quotes, and a job has no comments in it"),
+    ("invalid escape", r"a backslash is written \\"),
+    ("unknown field `jobs`", "take the list out with `jq .jobs FILE`"),
+    ("unknown field", r#"data of your own goes into "payload""#),
+];
+
 /// Reads one object.
 ///
 /// # Errors
 /// What is wrong with it, for the user.
 pub fn read(text: &[u8]) -> Result<JobOptions, String> {
-    serde_json::from_slice(text).map_err(|error| wrong(text, &error))
+    read_from_line(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text), 1)
+}
+
+/// Reads one object that begins on this line of a file.
+///
+/// # Errors
+/// What is wrong with it, for the user.
+pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
+    serde_json::from_slice(text).or_else(|error| {
+        let Some((rest, payload)) = split_payload(text) else {
+            // A payload that is an object is not what is wrong, if there is a slip within it.
+            let slip = serde_json::from_slice::<IgnoredAny>(text).err().filter(|_| error.is_data());
+            return Err(wrong(
+                text,
+                line,
+                &slip.filter(|_| key_at_fault(text).as_deref() == Some("payload")).unwrap_or(error),
+            ));
+        };
+        let asked =
+            serde_json::from_str(&rest).map_err(|error| wrong(rest.as_bytes(), line, &error))?;
+        Ok(JobOptions { payload: Some(payload.into()), ..asked })
+    })
+}
+
+/// Takes a payload that is JSON other than a text out of its job, exactly as it is written: no number is rounded and no key
+/// moved. Blanks keep the places of what follows it.
+///
+/// Not by `serde_json`'s `RawValue`: with that feature every `Value` reads a certain key as more JSON, without a limit on depth.
+fn split_payload(text: &[u8]) -> Option<(String, &str)> {
+    fn value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
+        let mut values = serde_json::Deserializer::from_str(text).into_iter();
+        Some((values.next()?.ok()?, text.get(values.byte_offset()..)?))
+    }
+    let text = str::from_utf8(text).ok()?;
+    let mut rest = text.trim_start().strip_prefix('{')?;
+    loop {
+        let (key, behind) = value::<String>(rest)?;
+        let start = behind.trim_start().strip_prefix(':')?.trim_start();
+        let (IgnoredAny, behind) = value(start)?;
+        if key == "payload" && !start.starts_with(['"', 'n']) {
+            let payload = start.strip_suffix(behind)?;
+            let blanks: String =
+                payload.bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }).collect();
+            return Some((
+                format!("{}\"\"{}{behind}", text.strip_suffix(start)?, blanks.replacen(' ', "", 2)),
+                payload,
+            ));
+        }
+        rest = behind.trim_start().strip_prefix(',')?;
+    }
 }
 
 /// Makes a job of it. What it does not say is taken from `queue` and `defaults`.
@@ -86,20 +153,21 @@ pub fn fault(body: &Body) -> Option<String> {
 }
 
 /// Says what is wrong with it, and where.
-fn wrong(text: &[u8], error: &serde_json::Error) -> String {
+fn wrong(text: &[u8], first_line: u64, error: &serde_json::Error) -> String {
     let why = error.to_string();
     // Where each line is parsed alone, serde's own line number says nothing.
     let why = why.split(" at line ").next().unwrap_or_default();
     let is_whole = text.trim_ascii().contains(&b'\n');
-    let line = if is_whole { format!("line {}, ", error.line()) } else { String::new() };
-    let spread = if error.is_eof() && !is_whole {
-        "; is one job spread over lines? jq -c . FILE"
+    let line = if is_whole {
+        format!("line {}, ", first_line + (error.line() as u64).saturating_sub(1))
     } else {
-        ""
+        String::new()
     };
+    let advice = ADVICE.iter().find(|(start, _)| why.starts_with(start));
+    let advice = advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default();
     let name = key_at_fault(text).filter(|name| !why.contains(&format!("`{name}`")));
     let name = name.map(|name| format!("{name}: ")).unwrap_or_default();
-    format!("{name}{why} ({line}column {}){spread}", error.column())
+    format!("{name}{why} ({line}column {}){advice}", error.column())
 }
 
 /// Finds the key whose value is no good. It is asked for only then: to keep the way to each value takes time.

@@ -1,0 +1,96 @@
+//! `submit --lines`: each line is a job for a shell.
+
+use std::io::Read;
+
+use crate::cli::saved::{Saved, bounded};
+use crate::forms::job_options::JobOptions;
+
+/// Commands that do nothing but prepare the shell for the lines after them.
+const PREPARING: [&str; 9] =
+    ["cd", "pushd", "export", "set", "unset", "source", ".", "umask", "ulimit"];
+
+/// Words that go on with what an earlier line began.
+const CONTINUING: [&str; 9] = ["do", "done", "then", "else", "elif", "fi", "esac", "}", ")"];
+
+/// The reader of shell lines.
+#[derive(Debug, Default)]
+pub(super) struct Commands {
+    /// The first line asks for bash.
+    is_bash: bool,
+}
+
+impl Commands {
+    pub(super) fn next(
+        &mut self,
+        text: &mut Saved<impl Read>,
+        line: &mut u64,
+    ) -> Result<Option<JobOptions>, String> {
+        let mut command = loop {
+            *line = text.line_number();
+            let Some(first) = text.line()? else { return Ok(None) };
+            let first = first.trim_start();
+            self.is_bash |= *line == 1 && first.starts_with("#!") && first.contains("bash");
+            if !first.is_empty() && !first.starts_with('#') {
+                break first.to_owned();
+            }
+        };
+        let mut is_open = goes_on(&command);
+        while is_open {
+            let more = text
+                .line()?
+                .ok_or("the command goes on beyond the last line: is the file cut short?")?;
+            is_open = goes_on(&more);
+            command.extend(["\n", &more]);
+            bounded(command.len())?;
+        }
+        if command.trim_start_matches('[').starts_with("{\"") {
+            return Err("this is JSON: write --batch in place of --lines".into());
+        }
+        let shell = if self.is_bash { "bash" } else { "sh" };
+        if needs_other_lines(&command) {
+            return Err(format!(
+                "this line works only together with others, and each line is a job with a shell of its own\n\
+                 Put what belongs together on one line (cd DIR && make), or use --chdir and --env.\n\
+                 To run the whole file as one job: raftq submit -- {shell} -c \"$(cat FILE)\""
+            ));
+        }
+        Ok(Some(JobOptions {
+            command: Some(vec![shell.into(), "-c".into(), command]),
+            ..JobOptions::default()
+        }))
+    }
+}
+
+/// Tells whether a shell would read on in the next line.
+fn goes_on(line: &str) -> bool {
+    let backslashes = line.bytes().rev().take_while(|byte| *byte == b'\\').count();
+    let end = line.trim_end();
+    backslashes % 2 == 1 || end.ends_with("&&") || end.ends_with('|') && !end.ends_with("\\|")
+}
+
+/// Recognises the usual lines of a script: after `cd build`, the job `rm *` would run somewhere else.
+fn needs_other_lines(command: &str) -> bool {
+    let command = command.trim_end().trim_end_matches(';');
+    let first = command.split_whitespace().next().unwrap_or_default();
+    let is_alone = !command.contains(';') && !command.contains("&&");
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let is_assignment =
+        command.split_once('=').is_some_and(|(name, value)| is_name(name) && is_one_word(value));
+    let has_document =
+        command.split_whitespace().any(|word| word.starts_with("<<") && !word.starts_with("<<<"))
+            && command.contains("EOF");
+    CONTINUING.contains(&first)
+        || has_document
+        || is_alone && (is_assignment || PREPARING.contains(&first))
+}
+
+fn is_one_word(value: &str) -> bool {
+    let is_within = |(open, close): (&str, char)| {
+        value
+            .strip_prefix(open)
+            .and_then(|rest| rest.split_once(close))
+            .is_some_and(|(_, behind)| !behind.contains(' '))
+    };
+    !value.contains(char::is_whitespace)
+        || [("\"", '"'), ("'", '\''), ("$(", ')')].into_iter().any(is_within)
+}

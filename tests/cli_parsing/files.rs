@@ -1,0 +1,311 @@
+//! Files of jobs and of ids as people and their programs save them: read rightly, or refused with the way out.
+
+#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
+
+use std::io::Read;
+
+use raftq::cli::batch_lines::{Defaults, Form, Items};
+use raftq::forms::job_options::JobOptions;
+use raftq::forms::named::Named;
+use raftq::forms::saved_text::decode;
+use raftq::jobs::find::IdPart;
+use raftq::jobs::job::{Body, NewJob};
+use raftq::types::JobId;
+use serde_json::json;
+
+/// A pipe that gives one byte at a time.
+struct Drip<'a>(&'a [u8]);
+
+impl Read for Drip<'_> {
+    fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
+        self.0.by_ref().take(1).read(into)
+    }
+}
+
+fn jobs_of(form: &Form, source: impl Read) -> Result<Vec<NewJob>, String> {
+    let defaults = Defaults { form: form.clone(), ..Defaults::default() };
+    let mut items = Items::new(source, &defaults);
+    let jobs = std::iter::from_fn(|| items.next_item().transpose())
+        .map(|item| item.map(|item| NewJob { id: JobId::default(), ..item.job }));
+    jobs.collect::<Result<_, _>>()
+        .map_err(|failure| format!("{}\n{}", failure.message, failure.hints.join("\n")))
+}
+
+fn jobs(form: &Form, file: impl AsRef<[u8]>) -> Result<Vec<NewJob>, String> {
+    let whole = jobs_of(form, file.as_ref());
+    assert_eq!(jobs_of(form, Drip(file.as_ref())), whole);
+    whole
+}
+
+/// The words of each job, or its payload.
+fn words(form: &Form, file: impl AsRef<[u8]>) -> Vec<Vec<String>> {
+    let words = |job: NewJob| match job.body {
+        Body::Command(words) => words,
+        Body::Payload(bytes) => vec![String::from_utf8(bytes.to_vec()).unwrap()],
+    };
+    jobs(form, file).unwrap().into_iter().map(words).collect()
+}
+
+#[track_caller]
+fn refused(form: &Form, file: impl AsRef<[u8]>, line: u64, why: &str) {
+    let error = jobs(form, file).unwrap_err();
+    assert!(error.starts_with(&format!("line {line} of")) && error.contains(why), "{error}");
+}
+
+fn csv(command: &[&str]) -> Form {
+    let command = Some(command.iter().map(|word| (*word).into()).collect());
+    Form::Csv(Box::new(JobOptions { command, ..JobOptions::default() }))
+}
+
+/// A text with each line end, in each encoding.
+fn saved_again(text: &str) -> Vec<Vec<u8>> {
+    let encoded = |text: String| {
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
+        [text.into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked.into_bytes()]
+    };
+    ["\n", "\r\n", "\r"].into_iter().flat_map(|end| encoded(text.replace('\n', end))).collect()
+}
+
+#[test]
+fn pandas_writes_fractions_and_nulls() {
+    let written = r#"{"command":["\/bin\/sleep",5],"retries":3.0,"priority":"7.0","ok-codes":[0.0,1.0],"payload":null,"wait":null}"#;
+    let meant = r#"{"command":["/bin/sleep","5"],"retries":3,"priority":7,"ok-codes":"0,1"}"#;
+    assert_eq!(jobs(&Form::Json, written).unwrap(), jobs(&Form::Json, meant).unwrap());
+    refused(&Form::Json, r#"{"command":"a","retries":3.5}"#, 1, "retries: ");
+    refused(&Form::Json, r#"{"command":"a","retries":NaN}"#, 1, "null (for nothing)");
+    refused(&Form::Json, r#"{"command":["python",3.10]}"#, 1, "double quotes");
+}
+
+#[test]
+fn json_dump_writes_one_array_on_one_line() {
+    assert_eq!(
+        words(&Form::Json, r#"[{"command": "./a"}, {"command": ["b", "}]"]}]"#),
+        [vec!["./a"], vec!["b", "}]"]]
+    );
+    refused(
+        &Form::Json,
+        r#"[{"command": "a"}, {"command": "b", "priority": 12}]"#,
+        1,
+        "job 2: priority",
+    );
+    refused(&Form::Json, r#"[{"command": "a"}, "#, 1, "cut short");
+    refused(&Form::Json, r#"{"jobs": []}"#, 1, "jq .jobs");
+}
+
+#[test]
+fn webhook_dump_has_objects_as_payloads() {
+    let payload = r#"{"z": 12345678901234567890123, "a": [1.10, "é"]}"#;
+    assert_eq!(
+        words(&Form::Json, format!(r#"{{"retries":1,"payload": {payload} ,"queue":"q"}}"#)),
+        [[payload]]
+    );
+    refused(
+        &Form::Json,
+        "\n{\"payload\":{\n\"a\":1\n},\"retries\":[]}",
+        2,
+        "retries: expected a whole number (line 4",
+    );
+    refused(&Form::Json, r#"{"payload":{"a":NaN}}"#, 1, "null (for nothing)");
+}
+
+#[test]
+fn text_pasted_from_a_chat_has_a_fence_comments_and_commas() {
+    let file = "```json\n// nightly\n{\"command\":[\"a\",], },\n# {\"command\":[\"off\"]}\n\u{feff}{\"command\":[\"b\"]} // last\n```\n";
+    assert_eq!(words(&Form::Json, file), [["a"], ["b"]]);
+}
+
+#[test]
+fn printed_dictionaries_and_windows_paths_are_no_json() {
+    refused(&Form::Json, "{'command': ['a']}", 1, "double quotes");
+    refused(&Form::Json, r#"{"payload":"C:\data"}"#, 1, r"written \\");
+    refused(&Form::Json, "{\"command\":[\"a\"]\n{\"command\":[\"b\"]}\n", 1, "closing bracket");
+}
+
+#[test]
+fn german_excel_writes_semicolons_and_empty_rows() {
+    let form = csv(&["./bill", "{kunden_name}", "--sum={Betrag}"]);
+    let file = "\u{feff}Kunden Name;Betrag;\r\nMüller, Jo;1.234,50;\r\n;;\r\n";
+    assert_eq!(words(&form, file), [["./bill", "Müller, Jo", "--sum=1.234,50"]]);
+    refused(&form, b"Kunden Name;Betrag\r\nM\xfcller;1\r\n", 2, "iconv -f WINDOWS-1252");
+    refused(&form, b"PK\x03\x04\x14\0", 1, "CSV UTF-8");
+    assert_eq!(words(&form, format!("Rechnungen, 2026\n;;\n{file}")), words(&form, file));
+    refused(&form, "Mai\nName;Betrag\nJo;1\n", 2, "names: {Name} {Betrag}");
+    refused(&csv(&["x", "{1}"]), ",a\n0,x\n1,y\n2,z\n", 1, "no column {1}");
+}
+
+#[test]
+fn powershell_and_databases_export_tables() {
+    let form = csv(&["x", "{name}", "{size}"]);
+    for file in [
+        "#TYPE System.IO.FileInfo\n\"Name\",\"Size\"\n\"a b\",\"007\"\n",
+        "```csv\nname,size\na b,007\n```\n",
+        "sep=;\nname;size\na b;007",
+        "size\tname\n007\ta b\n",
+        "name | size\na b  | 007\n",
+    ] {
+        assert_eq!(words(&form, file), [["x", "a b", "007"]], "{file}");
+    }
+    refused(&form, "name|size\na|1\n(1 row)\n", 3, "remove it");
+}
+
+#[test]
+fn table_typed_by_hand_has_slips() {
+    let form = csv(&["rm", "/srv/{a}"]);
+    assert_eq!(words(&form, "b, a\n1, 5\" disk\n"), [["rm", "/srv/5\" disk"]]);
+    for (row, why) in [
+        ("x,y,z", "double quotes"),
+        ("\"x,y\nz,z", "never closed"),
+        ("\"Big\" Joe,y", "outside its quotes"),
+        (",y", "{a?}"),
+        ("a,b", "header again"),
+    ] {
+        refused(&form, format!("a,b\n\"1\n1\",2\n{row}\n"), 4, why);
+    }
+    refused(&form, "a,a\n1,2\n", 1, "two columns");
+    assert_eq!(words(&csv(&["x", "{a?}"]), "a,b\n,y\n"), [["x", ""]]);
+}
+
+#[test]
+fn commands_for_gnu_parallel_are_a_job_each() {
+    let file = "#!/bin/bash\n\ncd a && make\r\n# no\nA=1 ./fit \\\n  --fast |\n tee log\n";
+    assert_eq!(
+        words(&Form::Shell, file),
+        [["bash", "-c", "cd a && make"], ["bash", "-c", "A=1 ./fit \\\n  --fast |\n tee log"]]
+    );
+    refused(&Form::Json, file, 3, "--lines FILE");
+    refused(&Form::Shell, r#"{"command":["a"]}"#, 1, "--batch");
+}
+
+#[test]
+fn script_is_no_list_of_jobs() {
+    for line in [
+        "cd build",
+        "cd build || exit",
+        "export A=1",
+        "DIR=\"a b\"",
+        "D=$(date +%F)",
+        "done",
+        "cat <<EOF",
+    ] {
+        refused(&Form::Shell, format!("true\n{line}\nrm *\n"), 2, "as one job");
+    }
+}
+
+#[test]
+fn cell_is_never_code_and_other_braces_stay() {
+    for before in [
+        "sh -c",
+        "sudo /bin/bash -euo pipefail -c",
+        "bash -lc",
+        "python3 -c",
+        "flock f -c",
+        "ssh host ls",
+    ] {
+        let command: Vec<&str> = before.split(' ').chain(["x {a}"]).collect();
+        refused(&csv(&command), "a\n1\n", 1, "as code");
+    }
+    assert_eq!(
+        words(&csv(&["python3", "t.py", "-c", "{a}"]), "a\n1\n"),
+        [["python3", "t.py", "-c", "1"]]
+    );
+    let code = "${a} {} {print $1} {1..3} {{.Name}}";
+    assert_eq!(
+        words(&csv(&["sh", "-c", code, "{{b}}", r#"{"n":{a}}"#]), "a\n{a}\n"),
+        [["sh", "-c", code, "{b}", r#"{"n":{a}}"#]]
+    );
+    refused(&csv(&["x", "{{a}}"]), "a\n1\n", 1, "single braces");
+    refused(&csv(&["x", "{}"]), "a\n1\n", 1, "names: {a}");
+}
+
+fn noise(rng: &mut fastrand::Rng) -> String {
+    let signs: Vec<char> = "\"\"\\{}[],;|\t\n #'$:aé語😀".chars().collect();
+    (0..rng.usize(..12)).map(|_| *rng.choice(&signs).unwrap()).collect()
+}
+
+#[test]
+fn any_words_come_back_however_the_file_is_saved() {
+    let table = csv(&["{p}", "{a?}", "{b?}"]);
+    for seed in 0..60 {
+        let rng = &mut fastrand::Rng::with_seed(seed);
+        let rows: Vec<_> = (0..3).map(|_| vec!["x".to_owned(), noise(rng), noise(rng)]).collect();
+        let objects: Vec<_> = rows.iter().map(|row| json!({ "command": row })).collect();
+        let separator = rng.choice([",", ";", "\t"]).unwrap();
+        let quoted = |row: &Vec<String>| {
+            row.iter()
+                .map(|cell| format!("\"{}\"", cell.replace('"', "\"\"")))
+                .collect::<Vec<_>>()
+                .join(separator)
+        };
+        let lines: Vec<_> =
+            [["p", "a", "b"].join(separator)].into_iter().chain(rows.iter().map(quoted)).collect();
+        for (form, text) in [
+            (&Form::Json, objects.iter().map(|object| object.to_string() + "\n").collect()),
+            (&Form::Json, serde_json::to_string_pretty(&objects).unwrap()),
+            (&table, lines.join("\n")),
+        ] {
+            for mut file in saved_again(&text) {
+                assert_eq!(decode(&file).as_ref(), Ok(&text), "seed {seed}");
+                assert_eq!(words(form, &file), rows, "seed {seed}");
+                // A damaged file is read alike in any pieces, or refused by a line.
+                file.insert(rng.usize(..file.len()), rng.u8(..));
+                file.truncate(rng.usize(..file.len() * 2));
+                for form in [form, &Form::Shell, &csv(&["{p}", &noise(rng)])] {
+                    assert!(
+                        jobs(form, &file).err().is_none_or(|why| why.starts_with("line ")),
+                        "seed {seed}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn no_encoding_is_guessed() {
+    for (bytes, why) in [
+        (&b"a\r\n\xe4"[..], "line 2 is not UTF-8"),
+        (b"a\0b\0", "UTF-16LE"),
+        (b"\xff\xfe\0\0", "UTF-32"),
+        (b"\xff\xfea", "half a letter"),
+    ] {
+        assert!(decode(bytes).unwrap_err().contains(why), "{bytes:?}");
+    }
+}
+
+#[test]
+fn wrong_first_line_ends_a_stream_that_has_no_end() {
+    let mut endless = std::io::repeat(b'\n').take(1 << 30);
+    assert!(jobs_of(&Form::Json, b"nonsense".chain(&mut endless)).is_err());
+    assert!(endless.limit() > (1 << 30) - (1 << 20));
+}
+
+#[test]
+fn any_id_is_found_in_what_was_printed_and_by_its_parts() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    for _ in 0..200 {
+        let [id, other] = [(); 2].map(|()| JobId(rng.u128(..).to_be_bytes()));
+        let (text, at) = (id.to_string(), rng.usize(4..=28));
+        let (start, end) = text.split_at(at);
+        for line in [
+            format!(" {}-{end}\r", start.to_uppercase()),
+            format!("\"{id}\","),
+            format!("{id}  cafe  pending  raftq wait {other}"),
+            json!({ "after": other.to_string(), "id": text }).to_string(),
+        ] {
+            assert_eq!(Named::of_line(&line), Ok(Some(id.into())), "{line}");
+        }
+        assert_eq!(
+            Named::of_line(&format!("{id}  {other}")),
+            Ok(Some(Named::Whole(vec![id, other])))
+        );
+        assert!(Named::of_line(&format!("{id} {end}")).is_err());
+        for (digits, is_sure) in [(start, at >= 20), (end, at <= 24)] {
+            let part = IdPart::new(digits).unwrap();
+            assert_eq!(
+                (part.to_string().as_str(), part.fits(id), part.fits(other), part.surely_means(id)),
+                (digits, true, false, is_sure)
+            );
+        }
+    }
+}
