@@ -13,6 +13,8 @@ mod harness;
 #[expect(dead_code, reason = "shared with the tests of the API")]
 #[path = "web/http.rs"]
 mod http;
+#[path = "commands/typed.rs"]
+mod typed;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

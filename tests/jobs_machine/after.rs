@@ -587,3 +587,27 @@ fn waiting_is_weighed_and_weighs_nothing_afterwards() {
     rig.apply(Command::PurgeJob(vec![id(3)]));
     assert!(rig.machine.resident_bytes() <= before + 160, "but for the id");
 }
+
+#[test]
+fn end_of_a_forgotten_job_decides_from_level_6_on() {
+    let mut rig = Rig::new();
+    rig.register_commands("w", 4);
+    rig.submit_commands(1..=4);
+    for number in 1..=3 {
+        let fence = rig.assign_one(number, "w", 1);
+        rig.report(update(number, fence, number < 3));
+    }
+    rig.cancel(4);
+    rig.apply(Command::PurgeJob(vec![id(1)]));
+    rig.machine.apply_level(rig.machine.applied_index().next(), raftq::types::Level::MEMBERS);
+    rig.apply(Command::PurgeJob(vec![id(2), id(3), id(4)]));
+    rig.machine = rig.restored();
+    assert_eq!(rig.submit(after(11, &[1])), SubmitOutcome::Untied(Untied::NoPrerequisite(id(1))));
+    rig.submit(after(12, &[2]));
+    rig.submit(after(13, &[2, 3]));
+    rig.submit(after_or(14, &[4], AfterFailed::Cancel));
+    rig.submit(after_or(15, &[3], AfterFailed::Run));
+    assert_eq!((rig.status(13), rig.status(14)), (Status::Failed, Status::Cancelled));
+    assert_eq!(rig.ready(), [id(12), id(15)]);
+    rig.restored();
+}

@@ -166,3 +166,24 @@ fn page_of_a_filter_that_few_pass_ends_early_and_says_where_to_go_on() {
     let all = rig.machine.page(&all());
     assert_eq!((all.jobs.len(), all.next), (LOOKED_MAX, Some(id(LOOKED_MAX as u64 - 1))));
 }
+
+#[test]
+fn pages_of_a_rare_status_are_in_order_of_id_both_ways() {
+    let mut rig = Rig::new();
+    rig.register_commands("w", 8);
+    rig.apply(Command::SubmitJob((1..=100).map(command).collect()));
+    for number in [70, 10, 40] {
+        let fence = rig.assign_one(number, "w", 1);
+        rig.report(update(number, fence, false));
+        rig.cancel(number + 1);
+        rig.assign_one(number + 2, "w", 1);
+    }
+    for (status, plus) in [(Status::Failed, 0), (Status::Cancelled, 1), (Status::Running, 2)] {
+        for (newest, order) in [(false, [10, 40, 70]), (true, [70, 40, 10])] {
+            let [first, second, third] = order.map(|number| id(number + plus));
+            let filter = Filter { status: Some(status), newest, limit: 2, ..all() };
+            assert_eq!(page(&rig, &filter), (vec![first, second], true));
+            assert_eq!(page(&rig, &Filter { after: Some(second), ..filter }), (vec![third], false));
+        }
+    }
+}

@@ -189,6 +189,7 @@ pub(crate) fn new_job(number: u64, shape: u8) -> NewJob {
         queue: queue(["p", "q", "r"][usize::from(shape / 4)]),
         body,
         options: Options::shared(match asks {
+            7 | 8 if number.is_multiple_of(3) => Options { replace: true, ..options(asks) },
             0..9 => options(asks),
             // The first few are the callbacks of batches.
             _ if number < 4 => tied(number, 11),

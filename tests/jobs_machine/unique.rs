@@ -1,11 +1,12 @@
 //! Unique jobs: one key, one job at a time.
 
-use raftq::jobs::command::{Command, Outcome, RetryOutcome, SubmitOutcome};
+use raftq::jobs::after::JobIds;
+use raftq::jobs::command::{Command, Outcome, RetryOutcome, SubmitOutcome, Untied};
 use raftq::jobs::job::{NewJob, Status};
 use raftq::jobs::options::Options;
 use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
-use raftq::types::{QueueName, UniqueKey};
+use raftq::types::{Level, QueueName, UniqueKey};
 
 use crate::support::{Rig, command, id, payload, queue, update};
 
@@ -151,4 +152,67 @@ fn image_in_which_two_jobs_have_one_key_is_refused() {
         restore.push(&record).err()
     });
     assert!(refused.unwrap().to_string().contains("unique key that another one has"));
+}
+
+fn with(job: NewJob, change: impl FnOnce(&mut Options)) -> NewJob {
+    let mut options = job.options.as_deref().cloned().unwrap_or_default();
+    change(&mut options);
+    NewJob { options: Options::shared(options), ..job }
+}
+
+fn replacing(number: u64) -> NewJob {
+    with(unique(number, "k"), |it| it.replace = true)
+}
+
+#[test]
+fn job_that_waits_is_replaced_and_one_that_runs_is_not() {
+    assert_eq!(Command::SubmitJob(vec![replacing(1)]).level(), Level::MEMBERS);
+    let mut rig = Rig::new();
+    rig.register_commands("w", 4);
+    rig.submit(with(unique(1, "k"), |it| it.retries = 1));
+    let fence = rig.assign_one(1, "w", 1);
+    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Untied(Untied::HolderRuns(id(1))));
+    let same = NewJob { id: id(9), ..with(replacing(1), |it| it.retries = 1) };
+    assert_eq!(rig.submit(same), SubmitOutcome::Taken(id(1)));
+    rig.report(update(1, fence, false));
+    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Created, "it waits for a retry");
+    assert_eq!(rig.machine.view(id(1)).unwrap().error, Some(format!("replaced by job {}", id(2))));
+    assert_eq!(rig.submit(replacing(3)), SubmitOutcome::Created);
+    assert_eq!(rig.submit(replacing(2)), SubmitOutcome::Known, "a late repeat undoes nothing");
+    assert_eq!(rig.submit(unique(4, "k")), SubmitOutcome::Taken(id(3)));
+    assert_eq!(rig.waiting(), [id(3)]);
+    assert_eq!(restored(&rig.machine).digest(), rig.machine.digest());
+}
+
+#[test]
+fn replacement_that_is_refused_leaves_the_old_job() {
+    let mut rig = Rig::new();
+    rig.submit(unique(1, "k"));
+    let after = |job, other| with(job, |it| it.after = JobIds::new([id(other)]));
+    assert_eq!(
+        rig.submit(after(replacing(2), 9)),
+        SubmitOutcome::Untied(Untied::NoPrerequisite(id(9)))
+    );
+    let twice = rig.apply(Command::SubmitAtomic(vec![replacing(2), replacing(3)]));
+    assert!(matches!(twice, Outcome::SubmittedAtomic(Err(_))), "{twice:?}");
+    let awaited = SubmitOutcome::Untied(Untied::HolderAwaited(id(1)));
+    assert_eq!(rig.submit(after(replacing(2), 1)), awaited);
+    rig.submit(after(command(5), 1));
+    assert_eq!(rig.submit(replacing(2)), awaited);
+    assert_eq!(rig.waiting(), [id(1), id(5)]);
+}
+
+#[test]
+fn key_held_for_a_time_is_taken_from_a_failed_job_and_not_from_a_completed_one() {
+    for (completed, outcome) in
+        [(false, SubmitOutcome::Created), (true, SubmitOutcome::Untied(Untied::HolderEnded(id(1))))]
+    {
+        let mut rig = Rig::new();
+        rig.register_commands("w", 4);
+        rig.submit(unique_for(1, "k", 60_000));
+        let fence = rig.assign_one(1, "w", 1);
+        rig.report(update(1, fence, completed));
+        assert_eq!(rig.submit(replacing(2)), outcome);
+        assert_eq!(restored(&rig.machine).digest(), rig.machine.digest());
+    }
 }

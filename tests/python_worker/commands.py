@@ -19,6 +19,11 @@ job = ended("sh", "-c", "pwd; seq 99 >&2; echo $A; cat; exit 3", chdir="/", env=
 assert (job["status"], job["stdout"], job["stderr"][-3:]) == ("completed", b"/\na\n\xff", b"99\n"), job
 assert client.get(job["id"])["stdout"] == client.list()[0]["stdout"] == job["stdout"]
 
+wrong_id = client.submit(["echo", "wrong"], unique="k", delay_ms=3_600_000)
+assert ended("echo", "right", unique="k", replace=True)["stdout"] == b"right\n"
+assert client.get(raftq.parse_job_id(f" {wrong_id.hex().upper()}\r\n"))["status"] == "cancelled"
+assert client.list(newest=True, previews=True)[::-1] == client.list(previews=True)
+
 # What Python holds back is lost when it ends like this.
 abrupt = (sys.executable, "-c", "import os; print('line'); os._exit(0)")
 assert ended(*abrupt)["stdout"] == b"line\n"

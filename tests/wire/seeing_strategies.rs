@@ -22,6 +22,9 @@ pub(super) fn reads() -> impl Strategy<Value = Request> {
             text,
             since_ms: times.0.map(Millis),
             until_ms: times.1.map(Millis),
+            id_part: times.0.map(|number| format!("{number:08x}")),
+            newest: after.is_some(),
+            previews: status.is_some(),
             ..Filter::default()
         });
     let read = prop_oneof![

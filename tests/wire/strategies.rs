@@ -175,10 +175,10 @@ fn options() -> impl Strategy<Value = Option<Arc<Options>>> {
                     backoff_ms: backoff.0.min(backoff.1),
                     backoff_max_ms: backoff.0.max(backoff.1),
                     tags,
+                    replace: key.0.is_some() && retries % 2 == 1,
                     unique: key.0,
                     unique_for_ms: key.1,
                     interruptions: (retries > 0).then_some(retries),
-                    replace: false,
                     setup: Setup {
                         kill_after_ms: ttl_ms.map(|ms| ms % 60_000),
                         ..Setup::default()

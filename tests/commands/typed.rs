@@ -1,0 +1,125 @@
+//! What people type at a real node: corrections, parts of ids, tables, lists.
+
+use std::fs;
+
+use raftq::client::job::Job;
+use serde_json::{Value, json};
+
+use crate::harness::{Cluster, until};
+use crate::{by_library, http, ok, run, shell};
+
+const ONE: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
+const TWO: &str = "0192f3a07c6f00000000000012345678";
+
+fn two_waiting(name: &str) -> Cluster {
+    let cluster = Cluster::start(name, 1, &[]);
+    for (id, word) in [(ONE, "one"), (TWO, "two")] {
+        cluster.ok(&["submit", "--id", id, "--in", "1h", "--unique", word, "--", "echo", word]);
+    }
+    cluster
+}
+
+#[track_caller]
+fn fails(cluster: &Cluster, line: &str, code: i32, why: &str) {
+    let said = shell(cluster, line);
+    assert!(said.0 == code && said.1.is_empty() && said.2.contains(why), "{line}: {said:?}");
+}
+
+#[test]
+fn corrected_job_replaces_the_waiting_one_by_every_way_in() {
+    let cluster = two_waiting("replace");
+    assert!(shell(&cluster, "$0 submit --unique one -- echo right").2.contains("--replace"));
+    fails(&cluster, "$0 submit --replace -- true", 2, "`unique`");
+    assert_eq!(run(&cluster, &["--unique", "one", "--replace"], "echo right"), ok("right\n", ""));
+    let lines = r#"{"command":"a","unique":"two","in":"1h"} {"command":"true"}"#;
+    assert_eq!(
+        shell(&cluster, &format!("echo '{lines}' | $0 submit --replace --batch - | wc -l")),
+        ok("2\n", "")
+    );
+    let asked = json!({ "command": ["b"], "unique": "two", "in": "1h", "replace": true });
+    assert_eq!(http::call(cluster.addr(1), "POST", "jobs", &asked).status, 201);
+    let job = Job::command(["echo", "last"]).unique("two".parse().unwrap()).replace();
+    assert_eq!(by_library(&cluster, job).stdout(), "last\n");
+    assert_eq!(cluster.ok(&["list", "--json"]).matches("replaced by job").count(), 4);
+}
+
+#[test]
+fn part_of_an_id_finds_a_job_and_cancels_none_by_chance() {
+    let cluster = two_waiting("parts of ids");
+    for typed in ["E5F6", "0192f3a0-7c6e", &format!("{ONE}\r")] {
+        assert_eq!(cluster.json(&["get", typed])["id"], ONE);
+    }
+    fails(&cluster, "$0 why 0192f3a0", 2, &format!("{TWO}  pending  echo two"));
+    fails(&cluster, "$0 cancel c3d4e5f6 0192f3a07c6f", 2, "last 8 digits");
+    fails(&cluster, "$0 cancel c3d4e5f6 abcdef01", 3, "no job");
+    fails(&cluster, &format!("printf '{ONE}\\noops\\n' | $0 cancel -"), 2, "line 2 of stdin");
+    assert_eq!(cluster.ok(&["list", "--status", "cancelled", "--json"]), "");
+    assert_eq!(cluster.ok(&["cancel", "12345678"]), format!("{TWO}  cancelled\n"));
+}
+
+#[test]
+fn ids_come_from_files_and_pipes() {
+    let cluster = two_waiting("files of ids");
+    let both = format!("{ONE}  cancelled\n{TWO}  cancelled\n");
+    assert_eq!(shell(&cluster, "$0 list | tee ids | $0 cancel -"), ok(&both, ""));
+    assert_eq!(shell(&cluster, "$0 submit --after @ids -- true | tee failed | $0 wait -").0, 8);
+    assert!(shell(&cluster, "$0 dead list --json | $0 dead purge -").1.ends_with("  purged\n"));
+    fails(&cluster, "$0 submit --wait --after - -- true < failed", 8, "which it is after, failed");
+    fails(&cluster, "$0 wait - < /dev/null", 2, "no job");
+    fails(&cluster, "$0 submit --after @/dev/null -- true", 2, "no job");
+    fails(&cluster, "$0 submit --after - --payload - < ids", 2, "only once");
+    let asked =
+        json!({ "command": ["true"], "after": format!("@{}/ids", cluster.dir().display()) });
+    assert_eq!(
+        http::call(cluster.addr(1), "POST", "jobs", &asked).status,
+        400,
+        "a node reads no file"
+    );
+}
+
+#[test]
+fn rows_and_lines_run_and_an_endless_batch_is_refused() {
+    let cluster = Cluster::start("tables", 1, &[]);
+    fs::write(cluster.dir().join("t.csv"), "name,dir\n$(echo x); 'a  b',/\n*,/usr\n").unwrap();
+    let line = r#"$0 submit --wait --csv t.csv --unique {name} --chdir {dir} --env D={dir} -- sh -c 'echo "$1" $PWD $D' sh {name}"#;
+    assert_eq!(shell(&cluster, line), ok("$(echo x); 'a  b' / /\n* /usr /usr\n", ""));
+    assert_eq!(
+        shell(&cluster, "printf 'echo a | wc -c\\r\\necho b' | $0 submit --wait --lines"),
+        ok("2\nb\n", "")
+    );
+    fails(&cluster, "ulimit -f 2048; yes | $0 submit --batch -", 2, "line 1");
+    fails(&cluster, "ulimit -f 2048; $0 submit --batch /dev/zero", 2, "line 1");
+}
+
+#[test]
+fn lists_say_what_each_job_is() {
+    let cluster = two_waiting("lists");
+    let list = cluster.ok(&["list"]);
+    let rows: Vec<Vec<&str>> = list.lines().map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(rows[0].join(" "), "ID QUEUE STATUS ATTEMPT WORKER EXIT DONE CREATED JOB");
+    assert!(rows[1][7].ends_with('Z') && rows[1][8..] == ["echo", "one"], "{list}");
+    assert_eq!(cluster.json(&["list", "--newest", "--limit", "1"])["preview"], "echo two");
+    assert_eq!(cluster.json(&["list", "--newest", "--after", TWO])["id"], ONE);
+    let terminal = shell(&cluster, r#"script -qec "$0 list" /dev/null"#).1;
+    assert!(terminal.contains(" s ago  echo one"), "{terminal}");
+    cluster.ok(&["submit", "--", "false", "alarm"]);
+    cluster.ok(&["submit", "--", "sleep", "77"]);
+    until("top names what waits, has failed and runs", || {
+        let top = cluster.ok(&["top", "--count", "1"]);
+        ["echo one", "false alarm", "sleep 77"].iter().all(|job| top.contains(job)).then_some(())
+    });
+}
+
+#[test]
+fn letter_that_comes_in_two_pieces_is_whole_in_json() {
+    let cluster = Cluster::start("half a letter", 1, &[]);
+    // The second half is printed only when the reader has seen what came with the first.
+    let line = r#"mkfifo go; $0 submit --chdir . -- sh -c 'printf "x\303"; cat go; printf "\251"' | $0 logs -f --json - |
+        while read -r part; do printf '%s\n' "$part"; case $part in *'"output":"x'*) : > go; esac; done"#;
+    let parts: Vec<Value> =
+        shell(&cluster, line).1.lines().map(|line| line.parse().unwrap()).collect();
+    assert_eq!(
+        parts.iter().filter_map(|part| part["output"].as_str()).collect::<Vec<_>>(),
+        ["x", "é"]
+    );
+}
