@@ -6,15 +6,17 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, show_failed};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::progress::Progress;
+use crate::cli::reader::Reader;
 use crate::cli::session::{REQUEST_TIME, Session};
 use crate::cli::show;
+use crate::forms::named::Named;
 use crate::forms::number::Number;
 use crate::forms::shape::{ChangedShape, JobShape};
 use crate::forms::values;
-use crate::forms::words::moment;
 use crate::jobs::job::{JobView, Status};
 use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
@@ -63,6 +65,10 @@ pub struct DeadListArgs {
     #[arg(long, value_name = "Q")]
     pub queue: Option<QueueName>,
 
+    /// The newest jobs first.
+    #[arg(long)]
+    pub newest: bool,
+
     /// The most jobs to list.
     #[arg(long, value_name = "N", default_value_t = 100)]
     #[arg(value_parser = values::count, allow_negative_numbers = true)]
@@ -76,9 +82,9 @@ pub struct DeadListArgs {
 /// Options of `dead show`.
 #[derive(Clone, Debug, Args)]
 pub struct DeadShowArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 }
 
 /// Options of `dead retry` and `dead purge`.
@@ -89,9 +95,9 @@ pub struct DeadShowArgs {
     With --all the number of jobs, alone: those that had failed when it began, each of them once."
 )]
 pub struct PickArgs {
-    /// The jobs.
+    /// The jobs: ids or their last 8 digits; @FILE or - (stdin) for ids a line, or what list prints.
     #[arg(value_name = "ID", required_unless_present = "all", conflicts_with = "all")]
-    pub ids: Vec<JobId>,
+    pub ids: Vec<Named>,
 
     /// Every job that failed.
     #[arg(long)]
@@ -164,7 +170,7 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         DeadVerb::List(args) => list(args, session, out),
         DeadVerb::Show(args) => {
-            let job = session.get(args.id)?;
+            let job = session.get(ids::to_see(&args.id, session)?)?;
             if job.status != Status::Failed {
                 let failure = not_dead(&job, session);
                 let message = format!("job {}: {}", job.id, failure.message);
@@ -181,20 +187,30 @@ fn pick(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcom
     if args.all {
         return all(deed, args, session, out);
     }
-    named(deed, &args.ids, session, out)
+    named(deed, &ids::all(&args.ids, Purpose::Change, session)?, session, out)
 }
 
 fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
-    let mut table = Table::new(&[
+    let reader = Reader::of_stdout();
+    let mut columns = vec![
         Column::Left("ID"),
         Column::Left("QUEUE"),
         Column::Right("ATTEMPTS"),
         Column::Left("FAILED"),
         Column::Left("ERROR"),
-    ]);
+    ];
+    // For a script the error is the rest of the line.
+    if reader != Reader::Program {
+        columns.push(Column::Left("JOB"));
+    }
+    let mut table = Table::new(&columns);
     let (mut after, mut left, mut is_first) = (args.after, args.limit, true);
     loop {
-        let (jobs, more) = page(args.queue.as_ref(), after, left, session)?;
+        let (jobs, more) = session.list(Filter {
+            newest: args.newest,
+            previews: true,
+            ..page(args.queue.as_ref(), after, left)
+        })?;
         for job in &jobs {
             if session.json() {
                 out.json(&JobShape::from(job))?;
@@ -203,8 +219,9 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
                     job.id.to_string(),
                     job.queue.to_string(),
                     job.attempt.to_string(),
-                    job.finished_ms.map(moment).unwrap_or_default(),
+                    job.finished_ms.map(|at| reader.time(at)).unwrap_or_default(),
                     cut(job.error.as_deref().unwrap_or_default()),
+                    reader.job(job),
                 ]);
             }
         }
@@ -224,21 +241,16 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-/// Asks for the next jobs that failed, up to a limit, and whether there are more.
-fn page(
-    queue: Option<&QueueName>,
-    after: Option<JobId>,
-    limit: u64,
-    session: &Session,
-) -> Result<(Vec<JobView>, bool), Failure> {
+/// Makes the filter for the next jobs that failed, up to a limit.
+fn page(queue: Option<&QueueName>, after: Option<JobId>, limit: u64) -> Filter {
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
-    session.list(Filter {
+    Filter {
         status: Some(Status::Failed),
         queue: queue.cloned(),
         after,
         limit: u32::try_from(limit.min(page_max)).unwrap_or(u32::MAX),
         ..Filter::default()
-    })
+    }
 }
 
 /// Cuts an error to what a list shows of it: one line, and not too long.
@@ -401,7 +413,7 @@ struct Dead {
 fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<Dead>, Failure> {
     let (mut dead, mut after) = (Vec::new(), args.after);
     loop {
-        let (jobs, more) = page(args.queue.as_ref(), after, u64::MAX, session)?;
+        let (jobs, more) = session.list(page(args.queue.as_ref(), after, u64::MAX))?;
         dead.extend(jobs.iter().map(|job| Dead { id: job.id, finished_ms: job.finished_ms }));
         let (Some(last), true) = (jobs.last(), more) else { return Ok(dead) };
         after = Some(last.id);

@@ -6,11 +6,14 @@ use clap::Args;
 
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::out::{Column, Out, Table};
+use crate::cli::reader::Reader;
 use crate::cli::reads::{ReadArgs, Seen};
 use crate::cli::session::{REQUEST_TIME, Session};
 use crate::cli::show;
 use crate::clock;
+use crate::forms::named::Named;
 use crate::forms::shape::{ChangedShape, FailedShape, JobShape};
 use crate::forms::timeline;
 use crate::forms::words::{moment, or_nothing, plain};
@@ -42,9 +45,9 @@ const TIME_IS_UP: &str = "the time is up";
 /// Options of `get`.
 #[derive(Clone, Debug, Args)]
 pub struct GetArgs {
-    /// The job.
+    /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
-    pub id: JobId,
+    pub id: Named,
 
     /// How it is read.
     #[command(flatten)]
@@ -90,6 +93,10 @@ pub struct ListArgs {
     #[arg(allow_hyphen_values = true)]
     pub until: Option<Millis>,
 
+    /// The newest jobs first.
+    #[arg(long)]
+    pub newest: bool,
+
     /// The most jobs to list.
     #[arg(long, value_name = "N", default_value_t = 100)]
     #[arg(value_parser = values::count, allow_negative_numbers = true)]
@@ -118,9 +125,9 @@ pub struct ListArgs {
     that holds for any."
 )]
 pub struct WaitArgs {
-    /// The jobs.
+    /// The jobs: ids or their last 8 digits; @FILE or - (stdin) for ids a line, or what list prints.
     #[arg(value_name = "ID", required = true)]
-    pub ids: Vec<JobId>,
+    pub ids: Vec<Named>,
 }
 
 /// Options of `cancel`.
@@ -132,9 +139,9 @@ pub struct WaitArgs {
     for any."
 )]
 pub struct CancelArgs {
-    /// The jobs.
+    /// The jobs: ids or their last 8 digits; @FILE or - (stdin) for ids a line, or what list prints.
     #[arg(value_name = "ID", required = true)]
-    pub ids: Vec<JobId>,
+    pub ids: Vec<Named>,
 }
 
 /// Runs `get`.
@@ -142,7 +149,7 @@ pub struct CancelArgs {
 /// # Errors
 /// A [`Failure`], `NotFound` among them.
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
-    let job = args.reads.job(args.id, session)?;
+    let job = args.reads.job(ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?;
     if session.json() {
         out.json(&JobShape::whole(&job))?;
     } else {
@@ -163,6 +170,8 @@ pub fn table() -> Table {
         Column::Right("EXIT"),
         Column::Right("DONE"),
         Column::Left("CREATED"),
+        // Last, for it has blanks, and scripts count the columns before it.
+        Column::Left("JOB"),
     ])
 }
 
@@ -172,13 +181,14 @@ pub fn table() -> Table {
 /// A [`Failure`] of a request or of stdout.
 pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut table = table();
+    let reader = Reader::of_stdout();
     let mut is_first = true;
     let next = pages(args, args.limit, session, |jobs| {
         for job in jobs {
             if session.json() {
                 out.json(&JobShape::from(job))?;
             } else {
-                table.row(row(job));
+                table.row(row(job, reader));
             }
         }
         if !session.json() {
@@ -188,7 +198,8 @@ pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
         out.flush()
     })?;
     if let Some(next) = next {
-        narrate(&format!("raftq: there are more: add --after {next} or raise --limit"));
+        let other_end = if args.newest { "" } else { "; --newest begins at the other end" };
+        narrate(&format!("raftq: there are more: add --after {next} or raise --limit{other_end}"));
     }
     Ok(Exit::Ok)
 }
@@ -219,6 +230,9 @@ pub fn pages(
             text: args.text.clone(),
             since_ms: args.since,
             until_ms: args.until,
+            id_part: None,
+            newest: args.newest,
+            previews: true,
         };
         let page = args.reads.page(filter, session)?;
         seen.note(page.index);
@@ -228,7 +242,9 @@ pub fn pages(
         is_first = false;
         left = left.saturating_sub(u64::try_from(page.jobs.len()).unwrap_or(u64::MAX));
         // A page that leads no further ends the list, whatever it says.
-        let leads_on = page.next.filter(|next| after.is_none_or(|after| *next > after));
+        let leads_on = page.next.filter(|next| {
+            after.is_none_or(|after| if args.newest { *next < after } else { *next > after })
+        });
         if leads_on.is_none() || left == 0 {
             break leads_on;
         }
@@ -244,7 +260,7 @@ fn text(text: &str) -> Result<String, String> {
 
 /// Makes the row of a job.
 #[must_use]
-pub fn row(job: &JobView) -> Vec<String> {
+pub(super) fn row(job: &JobView, reader: Reader) -> Vec<String> {
     vec![
         job.id.to_string(),
         job.queue.to_string(),
@@ -253,7 +269,8 @@ pub fn row(job: &JobView) -> Vec<String> {
         or_nothing(job.worker.as_ref()),
         or_nothing(job.exit_code),
         or_nothing(job.progress.as_ref().map(|it| format!("{} %", it.percent))),
-        moment(job.created_ms),
+        reader.time(job.created_ms),
+        reader.job(job),
     ]
 }
 
@@ -262,10 +279,15 @@ pub fn row(job: &JobView) -> Vec<String> {
 /// # Errors
 /// A [`Failure`] of a request, of stdout, or that the time ran out.
 pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
+    let ids = ids::all(&args.ids, Purpose::Look(ReadArgs::default()), session)?;
+    // Exit code 0 would say that all went well, behind a submit that has failed.
+    if ids.is_empty() {
+        return Err(Failure::usage("there is no job to wait for"));
+    }
     let deadline = Deadline::after(session.limit());
     let mut shown = 0;
     let mut seen = Exit::Ok;
-    let waited = wait_for_all(session, &args.ids, deadline, |id, result| {
+    let waited = wait_for_all(session, &ids, deadline, |id, result| {
         match result {
             Ok(job) => {
                 if is_open(job) {
@@ -285,8 +307,8 @@ pub fn wait(args: &WaitArgs, session: &Session, out: &mut Out) -> Outcome {
         Ok(())
     });
     waited.map_err(|failure| {
-        if args.ids.len() > 1 {
-            for id in args.ids.iter().skip(shown) {
+        if ids.len() > 1 {
+            for id in ids.iter().skip(shown) {
                 narrate(&format!("raftq: job {id}: its end was not seen"));
             }
         }
@@ -449,10 +471,11 @@ pub fn out_of_time(session: &Session, job: &JobView) -> Failure {
 /// # Errors
 /// A [`Failure`] of a request or of stdout.
 pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
+    let ids = ids::all(&args.ids, Purpose::Change, session)?;
     let mut exit = Exit::Ok;
-    for (at, chunk) in args.ids.chunks(ASKED_AT_ONCE_MAX).enumerate() {
+    for (at, chunk) in ids.chunks(ASKED_AT_ONCE_MAX).enumerate() {
         let results = session.cancel(chunk).map_err(|failure| {
-            let unsent = args.ids.iter().skip(at * ASKED_AT_ONCE_MAX + chunk.len());
+            let unsent = ids.iter().skip(at * ASKED_AT_ONCE_MAX + chunk.len());
             name_uncancelled(chunk, unsent, &failure, session);
             Failure { exit: worse(exit, failure.exit), ..failure }
         })?;

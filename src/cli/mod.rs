@@ -1,7 +1,7 @@
 //! The command line: one file for each group of verbs, and what they share.
 //!
 //! - [`args`] is the grammar (what clap parses), [`run`] sends each verb to its file; `init` is process 1 of a container.
-//! - Verbs: [`submit`], [`batch`] (its lines: [`batch_lines`]) and [`atomic`], with [`keys`] (whose unique key it is), [`jobs`] (get, list, wait, cancel),
+//! - Verbs: [`submit`], [`batch`] (its jobs: [`batch_lines`], from `batch_json`, `batch_shell`, or `batch_csv` with a `template`) and [`atomic`], with [`keys`] (whose unique key it is), [`jobs`] (get, list, wait, cancel),
 //!   [`list_watch`], [`show`], [`why`], [`dead`], [`queues`], [`cron`], [`batches`], [`workers`], [`worker`] with [`mod@exec`],
 //!   [`saying`] (progress, result), [`logs`], [`watch`], [`top`], [`cluster`], [`log`], [`node`], [`sim`], [`mod@bench`],
 //!   [`bench_jobs`] and [`bench_end`], [`doctor`].
@@ -11,7 +11,7 @@
 //! - Shared: [`progress`], [`target`] (which nodes to ask), [`session`]
 //!   (the client library and what its errors mean for a user),
 //!   [`out`] (stdout, tables), [`exit`] (exit codes), [`deadline`] (time left),
-//!   [`reads`] (how a read is done).
+//!   [`reads`] (how a read is done), `ids` (which jobs are meant), [`saved`] (files that people bring), `reader` (terminal or pipe).
 //!
 //! Data goes to stdout, everything said to a person goes to stderr, and the exit code tells a
 //! script what happened ([`exit::Exit`]).
@@ -21,7 +21,10 @@ pub mod atomic;
 pub mod backup;
 pub mod backup_save;
 pub mod batch;
+mod batch_csv;
+mod batch_json;
 pub mod batch_lines;
+mod batch_shell;
 pub mod batches;
 pub mod bench;
 pub mod bench_args;
@@ -41,6 +44,7 @@ pub mod deadline;
 pub mod doctor;
 pub mod exec;
 pub mod exit;
+mod ids;
 mod init;
 pub mod jobs;
 #[cfg(feature = "tls")]
@@ -60,10 +64,12 @@ mod own_settings;
 mod owned_files;
 pub mod progress;
 pub mod queues;
+mod reader;
 pub mod reads;
 pub mod recover;
 mod resolve;
 pub mod run;
+pub mod saved;
 pub mod saying;
 pub mod screen;
 pub mod service;
@@ -72,6 +78,7 @@ pub mod show;
 pub mod sim;
 pub mod submit;
 pub mod target;
+mod template;
 pub mod token;
 pub mod top;
 pub mod watch;

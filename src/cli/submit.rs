@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
 
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::ids::{self, Purpose};
 use crate::cli::out::{Out, stdout_may_be_closed};
 use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
@@ -17,6 +18,7 @@ use crate::cli::workers::{self, Need};
 use crate::cli::{jobs, keys};
 use crate::clock;
 use crate::forms::job_options::{At, JobOptions};
+use crate::forms::named::Named;
 use crate::forms::new_job::fault;
 use crate::forms::shape::{JobShape, SubmittedShape};
 use crate::forms::times;
@@ -36,6 +38,8 @@ Examples:
   raftq submit --tag gpu --priority 9 -- ./run   on a node with --tag gpu, soon
   raftq submit --chdir . --env CC -- make        in this directory, with your $CC
   raftq submit --after $A,$B -- ./merge          once both have completed
+  raftq submit --csv a.csv -- ./convert {name}   a job a row
+  raftq submit --lines commands.txt              a job a line of shell
   raftq submit --batch jobs.jsonl --atomic       all of them or none
   raftq submit --batch jobs.jsonl                a job a line, an id a line:
       {\"command\":[\"sh\",\"-c\",\"sleep 1; date\"]}
@@ -91,10 +95,20 @@ pub struct SubmitArgs {
     #[arg(conflicts_with = "batch")]
     pub payload: Option<String>,
 
-    /// Many jobs, a JSON object a line, from a file or (-) stdin. If any line is wrong, nothing is
+    /// Many jobs, a JSON object a line or an array of them, from a file or (-) stdin. If any line is wrong, nothing is
     /// submitted. A batch without a job is no mistake.
     #[arg(long, value_name = "FILE|-")]
     pub batch: Option<PathBuf>,
+
+    /// A batch with a job for each row of a table whose first line names the columns. {name} in the command, --env, --chdir
+    /// and --unique is the cell of that column, and stays within its word; {name?} may be empty.
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "payload", "id"])]
+    pub csv: Option<PathBuf>,
+
+    /// A batch with a job for each line of a file or (-) stdin, run by sh -c. Empty lines and comments are skipped.
+    #[arg(long, value_name = "FILE|-", num_args = 0..=1, default_missing_value = "-")]
+    #[arg(conflicts_with_all = ["command", "payload", "id"])]
+    pub lines: Option<PathBuf>,
 
     /// Take all jobs of the batch or none: if one cannot be taken, nothing is, and stderr says which line and
     /// why. At most 1024 jobs and 2 MiB.
@@ -111,6 +125,11 @@ pub struct SubmitArgs {
     #[arg(long)]
     pub show_index: bool,
 
+    /// If a job with the same --unique key has not begun, or waits for a retry, cancel it and take its key. Exit code 1 if
+    /// it runs, or if other jobs wait for it. In a batch it holds for the lines that have a key.
+    #[arg(long)]
+    pub replace: bool,
+
     /// When, before whom, where, for how long and how often.
     #[command(flatten)]
     pub options: JobOptions,
@@ -121,9 +140,43 @@ pub struct SubmitArgs {
 }
 
 impl SubmitArgs {
+    /// Returns the file that has many jobs, if one is named.
+    #[must_use]
+    pub fn source(&self) -> Option<&Path> {
+        self.batch.as_deref().or(self.csv.as_deref()).or(self.lines.as_deref())
+    }
+
+    /// Returns the same with whole ids in place of parts and files.
+    pub(super) fn with_whole_ids(&self, session: &Session) -> Result<Self, Failure> {
+        let mut args = self.clone();
+        if let Some(after) = &mut args.options.after {
+            let inputs = [
+                self.source(),
+                self.options.stdin_file.as_deref(),
+                self.payload.as_deref().map(Path::new),
+            ];
+            if after.contains(&Named::Stdin) && inputs.contains(&Some(Path::new("-"))) {
+                return Err(Failure::usage("stdin can be read only once: write --after @FILE"));
+            }
+            let ids = ids::all(after, Purpose::Change, session)?;
+            if ids.is_empty() {
+                return Err(Failure::usage("--after names no job: leave it out to begin at once"));
+            }
+            *after = ids.into_iter().map(Named::from).collect();
+        }
+        if let Some(batch) = &mut args.options.in_batch {
+            *batch = ids::one(batch, Purpose::Change, session)?.into();
+        }
+        Ok(args)
+    }
+
     /// Returns what the job asks for.
     fn asked(&self) -> JobOptions {
-        JobOptions { hold: self.hold, ..self.options.clone() }
+        JobOptions {
+            hold: self.hold,
+            replace: self.replace.then_some(true),
+            ..self.options.clone()
+        }
     }
 }
 
@@ -135,6 +188,7 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
     if args.atomic {
         return Err(Failure::usage("--atomic is about a batch: name one with --batch FILE|-"));
     }
+    let args = &args.with_whole_ids(session)?;
     let deadline = Deadline::after(session.limit());
     let id = args.id.unwrap_or_else(Session::new_id);
     let asked = resolve(args.asked(), args.payload.is_none());
@@ -323,8 +377,12 @@ pub(super) fn payload_bytes(text: &str) -> Result<Bytes, Failure> {
     let Some(path) = text.strip_prefix('@') else {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
     };
-    let file = File::open(path)
-        .map_err(|error| Failure::usage(format!("cannot read the payload from {path}: {error}")))?;
+    let file = File::open(path).map_err(|error| {
+        Failure::usage(format!("cannot read the payload from {path}: {error}")).hint(format!(
+            "For a text that begins with @: printf %s {} | raftq submit --payload - ...",
+            quote(text)
+        ))
+    })?;
     read_bounded(file, path)
 }
 

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
+use crate::forms::fields::{all_counted, all_said, command, counted, said, variables};
+use crate::forms::named::Named;
 use crate::forms::variable::Variable;
 use crate::forms::words::quote;
 use crate::forms::{times, values};
@@ -20,7 +21,7 @@ use crate::jobs::options::{
     PRIORITY_MAX, RETRIES_MAX, Tags,
 };
 use crate::jobs::rules::in_words;
-use crate::jobs::setup::{Setup, variable_fault};
+use crate::jobs::setup::Setup;
 use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// What a job asks for; `None` where nothing was said.
@@ -31,7 +32,7 @@ use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
 pub struct JobOptions {
     /// 0 (last) to 9 (first): of two jobs that wait, the higher one is begun first [default: 5].
     #[arg(long, value_name = "0..9", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "counted")]
     pub priority: Option<Priority>,
 
     /// How long to wait before it may begin: 30s, 10m, 1h30m.
@@ -58,7 +59,7 @@ pub struct JobOptions {
 
     /// How often to try it again after an attempt that failed [default: 0].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "counted")]
     pub retries: Option<Times>,
 
     /// The pause before the first retry; it doubles with each further one [default: 1s].
@@ -75,7 +76,7 @@ pub struct JobOptions {
     /// it had run for a second or more. A worker that dies is no interruption: that uses up an attempt, and there are three
     /// [default: it begins anew each time].
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
-    #[serde(deserialize_with = "said")]
+    #[serde(deserialize_with = "counted")]
     pub interruptions: Option<Times>,
 
     /// Run it on a worker that has this tag (node --tag), such as gpu or zone=a. With several, on one that
@@ -94,10 +95,11 @@ pub struct JobOptions {
     #[serde(deserialize_with = "said")]
     pub unique_for: Option<Span>,
 
-    /// Begin it once this job has ended; with several (again, or with commas), once all have. At most 64.
+    /// Begin it once this job has ended; with several (again, or with commas), once all have. At most 64. @FILE and -
+    /// (stdin) have an id a line.
     #[arg(long = "after", value_name = "ID,...", value_delimiter = ',')]
     #[serde(deserialize_with = "all_said")]
-    pub after: Option<Vec<JobId>>,
+    pub after: Option<Vec<Named>>,
 
     /// What becomes of it when one of those fails or is cancelled: fail (it fails), cancel (it is cancelled), run (as
     /// if that one had completed) [default: fail; of the callback of a batch: run].
@@ -108,7 +110,7 @@ pub struct JobOptions {
     /// Put it into this batch: the id that raftq batch open printed.
     #[arg(long, value_name = "ID")]
     #[serde(deserialize_with = "said")]
-    pub in_batch: Option<JobId>,
+    pub in_batch: Option<Named>,
 
     /// The directory in which the command starts, on the node that runs it; . is where you are [default: the node's
     /// directory for commands].
@@ -128,7 +130,7 @@ pub struct JobOptions {
 
     /// The exit codes with which the job has completed, such as 0,1 for grep [default: 0].
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
-    #[serde(alias = "ok_codes", deserialize_with = "all_said")]
+    #[serde(alias = "ok_codes", deserialize_with = "all_counted")]
     pub ok_codes: Option<Vec<ExitCodes>>,
 
     /// What the command reads on stdin: a file or (-) your own stdin, read now; 64 KiB at most. In a line of a batch "stdin"
@@ -143,6 +145,10 @@ pub struct JobOptions {
     #[serde(alias = "stdin_base64")]
     pub stdin_base64: Option<String>,
 
+    /// It takes the place of the job that has its key. The flag is `submit`'s own: for `cron add` the word means the cron.
+    #[arg(skip)]
+    pub replace: Option<bool>,
+
     /// It is the callback of a batch: only `batch open` says so.
     #[arg(skip)]
     #[serde(skip)]
@@ -151,6 +157,7 @@ pub struct JobOptions {
     /// What a line of a batch says beside its options, and the command line in other words: serde knows all keys of an
     /// object only if they stand in one place.
     #[arg(skip)]
+    #[serde(deserialize_with = "command")]
     pub command: Option<Vec<String>>,
     /// See `command`.
     #[arg(skip)]
@@ -168,7 +175,7 @@ pub struct JobOptions {
     pub id: Option<JobId>,
     /// See `command`.
     #[arg(skip)]
-    pub wait: bool,
+    pub wait: Option<bool>,
 }
 
 impl JobOptions {
@@ -177,6 +184,8 @@ impl JobOptions {
     pub fn or(self, defaults: &Self) -> Self {
         let says_when = self.delay.is_some() || self.at.is_some();
         let when = if says_when { &self } else { defaults };
+        let has_key = self.unique.is_some() || defaults.unique.is_some();
+        let replace = self.replace.or(defaults.replace.filter(|_| has_key));
         Self {
             priority: self.priority.or(defaults.priority),
             delay: when.delay,
@@ -192,7 +201,7 @@ impl JobOptions {
             unique_for: self.unique_for.or(defaults.unique_for),
             after: self.after.or_else(|| defaults.after.clone()),
             after_failed: self.after_failed.or(defaults.after_failed),
-            in_batch: self.in_batch.or(defaults.in_batch),
+            in_batch: self.in_batch.or_else(|| defaults.in_batch.clone()),
             chdir: self.chdir.or_else(|| defaults.chdir.clone()),
             env: defaults
                 .env
@@ -204,6 +213,7 @@ impl JobOptions {
             ok_codes: self.ok_codes.or_else(|| defaults.ok_codes.clone()),
             stdin: self.stdin.or_else(|| defaults.stdin.clone()),
             hold: self.hold || defaults.hold,
+            replace,
             ..self
         }
     }
@@ -231,6 +241,14 @@ impl JobOptions {
             (None, Some(Pause(longest))) => (BACKOFF_MS_DEFAULT.min(longest), longest),
             (None, None) => (BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT),
         };
+        let after: Result<Vec<_>, _> = self.after.iter().flatten().map(Named::whole).collect();
+        let after = after.map_err(|why| format!("after: {why}"))?;
+        let batch = match self.in_batch.as_ref().map(Named::whole) {
+            None => None,
+            Some(Ok([id])) => Some(*id),
+            Some(Ok(_)) => return Err("in-batch: a job is in one batch".into()),
+            Some(Err(why)) => return Err(format!("in-batch: {why}")),
+        };
         let options = Options {
             priority: self.priority.map_or(PRIORITY_DEFAULT, |priority| priority.0),
             delay_ms: self.delay.map(|pause| pause.0),
@@ -243,11 +261,12 @@ impl JobOptions {
             tags: Tags::new(self.tags.iter().flatten().cloned()),
             unique: self.unique.clone(),
             unique_for_ms: self.unique_for.map(|span| span.0),
-            after: JobIds::new(self.after.iter().flatten().copied()),
+            after: JobIds::new(after.into_iter().flatten().copied()),
             after_failed: self.after_failed,
-            batch: self.in_batch,
+            batch,
             hold: self.hold,
             interruptions: self.interruptions.map(|times| times.0),
+            replace: self.replace.unwrap_or_default(),
             setup: self.setup()?.shared(),
         };
         options.fault().map_or(Ok(Options::shared(options)), Err)
@@ -306,6 +325,9 @@ impl JobOptions {
         flag("kill-after", shown(&self.kill_after));
         self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
         flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
+        if self.replace == Some(true) {
+            flags.push_str(" --replace");
+        }
         flags
     }
 }
@@ -437,84 +459,6 @@ impl Display for At {
     }
 }
 
-/// Reads a value of a line as the command line reads it.
-fn said<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: FromStr<Err: Display>,
-{
-    let word = Option::<Word>::deserialize(deserializer)?;
-    word.map(|word| word.text().parse()).transpose().map_err(D::Error::custom)
-}
-
-/// Reads one value, or a list of them.
-fn all_said<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: FromStr<Err: Display>,
-{
-    let words = match Option::<Words>::deserialize(deserializer)? {
-        None => return Ok(None),
-        Some(Words::One(word)) => vec![word],
-        Some(Words::Many(words)) => words,
-    };
-    let parse = |word: Word| {
-        let text = word.text();
-        text.parse().map_err(|why| D::Error::custom(format!("`{text}`: {why}")))
-    };
-    words.into_iter().map(parse).collect::<Result<_, _>>().map(Some)
-}
-
-/// Reads variables: an object, or one or several as the command line has them.
-fn variables<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<Vec<Variable>>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected an object of texts, or a list of NAME=VALUE")]
-    enum Written {
-        One(String),
-        Many(Vec<String>),
-        Object(BTreeMap<String, Word>),
-    }
-    let pair = |(name, value): (String, Word)| {
-        let value = value.text();
-        variable_fault(&name, &value).map_or(Ok(Variable { name, value: Some(value) }), Err)
-    };
-    let variables = Option::<Written>::deserialize(deserializer)?.map(|written| match written {
-        Written::One(text) => text.parse().map(|variable| vec![variable]),
-        Written::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
-        Written::Object(pairs) => pairs.into_iter().map(pair).collect(),
-    });
-    variables.transpose().map_err(D::Error::custom)
-}
-
-/// A value of a line. Fractions and numbers beyond these would not be read as they are written: they have to be texts.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a text or a whole number")]
-enum Word {
-    Text(String),
-    Number(u64),
-    Negative(i64),
-}
-
-impl Word {
-    fn text(self) -> String {
-        match self {
-            Self::Text(text) => text,
-            Self::Number(number) => number.to_string(),
-            Self::Negative(number) => number.to_string(),
-        }
-    }
-}
-
-/// One value, or a list of them.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a text, or a list of texts")]
-enum Words {
-    One(Word),
-    Many(Vec<Word>),
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -549,9 +493,9 @@ mod tests {
             tags: tags(&["gpu", "zone=a"]),
             unique: Some(UniqueKey::new("invoice 4711").unwrap()),
             unique_for: Some(Span(60_000)),
-            after: Some(vec![JobId([0xa; 16]), JobId([0xb; 16])]),
+            after: Some(vec![JobId([0xa; 16]).into(), JobId([0xb; 16]).into()]),
             after_failed: Some(AfterFailed::Run),
-            in_batch: Some(JobId([0xc; 16])),
+            in_batch: Some(JobId([0xc; 16]).into()),
             ..JobOptions::default()
         };
         assert_eq!(

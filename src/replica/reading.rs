@@ -1,6 +1,6 @@
 //! Answers made from an image of the queue, outside the Raft thread, and lines of the log for people.
 
-use crate::jobs::find::Text;
+use crate::jobs::find::{IdPart, Text};
 use crate::queue::codec;
 use crate::queue::keys::Token;
 use crate::queue::list::Filter as JobFilter;
@@ -97,7 +97,9 @@ pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
 #[must_use]
 pub fn no_such_job(machine: &Machine, id: JobId) -> Refusal {
     let text = if machine.is_known(id) {
-        format!("job {id} has ended and was forgotten")
+        let how =
+            machine.status_of(id).map(|status| format!("; its status was {}", status.as_str()));
+        format!("job {id} has ended and was forgotten{}", how.unwrap_or_default())
     } else {
         format!("no job {id}")
     };
@@ -117,7 +119,9 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         since: filter.since_ms,
         until: filter.until_ms,
         after: filter.after,
-        newest: false,
+        newest: filter.newest,
+        id_part: filter.id_part.as_deref().and_then(IdPart::new),
+        previews: filter.previews,
         limit: if asked == 0 { LIST_JOBS_DEFAULT } else { asked.min(LIST_JOBS_MAX) },
     }
 }

@@ -175,6 +175,7 @@ fn options() -> impl Strategy<Value = Option<Arc<Options>>> {
                     backoff_ms: backoff.0.min(backoff.1),
                     backoff_max_ms: backoff.0.max(backoff.1),
                     tags,
+                    replace: key.0.is_some() && retries % 2 == 1,
                     unique: key.0,
                     unique_for_ms: key.1,
                     interruptions: (retries > 0).then_some(retries),
@@ -356,6 +357,7 @@ fn view(with_body: bool) -> impl Strategy<Value = JobView> {
                     at_ms: Millis(at),
                 }),
                 waits_for: attempt % 3,
+                preview: (attempt % 2 == 1).then(|| "echo hello".into()),
                 members: times.3.map(|count| Members {
                     open: count,
                     closed: count % 2 == 0,
