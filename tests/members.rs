@@ -246,6 +246,7 @@ fn m12_m15_p9_a_blank_majority_says_what_to_do_and_that_brings_all_jobs_back() {
         until(words, || cluster.log(1).contains(words).then_some(()));
     }
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    says(&cluster.node_command(1).output().unwrap(), 1, "founds no new cluster");
     cluster.ok(&["recover", data.to_str().unwrap(), "--confirm", &name]);
     cluster.spawn(3);
     [1, 2].into_iter().for_each(|id| cluster.spawn_with(id, &["--join", &seed]));
@@ -267,7 +268,7 @@ fn a_ticket_adds_a_node_to_an_encrypted_cluster_and_another_replaces_it() {
     for flag in ["--observer", "--replace"] {
         let ticket =
             cluster.ok(&["cluster", "invite", "2", "--tls", &tls, "--at", cluster.addr(id)]);
-        cluster.spawn_bare(id, &["--join", ticket.trim(), flag]);
+        cluster.spawn_bare(id, &["--join", ticket.trim(), flag, "--join", &cluster.addrs()]);
         cluster.ok(&[
             "--addrs",
             cluster.addr(id),
@@ -285,4 +286,28 @@ fn a_ticket_adds_a_node_to_an_encrypted_cluster_and_another_replaces_it() {
             fs::remove_dir_all(cluster.dir().join(dir)).unwrap();
         }
     }
+}
+
+/// In the log it would be all that the others know after their next restart.
+#[test]
+fn an_address_at_which_a_node_is_not_reached_is_not_recorded() {
+    let mut cluster = with_jobs("mistyped", 3);
+    let nowhere = cluster.add_node();
+    let wrong = cluster.addr(nowhere).to_owned();
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.spawn_with(2, &["--advertise", &wrong]);
+    until("a warning", || cluster.log(1).contains("check its --advertise").then_some(()));
+    // Moves are recorded in order of id: once this one is, the other was looked at.
+    cluster.move_node(3);
+    cluster.spawn_bare(3, &[]);
+    wait_voter(&cluster, 3);
+    assert!(!cluster.ok(&["log", "list"]).contains(&wrong));
+}
+
+#[test]
+fn a_directory_of_one_cluster_does_not_seem_to_join_another() {
+    let (mut own, other) = (with_jobs("own", 1), with_jobs("other", 1));
+    own.kill(1);
+    let joining = own.bare_command(1).args(["--join", other.addr(1)]).output().unwrap();
+    says(&joining, 1, "only an empty directory can join");
 }

@@ -163,7 +163,7 @@ fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
 
 #[cfg(feature = "tls")]
 fn is_ticket(value: &str) -> bool {
-    crate::cli::join::read(value).is_ok()
+    value.split(',').any(|item| crate::cli::join::read(item).is_ok())
 }
 
 #[cfg(not(feature = "tls"))]

@@ -41,18 +41,16 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         }
         None
     };
-    let Some(text) = given("--join").filter(|text| is_ticket(&text.to_string_lossy())) else {
-        return Ok(args);
-    };
-    let ticket = read(&text.to_string_lossy())?;
+    let (mut whole, values) = take_joins(&args);
+    let (tickets, mut addrs): (Vec<_>, Vec<_>) = values.into_iter().partition(|it| is_ticket(it));
+    let Some(ticket) = tickets.last() else { return Ok(args) };
+    let ticket = read(ticket)?;
     let own = ticket.own_address().ok_or_else(|| Failure::usage("the ticket names no address"))?;
-    let is_it = |arg: &OsString| {
-        *arg == text || arg == "--join" || arg.to_string_lossy().starts_with("--join=")
-    };
-    let mut whole: Vec<OsString> = args.iter().filter(|arg| !is_it(arg)).cloned().collect();
-    let joins = ticket.joins_at.is_some() || args.iter().any(|arg| arg == "--replace");
+    let joins =
+        ticket.joins_at.is_some() || !addrs.is_empty() || args.iter().any(|arg| arg == "--replace");
     if joins {
-        whole.extend(["--join".into(), ticket.at.clone().into()]);
+        addrs.push(ticket.at.clone());
+        whole.extend(["--join".into(), addrs.join(",").into()]);
     }
     let mut add = |name: &str, value: OsString| {
         if given(name).is_none() {
@@ -76,6 +74,22 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         add("--tls", tls);
     }
     Ok(whole)
+}
+
+/// Takes every `--join` out of a command line. Returns the rest, and the items of their values.
+fn take_joins(args: &[OsString]) -> (Vec<OsString>, Vec<String>) {
+    let (mut rest, mut values, mut args) = (Vec::new(), Vec::new(), args.iter());
+    while let Some(arg) = args.next() {
+        let value = match arg.to_str() {
+            Some("--join") => args.next().and_then(|value| value.to_str()),
+            word => word.and_then(|word| word.strip_prefix("--join=")),
+        };
+        match value {
+            Some(value) => values.extend(value.split(',').map(str::to_owned)),
+            None => rest.push(arg.clone()),
+        }
+    }
+    (rest, values)
 }
 
 /// Tells a ticket, or the name of a file with one, from addresses: they have colons, or are at least short.
@@ -127,7 +141,14 @@ pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> 
     let answered = one_request::ask(&ticket.at, "/join", Some(&body), Some(&tls), PATIENCE);
     let answer = match answered {
         Ok((200, answer)) => answer,
-        Ok((_, why)) | Err(why) => {
+        Err(why) => {
+            let text = format!("{} gives no certificate: {}", ticket.at, why.trim());
+            return Err(Failure::new(Exit::Unreachable, text)
+                .hint("The node that runs with the directory in which the ticket was made must be up at that address")
+                .hint("If it has moved, first: raftq cluster invite ITS-ID --at HOST:PORT --tls DIR")
+                .hint("If it is gone, copy ca.key, peers and joined into the --tls of a node that runs, and invite there"));
+        }
+        Ok((_, why)) => {
             let text = format!("{} gives no certificate: {}", ticket.at, why.trim());
             let hint =
                 "A ticket is good once, and for an hour: raftq cluster invite makes another one";

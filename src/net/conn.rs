@@ -469,7 +469,13 @@ pub async fn tell_short(ctx: &Ctx, to: NodeId, addr: &str, of: Scarce) -> Result
     call_with(ctx, to, addr, hello).await.map(drop)
 }
 
-async fn call_with(ctx: &Ctx, to: NodeId, addr: &str, hello: Hello) -> Result<Called, CallError> {
+async fn call_with(
+    ctx: &Ctx,
+    to: NodeId,
+    addr: &str,
+    mut hello: Hello,
+) -> Result<Called, CallError> {
+    hello.peer.iter_mut().for_each(|peer| peer.dialled = Some(addr.to_owned()));
     let patience = &ctx.config.patience;
     // What is sent of a snapshot waits for the receiver's disk, and may wait as long as that.
     let unacked = if hello.role == Role::Bulk { patience.bulk } else { PEER_UNACKED };
@@ -513,7 +519,7 @@ async fn say_hello(
     };
     let greeting = Greeting::from_frame(&answer);
     if let Ok(greeting) = &greeting {
-        meeting::answer(ctx, to, greeting);
+        meeting::answer(ctx, to, addr, greeting);
     }
     match greeting {
         Ok(Greeting::Welcome(welcome)) => {

@@ -177,6 +177,10 @@ fn check_peer(
     if other.is_of_cluster(config, known) {
         return Ok(());
     }
+    // In a cluster that is founded, this says more than a list that differs.
+    if !known.cluster.is_unknown() {
+        check_founder(peer.node, peer.dir, config, known)?;
+    }
     if peer.peers_crc != config.peers_crc {
         return Err(precondition(format!(
             "the peer lists differ: node {me} has {} (checksum {:08x}), node {} has a list with \
@@ -295,6 +299,7 @@ pub fn hello(config: &NetConfig, view: &View, role: Role, expects: NodeId) -> He
             short_of_disk: false,
             level_max: config.level_max,
             addr: config.seed(config.node).cloned(),
+            dialled: None,
         }),
         log: Some(holding(view, expects)),
         token: None,
@@ -391,6 +396,7 @@ mod tests {
             short_of_disk: false,
             level_max: Level::NEWEST,
             addr: None,
+            dialled: None,
         });
         hello
     }

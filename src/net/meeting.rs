@@ -2,7 +2,7 @@
 //! cluster finds one, and what its program can do.
 
 use crate::net::inbox::PeerEvent;
-use crate::net::shared::Ctx;
+use crate::net::shared::{Ctx, Verdict};
 use crate::replica::founding::Met;
 use crate::types::{ClusterId, DirId, NodeId};
 use crate::wire::hello::{Greeting, Hello, Holding};
@@ -26,19 +26,26 @@ pub fn stranger(ctx: &Ctx, hello: &Hello) {
     }
 }
 
-/// Notes what the node `to` answered, if it was that node.
-pub fn answer(ctx: &Ctx, to: NodeId, greeting: &Greeting) {
+/// Notes what the node `to` answered at an address, if it was that node.
+pub fn answer(ctx: &Ctx, to: NodeId, addr: &str, greeting: &Greeting) {
     if let Greeting::Reject(reject) = greeting
         && reject.log.is_some_and(|log| log.retired)
     {
-        let _was_told_before = ctx.retirement.0.try_send(reject.message.clone()).is_err();
+        let _comes_again =
+            ctx.verdicts.0.try_send(Verdict::Retired(reject.message.clone())).is_err();
     }
     if let Some(met) = of_answer(greeting, to, ctx.config.dir) {
-        note(ctx, to, met);
+        note(ctx, to, Met { reached_at: Some(addr.to_owned()), ..met });
     }
 }
 
 fn note(ctx: &Ctx, who: NodeId, met: Met) {
+    if met.knows_other_dir
+        && !met.cluster.is_unknown()
+        && ctx.shared.view.load().configuration.cluster.is_unknown()
+    {
+        let _comes_again = ctx.verdicts.0.try_send(Verdict::Emptied).is_err();
+    }
     if !ctx.shared.inbox.peer_event(PeerEvent::Met { who, met }) {
         log::warn!("the Raft thread does not hear that node {who} was met");
     }
@@ -50,7 +57,13 @@ pub fn of_caller(hello: &Hello, own: DirId) -> Met {
     let peer = hello.peer.as_ref();
     let level_max = peer.map(|peer| peer.level_max);
     let addr = peer.and_then(|peer| peer.addr.clone()).filter(|addr| is_address(addr));
-    Met { level_max, addr, ..met(hello.cluster, peer.map(|peer| peer.dir), hello.log, own) }
+    let dialled = peer.and_then(|peer| peer.dialled.clone());
+    Met {
+        level_max,
+        addr,
+        dialled,
+        ..met(hello.cluster, peer.map(|peer| peer.dir), hello.log, own)
+    }
 }
 
 /// Reads what the answer of the node `expected` says of it; `None`: nothing, or it is of another node. A refusal
@@ -71,6 +84,8 @@ fn met(cluster: ClusterId, dir: Option<DirId>, log: Option<Holding>, own: DirId)
     Met {
         dir,
         addr: None,
+        reached_at: None,
+        dialled: None,
         cluster,
         last_index: log.map(|log| log.last_index),
         is_healing: log_or_none.healing,
@@ -101,6 +116,7 @@ mod tests {
             short_of_disk: false,
             level_max: Level::FIRST,
             addr: None,
+            dialled: None,
         };
         Hello { cluster, role: Role::Raft, peer: Some(peer), log, ..Hello::client("a node") }
     }

@@ -250,12 +250,18 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
     let mut pause = Pause(PAUSE_MIN);
     let mut last_said = String::new();
     while !outbox.queue.is_closed() {
-        for (place, addr) in target.addrs().iter().enumerate() {
+        let addrs = target.addrs();
+        for (place, addr) in addrs.iter().enumerate() {
             match dial(&ctx, to, addr, &target).await {
                 _ if outbox.queue.is_closed() => return,
                 Ok(Called { frames, socket, .. }) => {
                     let how = if socket.is_some() { "" } else { ", encrypted" };
                     log::info!("linked to node {to} at {addr}{how}");
+                    if let Some(first) = addrs.first().filter(|_| place > 0) {
+                        log::warn!(
+                            "node {to} does not answer at {first}: unless it has just moved, check its --advertise"
+                        );
+                    }
                     last_said.clear();
                     pause = Pause(PAUSE_MIN);
                     outbox.open(socket);

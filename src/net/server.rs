@@ -16,7 +16,7 @@ use crate::dial::names::Names;
 use crate::net::bulk::sending;
 use crate::net::inbox::PeerEvent;
 use crate::net::peers::{self, PeerQueue};
-use crate::net::shared::{Ctx, Lane, NetConfig, Shared};
+use crate::net::shared::{Ctx, Lane, NetConfig, Shared, Verdict};
 use crate::net::target::{Target, Wanted};
 use crate::net::{conn, listener, shortage};
 use crate::replica::routes::Route;
@@ -132,10 +132,10 @@ impl Net {
         gone.for_each(|lane| ctx.lanes.end(lane));
     }
 
-    /// Returns where it is heard that this node was removed or replaced, in another node's words.
+    /// Returns where it is heard what others say about the place of this node.
     #[must_use]
-    pub fn retirement(&self) -> crossbeam_channel::Receiver<String> {
-        self.ctx.retirement.1.clone()
+    pub fn verdicts(&self) -> crossbeam_channel::Receiver<Verdict> {
+        self.ctx.verdicts.1.clone()
     }
 
     /// Returns what its connections share.

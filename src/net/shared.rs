@@ -342,6 +342,18 @@ pub fn ticks_in(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).div_ceil(TICK_MS)
 }
 
+/// Verdicts that wait for the process, at most. One more is dropped: it comes again with the next handshake.
+const VERDICTS_MAX: usize = 16;
+
+/// What another node says about this one that must outlive the process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It was removed or replaced, in that node's words.
+    Retired(String),
+    /// It knows no cluster, and one knows it by another directory.
+    Emptied,
+}
+
 /// What every task of the room holds: settings, what is shared with the node, and the room's own
 /// few common things.
 #[derive(Debug)]
@@ -380,8 +392,8 @@ pub struct Ctx {
     pub lanes: Lanes,
     /// Held while a snapshot is received: one at a time, whoever sends it.
     pub receiving: async_std::sync::Mutex<()>,
-    /// Another node's word that this one has left the cluster for good.
-    pub retirement: (crossbeam_channel::Sender<String>, crossbeam_channel::Receiver<String>),
+    /// What other nodes say about the place of this one.
+    pub verdicts: (crossbeam_channel::Sender<Verdict>, crossbeam_channel::Receiver<Verdict>),
 }
 
 impl Ctx {
@@ -403,7 +415,7 @@ impl Ctx {
             turned_away: Sparing::default(),
             lanes: Lanes::default(),
             receiving: async_std::sync::Mutex::new(()),
-            retirement: crossbeam_channel::bounded(1),
+            verdicts: crossbeam_channel::bounded(VERDICTS_MAX),
             stop: Stop::new(),
             config,
             shared,

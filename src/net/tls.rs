@@ -115,7 +115,7 @@ fn read(dir: &Path, node: NodeId) -> Result<(Held, Connector), String> {
     if node_of(&certificate) != Some(node) {
         let name = node_name(node);
         return Err(wrong(format!(
-            "{CERTIFICATE} is not that of node {node}, which has the name {name}"
+            "{CERTIFICATE} is not that of node {node}, which has the name {name}. If this machine was another node before, delete that directory too"
         )));
     }
     // With that of its authority, which `raftq cert` puts behind it.

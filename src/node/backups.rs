@@ -77,8 +77,10 @@ impl Timetable {
     pub(super) fn start(&self, ctx: &Arc<Ctx>) -> Result<(), String> {
         let Some(dir) = &self.backup_dir else { return Ok(()) };
         let failed = |error: io::Error| format!("--backup-dir {}: {error}", dir.display());
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
-        access(dir, Access::WRITE_OK).map_err(|error| failed(error.into()))?;
+        // A mount that is missing at a reboot must not keep a majority of the nodes down.
+        if let Err(error) = prepare(dir) {
+            log::error!("{}; backups fail until that is mended", failed(error));
+        }
         let saver = Saver {
             ctx: Arc::clone(ctx),
             dir: std::path::absolute(dir).map_err(failed)?,
@@ -90,6 +92,11 @@ impl Timetable {
         let run = move || in_background("backups", move || saver.run());
         thread::Builder::new().name("timetable".into()).spawn(run).map(drop).map_err(failed)
     }
+}
+
+fn prepare(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    Ok(access(dir, Access::WRITE_OK)?)
 }
 
 /// A backup that was saved.
@@ -164,6 +171,7 @@ impl Saver {
             same.current_at = current_at;
             return Ok(());
         }
+        prepare(&self.dir)?;
         self.prune()?;
         let disk = statvfs(&self.dir)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);

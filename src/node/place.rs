@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_std::task::block_on;
 
-use crate::client::client::Client;
+use crate::client::client::{CallOptions, Client};
 use crate::client::cluster::SEEDS_MAX;
 use crate::client::error::Error;
 use crate::clock;
@@ -23,12 +23,16 @@ use crate::storage::identity::{Keeper, Mark, UNNAMED};
 use crate::storage::threads::Recovered;
 use crate::types::{Index, Level, NodeId};
 use crate::wire::members::{Applicant, MemberChange, MembersChanged};
+use crate::wire::message::{Reply, Request};
 
 /// How long one request for a place may take.
 const ASK_TIME: Duration = Duration::from_secs(5);
 
 /// How long a node asks for a place before it gives up: the cluster may be starting too, or raising its level.
 const JOIN_TIME: Duration = Duration::from_secs(60);
+
+/// How long a member waits to hear which cluster is at the addresses of `--join`.
+const LOOK_TIME: Duration = Duration::from_secs(2);
 
 /// The pause between two requests.
 const ASK_PAUSE: Duration = Duration::from_millis(200);
@@ -84,6 +88,16 @@ impl Finding<'_> {
         if config.join.is_none() && (is_lost || config.id == UNNAMED) {
             return Err(Stop::Fault(config.knows_no_cluster()));
         }
+        if identity.never_founds && known.is_none() && config.join.is_none() && !boot.healing {
+            return Err(Stop::Fault(format!(
+                "{data} is empty, and an earlier start met a cluster that knows this node by another directory: it founds no \
+                 new cluster. Start it with the directory it had, or add --join ADDR --replace; after raftq recover, \
+                 --join ADDR alone. To begin anew without any jobs, delete {data}"
+            )));
+        }
+        if let (Some(known), Some(join)) = (&known, &config.join) {
+            self.check_joined(config, known, join)?;
+        }
         let own = known.as_ref().and_then(|known| known.member(config.id));
         let addr = config.advertised(own.map(|member| member.addr))?;
         if let Some(join) = &joins {
@@ -125,14 +139,55 @@ impl Finding<'_> {
         Ok(id)
     }
 
-    fn ask(&self, addrs: &[String], change: &MemberChange) -> Result<MembersChanged, Stop> {
-        let client = Client::builder()
+    /// Checks `--join` on a directory that has a cluster: it must not go on by itself while its operator takes it for a
+    /// member of another one. Nobody is asked if it names another member.
+    fn check_joined(
+        &self,
+        config: &Config,
+        known: &Configuration,
+        join: &Join,
+    ) -> Result<(), String> {
+        if join.observer && known.member(config.id).is_some_and(|own| !own.is_observer) {
+            log::warn!(
+                "--observer changes nothing of a member: remove it, and let it join with an empty directory"
+            );
+        }
+        if join.addrs.iter().any(|addr| {
+            known.members().any(|it| it.addr == addr && it.dir.is_some() && it.id != config.id)
+        }) {
+            return Ok(());
+        }
+        let client = self.client(&join.addrs)?;
+        let asked =
+            client.call(Request::GetClusterStatus { local: true }, CallOptions::timeout(LOOK_TIME));
+        match block_on(asked) {
+            Ok(Reply::ClusterStatus(other))
+                if !other.cluster_id.is_unknown() && other.cluster_id != known.cluster =>
+            {
+                Err(format!(
+                    "{} belongs to cluster {}, and --join leads to cluster {}: only an empty directory can join. Move it aside; \
+                 or, to go on with the jobs that are in it, leave out --join",
+                    config.data.display(),
+                    known.cluster,
+                    other.cluster_id
+                ))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    fn client(&self, addrs: &[String]) -> Result<Client, String> {
+        Client::builder()
             .seeds(addrs.iter().cloned())
             .name(concat!("raftq-node/", env!("CARGO_PKG_VERSION")))
             .request_timeout(ASK_TIME)
             .encryption(self.tls.clone())
             .build()
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| error.to_string())
+    }
+
+    fn ask(&self, addrs: &[String], change: &MemberChange) -> Result<MembersChanged, Stop> {
+        let client = self.client(addrs)?;
         log::info!("this node asks {} for a place in its cluster", addrs.join(", "));
         let until = clock::monotonic() + JOIN_TIME;
         loop {

@@ -22,7 +22,7 @@ use crate::net::local_socket::LocalSocket;
 use crate::net::metrics::Metrics;
 use crate::net::printed::Outputs;
 use crate::net::server::{self, Net};
-use crate::net::shared::{Info, Leaders, NetConfig, Patience, Shared, ViewCell};
+use crate::net::shared::{Info, Leaders, NetConfig, Patience, Shared, Verdict, ViewCell};
 use crate::net::tls::{CA, CERTIFICATE, Tls};
 use crate::node::config::Config;
 use crate::node::files;
@@ -320,14 +320,18 @@ impl Node {
         notifier.ready(&self.shared.metrics);
         self.measure_certificate();
         let daily = if self.shared.tls.is_some() { tick(DAY) } else { never() };
-        let (retirement, mut retired) = (self.net.retirement(), None);
+        let (verdicts, mut retired) = (self.net.verdicts(), None);
         loop {
             crossbeam_channel::select! {
                 recv(self.ended) -> word => return last_word(word.ok()),
-                recv(retirement) -> word => {
-                    retired = Some(self.retire(&word.unwrap_or_default()));
-                    break;
-                }
+                recv(verdicts) -> verdict => match verdict {
+                    Ok(Verdict::Retired(word)) => {
+                        retired = Some(self.retire(&word));
+                        break;
+                    }
+                    Ok(Verdict::Emptied) => self.marked(self.keeper.forbid_founding()),
+                    Err(_closed) => unreachable!("the sockets hold the sender"),
+                },
                 // Whoever renews certificates may have forgotten to say so.
                 recv(daily) -> _ => self.renew_certificates(),
                 recv(self.signals.reloads) -> _ => {
@@ -350,11 +354,14 @@ impl Node {
         log::warn!("{word}: ending gently");
         self.is_retired.store(true, Ordering::Relaxed);
         self.net.stop_listening();
-        let data = self.config.data.display();
-        if let Err(error) = self.keeper.retire() {
-            log::warn!("{data} cannot be marked: {error}");
+        self.marked(self.keeper.retire());
+        Stop::Retired(format!("{word}. {} can be deleted", self.config.data.display()))
+    }
+
+    fn marked(&self, outcome: std::io::Result<()>) {
+        if let Err(error) = outcome {
+            log::warn!("{} cannot be marked: {error}", self.config.data.display());
         }
-        Stop::Retired(format!("{word}. {data} can be deleted"))
     }
 
     /// Lets the worker finish, transfers leadership, and ends the rest.

@@ -33,6 +33,7 @@ use crate::replica::rates::Rates;
 use crate::replica::readiness::Readiness;
 use crate::replica::reads::{Lot, Parked, Read, Rounds};
 use crate::replica::requests::Drafts;
+use crate::replica::routes::Whereabouts;
 use crate::replica::shortage::Shortage;
 use crate::replica::view::{Notice, View};
 use crate::replica::waiters::{Waiters, Waits};
@@ -120,8 +121,8 @@ pub struct Replica<W> {
     pub(super) peers: BTreeMap<NodeId, PeerFacts>,
     pub(super) acquaintances: Acquaintances,
     pub(super) looks: Looks,
-    /// Where the node with each directory has said that it is, this one too.
-    pub(super) addresses: BTreeMap<DirId, String>,
+    /// Where the node with each directory is, this one too.
+    pub(super) addresses: BTreeMap<DirId, Whereabouts>,
     /// The published routes may be out of date.
     pub(super) reroutes: bool,
     incoming: Option<Incoming>,

@@ -27,6 +27,10 @@ pub struct Met {
     pub dir: Option<DirId>,
     /// Where it says that it is reached.
     pub addr: Option<String>,
+    /// Where this node has reached it, if this one called.
+    pub reached_at: Option<String>,
+    /// Where it has reached this node, if that one called.
+    pub dialled: Option<String>,
     /// The cluster it belongs to; unknown: none, as far as it knows.
     pub cluster: ClusterId,
     /// Its last entry; an older program says nothing of it.
@@ -71,9 +75,7 @@ impl<W> Replica<W> {
     /// Takes what a peer said of itself when it was met.
     pub(super) fn meet(&mut self, who: NodeId, met: Met) {
         self.note_level(who, &met);
-        if let (Some(dir), Some(addr)) = (met.dir, &met.addr) {
-            self.note_address(dir, addr.clone());
-        }
+        self.note_addresses(&met);
         if self.raft.founding().is_none() {
             return;
         }

@@ -8,6 +8,7 @@ use crate::raft::core::{PeerState, PeerStatus, ProposeError};
 use crate::raft::message::{Configuration, EntryKind};
 use crate::replica::core::Replica;
 use crate::replica::places::{Health, decide};
+use crate::replica::routes::Whereabouts;
 use crate::replica::waiters::Waits;
 use crate::types::{Index, Level, NodeId, Ticks};
 use crate::wire::members::{MemberChange, MembersChanged};
@@ -161,12 +162,14 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Finds a member that answers, and says that it is elsewhere than the log has it.
+    /// Finds a member that says that it is elsewhere than the log has it, and was reached there, unless it is alone.
     fn moved(&self) -> Option<(NodeId, String)> {
-        self.raft.configuration().members().find_map(|member| {
-            let said = self.addresses.get(&member.dir?)?;
-            let has_moved = said != member.addr && self.raft.is_responsive(member.id);
-            has_moved.then(|| (member.id, said.clone()))
+        let known = self.raft.configuration();
+        let is_alone = known.members().count() == 1;
+        known.members().find_map(|member| {
+            let Whereabouts { said, reached } = self.addresses.get(&member.dir?)?;
+            let is_true = (is_alone || said == reached) && self.raft.is_responsive(member.id);
+            Some((member.id, said.as_ref().filter(|said| is_true && *said != member.addr)?.clone()))
         })
     }
 

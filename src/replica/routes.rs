@@ -4,6 +4,7 @@
 use crate::raft::core::Role;
 use crate::raft::message::Configuration;
 use crate::replica::core::Replica;
+use crate::replica::founding::Met;
 use crate::types::{DirId, NodeId};
 
 /// Other nodes of which something is remembered, at most; then one that is no member is forgotten.
@@ -36,21 +37,37 @@ impl Route {
     }
 }
 
+/// What is known of a node's address beside the log.
+#[derive(Debug, Default)]
+pub(super) struct Whereabouts {
+    /// Where it says that it is.
+    pub(super) said: Option<String>,
+    /// Where a call has reached it: a mistyped address must not take the place of one that works.
+    pub(super) reached: Option<String>,
+}
+
 impl<W> Replica<W> {
     /// Says where this node is reached. A leader has it written into the log, if that has it elsewhere.
     pub fn advertise(&mut self, addr: String) {
-        self.note_address(self.config.dir, addr);
+        self.addresses.entry(self.config.dir).or_default().said = Some(addr);
     }
 
-    /// Notes where the node with this directory says that it is.
-    pub(super) fn note_address(&mut self, dir: DirId, addr: String) {
+    /// Notes what a meeting has shown of the addresses of both nodes.
+    pub(super) fn note_addresses(&mut self, met: &Met) {
+        let Some(dir) = met.dir else { return };
         if self.addresses.len() >= KNOWN_MAX {
             let (known, own) = (self.raft.configuration(), self.config.dir);
             let is_member = |dir: DirId| known.members().any(|member| member.dir == Some(dir));
             self.addresses.retain(|dir, _| *dir == own || is_member(*dir));
         }
-        self.addresses.insert(dir, addr);
-        self.reroutes = true;
+        let other = self.addresses.entry(dir).or_default();
+        other.said = met.addr.clone().or(other.said.take());
+        other.reached = met.reached_at.clone().or(other.reached.take());
+        let own = self.addresses.entry(self.config.dir).or_default();
+        if met.dialled == own.said {
+            own.reached.clone_from(&met.dialled);
+        }
+        self.reroutes |= met.addr.is_some();
     }
 
     /// Notes which directory speaks under an id.
@@ -97,7 +114,7 @@ impl<W> Replica<W> {
         };
         let dir = speaker.or_else(|| member?.dir);
         let recorded = member.map(|member| member.addr);
-        let addr = dir.and_then(|dir| self.addresses.get(&dir)).map(String::as_str).or(recorded)?;
+        let addr = dir.and_then(|dir| self.addresses.get(&dir)?.said.as_deref()).or(recorded)?;
         Some(Route {
             id,
             dir: dir.filter(|_| member.is_none_or(|member| member.dir.is_some())),

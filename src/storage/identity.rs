@@ -72,6 +72,9 @@ pub struct Identity {
     /// Its node was told that it was removed or replaced, and never starts on it again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_retired: bool,
+    /// While it was empty, a cluster knew its node by another directory: it founds none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub never_founds: bool,
 }
 
 /// What is read first of an identity, whoever wrote it.
@@ -141,6 +144,14 @@ impl<D: Disk> Keeper<D> {
     /// What the system says.
     pub fn retire(&self) -> io::Result<()> {
         self.change(|identity| identity.is_retired = true)
+    }
+
+    /// Notes durably that this directory stands where a cluster has lost one.
+    ///
+    /// # Errors
+    /// What the system says.
+    pub fn forbid_founding(&self) -> io::Result<()> {
+        self.change(|identity| identity.never_founds = true)
     }
 
     fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
@@ -247,6 +258,7 @@ pub fn make<D: Disk>(disk: &D, node: NodeId) -> Result<Identity, OpenError> {
         mark: Mark::Whole,
         level: Level::FIRST,
         is_retired: false,
+        never_founds: false,
     };
     write(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)

@@ -508,7 +508,7 @@ impl<D: Disk> LogThread<D> {
         let cost = self.log.append(batch, &mut self.background)?;
         if batch.healed {
             self.keeper.mark(Mark::Whole).map_err(io::Error::other)?;
-            log::info!("this node is whole again: it votes and counts");
+            log::info!("this node is whole again");
         }
         let micros = u64::try_from(cost.sync.as_micros()).unwrap_or(u64::MAX);
         self.stats.syncs.fetch_add(1, Ordering::Relaxed);

@@ -84,6 +84,9 @@ pub struct PeerHello {
     /// Where the caller is reached; an older one says nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub addr: Option<String>,
+    /// The address that it has dialled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dialled: Option<String>,
 }
 
 /// What a node says of its own log when it meets another node, whoever called: by this a node with an empty

@@ -318,6 +318,7 @@ pub(crate) fn bad_peers(
             short_of_disk: false,
             level_max: raftq::types::Level::NEWEST,
             addr: None,
+            dialled: None,
         }),
         ..Hello::client("raftq-node/0")
     };

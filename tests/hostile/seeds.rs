@@ -148,6 +148,7 @@ fn handshakes(seeds: &mut Seeds) {
         short_of_disk: false,
         level_max: raftq::types::Level::NEWEST,
         addr: None,
+        dialled: None,
     };
     let of_peer =
         |role| Hello { role, peer: Some(peer.clone()), ..Hello::client("raftq-node/0.1") };

@@ -287,6 +287,7 @@ mod tests {
             short_of_disk: false,
             level_max: raftq::types::Level::NEWEST,
             addr: None,
+            dialled: None,
         };
         let hello = Hello { role: Role::Raft, peer: Some(peer), ..Hello::client("test") };
         let mut bytes = bytes::BytesMut::from(&PREAMBLE[..]);

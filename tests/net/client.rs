@@ -176,6 +176,7 @@ pub(crate) fn peer_hello(from: u64, to: u64, role: Role) -> Hello {
         short_of_disk: false,
         level_max: raftq::types::Level::NEWEST,
         addr: None,
+        dialled: None,
     };
     Hello { role, peer: Some(peer), ..Hello::client("a test's node") }
 }

@@ -156,7 +156,7 @@ fn caller_that_is_not_welcome_hears_why_and_what_to_do() {
         ("no voter", hello(&|it| peer(it, &|p| p.node = NodeId(8)))),
         (
             "the peer lists differ",
-            hello(&|it| peer(it, &|p| (p.peers_crc, p.dir) = (5, DirId([99; 16])))),
+            hello(&|it| peer(it, &|p| (p.peers_crc, p.node) = (5, NodeId(3)))),
         ),
         ("forgotten its votes", hello(&|it| peer(it, &|p| p.dir = DirId([99; 16])))),
     ];

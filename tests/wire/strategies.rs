@@ -869,6 +869,7 @@ fn handshakes() -> impl Strategy<Value = Any> {
             short_of_disk: false,
             level_max: Level::NEWEST,
             addr: bulk.then(|| format!("h:{a}")),
+            dialled: None,
         });
         let role = match (&peer, bulk) {
             (None, _) => Role::Client,

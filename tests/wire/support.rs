@@ -213,6 +213,7 @@ fn handshake() -> Vec<(&'static str, u32, Any)> {
         short_of_disk: false,
         level_max: raftq::types::Level::INTERRUPTIONS,
         addr: None,
+        dialled: None,
     };
     let node = Hello {
         role: Role::Raft,
