@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::moment::Moment;
-use crate::types::{ClusterId, Term};
+use crate::types::{ClusterId, NodeId, Term};
 use crate::wire::hello::NODES_MAX;
 use crate::wire::hello::Welcome;
 use crate::wire::message::LeaderHint;
@@ -23,7 +23,7 @@ const FAILED_LAST: Duration = Duration::from_secs(1);
 
 /// What is known of a cluster, shared by all calls of one client.
 ///
-/// - Seeds are never forgotten; voters are those of the newest `WELCOME`.
+/// - Seeds are never forgotten; other addresses only on the word of the newest leader, or for lack of room.
 /// - `term` only rises, and `leader` is of that term.
 #[derive(Debug)]
 pub struct Cluster {
@@ -127,23 +127,29 @@ impl Cluster {
         } else if !welcome.cluster.is_unknown() && welcome.cluster != self.id {
             return false;
         }
-        let voters = welcome.nodes.iter().take(NODES_MAX);
-        self.nodes.retain(|node| {
-            node.is_seed || welcome.nodes.iter().any(|(_, addr)| **addr == *node.addr)
-        });
-        for (_, voter) in voters {
-            if self.nodes.iter().all(|node| *node.addr != **voter) {
-                let addr = Addr::from(voter.as_str());
-                self.nodes.push(Node { addr, is_seed: false, failed_at: None });
-            }
-        }
+        self.listed(welcome.node, welcome.leader.as_ref(), &welcome.nodes);
         if let Some(node) = self.nodes.iter_mut().find(|node| node.addr == *addr) {
             node.failed_at = None;
         }
-        if let Some(hint) = &welcome.leader {
-            self.learn(hint);
-        }
         true
+    }
+
+    /// Takes note of the nodes that node `by` has listed. A follower may lag, so its list only adds (`wire-spec.md` §8).
+    pub fn listed(&mut self, by: NodeId, leader: Option<&LeaderHint>, nodes: &[(NodeId, String)]) {
+        let is_whole = leader.is_some_and(|hint| self.learn(hint) && hint.id == by);
+        let listed = || nodes.iter().take(NODES_MAX).map(|(_, addr)| addr.as_str());
+        for addr in listed() {
+            if self.nodes.iter().all(|node| *node.addr != *addr) {
+                self.nodes.push(Node { addr: addr.into(), is_seed: false, failed_at: None });
+            }
+        }
+        let learned = self.nodes.iter().filter(|node| !node.is_seed).count();
+        let surplus = if is_whole { learned } else { learned.saturating_sub(NODES_MAX) };
+        let is_former = |node: &mut Node| !node.is_seed && listed().all(|addr| *addr != *node.addr);
+        self.nodes.extract_if(.., is_former).take(surplus).for_each(drop);
+        if self.cursor >= self.nodes.len() {
+            self.cursor = 0;
+        }
     }
 
     /// Takes note of who leads. Returns `false` for a hint of a lower term than one heard before: it
@@ -266,7 +272,7 @@ pub(crate) fn is_addr(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{DirId, Level, NodeId};
+    use crate::types::{DirId, Level};
 
     fn cluster(seeds: &[&str]) -> Cluster {
         Cluster::new(seeds.iter().map(|seed| Addr::from(*seed)), 1)
@@ -334,12 +340,28 @@ mod tests {
         welcome.nodes = vec![(NodeId(2), "c".into()), (NodeId(3), "d".into())];
         welcome.cluster = ClusterId::default();
         assert!(cluster.welcomed(&"a".into(), &welcome), "a node may not know its cluster yet");
+        assert_eq!(order(&cluster, 0), ["a", "b", "c", "d"]);
+        welcome.leader = Some(hint(1, "a", 1));
+        assert!(cluster.welcomed(&"a".into(), &welcome));
         assert_eq!(order(&cluster, 0), ["a", "c", "d"]);
         welcome.nodes = vec![(NodeId(9), "z".into())];
         welcome.cluster = ClusterId([8; 16]);
         assert!(!cluster.welcomed(&"a".into(), &welcome), "the first cluster met is the one meant");
         assert_eq!(order(&cluster, 0), ["a", "c", "d"]);
         assert_eq!(cluster.id(), ClusterId([7; 16]));
+    }
+
+    #[test]
+    fn list_of_a_follower_or_a_deposed_leader_only_adds_and_within_a_bound() {
+        let mut cluster = cluster(&["seed"]);
+        let list = |addr: &str| [(NodeId(2), addr.to_owned())];
+        cluster.listed(NodeId(1), Some(&hint(1, "seed", 7)), &list("new"));
+        cluster.listed(NodeId(3), Some(&hint(1, "seed", 7)), &list("old"));
+        cluster.listed(NodeId(3), Some(&hint(3, "c", 6)), &list("older"));
+        assert_eq!(order(&cluster, 0), ["seed", "new", "old", "older"]);
+        (0..NODES_MAX).for_each(|at| cluster.listed(NodeId(3), None, &list(&at.to_string())));
+        assert_eq!(order(&cluster, 0)[..2], ["seed", "0"]);
+        assert_eq!(cluster.addrs().len(), 1 + NODES_MAX);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use tokio_util::codec::{Encoder, FramedRead};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
 use crate::client::clock;
-use crate::client::cluster::Addr;
+use crate::client::cluster::{Addr, Cluster};
 use crate::client::in_flight::{Lost, Outcome, Shared};
 use crate::client::moment::Moment;
 use crate::dial::names::Names;
@@ -31,7 +31,7 @@ use crate::dial::stream::{self, Stream};
 use crate::dial::tls::Connector;
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, HELLO_BYTES_MAX, PREAMBLE};
 use crate::wire::hello::{Greeting, Reject};
-use crate::wire::hello::{Hello, Welcome};
+use crate::wire::hello::{Hello, Nodes};
 use crate::wire::kind;
 use crate::wire::message::{Code, Refusal, Reply, Request};
 
@@ -100,8 +100,9 @@ impl Drop for Handle {
 
 impl Connection {
     /// Connects to a node and says hello. Each address of its name has this long to answer, and so has the first
-    /// look-up of the name.
+    /// look-up of the name. `cluster` hears what the node says of the others, now and for as long as the connection lasts.
     pub(crate) async fn dial(
+        cluster: Arc<Mutex<Cluster>>,
         names: &Names,
         addr: &Addr,
         hello: &Hello,
@@ -128,24 +129,24 @@ impl Connection {
                 return Err(DialError { is_rejected, no_key: no_key.map(Box::new), ..error });
             }
         };
+        // It said hello before the cluster was known, and has met another one.
+        if !cluster.lock().unwrap_or_else(PoisonError::into_inner).welcomed(addr, &welcome) {
+            let error = DialError::new(addr, "it belongs to another cluster");
+            return Err(DialError { is_rejected: true, ..error });
+        }
         // Frames may have the size that the node said.
         let frame_bytes_max =
             usize::try_from(welcome.frame_bytes_max).unwrap_or(usize::MAX).min(BODY_BYTES_MAX);
         frames.decoder_mut().set_body_bytes_max(frame_bytes_max);
         let socket = frames.get_ref().get_ref().clone();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
-        task::spawn(drive(Arc::clone(&shared), frames));
+        task::spawn(drive(Arc::clone(&shared), cluster, frames));
         Ok(Self { handle: Arc::new(Handle { shared }) })
     }
 
     /// Returns the address it was made to.
     pub(crate) fn addr(&self) -> &Addr {
         &self.handle.shared.addr
-    }
-
-    /// Returns what the node said when it let us in.
-    pub(crate) fn welcome(&self) -> &Welcome {
-        &self.handle.shared.welcome
     }
 
     /// Tells whether nothing can be asked on it any more.
@@ -232,9 +233,10 @@ async fn greet(
 }
 
 /// Serves a connection until its end.
-async fn drive(shared: Arc<Shared>, frames: Reader) {
+async fn drive(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, frames: Reader) {
     let mut driver = Driver {
         shared: Arc::clone(&shared),
+        cluster,
         frames,
         heard: Vec::new(),
         step_at: clock::now().after(SILENCE_STEP),
@@ -249,6 +251,7 @@ async fn drive(shared: Arc<Shared>, frames: Reader) {
 /// writes what callers have not written themselves.
 struct Driver {
     shared: Arc<Shared>,
+    cluster: Arc<Mutex<Cluster>>,
     frames: Reader,
     /// Frames of this turn; at most [`FRAMES_PER_TURN`].
     heard: Vec<Frame>,
@@ -282,6 +285,11 @@ impl Driver {
                     let reject = Reject::from_frame(&frame);
                     return Some(reject.map_or_else(|error| error.to_string(), |no| no.message));
                 }
+                Some(Ok(frame)) if frame.kind == kind::NODES => {
+                    self.listed(&frame);
+                    // It counts among the frames of this turn, and answers no request.
+                    self.heard.push(Frame { corr: 0, ..frame });
+                }
                 Some(Ok(frame)) => self.heard.push(frame),
                 Some(Err(error)) => return Some(error.to_string()),
                 None => return Some("the node closed it".into()),
@@ -292,6 +300,16 @@ impl Driver {
             }
         }
         None
+    }
+
+    fn listed(&self, frame: &Frame) {
+        match Nodes::from_frame(frame) {
+            Ok(Nodes { leader, nodes }) => {
+                let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+                cluster.listed(self.shared.welcome.node, leader.as_ref(), &nodes);
+            }
+            Err(error) => log::debug!("from {}: {error}", self.shared.addr),
+        }
     }
 
     /// Looks at the time, when it is time to; returns why the node counts as gone.

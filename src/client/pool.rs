@@ -27,7 +27,7 @@ const STAGGER: Duration = Duration::from_millis(200);
 /// What all clones of a client share.
 #[derive(Debug)]
 pub(crate) struct Pool {
-    cluster: Mutex<Cluster>,
+    cluster: Arc<Mutex<Cluster>>,
     /// One for each address that was asked for; addresses are bounded by
     /// [`crate::client::cluster::ADDRS_MAX`] and hints, and broken connections are taken out.
     slots: Mutex<BTreeMap<Addr, Slot>>,
@@ -61,7 +61,7 @@ impl Pool {
         connect_timeout: Duration,
     ) -> Arc<Self> {
         Arc::new(Self {
-            cluster: Mutex::new(cluster),
+            cluster: Arc::new(Mutex::new(cluster)),
             slots: Mutex::default(),
             names,
             agent,
@@ -177,6 +177,8 @@ impl Pool {
             Some(slot) => return slot.clone(),
             None => {}
         }
+        // The address of a node that has left is never asked for again, and its socket must not stay.
+        slots.retain(|_, slot| !matches!(slot, Slot::Up(connection) if connection.is_broken()));
         let (done, dial) = oneshot::channel();
         let slot = Slot::Dialing(dial.shared());
         slots.insert(addr.clone(), slot.clone());
@@ -191,15 +193,6 @@ impl Pool {
         addr: &Addr,
         outcome: Result<Connection, DialError>,
     ) -> Result<Connection, DialError> {
-        let outcome = outcome.and_then(|connection| {
-            // It said hello before the cluster was known, and has met another one.
-            if self.cluster().welcomed(addr, connection.welcome()) {
-                return Ok(connection);
-            }
-            connection.close();
-            let error = DialError::new(addr, "it belongs to another cluster");
-            Err(DialError { is_rejected: true, ..error })
-        });
         match &outcome {
             Ok(connection) => {
                 self.slots().insert(addr.clone(), Slot::Up(connection.clone()));
@@ -230,10 +223,17 @@ async fn dial_into(
     let settings = pool.upgrade().map(|pool| {
         let token = pool.token.clone();
         let hello = Hello { cluster: pool.cluster().id(), token, ..Hello::client(&*pool.agent) };
-        (pool.names.clone(), hello, pool.tls.clone(), pool.connect_timeout)
+        (
+            Arc::clone(&pool.cluster),
+            pool.names.clone(),
+            hello,
+            pool.tls.clone(),
+            pool.connect_timeout,
+        )
     });
-    let Some((names, hello, tls, patience)) = settings else { return };
-    let mut outcome = Connection::dial(&names, &addr, &hello, tls.as_ref(), patience).await;
+    let Some((cluster, names, hello, tls, patience)) = settings else { return };
+    let mut outcome =
+        Connection::dial(cluster, &names, &addr, &hello, tls.as_ref(), patience).await;
     // A client that is gone needs no connection.
     if let Some(pool) = pool.upgrade() {
         outcome = pool.dialled(&addr, outcome);

@@ -1,5 +1,7 @@
 //! One client's connection: requests in, each answered exactly once, in whatever order they are decided.
 
+mod nodes;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -104,6 +106,7 @@ pub async fn serve(
         answers,
         draining: Box::pin(drained(ctx.stop.draining())),
         ended,
+        nodes: nodes::NodesWatch::new(&ctx),
         timer: None,
         end: None,
         frame_check: ctx.config.patience.frame / 2,
@@ -136,6 +139,7 @@ enum End {
 struct Turn {
     frames: Vec<Frame>,
     answers: Vec<(u32, Answer)>,
+    nodes: Option<Frame>,
     /// A bound of the turn was reached: there may be more at once.
     is_full: bool,
 }
@@ -148,6 +152,7 @@ struct Reader {
     draining: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// When the client's token has ended, if it has shown one.
     ended: Option<BoxFuture<'static, ()>>,
+    nodes: nodes::NodesWatch,
     timer: Option<Timer>,
     /// Once set, no more frames are read.
     end: Option<End>,
@@ -192,7 +197,9 @@ impl Reader {
         if fired {
             self.timer = None;
         }
-        let has_work = fired || has_ended || !turn.answers.is_empty() || !turn.frames.is_empty();
+        turn.nodes = self.nodes.poll(cx);
+        let has_news = fired || has_ended || turn.nodes.is_some();
+        let has_work = has_news || !turn.answers.is_empty() || !turn.frames.is_empty();
         if has_work || self.direct.poll_rest(cx) { Poll::Ready(()) } else { Poll::Pending }
     }
 
@@ -336,6 +343,7 @@ impl Session {
 
     /// Works through one turn: answers first, then requests in the order in which they came.
     fn work(&mut self, turn: Turn) {
+        self.out.extend(turn.nodes);
         for (number, answer) in turn.answers {
             self.answered(number, answer);
         }

@@ -233,25 +233,43 @@ pub trait Site: Debug + Send + Sync + 'static {
 /// The replica's published view: written by the Raft thread when it changes, read by every session
 /// before it asks anything.
 #[derive(Debug)]
-pub struct ViewCell(RwLock<Arc<View>>);
+pub struct ViewCell {
+    view: RwLock<Arc<View>>,
+    /// Nothing is sent on it: it is replaced when the routes change, which closes it.
+    rerouted: Mutex<(channel::Sender<()>, channel::Receiver<()>)>,
+}
 
 impl ViewCell {
     /// Publishes a first view.
     #[must_use]
     pub fn new(view: View) -> Self {
-        Self(RwLock::new(Arc::new(view)))
+        Self { view: RwLock::new(Arc::new(view)), rerouted: Mutex::new(channel::bounded(1)) }
     }
 
     /// Returns the view last published.
     #[must_use]
     pub fn load(&self) -> Arc<View> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Publishes another view. Readers hold the lock for the copy of a pointer only, so the Raft
     /// thread waits for nobody.
     pub fn set(&self, view: View) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(view);
+        let is_rerouted = self.load().routes != view.routes;
+        *self.view.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(view);
+        if is_rerouted {
+            let mut rerouted = self.rerouted.lock().unwrap_or_else(PoisonError::into_inner);
+            let former = std::mem::replace(&mut *rerouted, channel::bounded(1));
+            drop(rerouted);
+            // There may be ten thousand sessions to wake: that is not for the Raft thread.
+            async_std::task::spawn(async move { drop(former) });
+        }
+    }
+
+    /// Returns a receiver that is closed once a view with other routes is published.
+    #[must_use]
+    pub fn rerouted(&self) -> channel::Receiver<()> {
+        self.rerouted.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
     }
 }
 

@@ -1,11 +1,11 @@
-//! The handshake: who calls, who answers, and why not. These three bodies never change but by new keys.
+//! The handshake: who calls, who answers, and why not. These bodies never change but by new keys.
 
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::Secret;
 use crate::types::{ClusterId, DirId, Index, Level, NodeId};
 use crate::wire::error::{WireError, check_count, check_header, not};
-use crate::wire::frame::Frame;
+use crate::wire::frame::{Frame, IGNORABLE};
 use crate::wire::kind;
 use crate::wire::message::{Code, LeaderHint, Refusal};
 use crate::wire::named;
@@ -21,7 +21,7 @@ pub const IN_FLIGHT_MAX: u32 = 4096;
 /// Bytes of `agent` in a `HELLO`, at most.
 pub const AGENT_BYTES_MAX: usize = 128;
 
-/// Nodes named in a `WELCOME`, at most.
+/// Nodes named in a `WELCOME` or `NODES`, at most.
 pub const NODES_MAX: usize = 64;
 
 /// The first frame of every connection.
@@ -341,6 +341,42 @@ impl Welcome {
             level: body.level,
             level_max: body.level_max,
         })
+    }
+}
+
+/// What a node tells its clients, unasked, when nodes have come, gone or moved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Nodes {
+    /// Who leads, where known.
+    pub leader: Option<LeaderHint>,
+    /// As in a [`Welcome`].
+    pub nodes: Vec<(NodeId, String)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct NodesBody {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader: Option<LeaderHint>,
+    nodes: Vec<NodeAddr>,
+}
+
+impl Nodes {
+    /// Builds its frame, which a client that does not know it skips.
+    #[must_use]
+    pub fn to_frame(&self) -> Frame {
+        let nodes = self.nodes.iter().map(|(id, addr)| NodeAddr { id: *id, addr: addr.clone() });
+        let body = NodesBody { leader: self.leader.clone(), nodes: nodes.collect() };
+        Frame { flags: IGNORABLE, ..Frame::new(kind::NODES, 0, named::encode(&body)) }
+    }
+
+    /// Reads a frame of kind `NODES`.
+    ///
+    /// # Errors
+    /// [`WireError`] if it is none.
+    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
+        let NodesBody { leader, nodes } = open(frame, kind::NODES, "NODES")?;
+        check_count("NODES", "nodes", nodes.len(), NODES_MAX)?;
+        Ok(Self { leader, nodes: nodes.into_iter().map(|node| (node.id, node.addr)).collect() })
     }
 }
 

@@ -17,6 +17,8 @@ kinds! {
     WELCOME = 0x02,
     /// The answer to a `HELLO` that is not; the connection ends with it.
     REJECT = 0x03,
+    /// To a client, unasked: the nodes are others than in its `WELCOME`.
+    NODES = 0x04,
 
     /// Is anybody there?
     PING = 0x10,
@@ -263,7 +265,7 @@ mod tests {
     fn kinds_belong_to_one_family_each() {
         for (kind, name) in ALL {
             let families =
-                [is_request(kind), is_peer(kind), is_bulk(kind), is_reply(kind), kind <= REJECT];
+                [is_request(kind), is_peer(kind), is_bulk(kind), is_reply(kind), kind <= NODES];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
         assert!(!is_request(0x27) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));

@@ -26,7 +26,7 @@ use raftq::wire::crons::{CronAdded, CronChanged, CronFilter};
 use raftq::wire::error::WireError;
 use raftq::wire::frame::{Frame, FrameCodec};
 use raftq::wire::hello::Reject;
-use raftq::wire::hello::{Hello, Holding, PeerHello, Role, Welcome};
+use raftq::wire::hello::{Hello, Holding, Nodes, PeerHello, Role, Welcome};
 use raftq::wire::kind;
 use raftq::wire::members::{MemberChange, MembersChanged};
 use raftq::wire::message::{
@@ -42,6 +42,7 @@ pub(crate) enum Any {
     Hello(Hello),
     Welcome(Welcome),
     Reject(Reject),
+    Nodes(Nodes),
     Request(Request),
     Reply(Reply),
     Peer(PeerMessage),
@@ -54,6 +55,7 @@ impl Any {
             Self::Hello(hello) => hello.to_frame(corr),
             Self::Welcome(welcome) => welcome.to_frame(corr),
             Self::Reject(reject) => reject.to_frame(corr),
+            Self::Nodes(nodes) => nodes.to_frame(),
             Self::Request(request) => request.to_frame(corr),
             Self::Reply(reply) => reply.to_frame(corr),
             Self::Peer(message) => message.to_frame(),
@@ -67,6 +69,7 @@ impl Any {
             kind::HELLO => Hello::from_frame(frame).map(Self::Hello),
             kind::WELCOME => Welcome::from_frame(frame).map(Self::Welcome),
             kind::REJECT => Reject::from_frame(frame).map(Self::Reject),
+            kind::NODES => Nodes::from_frame(frame).map(Self::Nodes),
             kind if kind::is_peer(kind) => PeerMessage::from_frame(frame).map(Self::Peer),
             kind if kind::is_bulk(kind) => BulkMessage::from_frame(frame).map(Self::Bulk),
             kind if kind::is_reply(kind) => Reply::from_frame(frame).map(Self::Reply),
@@ -259,6 +262,17 @@ fn handshake() -> Vec<(&'static str, u32, Any)> {
             "REJECT of a node that has lost its directory",
             0,
             Any::Reject(Reject { log: Some(holding(Some(dir()))), ..refused }),
+        ),
+        (
+            "NODES",
+            0,
+            Any::Nodes(Nodes {
+                leader: Some(hint()),
+                nodes: vec![
+                    (NodeId(2), "127.0.0.1:7102".into()),
+                    (NodeId(4), "127.0.0.1:7104".into()),
+                ],
+            }),
         ),
     ]
 }

@@ -1,0 +1,49 @@
+//! Tells a session when its client is to hear that nodes have come, gone or moved.
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use async_std::channel::Receiver;
+use futures::StreamExt;
+
+use crate::net::handshake;
+use crate::net::shared::Ctx;
+use crate::replica::view::View;
+use crate::wire::frame::Frame;
+use crate::wire::hello::Nodes;
+
+/// What one client knows of the nodes. Changes that come while it does not read become one frame.
+pub(super) struct NodesWatch {
+    ctx: Arc<Ctx>,
+    /// The view whose nodes the client has.
+    told: Arc<View>,
+    /// Closed once they may be others.
+    rerouted: Receiver<()>,
+    /// Whom `rerouted` wakes. With that in place a turn costs one atomic load, and no lock that all sessions share.
+    waker: Option<Waker>,
+}
+
+impl NodesWatch {
+    /// Begins with the nodes as they are now.
+    pub(super) fn new(ctx: &Arc<Ctx>) -> Self {
+        // In this order, so that no change falls between the two.
+        let rerouted = ctx.shared.view.rerouted();
+        Self { told: ctx.shared.view.load(), rerouted, waker: None, ctx: Arc::clone(ctx) }
+    }
+
+    /// Returns the frame to send if the nodes have changed; the task is woken at the next change.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Option<Frame> {
+        let is_armed = self.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()));
+        if is_armed && !self.rerouted.is_closed() {
+            return None;
+        }
+        let mut former = None;
+        while self.rerouted.poll_next_unpin(cx).is_ready() {
+            former.get_or_insert_with(|| handshake::nodes(&self.ctx.config, &self.told));
+            *self = Self::new(&self.ctx);
+        }
+        self.waker = Some(cx.waker().clone());
+        let (former, nodes) = (former?, handshake::nodes(&self.ctx.config, &self.told));
+        (nodes != former).then(|| Nodes { leader: self.told.leader.clone(), nodes }.to_frame())
+    }
+}
