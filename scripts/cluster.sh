@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a raftq cluster on this machine: builds the program, starts nodes, kills and restarts them.
+# Runs a raftq cluster on this machine: builds the program, starts nodes, kills, restarts, adds and removes them.
 # Needs Linux, bash, cargo (to build) and the usual small tools.
 
 # Another shell hands over to bash: sh scripts/cluster.sh 5.
@@ -20,6 +20,10 @@ usage: scripts/cluster.sh N                start N nodes (1 to 7) and return whe
   kill ID           SIGKILL node ID, as a power cut would
   pause ID          SIGSTOP node ID; resume ID wakes it up
   restart ID        start node ID again (ends it first if it runs) and return when it is ready
+  add               start one more node and return when it votes; prints its ID
+  remove ID         take node ID out of the cluster for good, running or not
+  replace ID        give node ID an empty directory, filled by the others; the old one may be gone
+  upgrade           build the program, then restart one node after the other with it, the leader last
   logs ID [-f]      the last lines of node ID's log; -f follows it
   leader            the number of the leader, alone; exit code 4 if there is none
   addrs             HOST:PORT,... alone
@@ -31,7 +35,8 @@ Commands start in the directory in which the cluster was first started, with the
 environment:
   BASE_PORT         port of node 1 (default 7101), the others follow
   CLUSTER_DIR       where the state is kept (default .cluster in the repository)
-  NODE_FLAGS        more flags for each node, such as NODE_FLAGS='--slots 8 --log-keep 1MiB'
+  NODE_FLAGS        more flags for each node, such as NODE_FLAGS='--slots 8 --log-keep 1MiB'.
+                    Those given to N or upgrade are kept; to restart, add or replace, they hold for that start
   TLS=1             encrypt the connections of a new cluster, by certificates made for it
   CARGO_TARGET_DIR  where cargo builds
   RAFTQ             a program to run instead of building one
@@ -70,6 +75,8 @@ resolve_dir() {
 resolve_dir
 
 NODES_MAX=7          # as many voters as a node takes
+SPARING_MIN=3        # the smallest cluster that has a majority without one of its nodes
+ELECTION_SECONDS=10  # how long a cluster may take to get over the loss of a node
 READY_SECONDS=60     # how long a start may take
 STOP_SECONDS=${STOP_SECONDS:-20}  # how long SIGTERM may take: the nodes' grace of 10 s and some more
 GONE_SECONDS=10      # how long the system may take to end a killed process
@@ -93,17 +100,14 @@ case $BIN in /*) ;; *) BIN=$PWD/$BIN ;; esac
 
 # Builds the program; cargo does nothing when it is up to date.
 build() {
-    local quiet=--quiet
     if ! has_bin; then
         [ -z "${RAFTQ:-}" ] || die 2 "RAFTQ=$RAFTQ is no program that can be run"
         command -v cargo >/dev/null || die 1 "cargo is not installed: see https://rustup.rs"
-        quiet=
-        say "cluster.sh: building the program; the first time takes a few minutes"
     fi
     # What was given, or cannot be built again, is taken as it is.
     if [ -n "${RAFTQ:-}" ] || ! command -v cargo >/dev/null; then return 0; fi
-    # shellcheck disable=SC2086 # an empty $quiet is no word
-    CARGO_TARGET_DIR=$TARGET_DIR cargo build --release --locked $quiet --bin raftq \
+    say "cluster.sh: building the program; the first time, and after the source has changed, that takes a few minutes"
+    CARGO_TARGET_DIR=$TARGET_DIR cargo build --release --locked --bin raftq \
         --manifest-path "$ROOT/Cargo.toml" || die 1 "the build failed"
 }
 
@@ -122,10 +126,12 @@ ask() {
 
 # --- the state -----------------------------------------------------------------------------------
 # $CLUSTER_DIR/raftq-cluster   the mark, and the lock
-# $CLUSTER_DIR/{size,base_port,flags,addrs,program}
+# $CLUSTER_DIR/{size,base_port,flags,addrs}
+# $CLUSTER_DIR/program         every program that a node was started with, one a line
+# $CLUSTER_DIR/{ids,id_max}    the members, and the highest id ever; until members change both follow from size
 # $CLUSTER_DIR/command_{dir,path}  where the cluster was first started, and the PATH there: commands get both
 # $CLUSTER_DIR/tls/            certificates, if it has any; own/ has that of whoever asks it
-# $CLUSTER_DIR/nodeN/{data/,log,pid}; pid is for people, the script asks the system
+# $CLUSTER_DIR/nodeN/{data/,log,flags,pid}; pid is for people, the script asks the system
 
 node_dir() { printf '%s' "$CLUSTER_DIR/node$1"; }
 saved() { cat "$CLUSTER_DIR/$1" 2>/dev/null || true; }
@@ -134,8 +140,46 @@ addrs() { saved addrs; }
 port_of() { printf '%s' $(($(saved base_port) + $1 - 1)); }
 is_number() { case $1 in '' | 0* | *[!0-9]* | ??????*) return 1 ;; *) return 0 ;; esac; }
 
-ids() { seq 1 "$(size)"; }
-ids_all() { seq 1 "$NODES_MAX"; }
+has_changed() { [ -f "$CLUSTER_DIR/ids" ]; }
+ids() { if has_changed; then saved ids; else seq -s ' ' 1 "$(size)"; fi; }
+id_max() { if has_changed; then saved id_max; else size; fi; }
+is_member() { is_number "$1" && [[ " $(ids) " = *" $1 "* ]]; }
+has_line() { [[ $'\n'$1$'\n' = *$'\n'"$2"$'\n'* ]]; }
+
+# Prints the ids of the list $2 without $1.
+without() {
+    local id rest=''
+    for id in $2; do [ "$id" = "$1" ] || rest=$rest${rest:+ }$id; done
+    printf '%s' "$rest"
+}
+
+# Prints every id that has a directory or a process, whatever the state says.
+ids_all() {
+    {
+        printf '%s/data\0' "$CLUSTER_DIR"/node*
+        LC_ALL=C grep -ahszF -e "$CLUSTER_DIR/node" /proc/[0-9]*/cmdline || true
+    } | LC_ALL=C sed -nzE 's|.*/node([1-9][0-9]{0,4})/data$|\1|p' | tr '\0' '\n' | sort -nu
+}
+
+# Writes a file of the state; a reader sees the old text or the new one.
+save() {
+    { printf '%s\n' "$2" >"$CLUSTER_DIR/$1.$$" && mv -f "$CLUSTER_DIR/$1.$$" "$CLUSTER_DIR/$1"; } ||
+        die 1 "$CLUSTER_DIR/$1 cannot be written"
+}
+
+# Writes down that the members are those of the list $1.
+save_members() {
+    local id list='' count=0 highest
+    highest=$(id_max)
+    for id in $1; do
+        list=$list${list:+,}127.0.0.1:$(port_of "$id") count=$((count + 1))
+        [ "$id" -le "$highest" ] || highest=$id
+    done
+    save id_max "$highest"
+    save ids "$1"
+    save addrs "$list"
+    save size "$count"
+}
 
 has_cluster() {
     [ -f "$CLUSTER_DIR/$MARK" ] && { [ -e "$CLUSTER_DIR/size" ] || [ -d "$CLUSTER_DIR/node1" ]; }
@@ -144,8 +188,8 @@ has_cluster() {
 need_cluster() {
     has_cluster || die 1 "there is no cluster in $CLUSTER_DIR; start one: $ME 5"
     is_number "$(size)" && [ "$(size)" -le "$NODES_MAX" ] && is_number "$(saved base_port)" &&
-        [ -n "$(addrs)" ] ||
-        die 1 "the state in $CLUSTER_DIR is damaged (files size, base_port, addrs)." \
+        [ -n "$(addrs)" ] && [[ $(ids) =~ ^[1-9][0-9]*( [1-9][0-9]*)*$ ]] && is_number "$(id_max)" ||
+        die 1 "the state in $CLUSTER_DIR is damaged (files size, base_port, addrs, ids, id_max)." \
             "Throw it away: $ME stop && $ME clean"
 }
 
@@ -174,20 +218,21 @@ lock_cluster() { lock || die 1 "there is no cluster in $CLUSTER_DIR any more; st
 
 need_node() {
     need_cluster
-    is_number "${1:-}" && [ "$1" -le "$(size)" ] || die 2 "which node? Give a number from 1 to $(size)"
+    is_member "${1:-}" || die 2 "which node? Give one of these numbers: $(ids)"
 }
 
 # --- processes -----------------------------------------------------------------------------------
 
 # Whether process $1 is a node with exactly the data directory $2: its words are ... PROGRAM node ...
-# --data DIR ..., and the program is this one, the one that was started ($3), or another raftq. What setsid
+# --data DIR ..., and the program is this one, one that was started ($3), or another raftq. What setsid
 # is about to become is none yet: while one program takes the place of another a process has no words.
 is_node() {
     local word last='' verb=''
     while IFS= read -r -d '' word; do
         case $last,$word in ,setsid | ,*/setsid) return 1 ;; esac
         if [ "$word" = node ]; then
-            case $last in "$BIN" | "$3" | raftq | */raftq) verb=node ;; esac
+            case $last in "$BIN" | raftq | */raftq) verb=node ;; esac
+            ! has_line "$3" "$last" || verb=node
         fi
         if [ -n "$verb" ] && [ "$last" = --data ] && [ "$word" = "$2" ]; then return 0; fi
         last=$word
@@ -317,16 +362,25 @@ need_port() {
         "BASE_PORT=$(free_base "$3") $ME $3"
 }
 
+# Says how this cluster gets $1 nodes.
+way_to() {
+    local id count way=''
+    count=$(size)
+    for _ in $(seq $((count + 1)) "$1"); do way="$way && $ME add"; done
+    for id in $(ids | tr ' ' '\n' | tail -n "+$(($1 + 1))"); do way="$way && $ME remove $id"; done
+    printf '%s' "$ME $count$way"
+}
+
 # Refuses what cannot work, and writes nothing; sets $dead to the nodes to start.
 look() {
-    local count=$1 port id running='' paused='' found
+    local count=$1 port id running='' paused='' found members
     dead=''
     if has_cluster; then
         need_cluster
-        port=$(saved base_port)
+        port=$(saved base_port) members=$(ids)
         [ "$count" = "$(size)" ] ||
-            die 2 "the cluster in $CLUSTER_DIR has $(size) nodes, and its membership is fixed." \
-                "Start it: $ME $(size); or throw it away first: $ME stop && $ME clean"
+            die 2 "the cluster in $CLUSTER_DIR has $(size) nodes. To have $count, with its jobs: $(way_to "$count")" \
+                $'\n'"Or throw it away: $ME stop && $ME clean && $ME $count"
         [ -z "${BASE_PORT:-}" ] || [ "$BASE_PORT" = "$port" ] ||
             die 2 "the cluster in $CLUSTER_DIR has BASE_PORT=$port, and addresses are fixed. For a" \
                 "second cluster set CLUSTER_DIR as well; or throw this one away first: $ME stop && $ME clean"
@@ -337,11 +391,11 @@ look() {
             [ -z "$found" ] || [ -f "$CLUSTER_DIR/$MARK" ] ||
                 die 2 "$CLUSTER_DIR is not empty and was not made by this script: choose another CLUSTER_DIR"
         fi
-        port=${BASE_PORT:-7101}
+        port=${BASE_PORT:-7101} members=$(seq 1 "$count")
         is_number "$port" && [ $((port + count - 1)) -le 65535 ] ||
             die 2 "BASE_PORT=$port: ports are numbers from 1 to 65535, one for each node"
     fi
-    for id in $(seq 1 "$count"); do
+    for id in $members; do
         case $(state_of "$id") in
             dead) dead="$dead $id" ;;
             paused) paused="$paused $id" ;;
@@ -374,20 +428,24 @@ record() {
     printf '%s\n' "$PWD" >"$CLUSTER_DIR/command_dir"
     printf '%s\n' "$PATH" >"$CLUSTER_DIR/command_path"
     # The size comes last, and at once: without it there is no cluster.
-    printf '%s\n' "$1" >"$CLUSTER_DIR/size.new"
-    mv -f "$CLUSTER_DIR/size.new" "$CLUSTER_DIR/size"
+    save size "$1"
 }
 
-# Starts the process of node $1; readiness is waited for elsewhere.
+# Starts the process of node $1, with the other words in the place of --peers; readiness is waited for elsewhere.
 launch() {
     local id=$1 dir i fd peers='' flags command_dir command_path
     dir=$(node_dir "$id")
-    { mkdir -p "$dir" && : >>"$dir/log" && : >"$dir/pid" && printf '%s\n' "$BIN" >"$CLUSTER_DIR/program"; } ||
-        die 1 "$dir cannot be written; node $id was not started"
-    for i in $(ids); do peers=$peers${peers:+,}$i=127.0.0.1:$(port_of "$i"); done
     flags=${NODE_FLAGS-$(saved flags)}
-    set -- node --id "$id" --listen "127.0.0.1:$(port_of "$id")" --peers "$peers" --data "$dir/data"
-    if [ -n "${TLS:-}" ] && [ ! -d "$CLUSTER_DIR/tls" ]; then
+    { mkdir -p "$dir" && : >>"$dir/log" && : >"$dir/pid" && printf '%s\n' "$flags" >"$dir/flags"; } ||
+        die 1 "$dir cannot be written; node $id was not started"
+    has_line "$(saved program)" "$BIN" || printf '%s\n' "$BIN" >>"$CLUSTER_DIR/program"
+    for i in $(ids) $(is_member "$id" || echo "$id"); do peers=$peers${peers:+,}$i=127.0.0.1:$(port_of "$i"); done
+    shift
+    # Once members have changed, an empty directory must found nothing.
+    if [ $# -eq 0 ] && has_changed; then set -- --join "$(addrs)"; fi
+    [ $# -gt 0 ] || set -- --peers "$peers"
+    set -- node --id "$id" --listen "127.0.0.1:$(port_of "$id")" "$@" --data "$dir/data"
+    if { [ -n "${TLS:-}" ] || [ -d "$CLUSTER_DIR/tls" ]; } && [ ! -d "$CLUSTER_DIR/tls/node-$id" ]; then
         XDG_CONFIG_HOME=$CLUSTER_DIR/tls/own "$BIN" cert init --all --peers "$peers" "$CLUSTER_DIR/tls" 2>/dev/null ||
             die 1 "no certificates could be made in $CLUSTER_DIR/tls"
     fi
@@ -476,6 +534,10 @@ need_alive() {
         ! is_there "$id" || continue
         say "cluster.sh: node $id has ended. The last lines of $(node_dir "$id")/log:"
         tail -n 12 "$(node_dir "$id")/log" 2>/dev/null | sed 's/^/    /' >&2 || true
+        case $(tail -n 1 "$(node_dir "$id")/log" 2>/dev/null) in
+            *'was removed'*) say "cluster.sh: if it was removed without this script, have the script forget it: $ME remove $id" ;;
+            *'an older raftq'*) say "cluster.sh: bring the others to this program first: $ME upgrade" ;;
+        esac
         die 1 "the other nodes are left as they are; end them: $ME stop"
     done
 }
@@ -486,10 +548,57 @@ cluster_is_ready() {
 
 node_is_ready() { ask --addrs "127.0.0.1:$(port_of "$1")" --timeout 2s cluster ready; }
 
+node_votes() { ask --timeout 2s cluster status | grep -E "^ *$1 +[^ ]+ +(follower|leader) "; }
+
+# Says what to do about nodes of the list $1 that have no data while others have.
+tell_lost() {
+    local id
+    set -- "$1" "$CLUSTER_DIR"/node*/data/identity
+    [ -f "$2" ] || return 0
+    for id in $1; do
+        [ -f "$(node_dir "$id")/data/identity" ] || say "cluster.sh: node $id has no data. If that is lost: $ME replace $id"
+    done
+}
+
+# Keeps NODE_FLAGS for later starts, and names the nodes that run with others.
+keep_flags() {
+    local id others=''
+    [ -n "${NODE_FLAGS+set}" ] || return 0
+    for id in $(ids); do
+        [ -f "$(node_dir "$id")/flags" ] || save "node$id/flags" "$(saved flags)"
+        [ "$(saved "node$id/flags")" = "$NODE_FLAGS" ] || others="$others $id"
+    done
+    save flags "$NODE_FLAGS"
+    [ -z "$others" ] || say "cluster.sh: NODE_FLAGS hold from a node's next start on, and these run without them:$others." \
+        "To restart them one by one: $ME upgrade"
+}
+
+tell_flags_once() {
+    [ "${NODE_FLAGS-$(saved flags)}" = "$(saved flags)" ] ||
+        say "cluster.sh: NODE_FLAGS hold for this start of node $1 only. For all nodes, and for good:" \
+            "NODE_FLAGS=${NODE_FLAGS@Q} $ME upgrade"
+}
+
+# Waits up to $2 seconds until the cluster can do without node $1.
+need_spared() {
+    ask --timeout "$2s" cluster may-stop "$1" --wait >/dev/null ||
+        die $? "the cluster cannot do without node $1 now, so that is left as it is. See: $ME status"
+}
+
+# Ends node $1 if it runs, launches it, gives up the lock, and waits until the node is ready.
+relaunch() {
+    ! runs "$1" || end_nodes "$1"
+    need_port "$1" "$(port_of "$1")" "$(size)"
+    launch "$@"
+    wait_launched "$1"
+    unlock
+    wait_ready "$1" "node $1 is not ready" node_is_ready "$1"
+}
+
 # --- verbs ---------------------------------------------------------------------------------------
 
 start() {
-    local count=$1 id dead=''
+    local count=$1 id first dead=''
     is_number "$count" && [ "$count" -le "$NODES_MAX" ] || die 2 "$count nodes: a number from 1 to $NODES_MAX"
     # Looked at twice: before the build, which can take minutes, and when nobody else can change it.
     look "$count"
@@ -497,19 +606,25 @@ start() {
     lock_new
     look "$count"
     has_cluster || record "$count"
+    tell_lost "$dead"
     for id in $dead; do launch "$id"; done
     for id in $dead; do wait_launched "$id"; done
     unlock # so that what is waited for can be stopped
     wait_ready "$(ids)" "the cluster is not ready" cluster_is_ready
     # Flags that work replace those of the start before; without any, those hold.
-    if [ -n "${NODE_FLAGS+set}" ]; then printf '%s\n' "$NODE_FLAGS" >"$CLUSTER_DIR/flags"; fi
-    if [ -n "$dead" ]; then say "started:$dead"; else say "all $count nodes were running already"; fi
+    keep_flags
+    if [ -n "$dead" ]; then
+        say "started:$dead"
+    else
+        say "all $count nodes were running already; to build the program anew and run that: $ME upgrade"
+    fi
+    read -r first _ <<<"$(ids)"
     say "node $(ask cluster leader 2>/dev/null || printf '?') leads; state and logs in $CLUSTER_DIR"
     say "  export RAFTQ_ADDRS=$(addrs)"
-    say "  http://127.0.0.1:$(port_of 1)/ in a browser shows its jobs"
+    say "  http://127.0.0.1:$(port_of "$first")/ in a browser shows its jobs"
     say "  $(shown "$BIN") submit --wait -- echo hello"
     say "  $(shown "$BIN") cluster status"
-    say "  printf 'status\\nnodes\\njobs\\n' | nc 127.0.0.1 $(port_of 1)"
+    say "  printf 'status\\nnodes\\njobs\\n' | nc 127.0.0.1 $(port_of "$first")"
 }
 
 status() {
@@ -554,13 +669,100 @@ restart() {
     need_node "$@"
     need_bin
     lock_cluster
+    tell_lost "$1"
+    relaunch "$1"
+    tell_flags_once "$1"
+    say "node $1 is ready"
+}
+
+add() {
+    local id
+    need_cluster
+    need_bin
+    lock_cluster
+    [ "$(size)" -lt "$NODES_MAX" ] || die 2 "a cluster has $NODES_MAX nodes at most; make room: $ME remove ID"
+    ask cluster leader >/dev/null || die 4 "only a leader can add a node; start those that are down: $ME $(size)"
+    # An id whose port is taken is left out. A node that runs there is of an add that was cut short, and that goes on.
+    id=$(($(id_max) + 1))
+    while port_is_taken "$(port_of "$id")" && ! runs "$id"; do id=$((id + 1)); done
+    runs "$id" || launch "$id" --join "$(addrs)"
+    wait_launched "$id"
+    wait_ready "$id" "node $id has not joined" ask --addrs "127.0.0.1:$(port_of "$id")" --timeout 2s cluster leader
+    save_members "$(ids) $id"
+    unlock
+    say "node $id has joined; it votes once it has kept up with the others for 10 s"
+    wait_ready "$id" "node $id does not vote yet" node_votes "$id"
+    tell_flags_once "$id"
+    say "node $id votes; the nodes are: $(ids)"
+    printf '%s\n' "$id"
+}
+
+remove() {
+    need_cluster
+    # Of a former member the cluster says that it is gone already.
+    { is_number "${1:-}" && [ -d "$(node_dir "$1")" ]; } || need_node "$@"
+    need_bin
+    lock_cluster
+    ask cluster remove "$1"
+    [ "$1" -le "$(id_max)" ] || save_members "$(ids) $1" # of an add that was cut short: its id is used up too
+    save_members "$(without "$1" "$(ids)")"
+    signal "$1" CONT
+    wait_gone "$1" "$STOP_SECONDS" || end_nodes "$1"
+    say "the nodes are: $(ids). What node $1 has left is in $(node_dir "$1")"
+}
+
+replace() {
+    local data aside
+    need_node "$@"
+    need_bin
+    lock_cluster
+    [ "$(size)" -ge "$SPARING_MIN" ] ||
+        die 1 "in a cluster of $(size) the others are no majority without node $1, and cannot fill a new directory." \
+            "If its data is lost, see: $ME raftq recover --help"
+    need_spared "$1" "$ELECTION_SECONDS"
     ! runs "$1" || end_nodes "$1"
     need_port "$1" "$(port_of "$1")" "$(size)"
-    launch "$1"
-    wait_launched "$1"
+    data=$(node_dir "$1")/data
+    if [ -e "$data" ]; then
+        aside=$(mktemp -d "$data.old.XXXX") && mv -T "$data" "$aside" || die 1 "$data cannot be set aside"
+        say "the old directory is $aside now. Delete it once node $1 is replaced; if that is refused, move it back"
+    fi
+    relaunch "$1" --join "$(addrs)" --replace
+    tell_flags_once "$1"
+    say "node $1 is replaced, and votes again"
+}
+
+upgrade() {
+    local id left leader dead=''
+    need_cluster
+    look "$(size)"
+    build
+    "$BIN" --version >/dev/null || die 1 "$BIN does not run; no node was stopped"
+    lock_cluster
+    look "$(size)"
+    tell_lost "$dead"
+    # Those that are down come first: the others may not stop without them.
+    left=$(ids)
+    for id in $dead; do
+        launch "$id"
+        wait_launched "$id"
+        left=$(without "$id" "$left")
+    done
     unlock
-    wait_ready "$1" "node $1 is not ready" node_is_ready "$1"
-    say "node $1 is ready"
+    wait_ready "$(ids)" "the cluster is not ready" cluster_is_ready
+    [ -z "$dead" ] || say "started:$dead"
+    [ "$(size)" -ge "$SPARING_MIN" ] || say "a cluster of $(size) takes no jobs while a node restarts, and loses none"
+    while [ -n "$left" ]; do
+        lock_cluster
+        leader=$(ask cluster leader) || die 4 "not restarted yet: $left. Once there is a leader: $ME upgrade"
+        read -r id _ <<<"$(without "$leader" "$left") $leader"
+        [ "$(size)" -lt "$SPARING_MIN" ] || need_spared "$id" "$READY_SECONDS"
+        say "restarting node $id"
+        relaunch "$id"
+        left=$(without "$id" "$left")
+    done
+    keep_flags
+    say "all $(size) nodes run $(shown "$BIN")"
 }
 
 logs() {
@@ -601,8 +803,8 @@ is_number "$STOP_SECONDS" || die 2 "STOP_SECONDS=$STOP_SECONDS is no number of s
 is_number "$LOCK_SECONDS" || die 2 "LOCK_SECONDS=$LOCK_SECONDS is no number of seconds"
 verb=${1-help}
 case $verb in
-    status | stop | leader | addrs | clean | [0-9]*) at_most 0 "$@" ;;
-    start | kill | pause | resume | restart) at_most 1 "$@" ;;
+    status | stop | leader | addrs | clean | add | upgrade | [0-9]*) at_most 0 "$@" ;;
+    start | kill | pause | resume | restart | remove | replace) at_most 1 "$@" ;;
     logs) at_most 2 "$@" ;;
 esac
 [ $# -eq 0 ] || shift
@@ -615,6 +817,10 @@ case $verb in
     pause) lock_node "$@"; signal "$1" STOP; say "paused node $1; wake it up: $ME resume $1" ;;
     resume) lock_node "$@"; signal "$1" CONT; say "resumed node $1" ;;
     restart) restart "$@" ;;
+    add) add ;;
+    remove) remove "$@" ;;
+    replace) replace "$@" ;;
+    upgrade) upgrade ;;
     logs) logs "$@" ;;
     leader)
         has_cluster || die 4 "there is no cluster in $CLUSTER_DIR; start one: $ME 5"

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 
 /// A node that sleeps until it is told to end, and a command line that says what is expected.
 /// `STUBBORN` in its flags makes a node that ignores SIGTERM; `DIES` one that ends at once.
+/// `NEEDED` names a node that may not stop.
 /// It waits at a FIFO that nobody writes to: a child of its own would be taken for a node.
 const STAND_IN: &str = r#"#!/bin/bash
 case "$*" in
@@ -23,6 +24,7 @@ case "$*" in
 esac
 case "$*" in
     node*) exec 8<>"$0.fifo"; while :; do read -r -t 0.05 _ <&8 || true; done ;;
+    *'cluster may-stop '"${NEEDED:-none}"*) exit 5 ;;
     *'cluster leader'*) echo 2 ;;
     *'cluster ready'*)
         case ${NODE_FLAGS:-} in *DIES*) exit 5 ;; esac
@@ -52,7 +54,7 @@ impl Place {
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
         let fifo = dir.join("stand in.fifo");
         assert!(Command::new("mkfifo").arg(fifo).status().unwrap().success());
-        Self { dir, port: three_free_ports() }
+        Self { dir, port: four_free_ports() }
     }
 
     fn state(&self) -> PathBuf {
@@ -143,17 +145,17 @@ fn lives(pid: &str) -> bool {
 /// between the look and the use.
 const PORTS: Range<u16> = 10_000..30_000;
 
-/// Finds three ports in a row that nobody listens on, and that no other test of this process has found.
-fn three_free_ports() -> u16 {
+/// Finds four ports in a row that nobody listens on, and that no other test of this process has found.
+fn four_free_ports() -> u16 {
     static NEXT: LazyLock<AtomicU16> =
         LazyLock::new(|| AtomicU16::new(fastrand::u16(PORTS.start..PORTS.end - 3000)));
     for _ in 0..500 {
-        let first = NEXT.fetch_add(3, Ordering::Relaxed);
-        if (first..first + 3).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+        let first = NEXT.fetch_add(4, Ordering::Relaxed);
+        if (first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
             return first;
         }
     }
-    panic!("no three free ports in a row")
+    panic!("no four free ports in a row")
 }
 
 #[test]
@@ -318,7 +320,7 @@ fn busy_port_is_named_and_nothing_is_written() {
     assert!(text.contains(&format!("port {} (node 2) is taken", place.port + 1)), "{text}");
     assert!(text.contains("BASE_PORT="), "{text}");
     assert!(!place.state().exists(), "the advice would lead nowhere");
-    let other = place.command(&["3"]).env("BASE_PORT", three_free_ports().to_string()).output();
+    let other = place.command(&["3"]).env("BASE_PORT", four_free_ports().to_string()).output();
     let other = other.unwrap();
     assert!(other.status.success(), "{}", said(&other));
     drop(held);
@@ -460,6 +462,8 @@ fn cluster_keeps_its_size_and_its_ports() {
     let (code, text) = place.refused(&["5"]);
     assert_eq!(code, Some(2));
     assert!(text.contains("has 3 nodes") && text.contains("clean"), "{text}");
+    assert_eq!(text.matches("cluster.sh add").count(), 2, "{text}");
+    assert!(place.refused(&["2"]).1.contains("cluster.sh remove 3"));
     let moved = place.command(&["3"]).env("BASE_PORT", "9").output().unwrap();
     assert_eq!(moved.status.code(), Some(2));
     assert!(said(&moved).contains("CLUSTER_DIR"), "{}", said(&moved));
@@ -508,4 +512,67 @@ fn node_restarted_from_elsewhere_has_the_first_directory_and_path_for_commands()
         |variable: String| environ.split(|byte| *byte == 0).any(|it| it == variable.as_bytes());
     assert!(has(format!("RAFTQ_COMMAND_DIR={}", place.dir.canonicalize().unwrap().display())));
     assert!(has(format!("RAFTQ_COMMAND_PATH={path}")));
+}
+
+#[test]
+fn upgrade_builds_first_asks_before_each_stop_and_takes_the_leader_last() {
+    let place = Place::new();
+    place.ok(&["3"]);
+    let pids = [1, 2, 3].map(|id| place.pid(id));
+    symlink("/bin/false", place.dir.join("cargo")).unwrap();
+    let path = format!("{}:{}", place.dir.display(), std::env::var("PATH").unwrap());
+    let text =
+        said(&place.command(&["upgrade"]).env_remove("RAFTQ").env("PATH", path).output().unwrap());
+    assert!(text.contains("building the program") && text.contains("the build failed"), "{text}");
+    assert!(pids.iter().all(|pid| lives(pid)));
+
+    let needed = place.command(&["upgrade"]).env("NEEDED", "3").output().unwrap();
+    assert_eq!(needed.status.code(), Some(5), "{}", said(&needed));
+    assert_eq!(pids.map(|pid| lives(&pid)), [false, true, true]);
+
+    let text = said(&place.command(&["3"]).env("NODE_FLAGS", "--slots 7").output().unwrap());
+    assert!(text.contains("run without them: 1 2 3") && text.contains("upgrade"), "{text}");
+    for (old, new) in [("stand in", "newer"), ("stand in.fifo", "newer.fifo")] {
+        symlink(old, place.dir.join(new)).unwrap();
+    }
+    let text = said(&place.command(&["upgrade"]).env("RAFTQ", "newer").output().unwrap());
+    let order: Vec<_> =
+        text.lines().filter_map(|line| line.strip_prefix("restarting node ")).collect();
+    assert_eq!(order, ["1", "3", "2"], "{text}");
+    assert_eq!(place.nodes().len(), 3);
+    for pid in place.nodes() {
+        let words = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+        assert!(words.contains("/newer\0") && words.contains("--slots\x007\0"), "{words:?}");
+    }
+}
+
+#[test]
+fn real_nodes_are_replaced_added_and_removed_and_start_again_with_a_gap() {
+    let place = Place::new();
+    let real = |args: &[&str]| {
+        let output =
+            place.command(args).env("RAFTQ", env!("CARGO_BIN_EXE_raftq")).output().unwrap();
+        assert!(output.status.success(), "{args:?}: {}", said(&output));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    };
+    real(&["3"]);
+    let job = real(&["raftq", "submit", "--queue", "kept", "--payload", "x"]);
+    real(&["kill", "3"]);
+    fs::remove_dir_all(place.state().join("node3")).unwrap();
+    real(&["replace", "3"]);
+    assert_eq!(real(&["add"]), "4");
+    real(&["remove", "1"]);
+    real(&["remove", "1"]);
+    assert_eq!(place.nodes().len(), 3);
+    assert!(place.refused(&["restart", "1"]).1.contains("these numbers: 2 3 4"));
+    real(&["stop"]);
+    assert!(place.nodes().is_empty(), "somebody is still there");
+    real(&["3"]);
+    assert_eq!(
+        real(&["addrs"]),
+        [1, 2, 3].map(|at| format!("127.0.0.1:{}", place.port + at)).join(",")
+    );
+    // The two new directories are the majority.
+    real(&["kill", "2"]);
+    assert!(real(&["raftq", "get", &job]).contains("kept"));
 }
