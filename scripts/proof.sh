@@ -13,7 +13,7 @@ target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
 export CARGO_TARGET_DIR=$target
 
-rows=(simulation planted histories model kill9 kill-full commands cuts-ext4 cuts-xfs damage sync-errors fuzz nemesis hostile overload upgrade)
+rows=(simulation planted histories model kill9 kill-full commands cuts-ext4 cuts-xfs damage sync-errors fuzz nemesis members hostile overload upgrade)
 size=short chosen=()
 for word in "$@"; do
     case $word in
@@ -74,6 +74,8 @@ short_nemesis() {
 long_nemesis() {
     for nodes in 3 5 7; do scripts/nemesis.sh --minutes 10 --nodes "$nodes" --out "$logs/nemesis-$nodes" || return; done
 }
+short_members() { scripts/members.sh --minutes 1 --out "$logs/members"; }
+long_members() { scripts/members.sh --minutes 60 --out "$logs/members"; }
 short_hostile() { cargo test --locked --test hostile_node -- --include-ignored --nocapture; }
 long_hostile() { scripts/hostile.sh; }
 short_overload() { scripts/overload.sh 20; }

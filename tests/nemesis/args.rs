@@ -11,6 +11,7 @@ pub const STATE: &str = "NEMESIS_STATE";
 const HELP: &str = "\
 usage: scripts/nemesis.sh [--minutes M] [--nodes N] [--seed S] [--out DIR] [--net netns|proxy|auto]
        scripts/kill9.sh CYCLES [--nodes N] [--seed S] [--out DIR]
+       scripts/members.sh [--minutes M] [--nodes 3|5] [--seed S] [--out DIR]
 
 Runs a real cluster under faults while clients record what they were told, then checks it all and writes
 DIR/report.md, DIR/timeline.svg and DIR/history.jsonl. Exit code 1 if anything broke a promise.
@@ -25,6 +26,8 @@ DIR/report.md, DIR/timeline.svg and DIR/history.jsonl. Exit code 1 if anything b
   --rate R      operations a second, all clients together (default 120)
   --program P   the raftq to run
   --plant BUG   break the nodes in this way, to see the checks go red (needs debug assertions)
+  --members     no schedule: nodes are added, removed, replaced, moved and killed, each at least once however
+                few the minutes; the report is what it prints (default DIR: target/members)
   --kill9 N     no schedule: until N kills -9 under load have been survived in all";
 
 /// How the nodes reach each other.
@@ -59,6 +62,8 @@ pub struct Args {
     pub plant: Option<String>,
     /// Kills in all, of a run of kills alone.
     pub kill9: Option<u64>,
+    /// It is a run in which members change.
+    pub members: bool,
 }
 
 impl Args {
@@ -77,10 +82,15 @@ impl Args {
             program: PathBuf::from("target/release/raftq"),
             plant: None,
             kill9: None,
+            members: false,
         };
         while let Some(word) = words.next() {
             if matches!(word.as_str(), "-h" | "--help" | "help") {
                 return Err(HELP.into());
+            }
+            if word == "--members" {
+                args.members = true;
+                continue;
             }
             let value = words.next().ok_or_else(|| format!("{word} needs a value\n\n{HELP}"))?;
             match word.as_str() {
@@ -110,6 +120,9 @@ impl Args {
         if !matches!(self.nodes, 3 | 5 | 7) {
             return Err(format!("--nodes is 3, 5 or 7, not {}", self.nodes));
         }
+        if self.members && (self.nodes == 7 || self.net != Wanted::Auto || self.kill9.is_some()) {
+            return Err("members change in a cluster of 3 or 5, without --net and --kill9".into());
+        }
         if !(0.2..=10_000.0).contains(&self.minutes) {
             return Err(format!("--minutes is 0.2 to 10000, not {}", self.minutes));
         }
@@ -130,6 +143,7 @@ impl Args {
             let target = std::env::var_os(STATE).map_or_else(|| "target".into(), PathBuf::from);
             self.out = match self.kill9 {
                 Some(_) => target.join("kill9"),
+                None if self.members => target.join("members"),
                 None => target.join("nemesis").join(self.seed.to_string()),
             };
         }
@@ -149,6 +163,10 @@ impl Args {
             Some(kills) => {
                 format!("scripts/kill9.sh {kills} --nodes {} --seed {}", self.nodes, self.seed)
             }
+            None if self.members => format!(
+                "scripts/members.sh --minutes {} --nodes {} --seed {}",
+                self.minutes, self.nodes, self.seed
+            ),
             None => format!(
                 "scripts/nemesis.sh --minutes {} --nodes {} --seed {} --net {net}",
                 self.minutes, self.nodes, self.seed

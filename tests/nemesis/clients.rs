@@ -16,6 +16,7 @@ use raftq::sim::job_model::{Cancelled, Op, Submitted};
 use raftq::types::JobId;
 use raftq::wire::message::{Code, Reply, Request};
 
+use crate::finish::HEALING_MAX;
 use crate::record::{Class, Record, content_of, seen};
 
 /// The queue of all payload jobs.
@@ -129,7 +130,8 @@ impl Caller {
     }
 
     /// Makes one operation after the other, one each `pause` on average, until the load is over.
-    pub async fn run(mut self, pause: Duration) {
+    /// Returns why it reaches no node then, if it has lost the cluster.
+    pub async fn run(mut self, pause: Duration) -> Option<String> {
         while !self.load.is_over() {
             let began = Instant::now();
             match (self.again.take(), self.rng.u32(0..100)) {
@@ -155,7 +157,9 @@ impl Caller {
             let pause = pause.mul_f64(0.5 + self.rng.f64());
             task::sleep(pause.saturating_sub(began.elapsed())).await;
         }
+        let lost = self.client.call(Request::Ping, CallOptions::timeout(HEALING_MAX)).await.err();
         self.client.close().await;
+        lost.map(|error| format!("client {}: {error}", self.number))
     }
 
     async fn submit(&mut self, id: JobId, body: Body) {

@@ -33,13 +33,19 @@ const FLAGS: [&str; 14] = [
 /// A nemesis with this in its environment is a node with that bug.
 pub const PLANTED: &str = "NEMESIS_PLANTED";
 
-/// How long a node may take to end after SIGTERM.
+/// How long a node may take to end after SIGTERM, or after it has left the cluster.
 const ENDING_MAX: Duration = Duration::from_secs(20);
+
+/// The exit code of a node that was removed or replaced.
+const RETIRED: i32 = 10;
 
 /// One node: its process, if it should run.
 #[derive(Debug, Default)]
 struct Node {
     child: Option<Child>,
+    /// Its flags in the place of `--peers`.
+    place: Option<Vec<String>>,
+    is_removed: bool,
 }
 
 /// A cluster of processes.
@@ -66,8 +72,8 @@ impl Cluster {
             dir: dir.to_owned(),
             program: args.program.clone(),
             plant: args.plant.clone(),
-            // Kills need no clocks.
-            faketime: faketime().filter(|_| args.kill9.is_none()),
+            // Kills and changes of members need no clocks.
+            faketime: faketime().filter(|_| args.kill9.is_none() && !args.members),
         }
     }
 
@@ -77,7 +83,33 @@ impl Cluster {
 
     /// Returns the numbers of all nodes.
     pub fn ids(&self) -> Vec<usize> {
+        (1..)
+            .zip(self.nodes().iter())
+            .filter(|(_, node)| !node.is_removed)
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Returns the numbers of the removed ones too.
+    pub fn ids_ever(&self) -> Vec<usize> {
         (1..=self.nodes().len()).collect()
+    }
+
+    /// Returns the number of one more node; it is not started.
+    pub fn add(&self) -> usize {
+        let mut nodes = self.nodes();
+        nodes.push(Node::default());
+        nodes.len()
+    }
+
+    /// Gives a node these flags in the place of `--peers`, from its next start on.
+    pub fn set_place(&self, id: usize, flags: &[&str]) {
+        self.nodes()[id - 1].place = Some(flags.iter().map(ToString::to_string).collect());
+    }
+
+    /// Returns a node's data directory.
+    pub fn data(&self, id: usize) -> PathBuf {
+        self.dir.join(format!("node{id}"))
     }
 
     /// Returns the addresses of all nodes.
@@ -106,9 +138,7 @@ impl Cluster {
             .map_err(|error| format!("{}: {error}", file.display()))
     }
 
-    fn command(&self, id: usize) -> Command {
-        let peers: Vec<String> =
-            self.ids().iter().map(|id| format!("{id}={}", self.net.addr(*id))).collect();
+    fn command(&self, id: usize, data: &Path, listen: &str) -> Command {
         let mut words = self.net.prefix(id);
         if let Some(library) = &self.faketime {
             words.push("env".into());
@@ -125,8 +155,8 @@ impl Cluster {
         command
             .args(words)
             .args(["node", "--insecure", "--id", &id.to_string()])
-            .args(["--listen", &self.net.listen(id), "--peers", &peers.join(","), "--data"])
-            .arg(self.dir.join(format!("node{id}")))
+            .args(["--listen", listen, "--data"])
+            .arg(data)
             .args(FLAGS)
             .env("RUST_LOG", "info")
             .envs(plant)
@@ -140,15 +170,49 @@ impl Cluster {
     /// # Errors
     /// What the system said.
     pub fn start(&self, id: usize) -> Result<(), String> {
-        let said = |error: std::io::Error| format!("node {id} does not start: {error}");
-        let mut command = self.command(id);
-        let log =
-            File::options().create(true).append(true).open(self.log_file(id)).map_err(said)?;
-        let child = command.stderr(log).spawn().map_err(said)?;
-        // For the script, which ends what a killed nemesis leaves behind.
-        fs::write(self.dir.join(format!("node{id}.pid")), child.id().to_string()).map_err(said)?;
+        let peers: Vec<String> =
+            self.ids().iter().map(|id| format!("{id}={}", self.net.addr(*id))).collect();
+        let place = self.nodes()[id - 1].place.clone();
+        let place = place.unwrap_or_else(|| vec!["--peers".into(), peers.join(",")]);
+        let child = self.spawn(id, &self.data(id), &self.net.listen(id), &place)?;
         self.nodes()[id - 1].child = Some(child);
         Ok(())
+    }
+
+    fn spawn(
+        &self,
+        id: usize,
+        data: &Path,
+        listen: &str,
+        place: &[String],
+    ) -> Result<Child, String> {
+        let said = |error: std::io::Error| format!("node {id} does not start: {error}");
+        let log =
+            File::options().create(true).append(true).open(self.log_file(id)).map_err(said)?;
+        let child = self.command(id, data, listen).args(place).stderr(log).spawn().map_err(said)?;
+        // For the script, which ends what a killed nemesis leaves behind.
+        fs::write(data.with_added_extension("pid"), child.id().to_string()).map_err(said)?;
+        Ok(child)
+    }
+
+    /// Waits for the end of a node that was removed, and tries its directory once more.
+    ///
+    /// # Errors
+    /// It does not end as one that has left for good.
+    pub fn see_off(&self, id: usize) -> Result<(), String> {
+        let removed = Node { is_removed: true, ..Node::default() };
+        let node = std::mem::replace(&mut self.nodes()[id - 1], removed);
+        node.child.map_or(Ok(()), |child| ends(id, child, RETIRED, "its removal"))?;
+        self.bring_back(id, &self.data(id), &self.net.listen(id))
+    }
+
+    /// Starts a directory that has left the cluster, waits for its end, and deletes it.
+    ///
+    /// # Errors
+    /// It does not end as one that has left for good.
+    pub fn bring_back(&self, id: usize, data: &Path, listen: &str) -> Result<(), String> {
+        ends(id, self.spawn(id, data, listen, &[])?, RETIRED, "a start on its old directory")?;
+        fs::remove_dir_all(data).map_err(|error| format!("{}: {error}", data.display()))
     }
 
     /// Sends a signal to a node that runs.
@@ -184,27 +248,12 @@ impl Cluster {
 
     /// Asks a node to end and waits for it. Returns what is wrong with how it did.
     pub fn stop(&self, id: usize) -> Option<String> {
-        let mut child = self.nodes()[id - 1].child.take()?;
+        let child = self.nodes()[id - 1].child.take()?;
         let pid = Pid::from_raw(i32::try_from(child.id()).ok()?)?;
         if let Err(error) = kill_process(pid, Signal::TERM) {
             return Some(format!("no signal reaches node {id}: {error}"));
         }
-        let end = Instant::now() + ENDING_MAX;
-        loop {
-            match child.try_wait() {
-                Ok(Some(status)) if status.success() => return None,
-                Ok(Some(status)) => {
-                    return Some(format!("node {id} ended with {status} after SIGTERM"));
-                }
-                Ok(None) if Instant::now() < end => {
-                    std::thread::park_timeout(Duration::from_millis(20));
-                }
-                Ok(None) | Err(_) => {
-                    let _dead = (child.kill().is_ok(), child.wait().is_ok());
-                    return Some(format!("node {id} did not end within {ENDING_MAX:?} of SIGTERM"));
-                }
-            }
-        }
+        ends(id, child, 0, "SIGTERM").err()
     }
 
     /// Tells whether a node should run and does.
@@ -232,6 +281,24 @@ impl Drop for Cluster {
         self.kill(&self.ids());
         if self.faketime.is_some() {
             sweep();
+        }
+    }
+}
+
+/// Waits until a process ends with this exit code; kills one that takes too long.
+fn ends(id: usize, mut child: Child, code: i32, cause: &str) -> Result<(), String> {
+    let end = Instant::now() + ENDING_MAX;
+    loop {
+        match child.try_wait() {
+            Ok(Some(status)) if status.code() == Some(code) => return Ok(()),
+            Ok(Some(status)) => return Err(format!("node {id} ended with {status} after {cause}")),
+            Ok(None) if Instant::now() < end => {
+                std::thread::park_timeout(Duration::from_millis(20))
+            }
+            Ok(None) | Err(_) => {
+                let _dead = (child.kill().is_ok(), child.wait().is_ok());
+                return Err(format!("node {id} did not end within {ENDING_MAX:?} of {cause}"));
+            }
         }
     }
 }

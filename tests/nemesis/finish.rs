@@ -10,7 +10,8 @@ use raftq::client::error::Error;
 use raftq::client::job::{Job, new_id};
 use raftq::jobs::job::{JobView, Status};
 use raftq::sim::job_model::Op;
-use raftq::types::{Index, JobId};
+use raftq::types::{Index, JobId, NodeId};
+use raftq::wire::members::MemberChange;
 use raftq::wire::message::{ClusterStatus, Filter, Reply, Request};
 
 use crate::cluster::Cluster;
@@ -35,7 +36,7 @@ pub type Shown = BTreeMap<JobId, (Status, u64)>;
 /// A client that looks at the end.
 pub struct Looker {
     client: Client,
-    nodes: usize,
+    cluster: Arc<Cluster>,
     /// Jobs of its own, submitted to bring the log further.
     fillers: Mutex<BTreeSet<JobId>>,
 }
@@ -45,15 +46,27 @@ impl Looker {
     ///
     /// # Errors
     /// Never, with addresses of nodes.
-    pub fn new(cluster: &Cluster) -> Result<Self, Error> {
-        let addrs = cluster.addrs();
-        let nodes = addrs.len();
-        let builder = Client::builder().seeds(addrs).name("nemesis-looker");
+    pub fn new(cluster: &Arc<Cluster>) -> Result<Self, Error> {
+        let builder = Client::builder().seeds(cluster.addrs()).name("nemesis-looker");
         let client = builder.request_timeout(REQUEST_MAX).build()?;
-        Ok(Self { client, nodes, fillers: Mutex::default() })
+        Ok(Self { client, cluster: Arc::clone(cluster), fillers: Mutex::default() })
     }
 
-    async fn status(&self) -> Option<ClusterStatus> {
+    /// Begins to remove a node.
+    pub fn remove(&self, id: usize) -> task::JoinHandle<Result<Reply, Error>> {
+        let client = self.client.clone();
+        let request = Request::ChangeMembers(MemberChange::Remove(NodeId(id as u64)));
+        task::spawn(async move { client.call(request, CallOptions::timeout(HEALING_MAX)).await })
+    }
+
+    /// Tells whether a node answers at this address.
+    pub async fn answers(&self, addr: &str) -> bool {
+        let options = CallOptions::timeout(Duration::from_millis(300)).node(addr);
+        self.client.call(Request::Ping, options).await.is_ok()
+    }
+
+    /// Returns the cluster as its leader sees it, if there is one.
+    pub async fn status(&self) -> Option<ClusterStatus> {
         let request = Request::GetClusterStatus { local: false };
         let options = CallOptions::timeout(Duration::from_secs(1));
         let Ok(Reply::ClusterStatus(status)) = self.client.call(request, options).await else {
@@ -69,7 +82,7 @@ impl Looker {
             let status = self.status().await;
             let alive =
                 |status: &ClusterStatus| status.nodes.iter().filter(|node| node.is_alive).count();
-            if status.is_some_and(|status| alive(&status) == self.nodes) {
+            if status.is_some_and(|status| alive(&status) == self.cluster.ids().len()) {
                 return Some(began.elapsed());
             }
             task::sleep(PAUSE).await;
@@ -134,7 +147,7 @@ impl Looker {
         };
         let count =
             status.nodes.iter().filter(|node| same((node.digest_index, &node.digest))).count();
-        (count == self.nodes).then_some(first.digest_index)
+        (count == self.cluster.ids().len()).then_some(first.digest_index)
     }
 
     /// Asks every node for every job, and takes down what it shows.

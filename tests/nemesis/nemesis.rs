@@ -1,5 +1,5 @@
 //! The nemesis: a real cluster under faults by schedule, clients that write down what they are told, and the
-//! checks of it. `scripts/nemesis.sh` and `scripts/kill9.sh` start it.
+//! checks of it. `scripts/nemesis.sh`, `scripts/members.sh` and `scripts/kill9.sh` start it.
 
 #![expect(
     clippy::disallowed_methods,
@@ -16,6 +16,8 @@ mod cluster;
 mod faults;
 mod finish;
 mod kills;
+mod loopback;
+mod members;
 mod net;
 mod netns;
 mod plan;
@@ -60,6 +62,7 @@ fn main() -> ExitCode {
     };
     let done = match args.kill9 {
         Some(cycles) => kills::run(&args, cycles),
+        None if args.members => members::run(&args),
         None => run::run(&args),
     };
     match done {

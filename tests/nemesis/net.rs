@@ -1,7 +1,9 @@
 //! The network between the nodes: which links carry what, by namespaces or by proxies.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use crate::loopback::Loopback;
 use crate::netns::Netns;
 use crate::proxy::Proxies;
 
@@ -33,6 +35,8 @@ pub enum Net {
     Netns(Netns),
     /// A proxy a node.
     Proxy(Proxies),
+    /// Nothing between the nodes.
+    Loopback(Arc<Loopback>),
 }
 
 impl Net {
@@ -41,6 +45,7 @@ impl Net {
         match self {
             Self::Netns(_) => "netns",
             Self::Proxy(_) => "proxy",
+            Self::Loopback(_) => "loopback",
         }
     }
 
@@ -51,6 +56,7 @@ impl Net {
     pub fn set(&self, links: &Links) -> Result<(), String> {
         match self {
             Self::Netns(netns) => netns.set(links),
+            Self::Loopback(_) => Err("plain loopback has no links to make ill".into()),
             Self::Proxy(proxies) => {
                 proxies.set(links);
                 Ok(())
@@ -65,6 +71,7 @@ impl Net {
     pub fn reset(&self) -> Result<(), String> {
         match self {
             Self::Netns(netns) => netns.reset(),
+            Self::Loopback(_) => Err("plain loopback has no links to tear".into()),
             Self::Proxy(proxies) => {
                 proxies.reset();
                 Ok(())
@@ -77,6 +84,7 @@ impl Net {
         match self {
             Self::Netns(netns) => netns.addr(node),
             Self::Proxy(proxies) => proxies.addr(node),
+            Self::Loopback(loopback) => loopback.addr(node),
         }
     }
 
@@ -85,6 +93,7 @@ impl Net {
         match self {
             Self::Netns(netns) => netns.addr(node),
             Self::Proxy(proxies) => proxies.target(node),
+            Self::Loopback(loopback) => loopback.addr(node),
         }
     }
 
@@ -92,7 +101,7 @@ impl Net {
     pub fn prefix(&self, node: usize) -> Vec<String> {
         match self {
             Self::Netns(netns) => netns.prefix(node),
-            Self::Proxy(_) => Vec::new(),
+            Self::Proxy(_) | Self::Loopback(_) => Vec::new(),
         }
     }
 }

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_std::task::{self, JoinHandle};
-use futures::future::join_all;
+use futures::future::{join_all, select};
 use raftq::types::JobId;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -29,8 +30,11 @@ const CALLERS: u64 = 8;
 /// Readers of one certain node, for each node.
 const STUBBORN_EACH: usize = 2;
 
-/// Their numbers in the history.
-const STUBBORN: std::ops::RangeFrom<u64> = 100..;
+/// Their numbers in the history are above this, and above all others.
+const STUBBORN: u64 = 1_000_000;
+
+/// How often those who attend to an address look whether a node is still there.
+const ATTEND_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a cluster may take to start.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -112,7 +116,8 @@ pub struct Stage {
     pub began: Instant,
     load: Arc<Load>,
     working: Arc<Load>,
-    callers: Vec<JoinHandle<()>>,
+    callers: Vec<JoinHandle<Option<String>>>,
+    readers: Vec<JoinHandle<()>>,
     workers: JoinHandle<Vec<String>>,
     effects: PathBuf,
 }
@@ -138,22 +143,55 @@ impl Stage {
         let shared = || Load::new(Arc::clone(&record), cluster.addrs(), effects.clone());
         let (load, working) = (Arc::new(shared()), Arc::new(shared()));
         let watch = Arc::new(Watch::new(began));
-        for node in cluster.ids() {
-            task::spawn(Arc::clone(&watch).run(node, cluster.net.listen(node)));
-        }
         let pause = Duration::from_secs(CALLERS) / args.rate;
         let callers: Result<Vec<Caller>, _> =
             (1..=CALLERS).map(|number| Caller::new(&load, number, seed)).collect();
         let callers = callers.map_err(|error| error.to_string())?;
-        let mut callers: Vec<JoinHandle<()>> =
-            callers.into_iter().map(|caller| task::spawn(caller.run(pause))).collect();
-        for (addr, number) in
-            cluster.addrs().into_iter().cycle().zip(STUBBORN).take(STUBBORN_EACH * args.nodes)
-        {
-            callers.push(task::spawn(stubborn(Arc::clone(&load), number, addr)));
-        }
+        let callers = callers.into_iter().map(|caller| task::spawn(caller.run(pause))).collect();
         let workers = task::spawn(workers::all(Arc::clone(&working), seed));
-        Ok(Self { cluster, watch, record, looker, began, load, working, callers, workers, effects })
+        let mut stage = Self {
+            cluster,
+            watch,
+            record,
+            looker,
+            began,
+            load,
+            working,
+            callers,
+            readers: Vec::new(),
+            workers,
+            effects,
+        };
+        stage.cluster.ids().into_iter().for_each(|node| stage.attend(node));
+        Ok(stage)
+    }
+
+    /// Watches a node and reads through it, for as long as it has the address that it has now.
+    pub fn attend(&mut self, node: usize) {
+        let (addr, listen) = (self.cluster.net.addr(node), self.cluster.net.listen(node));
+        self.while_at(addr.clone(), Arc::clone(&self.watch).run(node, listen));
+        for _ in 0..STUBBORN_EACH {
+            let number = STUBBORN + self.readers.len() as u64;
+            let reader = stubborn(Arc::clone(&self.load), number, addr.clone());
+            self.readers.push(self.while_at(addr.clone(), reader));
+        }
+    }
+
+    fn while_at(
+        &self,
+        addr: String,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
+        // The nodes end with the cluster, which a task must not keep.
+        let cluster = Arc::downgrade(&self.cluster);
+        let vacated = async move {
+            while cluster.upgrade().is_some_and(|cluster| cluster.addrs().contains(&addr)) {
+                task::sleep(ATTEND_PAUSE).await;
+            }
+        };
+        task::spawn(async move {
+            select(pin!(work), pin!(vacated)).await;
+        })
     }
 
     /// Returns the milliseconds since the load began.
@@ -165,7 +203,13 @@ impl Stage {
     /// checks it all. Every node must run.
     pub fn check(&mut self, findings: &mut Findings) {
         self.load.over.store(true, Ordering::SeqCst);
-        task::block_on(join_all(std::mem::take(&mut self.callers)));
+        task::block_on(join_all(std::mem::take(&mut self.readers)));
+        let astray = task::block_on(join_all(std::mem::take(&mut self.callers)));
+        findings.add(
+            "clients still find the cluster",
+            CALLERS,
+            astray.into_iter().flatten().collect(),
+        );
         let tickets = self.record.tickets();
         let acknowledged: Vec<JobId> =
             tickets.iter().filter(|(_, ticket)| ticket.acknowledged).map(|(id, _)| *id).collect();
@@ -207,7 +251,7 @@ impl Stage {
             let line = log.lines().find(|line| line.contains("panicked at"))?;
             Some(format!("node {node}: {line}"))
         };
-        self.cluster.ids().into_iter().filter_map(panicked).collect()
+        self.cluster.ids_ever().into_iter().filter_map(panicked).collect()
     }
 }
 
