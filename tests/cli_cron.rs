@@ -8,8 +8,12 @@
 
 #[expect(dead_code, reason = "what it knows of jobs is for the tests about them")]
 mod cli_fake;
+#[path = "cli_cron/crontabs.rs"]
+mod crontabs;
+#[path = "cli_cron/times.rs"]
+mod times;
 
-use raftq::jobs::cron::{CronChange, CronView, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
 use raftq::jobs::job::Body;
 use raftq::jobs::options::Options;
 use raftq::types::{CronName, JobId, Millis, QueueName};
@@ -39,6 +43,8 @@ fn view(text: &str) -> CronView {
         skipped: 1,
         options: None,
         body: None,
+        lost: LostSlots::default(),
+        source: None,
     }
 }
 
@@ -58,9 +64,9 @@ fn node() -> FakeNode {
             };
             Some(Reply::Crons { crons, more: false })
         }
-        Request::AddCron(_) => {
+        Request::AddCron(..) => {
             let next_ms = Some(Millis(1_795_773_600_000));
-            Some(Reply::CronAdded(CronAdded { created: true, next_ms }))
+            Some(Reply::CronAdded(CronAdded { created: true, next_ms, replaced: false }))
         }
         Request::ChangeCron { change, .. } => {
             let job = match change {
@@ -91,7 +97,7 @@ fn cron_is_sent_as_it_was_written() {
         body: Body::Command(vec!["./backup".into(), "-x".into()]),
         options: Options::shared(Options { retries: 3, ..Options::default() }),
     };
-    assert_eq!(node.asked().first(), Some(&Request::AddCron(Box::new(cron))));
+    assert_eq!(node.asked().first(), Some(&Request::AddCron(Box::new(cron), Placing::default())));
     let object = json(&node.raftq(&["cron", "add", "p", "@hourly", "--payload", "x", "--json"]));
     let wanted = serde_json::json!({"cron": "p", "created": true, "next_ms": 1_795_773_600_000u64});
     assert_eq!(object, wanted);
@@ -124,6 +130,7 @@ fn crons_are_a_table_and_objects() {
     assert_eq!(head, ["CRON", "SPEC", "ZONE", "QUEUE", "NEXT", "LAST", "FIRED", "NOTE"]);
     assert!(lines[1].starts_with("a ") && lines[1].contains("2026-11-27T10:00:00.000Z"), "{text}");
     assert!(lines[2].ends_with("paused") && lines[3].ends_with("queue mail was drained"), "{text}");
+    assert!(lines[1].ends_with("missed 1"), "{text}");
     let object = json(&node().raftq(&["cron", "show", "a", "--json"]));
     assert_eq!(object["command"], serde_json::json!(["echo", "a b"]));
     assert_eq!((&object["missed"], &object["skipped"]), (&"once".into(), &1.into()));
@@ -182,4 +189,28 @@ fn change_whose_outcome_is_unknown_says_how_to_ask_again() {
         assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(6), ""), "{args:?}");
         assert!(stderr(&output).contains(hint), "{}", stderr(&output));
     }
+}
+
+#[test]
+fn addition_shows_three_slots_on_both_clocks_and_what_may_surprise() {
+    let node = node();
+    let told = |args: &[&str]| {
+        let mut command = node.command(&[&["cron", "add", "x"], args].concat());
+        stderr(&command.env("TZ", "Europe/Berlin").output().unwrap())
+    };
+    let said = told(&["0 10 1-7 * fri", "--", "date", r"+\%F"]);
+    for part in [
+        "Fri 2026-11-27 10:00 UTC, 11:00 here\n  Tue 2026-12-01 10:00 UTC, 11:00 here\n  Wed 2026-12-02",
+        "--replace --tz Europe/Berlin",
+        "either day will do",
+        "'0 10 * * fri#1'",
+        "keeps the backslash",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
+    let said = told(&["11am", "--tz", "Europe/Berlin", "--", "true"]);
+    assert!(
+        said.contains("Sun 2026-11-29 11:00 Europe/Berlin\n") && !said.contains("--replace"),
+        "{said}"
+    );
 }

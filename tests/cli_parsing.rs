@@ -41,7 +41,7 @@ fn durations_have_units() {
     ] {
         assert_eq!(values::duration(text), Ok(Duration::from_millis(ms)), "{text}");
     }
-    for wrong in ["", "s", "5", "5x", "-5s", "1.5s", "- 5s", "5 5s", "5s5", "99999999999999999999s"]
+    for wrong in ["", "s", "5", "5x", "-5s", "1..s", "- 5s", "5 5s", "5s5", "99999999999999999999s"]
     {
         assert!(values::duration(wrong).is_err(), "{wrong:?}");
     }
@@ -227,7 +227,7 @@ fn batch_line_that_is_wrong_says_why() {
         (r#"{"command":["a"],"priority":-1}"#, "-1"),
         (r#"{"command":["a"],"in":"5"}"#, "in: `5` has no unit"),
         (r#"{"command":["a"],"in":"4000d"}"#, "in: `4000d` is too long: at most ten years"),
-        (r#"{"command":["a"],"at":"noon"}"#, "at: `noon` is no time: write 2026-11-27T10:00:00Z"),
+        (r#"{"command":["a"],"at":"soon"}"#, "at: `soon` is no time: write 2026-11-27T10:00:00Z"),
         (r#"{"command":["a"],"in":"5s","at":"10:00"}"#, "both `in` and `at`"),
         (r#"{"command":["a"],"ttl":"0s"}"#, "ttl: no time at all"),
         (r#"{"command":["a"],"job-timeout":"x"}"#, "job-timeout: `x` is no duration"),

@@ -277,7 +277,7 @@ fn list_refuses_what_it_cannot_look_for() {
     for (args, why) in [
         (["--text", ""], "leave it out"),
         (["--text", &long], "at most 256"),
-        (["--since", "yesterday"], "10m for ten minutes ago"),
+        (["--since", "lately"], "10m for ten minutes ago"),
         (["--watch", "--json"], "--watch shows tables"),
     ] {
         let output = node.raftq(&[&["list"], &args[..]].concat());

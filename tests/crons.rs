@@ -114,9 +114,76 @@ fn crons_are_added_shown_triggered_and_removed() {
     assert_eq!(cluster.json(&["cron", "resume", "nightly"])["next_ms"], added["next_ms"]);
     let text = cluster.text(1, "cron\n");
     assert!(text.contains("nightly") && text.ends_with("OK\n"), "{text}");
+    let replaced =
+        cluster.ok(&["cron", "add", "nightly", "0 22-6 L * *", "--replace", "--", "true"]);
+    assert!(replaced.starts_with("nightly  replaced  next "), "{replaced}");
     cluster.ok(&["cron", "remove", "nightly"]);
     for verb in ["remove", "pause", "show", "trigger"] {
         let output = cluster.raftq(&["cron", verb, "nightly"]);
         assert_eq!(output.status.code(), Some(3), "{verb}");
     }
+}
+
+/// Gives a crontab to `import` or `apply`. Returns the exit code, and what was done to which cron.
+fn feed(cluster: &Cluster, args: &[&str], file: impl AsRef<[u8]>) -> String {
+    let output = cluster
+        .raftq_in(&[&["cron"], args, &["-", "--json", "--tz", "UTC"]].concat(), file.as_ref());
+    let mut said = output.status.code().unwrap().to_string();
+    for line in String::from_utf8(output.stdout).unwrap().lines() {
+        let step: Value = serde_json::from_str(line).unwrap();
+        let cron = step["cron"].as_str().map(|name| format!(" {name}")).unwrap_or_default();
+        said += &format!(", {}{cron}", step["action"].as_str().unwrap());
+    }
+    said
+}
+
+#[test]
+fn crontab_is_imported_once_however_it_was_saved_and_runs_as_in_cron() {
+    let cluster = Cluster::start("cron import", 1, &[]);
+    let file = "WHO = \"J\u{fc}rgen\"\nHOME=/usr\n@annually root echo \"$WHO 5\\%\" $PWD; cat%a%b\n@reboot /x\n";
+    assert_eq!(feed(&cluster, &["import"], file), "2, set, set, added echo, refused");
+    let windows = format!("\u{feff}{}", file.replace('\n', "\r\n"));
+    let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for saved in [windows.as_bytes(), &wide, file.trim().as_bytes()] {
+        assert_eq!(feed(&cluster, &["import"], saved), "2, set, set, unchanged echo, refused");
+    }
+    assert_eq!(
+        feed(&cluster, &["import"], file.replace("/usr", "/")),
+        "2, set, set, refused, refused"
+    );
+    assert_eq!(feed(&cluster, &["import"], "@annually echo b\n"), "0, added echo-2");
+    let id = cluster.ok(&["cron", "trigger", "echo"]);
+    assert_eq!(cluster.json(&["wait", id.trim()])["output"], "J\u{fc}rgen 5% /usr\na\nb\n");
+}
+
+#[test]
+fn apply_follows_edits_and_removes_nothing_by_surprise() {
+    let cluster = Cluster::start("cron apply", 1, &[]);
+    let apply = |flags: &[&str], file: &str| feed(&cluster, &[&["apply"], flags].concat(), file);
+    cluster.ok(&["cron", "add", "tidy", "@yearly", "--", "true"]);
+    let file = "@yearly ./dump a\n@yearly ./dump b\n@yearly cd /x && nice ./tidy.sh\n";
+    assert_eq!(apply(&[], file), "0, added dump, added dump-2, added tidy-2");
+    cluster.ok(&["cron", "pause", "dump-2"]);
+    let before = cluster.ok(&["cron", "list"]);
+    for doubtful in ["", "# nothing\n", "@yearly ./other\n", "@yearly ./dump a\n@yearly ./du"] {
+        assert_eq!(apply(&[], doubtful), "2", "{doubtful}");
+    }
+    for wrong in ["@yaerly ./dump b\n", "# name: tidy\n@yearly ./b\n"] {
+        assert_eq!(apply(&["--force"], &format!("@monthly ./dump a\n{wrong}")), "2, refused");
+    }
+    let edited = "@yearly ./tidy.sh -v\n@monthly ./dump b\n";
+    let done = "0, replaced tidy-2, replaced dump-2, removed dump";
+    assert_eq!(apply(&["--dry-run"], edited), done);
+    assert_eq!(cluster.ok(&["cron", "list"]), before);
+    assert_eq!(apply(&[], edited), done);
+    assert_eq!(apply(&[], edited), "0, unchanged tidy-2, unchanged dump-2");
+    let shown = cluster.json(&["cron", "show", "dump-2"]);
+    assert!(shown["spec"] == "@monthly" && shown["paused_ms"].is_u64(), "{shown}");
+    assert_eq!(
+        apply(&["--source", "other"], "@monthly ./dump b\n"),
+        "0, replaced dump-2",
+        "a line has moved"
+    );
+    assert_eq!(apply(&["--force"], ""), "0, removed tidy-2");
+    assert_eq!(apply(&["--force", "--all"], ""), "0, removed dump-2, removed tidy");
 }

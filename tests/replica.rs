@@ -19,7 +19,7 @@ mod reads;
 use bytes::Bytes;
 use raftq::jobs::change::{Position, What};
 use raftq::jobs::command::{Command, Limits, Registration, Release, Stamped, StatusUpdate};
-use raftq::jobs::cron::{Missed, NewCron};
+use raftq::jobs::cron::{Missed, NewCron, Placing};
 use raftq::jobs::job::{Body, NewJob, Serves, Status, Verdict};
 use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
@@ -735,7 +735,7 @@ fn add_cron(world: &mut World, spec: &str, tz: &str) -> Reply {
         body: Body::Command(vec!["true".into()]),
         options: None,
     };
-    world.turn(vec![world.ask(1, Request::AddCron(Box::new(cron)))]);
+    world.turn(vec![world.ask(1, Request::AddCron(Box::new(cron), Placing::default()))]);
     world.turn(Vec::new());
     let reply = world.heard(1).pop().unwrap();
     world.answers.clear();

@@ -179,6 +179,7 @@ fn limits_equal_the_code() {
         ("SPEC_BYTES_MAX", cron_spec::SPEC_BYTES_MAX as u64),
         ("EVERY_MS_MIN", cron_spec::EVERY_MS_MIN),
         ("ON_TIME_MS", cron::ON_TIME_MS),
+        ("LEFT_OUT_MAX", u64::from(cron::LEFT_OUT_MAX)),
         ("MADE_UP_MAX", u64::from(cron::MADE_UP_MAX)),
         ("CRON_ERROR_BYTES_MAX", cron::CRON_ERROR_BYTES_MAX as u64),
         ("VOTERS_MAX", positional::VOTERS_MAX as u64),

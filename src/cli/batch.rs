@@ -11,6 +11,7 @@ use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::keys::Keys;
 use crate::cli::out::Out;
+use crate::cli::past::Past;
 use crate::cli::progress::Count;
 use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
@@ -122,6 +123,7 @@ struct Sender<'a> {
     needs: BTreeSet<Need>,
     /// What is said of lines whose unique keys others have.
     keys: Keys,
+    past: Past,
     taken: u64,
     /// The last entry that took one.
     index: Option<Index>,
@@ -142,6 +144,7 @@ impl<'a> Sender<'a> {
             waited: Vec::new(),
             needs: BTreeSet::new(),
             keys: Keys::default(),
+            past: Past::default(),
             taken: 0,
             index: None,
             refused: 0,
@@ -262,6 +265,12 @@ impl<'a> Sender<'a> {
         }
         self.taken += 1;
         self.index = self.index.max(submitted.index);
+        if id == item.job.id
+            && let Some(told) = self.past.look(item.line, &item.job)
+        {
+            self.clear_line();
+            narrate(&format!("raftq: {told}"));
+        }
         if is_waited {
             self.waited.push(Waited { line: item.line, id });
         }

@@ -5,19 +5,20 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::cli::cron_file::{self, ApplyArgs, FileArgs};
 use crate::cli::deadline::Deadline;
-use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::resolve::resolve;
 use crate::cli::session::Session;
 use crate::cli::submit;
 use crate::cli::workers::{self, Need};
-use crate::forms::cron::{AskedShape, CronShape};
+use crate::forms::cron::{AddedShape, AskedShape, CronShape};
 use crate::forms::job_options::JobOptions;
-use crate::forms::new_job;
 use crate::forms::number::Number;
-use crate::forms::words::{moment, plain, quote};
-use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, UTC};
+use crate::forms::words::{moment, or_nothing, plain, quote};
+use crate::forms::{new_job, schedule, times};
+use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
 use crate::types::{CronName, JobId, Millis, QueueName};
@@ -27,6 +28,8 @@ Examples:
   raftq cron add tidy '*/10 * * * *' -- ./tidy  every ten minutes
   raftq cron add backup '30 2 * * mon-fri' --tz Europe/Berlin -- ./backup
   raftq cron add beat '@every 5s' --queue beats --payload tick
+  crontab -l | raftq cron import -              add the lines of a crontab
+  raftq cron apply shop.cron                    make its crons equal to the file
   raftq cron list                               when, and what came of it
   raftq cron pause backup                       leave out slots until resume
   raftq cron trigger backup                     submit its job now as well
@@ -36,9 +39,11 @@ Each slot becomes one job, whoever leads and however often that changes.";
 
 const ADD_HELP: &str = "\
 SPEC is five fields, `minute hour day-of-month month day-of-week`, or six with `second` before them. A \
-field is a list of values and ranges: *, 7, 1-5, 8-18/2, */15, mon-fri, jan,jul. Sunday is 0 and 7. If \
+field is a list of values and ranges: *, 7, 1-5, 8-18/2, */15, 22-6, mon-fri, jan,jul. Sunday is 0 and 7. \
+L is the last day of the month, mon#1 its first Monday, friL its last Friday. If \
 neither day field begins with *, a day that either of them names will do, as in cron(8). Or it is one of \
-@hourly @daily @weekly @monthly @yearly, or `@every 90s`: counted from now on, at least 1s.
+@hourly @daily @weekly @monthly @yearly, or `@every 90s`: counted from now on, at least 1s. Or it is in \
+words: 5pm, 'monday 8:30', 'every 5 min'.
 
 A time that the clock of the zone skips (it is put forward) comes once, right after; one that it shows \
 twice (it is put back) comes once, the first time; but a cron of every hour goes through both.
@@ -46,7 +51,7 @@ twice (it is put back) comes once, the first time; but a cron of every hour goes
 A slot that nobody could fire for a minute or more was missed: then --missed says what becomes of it.
 
 The name is that of one cron. Adding the very same one again changes nothing, which is how exit code 6 \
-(nobody knows) is answered; another one of the same name is refused: remove the old one first.";
+(nobody knows) is answered; another one of the same name is refused without --replace.";
 
 /// Options of `cron`.
 #[derive(Clone, Debug, Args)]
@@ -62,6 +67,10 @@ pub struct CronArgs {
 pub enum CronVerb {
     /// Submit a job again and again.
     Add(Box<AddArgs>),
+    /// Add the lines of a crontab, and say of each what became of it.
+    Import(FileArgs),
+    /// Make the crons of a crontab equal to it: add, change and remove.
+    Apply(ApplyArgs),
     /// List the crons.
     List,
     /// Show one cron with all that is known of it.
@@ -91,20 +100,24 @@ pub struct AddArgs {
     pub name: CronName,
 
     /// When: see below.
-    #[arg(value_name = "SPEC", value_parser = spec)]
+    #[arg(value_name = "SPEC", value_parser = schedule::spec)]
     pub spec: String,
 
     /// The command and its arguments, run by a node without a shell in between.
     #[arg(last = true, value_name = "CMD", conflicts_with = "payload")]
     pub command: Vec<String>,
 
-    /// The time zone by whose clock it goes.
-    #[arg(long, value_name = "ZONE", default_value = UTC)]
-    pub tz: String,
+    /// The time zone by whose clock it goes [default: UTC].
+    #[arg(long, value_name = "ZONE")]
+    pub tz: Option<String>,
+
+    /// If there is a cron of this name, put this one in its place; its pause and its counts stay.
+    #[arg(long)]
+    pub replace: bool,
 
     /// What becomes of slots that were missed: skip (none of them), once (one job for all of them), all (a job each,
     /// the first 1000).
-    #[arg(long, value_name = "skip|once|all", default_value = "skip", value_parser = missed)]
+    #[arg(long, value_name = "skip|once|all", default_value = "skip")]
     pub missed: Missed,
 
     /// The queue of its jobs.
@@ -140,19 +153,6 @@ pub struct TriggerArgs {
     pub id: Option<JobId>,
 }
 
-/// Checks when a cron fires.
-///
-/// # Errors
-/// A text for the user.
-pub fn spec(text: &str) -> Result<String, String> {
-    Spec::parse(text).map(|_spec| text.to_owned()).map_err(|error| error.to_string())
-}
-
-fn missed(text: &str) -> Result<Missed, String> {
-    let found = Missed::ALL.into_iter().find(|missed| missed.as_str() == text);
-    found.ok_or_else(|| "skip, once or all".into())
-}
-
 impl CronArgs {
     /// Tells whether the verb only shows what can be shown again.
     #[must_use]
@@ -160,6 +160,8 @@ impl CronArgs {
         match self.verb {
             CronVerb::List | CronVerb::Show(_) => true,
             CronVerb::Add(_)
+            | CronVerb::Import(_)
+            | CronVerb::Apply(_)
             | CronVerb::Pause(_)
             | CronVerb::Resume(_)
             | CronVerb::Trigger(_)
@@ -175,6 +177,8 @@ impl CronArgs {
 pub fn run(args: &CronArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         CronVerb::Add(args) => add(args, session, out),
+        CronVerb::Import(args) => cron_file::import(args, session, out),
+        CronVerb::Apply(args) => cron_file::apply(args, session, out),
         CronVerb::List => list(session, out),
         CronVerb::Show(args) => show(&args.name, session, out),
         CronVerb::Pause(args) => change(&args.name, CronChange::Pause, session, out),
@@ -187,14 +191,6 @@ pub fn run(args: &CronArgs, session: &Session, out: &mut Out) -> Outcome {
     }
 }
 
-/// The object of an addition.
-#[derive(Serialize)]
-struct AddedShape<'a> {
-    cron: &'a CronName,
-    created: bool,
-    next_ms: Option<Number>,
-}
-
 fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let asked = resolve(args.options.clone(), args.payload.is_none());
@@ -203,7 +199,7 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let cron = NewCron {
         name: args.name.clone(),
         spec: args.spec.clone(),
-        tz: args.tz.clone(),
+        tz: args.tz.clone().unwrap_or_else(|| UTC.into()),
         missed: args.missed,
         queue: args.queue.clone(),
         body,
@@ -216,19 +212,61 @@ fn add(args: &AddArgs, session: &Session, out: &mut Out) -> Outcome {
     let (queue, body, options) = (cron.queue.clone(), cron.body.clone(), cron.options.clone());
     let needs: BTreeSet<Need> =
         Need::of(&NewJob { id, queue, body, options }).into_iter().collect();
-    let added = session.add_cron(cron).map_err(|failure| {
+    let placing = Placing { replace: args.replace, source: None };
+    let added = session.add_cron(cron, placing).map_err(|failure| {
         again(failure, "added", "Add the very same one again: twice is the same as once.", session)
     })?;
     if session.json() {
-        let next_ms = added.next_ms.map(|at| Number(at.0));
-        out.json(&AddedShape { cron: &args.name, created: added.created, next_ms })?;
+        out.json(&AddedShape::new(&args.name, added))?;
     } else {
-        let did = if added.created { "added" } else { "was there" };
+        let did = match (added.created, added.replaced) {
+            (true, _) => "added",
+            (false, true) => "replaced",
+            (false, false) => "was there",
+        };
         out.line(&format!("{}  {did}  next {}", args.name, when(added.next_ms)))?;
     }
     out.flush()?;
+    explain(args, added.next_ms, session);
     workers::warn_unserved(&needs, deadline, session);
     Ok(Exit::Ok)
+}
+
+/// Shows when a cron will fire, and what about it may not be what was meant.
+fn explain(args: &AddArgs, next: Option<Millis>, session: &Session) {
+    let tz = args.tz.as_deref().unwrap_or(UTC);
+    if next.is_none() {
+        narrate(&format!(
+            "raftq: it stays paused until: {} cron resume {}",
+            session.program(),
+            args.name
+        ));
+    } else if !session.json() {
+        narrate(&format!("raftq: {} fires next on", quote(&args.spec)));
+        next_slots(&args.spec, tz, next).iter().for_each(|slot| narrate(&format!("  {slot}")));
+    }
+    if args.tz.is_none()
+        && matches!(Spec::parse(&args.spec), Ok(Spec::Fields(_)))
+        && let Some(here) = schedule::zone_here().filter(|here| here != UTC)
+    {
+        narrate(&format!(
+            "raftq: it goes by UTC; for the clock of this machine add it again with --replace --tz {here}"
+        ));
+    }
+    if let Some(either) = schedule::either_day(&args.spec) {
+        narrate(&format!("raftq: {either} (--replace changes the cron)"));
+    }
+    if args.command.iter().any(|word| word.contains(r"\%")) {
+        narrate(
+            r"raftq: the command keeps the backslash of \%, which only a crontab needs: write % and add it again with --replace",
+        );
+    }
+}
+
+fn next_slots(spec: &str, tz: &str, next: Option<Millis>) -> Vec<String> {
+    let here = times::local_zone().ok();
+    let slots = schedule::slots(spec, tz, next).into_iter();
+    slots.map(|slot| schedule::on_both_clocks(slot, tz, here.as_ref())).collect()
 }
 
 fn body(args: &AddArgs) -> Result<Body, Failure> {
@@ -282,7 +320,7 @@ fn list(session: &Session, out: &mut Out) -> Outcome {
             when(cron.next_ms),
             when(cron.last_slot_ms),
             cron.fired.to_string(),
-            cron.note(),
+            cron.note(times::written),
         ]);
     }
     table.write(out, true)?;
@@ -306,19 +344,23 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
     for (key, value) in [
         ("cron", cron.name.to_string()),
         ("spec", cron.spec.clone()),
+        ("days", schedule::either_day(&cron.spec).unwrap_or_default()),
         ("zone", cron.tz.clone()),
         ("missed", cron.missed.as_str().into()),
         ("queue", cron.queue.to_string()),
         ("job", does),
         ("asks for", asks_for(&cron)),
         ("added", moment(cron.created_ms)),
+        ("source", or_nothing(cron.source.as_ref())),
         ("paused", time(cron.paused_ms)),
         ("next", time(cron.next_ms)),
+        ("slots", next_slots(&cron.spec, &cron.tz, cron.next_ms).join("; ")),
         ("last slot", time(cron.last_slot_ms)),
         ("last job", cron.last_job.map(|id| id.to_string()).unwrap_or_default()),
         ("last error", cron.last_error.clone().unwrap_or_default()),
         ("fired", cron.fired.to_string()),
         ("skipped", cron.skipped.to_string()),
+        ("no job", cron.losses(times::written).join("; ")),
     ] {
         if !value.is_empty() {
             out.line(&format!("{key:<10}  {}", plain(&value)))?;

@@ -2,7 +2,7 @@
 //!
 //! - [`args`] is the grammar (what clap parses), [`run`] sends each verb to its file; `init` is process 1 of a container.
 //! - Verbs: [`submit`], [`batch`] (its lines: [`batch_lines`]) and [`atomic`], with [`keys`] (whose unique key it is), [`jobs`] (get, list, wait, cancel),
-//!   [`list_watch`], [`show`], [`why`], [`dead`], [`queues`], [`cron`], [`batches`], [`workers`], [`worker`] with [`mod@exec`],
+//!   [`list_watch`], [`show`], [`why`], [`dead`], [`queues`], [`cron`] with [`cron_file`], [`batches`], [`workers`], [`worker`] with [`mod@exec`],
 //!   [`saying`] (progress, result), [`logs`], [`watch`], [`top`], [`cluster`], [`log`], [`node`], [`sim`], [`mod@bench`],
 //!   [`bench_jobs`] and [`bench_end`], [`doctor`].
 //! - [`token`] (and `auth`), `cert` (and `cluster invite`), `join` (`node --join`); [`credentials`] finds what the program shows itself.
@@ -29,6 +29,8 @@ pub mod cert;
 pub mod cluster;
 pub mod credentials;
 pub mod cron;
+pub mod cron_file;
+mod cron_plan;
 pub mod dead;
 pub mod deadline;
 pub mod doctor;
@@ -49,6 +51,7 @@ pub mod out;
 mod own_settings;
 #[cfg(feature = "tls")]
 mod owned_files;
+mod past;
 pub mod progress;
 pub mod queues;
 pub mod reads;

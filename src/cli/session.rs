@@ -15,7 +15,7 @@ use crate::clock;
 use crate::forms::words::quote;
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::Event;
-use crate::jobs::cron::{CronChange, CronView, NewCron};
+use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::rules::QueueChange;
@@ -298,8 +298,8 @@ impl Session {
     ///
     /// # Errors
     /// A [`Failure`].
-    pub fn add_cron(&self, cron: NewCron) -> Result<CronAdded, Failure> {
-        self.told(self.client.add_new_cron(cron), Effect::Writes)
+    pub fn add_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Failure> {
+        self.told(self.client.place_cron(cron, placing), Effect::Writes)
     }
 
     /// Changes a cron.

@@ -159,7 +159,9 @@ pub fn run(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {
         ));
     }
     // A time of day leaves open which day was meant, and whose clock.
-    if let Some(At(at)) = args.options.at.filter(|_| io::stderr().is_terminal()) {
+    if let Some(At(at)) =
+        args.options.at.filter(|at| at.0 <= clock::wall() || io::stderr().is_terminal())
+    {
         let (at, is_past) = (times::written(at), at <= clock::wall());
         let says = if is_past { "does not wait: it is past" } else { "waits until" };
         narrate(&format!("raftq: job {id} {says} {at}"));

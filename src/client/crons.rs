@@ -6,7 +6,7 @@ use crate::client::blocking;
 use crate::client::client::{Client, misplaced};
 use crate::client::error::Error;
 use crate::client::job::Job;
-use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, UTC};
+use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
 use crate::types::CronName;
 use crate::wire::crons::{CronAdded, CronChanged, CronFilter};
 use crate::wire::message::{Reply, Request};
@@ -84,7 +84,16 @@ impl Client {
     /// # Errors
     /// As there.
     pub async fn add_new_cron(&self, cron: NewCron) -> Result<CronAdded, Error> {
-        let Reply::CronAdded(added) = self.ask(Request::AddCron(Box::new(cron))).await? else {
+        self.place_cron(cron, Placing::default()).await
+    }
+
+    /// Adds a cron, or with [`Placing::replace`] changes the one of its name.
+    ///
+    /// # Errors
+    /// As [`Self::add_cron`].
+    pub async fn place_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Error> {
+        let Reply::CronAdded(added) = self.ask(Request::AddCron(Box::new(cron), placing)).await?
+        else {
             return Err(misplaced());
         };
         Ok(added)
@@ -155,6 +164,14 @@ impl blocking::Client {
     /// As there.
     pub fn add_new_cron(&self, cron: NewCron) -> Result<CronAdded, Error> {
         task::block_on(self.as_async().add_new_cron(cron))
+    }
+
+    /// See [`Client::place_cron`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn place_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Error> {
+        task::block_on(self.as_async().place_cron(cron, placing))
     }
 
     /// See [`Client::change_cron`].

@@ -71,7 +71,7 @@ pub(crate) fn describe(request: &Request) -> String {
         | Request::Reserve { worker, .. } => worker.to_string(),
         Request::RegisterWorker(registration) => registration.worker.to_string(),
         Request::ReleaseJobs(release) => release.worker.to_string(),
-        Request::AddCron(cron) => cron.name.to_string(),
+        Request::AddCron(cron, _) => cron.name.to_string(),
         Request::ChangeCron { name, .. } => name.to_string(),
         Request::TransferLeadership { to: Some(to) } => to.to_string(),
         other => match other.jobs().as_slice() {

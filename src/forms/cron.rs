@@ -3,11 +3,13 @@
 use serde::Serialize;
 
 use crate::forms::number::Number;
+use crate::forms::schedule;
 use crate::forms::shape::SetupShape;
 use crate::jobs::cron::CronView;
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::types::{CronName, Millis, QueueName};
+use crate::wire::crons::CronAdded;
 
 /// A cron: one object of `cron list` and `cron show`.
 #[derive(Debug, Serialize)]
@@ -25,12 +27,37 @@ pub struct CronShape<'a> {
     last_error: Option<&'a str>,
     fired: Number,
     skipped: Number,
+    missed_count: Number,
+    last_missed_ms: Option<Number>,
+    refused: Number,
+    last_refused_ms: Option<Number>,
+    next_slots_ms: Vec<Number>,
+    source: Option<&'a CronName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     options: Option<AskedShape>,
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<&'a [String]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_bytes: Option<Number>,
+}
+
+/// The object of an addition.
+#[derive(Debug, Serialize)]
+pub struct AddedShape<'a> {
+    cron: &'a CronName,
+    created: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    replaced: bool,
+    next_ms: Option<Number>,
+}
+
+impl<'a> AddedShape<'a> {
+    /// Makes it of what the leader answered.
+    #[must_use]
+    pub fn new(cron: &'a CronName, added: CronAdded) -> Self {
+        let CronAdded { created, replaced, next_ms } = added;
+        Self { cron, created, replaced, next_ms: next_ms.map(|at| Number(at.0)) }
+    }
 }
 
 /// What its jobs ask for.
@@ -75,6 +102,15 @@ impl<'a> From<&'a CronView> for CronShape<'a> {
             last_error: cron.last_error.as_deref(),
             fired: Number(cron.fired),
             skipped: Number(cron.skipped),
+            missed_count: Number(cron.missed_count()),
+            last_missed_ms: number(cron.lost.last_missed_ms),
+            refused: Number(cron.lost.refused),
+            last_refused_ms: number(cron.lost.last_refused_ms),
+            next_slots_ms: schedule::slots(&cron.spec, &cron.tz, cron.next_ms)
+                .iter()
+                .map(|at| Number(at.0))
+                .collect(),
+            source: cron.source.as_ref(),
             options: cron.options.as_deref().map(AskedShape::from),
             command,
             payload_bytes,

@@ -40,7 +40,7 @@ pub struct JobOptions {
     pub delay: Option<Pause>,
 
     /// When it may begin: 2026-11-27T10:00:00Z, or in local time '2026-11-27 10:00',
-    /// or 10:00 for the next such time.
+    /// 'tomorrow 9:00', or 10:00, 5pm, 'monday 8:30' for the next such time.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     #[serde(deserialize_with = "said")]
     pub at: Option<At>,

@@ -4,17 +4,22 @@
 //! - Read: [`job_options`] (what a job asks for, a flag and a key each), [`new_job`] (a job as an object in JSON), [`values`]
 //!   (durations, sizes, addresses), [`times`] (points in time), [`rules`] (of a queue), [`variable`] (for a command).
 //! - [`ticket`] is how a machine gets its certificate.
+//! - [`schedule`] is when a cron fires, as it is typed and told; [`crontab`] is a file of them.
 //! - Written: [`shape`] has the JSON objects, with [`cron`], [`change`] and [`why`]; [`timeline`] is what happened to a job,
 //!   [`words`] are times and texts, [`behind`] tells how far a node is that catches up, [`number`] keeps large numbers exact.
 
 pub mod behind;
 pub mod change;
 pub mod cron;
+pub mod crontab;
 pub mod job_options;
 pub mod new_job;
 pub mod number;
 pub mod rules;
+pub mod saved_text;
+pub mod schedule;
 pub mod shape;
+mod spoken_time;
 pub mod ticket;
 pub mod timeline;
 pub mod times;

@@ -33,7 +33,7 @@ pub fn rate(text: &str) -> Result<QueueChange, String> {
     let (count, time) = text.split_once('/').ok_or_else(wrong)?;
     let count = values::number(count).map_err(|_no_number| wrong())?;
     // `5/s` is what people write for `5/1s`.
-    let has_digits = time.starts_with(|c: char| c.is_ascii_digit());
+    let has_digits = time.contains(|c: char| c.is_ascii_digit());
     let per =
         if has_digits { values::duration(time) } else { values::duration(&format!("1{time}")) };
     let per_ms = values::whole_ms(per.map_err(|_no_duration| wrong())?);

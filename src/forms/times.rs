@@ -3,24 +3,24 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use jiff::civil::{DateTime, Time};
+use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp, ToSpan};
 
 use crate::clock;
+use crate::forms::spoken_time::Spoken;
 use crate::forms::values;
 use crate::forms::words::moment;
 use crate::types::Millis;
 
-/// The letters of a time, at most: one with an offset and nanoseconds has 35.
-const CHARS_MAX: usize = 40;
+/// The bytes of a time, at most: a date in words with the longest name of a zone has about 80.
+const BYTES_MAX: usize = 100;
 
-/// The forms of a local date with a time of day.
-const DATE_FORMS: [&str; 4] =
-    ["%Y-%m-%d %H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%dT%H:%M"];
+/// How far a day is looked for: a 29 February may be eight years away.
+const DAYS_MAX: i32 = 8 * 366;
 
-/// The forms of a time of day.
-const DAY_FORMS: [&str; 2] = ["%H:%M:%S", "%H:%M"];
+/// The digits of seconds since 1970, from 2001 to 2286.
+const EPOCH_DIGITS: usize = 10;
 
 /// The moment after which all times of day come, in milliseconds; 0: whenever they are read.
 static NOW: AtomicU64 = AtomicU64::new(0);
@@ -42,8 +42,8 @@ pub fn here(text: &str) -> Result<Millis, String> {
     parse(text, now, local_zone)
 }
 
-/// Parses a time: RFC 3339 with its offset, or in local time a date with a time of day, or a time of day
-/// alone, which is the next one after `now`. The zone is asked for only where it counts.
+/// Parses a time: RFC 3339, `in 10m`, or a day, a time of day and a zone in words. A day alone is its start; what leaves
+/// the date open is the next such time after `now`. The local zone is asked for only where it counts.
 ///
 /// # Errors
 /// A text for the user that shows the forms.
@@ -52,28 +52,7 @@ pub fn parse(
     now: Millis,
     zone: impl FnOnce() -> Result<TimeZone, String>,
 ) -> Result<Millis, String> {
-    let wrong = || {
-        format!(
-            "`{}` is no time: write 2026-11-27T10:00:00Z (or +01:00 for Z), or in local time \
-             '2026-11-27 10:00', or 10:00 for the next such time",
-            text.chars().take(CHARS_MAX).collect::<String>()
-        )
-    };
-    let is_plain = |c: char| c.is_ascii_digit() || "-+:. TtZz".contains(c);
-    if text.len() > CHARS_MAX || text.trim() != text || !text.chars().all(is_plain) {
-        return Err(wrong());
-    }
-    if let Ok(at) = text.parse::<Timestamp>() {
-        return millis(at).ok_or_else(wrong);
-    }
-    let date = DATE_FORMS.iter().find_map(|form| DateTime::strptime(form, text).ok());
-    if let Some(date) = date {
-        let zoned = date.to_zoned(zone()?).map_err(|_out_of_range| wrong())?;
-        return millis(zoned.timestamp()).ok_or_else(wrong);
-    }
-    let of_day = DAY_FORMS.iter().find_map(|form| Time::strptime(form, text).ok());
-    let next = next_at(of_day.ok_or_else(wrong)?, now, zone()?);
-    next.and_then(millis).ok_or_else(wrong)
+    read(text, now, Way::Ahead, zone)
 }
 
 /// Parses a time that has been, with the clock and the time zone of this machine.
@@ -84,8 +63,8 @@ pub fn past_here(text: &str) -> Result<Millis, String> {
     past(text, clock::wall(), local_zone)
 }
 
-/// Parses a time that has been: a length of time ago, such as `10m`, or a time as [`parse`] does, but that a time of day
-/// alone is the last such one, `now` included.
+/// Parses a time that has been: a length of time ago, such as `10m`, or a time as [`parse`] does, but that what leaves
+/// the date open is the last such time, `now` included.
 ///
 /// # Errors
 /// A text for the user that shows the forms.
@@ -97,39 +76,125 @@ pub fn past(
     if let Ok(ago) = values::duration(text) {
         return Ok(Millis(now.0.saturating_sub(values::whole_ms(ago))));
     }
-    let of_day = DAY_FORMS.iter().find_map(|form| Time::strptime(form, text).ok());
-    let told = |why: String| format!("{why}; or 10m for ten minutes ago");
-    match of_day.filter(|_| text.trim() == text) {
-        None => parse(text, now, zone)
-            .map_err(|why| told(why.replace("for the next such time", "for the last such time"))),
-        Some(of_day) => {
-            let at = last_at(of_day, now, zone()?).and_then(millis);
-            at.ok_or_else(|| told(format!("`{text}` has not been yet")))
-        }
+    read(text, now, Way::Back, zone)
+}
+
+/// Where a time is looked for whose date is left open.
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    Ahead,
+    Back,
+}
+
+fn read(
+    text: &str,
+    now: Millis,
+    way: Way,
+    zone: impl FnOnce() -> Result<TimeZone, String>,
+) -> Result<Millis, String> {
+    let text = text.trim();
+    let wrong = |advice: Option<String>| {
+        let (day, open) = match way {
+            Way::Ahead => ("tomorrow", "next such time"),
+            Way::Back => ("yesterday", "last such time; or 10m for ten minutes ago"),
+        };
+        let forms = format!(
+            "write 2026-11-27T10:00:00Z (or +01:00 for Z), or in local time '2026-11-27 10:00', \
+             '{day} 9:00', or 'monday 8:30', 5pm or 10:00 for the {open}"
+        );
+        format!(
+            "`{}` is no time: {}",
+            text.chars().take(BYTES_MAX).collect::<String>(),
+            advice.unwrap_or(forms)
+        )
+    };
+    // A zone in brackets would be read, and not acted on.
+    if text.len() > BYTES_MAX || text.contains('[') {
+        return Err(wrong(None));
     }
+    if let Some(at) = from_now(&text.to_ascii_lowercase(), now) {
+        return at;
+    }
+    let since_1970 = || Timestamp::from_second(text.strip_prefix('@')?.parse().ok()?).ok();
+    if let Some(at) = text.parse().ok().or_else(since_1970) {
+        return millis(at).ok_or_else(|| wrong(None));
+    }
+    let at = match (Spoken::parse(text), text.parse::<DateTime>()) {
+        (Ok(said), _) => {
+            find(&said, now, way, &said.zone.clone().map_or_else(zone, Ok)?).map_err(wrong)?
+        }
+        // As programs print a local time, with a fraction of a second.
+        (Err(_), Ok(local)) if text.contains('.') => {
+            zone()?.to_timestamp(local).map_err(|_too_far| wrong(None))?
+        }
+        (Err(advice), _) => return Err(wrong(advice.or_else(|| for_a_number(text)))),
+    };
+    millis(at).ok_or_else(|| wrong(None))
 }
 
-/// Returns the last moment up to `now` at which a clock on the wall shows this.
-fn last_at(of_day: Time, now: Millis, zone: TimeZone) -> Option<Timestamp> {
-    let now = Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
-    let today = now.to_zoned(zone.clone()).date();
-    (0..=2).find_map(|days| {
-        let date = today.checked_sub(days.days()).ok()?;
-        let at = date.to_datetime(of_day).to_zoned(zone.clone()).ok()?.timestamp();
-        (at <= now).then_some(at)
-    })
+/// Reads `now`, `in 10m`, `+10m`, `now + 10m` and `10m ago`; `None` for other forms.
+fn from_now(text: &str, now: Millis) -> Option<Result<Millis, String>> {
+    if text == "now" {
+        return Some(Ok(now));
+    }
+    let length = |text: &str| values::duration(text.trim()).map(values::whole_ms);
+    let after = |leads: &[&str]| leads.iter().find_map(|lead| text.strip_prefix(lead));
+    if let Some(ago) = text.strip_suffix(" ago").or(after(&["now-", "now -"])) {
+        return Some(length(ago).map(|ms| Millis(now.0.saturating_sub(ms))));
+    }
+    Some(length(after(&["in ", "+", "now+", "now +"])?).map(|ms| Millis(now.0.saturating_add(ms))))
 }
 
-/// Returns the first moment after `now` at which a clock on the wall shows this.
-fn next_at(of_day: Time, now: Millis, zone: TimeZone) -> Option<Timestamp> {
-    let now = Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
-    let today = now.to_zoned(zone.clone()).date();
-    // Two days are enough: where clocks are put forward over this time, it is shown as another one.
-    (0..=2).find_map(|days| {
-        let date = today.checked_add(days.days()).ok()?;
-        let at = date.to_datetime(of_day).to_zoned(zone.clone()).ok()?.timestamp();
-        (at > now).then_some(at)
-    })
+/// Says how to write a length of time, or seconds since 1970, as a point in time.
+fn for_a_number(text: &str) -> Option<String> {
+    if text.len() == EPOCH_DIGITS && values::number(text).is_ok() {
+        return Some(format!("for seconds since 1970 write @{text}"));
+    }
+    values::duration(text)
+        .ok()
+        .map(|_| format!("for so long from now write 'in {text}'; a time of day has a colon"))
+}
+
+/// Finds the moment that fits what was said.
+fn find(
+    said: &Spoken,
+    now: Millis,
+    way: Way,
+    zone: &TimeZone,
+) -> Result<Timestamp, Option<String>> {
+    let now = timestamp(now).ok_or(None)?;
+    let today = zone.to_datetime(now).date();
+    let on = |date: Date| zone.to_timestamp(date.to_datetime(said.time.unwrap_or_default())).ok();
+    let in_days = |days: i32| today.checked_add(days.days()).ok();
+    let date = match (said.year, said.month.zip(said.day), said.days_ahead) {
+        (Some(year), Some((month, day)), _) => Date::new(year, month, day).ok(),
+        (.., Some(days)) => in_days(days),
+        (_, of_year, None) => {
+            let step = said.direction.unwrap_or(if way == Way::Ahead { 1 } else { -1 });
+            let fits = |date: &Date| match of_year {
+                Some(of_year) => of_year == (date.month(), date.day()),
+                None => said.weekday.is_none_or(|weekday| weekday == date.weekday()),
+            };
+            // Today's date means today, not a year on; `next monday` is never today.
+            let is_on_the_way = |date: &Date| {
+                of_year.is_some() || on(*date).is_some_and(|at| (at > now) == (step > 0))
+            };
+            let days = i32::from(said.direction.is_some())..=DAYS_MAX;
+            days.filter_map(|days| in_days(days * step)).filter(fits).find(is_on_the_way)
+        }
+    };
+    let date = date.ok_or(None)?;
+    if said.weekday.is_some_and(|weekday| weekday != date.weekday()) {
+        return Err(Some(format!(
+            "{date} is a {}: correct the date or the weekday",
+            date.strftime("%A")
+        )));
+    }
+    on(date).ok_or(None)
+}
+
+pub(super) fn timestamp(at: Millis) -> Option<Timestamp> {
+    Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()
 }
 
 /// Returns whole milliseconds, rounded up so that nothing begins early; `None` before 1970.
@@ -221,23 +286,15 @@ mod tests {
     fn wrong_time_is_told_the_forms() {
         for text in [
             "",
-            "now",
-            "tomorrow",
             "10",
             "24:00",
             "10:60",
-            "10:00pm",
-            "2026-11-27",
             "2026-13-01 10:00",
             "2026-02-30 10:00",
-            "27.11.2026 10:00",
             "26-11-27 10:00",
             "1969-12-31T23:59:59Z",
             "2026-11-27T10:00:00+26:00",
             "2026-11-27T10:00:00Z[Europe/Berlin]",
-            "10:00 ",
-            " 10:00",
-            "1795773600",
             "-1:00",
             "99999999999999999999999999999999999999999",
             "\u{661}\u{660}:\u{660}\u{660}",
@@ -261,7 +318,7 @@ mod tests {
         assert_eq!(read("10:30"), "2026-11-27T09:30:00Z", "now has been");
         assert_eq!(read("2026-11-27 10:00"), "2026-11-27T09:00:00Z");
         assert_eq!(read("2026-11-27T10:00:00Z"), "2026-11-27T10:00:00Z");
-        for text in ["", "yesterday", "10", " 10:00", "-5m", "10:60", "2026-11-27"] {
+        for text in ["", "lately", "10", "-5m", "10:60"] {
             let Err(error) = past(text, NOW, berlin) else { panic!("{text:?} was taken") };
             for form in ["2026-11-27T10:00:00Z", "10:00 for the last", "10m for ten minutes ago"] {
                 assert!(error.contains(form), "{text:?}: {error}");

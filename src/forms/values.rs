@@ -3,6 +3,7 @@
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
+use crate::jobs::duration;
 use crate::jobs::job::{BODY_BYTES_MAX, Status};
 use crate::types::NodeId;
 
@@ -50,39 +51,15 @@ pub fn count(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Parses a duration: `500ms`, `5s`, `2m`, `1h`, or several in a row, `1m30s`; `10 min` and `2 hours` are as good.
+/// Parses a duration: `500ms`, `5s`, `2m`, `1h`, or several in a row, `1m30s`; `10 min`, `1.5h` and `2w` are as good.
 ///
 /// # Errors
 /// A text for the user when it is none, or longer than [`DURATION_MS_MAX`].
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is no duration: write 500ms, 5s, 2m, 1h or 1m30s");
-    let mut rest = text.trim();
-    let mut total_ms = 0u64;
-    if rest.is_empty() {
-        return Err(wrong());
+    match duration::parse_ms(text)? {
+        ms @ ..=DURATION_MS_MAX => Ok(Duration::from_millis(ms)),
+        _ => Err(format!("`{text}` is too long: at most 100 years")),
     }
-    while !rest.is_empty() {
-        let (number, after) = leading_number(rest).ok_or_else(wrong)?;
-        let after = after.trim_start();
-        let unit_len = after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit_len);
-        let unit_ms = match &*unit.to_ascii_lowercase() {
-            "ms" => 1,
-            "s" | "sec" | "secs" | "second" | "seconds" => 1000,
-            "m" | "min" | "mins" | "minute" | "minutes" => 60 * 1000,
-            "h" | "hour" | "hours" => 3600 * 1000,
-            "d" | "day" | "days" => 24 * 3600 * 1000,
-            "" => return Err(format!("`{text}` has no unit: write {number}s or {number}ms")),
-            _ => return Err(wrong()),
-        };
-        total_ms = number
-            .checked_mul(unit_ms)
-            .and_then(|part| total_ms.checked_add(part))
-            .filter(|&sum| sum <= DURATION_MS_MAX)
-            .ok_or_else(|| format!("`{text}` is too long: at most 100 years"))?;
-        rest = after.trim_start();
-    }
-    Ok(Duration::from_millis(total_ms))
 }
 
 /// Returns a duration in milliseconds, at most [`DURATION_MS_MAX`].

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::after::Members;
-use crate::jobs::cron::{CronChange, NewCron};
+use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{NewJob, Serves, Status, Verdict};
 use crate::jobs::options::Tags;
@@ -83,8 +83,9 @@ impl Command {
             Self::SubmitJob(jobs) | Self::SubmitAtomic(jobs) => {
                 jobs.iter().map(NewJob::level).max().unwrap_or_default()
             }
-            Self::AddCron(add) => {
-                add.cron.options.as_ref().map_or(Level::FIRST, |options| options.level())
+            Self::AddCron(add) => add.cron.level(&add.placing),
+            Self::FireCron(fires) if fires.iter().any(|fire| fire.left_out.is_some()) => {
+                Level::MEMBERS
             }
             Self::ChangeKeys(_) | Self::By(..) => Level::KEYS,
             Self::UpdateJobStatus(update) => update.verdict.level(),
@@ -214,6 +215,9 @@ pub struct AddCron {
     pub cron: Arc<NewCron>,
     /// When it fires first.
     pub next_ms: Option<Millis>,
+    /// How it is added. It is the last element, and left out where it asks for nothing.
+    #[serde(default, skip_serializing_if = "Placing::is_plain")]
+    pub placing: Placing,
 }
 
 /// One slot of one cron.
@@ -227,6 +231,9 @@ pub struct CronFire {
     pub slot_ms: Millis,
     /// The slot after it, which the leader has worked out; `None`: there is no more.
     pub next_ms: Option<Millis>,
+    /// How many slots lie between the two. Of [`Level::MEMBERS`]: it is the last element, and left out where none do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_out: Option<u32>,
 }
 
 /// One assignment: this job to this incarnation of this worker.
@@ -420,6 +427,11 @@ pub enum CronAddOutcome {
     },
     /// This very cron was added before: nothing changed.
     Known {
+        /// Its next slot.
+        next_ms: Option<Millis>,
+    },
+    /// It has taken the place of another one of its name.
+    Replaced {
         /// Its next slot.
         next_ms: Option<Millis>,
     },

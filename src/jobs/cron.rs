@@ -1,5 +1,6 @@
 //! A cron as its users see it: a job that is submitted again and again, and what is told of it.
 
+use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::cron_spec::{SPEC_BYTES_MAX, Spec};
 use crate::jobs::job::Body;
 use crate::jobs::options::{Options, known};
-use crate::types::{CronName, JobId, Millis, QueueName};
+use crate::types::{CronName, JobId, Level, Millis, QueueName};
 
 /// Crons of a cluster, at most; one more is refused.
 pub const CRONS_MAX: usize = 10_000;
@@ -20,6 +21,9 @@ pub const ON_TIME_MS: u64 = 60_000;
 
 /// Missed slots that are made up for in one go, at most; those after them are left out.
 pub const MADE_UP_MAX: u32 = 1000;
+
+/// Slots of one gap that are counted as left out, at most: the leader has to work out each of them.
+pub const LEFT_OUT_MAX: u32 = 1000;
 
 /// The bytes kept of why a slot came to no job, at most.
 pub const CRON_ERROR_BYTES_MAX: usize = 256;
@@ -49,6 +53,14 @@ impl Missed {
             Self::Once => "once",
             Self::All => "all",
         }
+    }
+}
+
+impl FromStr for Missed {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::ALL.into_iter().find(|missed| missed.as_str() == text).ok_or("skip, once or all")
     }
 }
 
@@ -112,11 +124,58 @@ impl NewCron {
         self.body.fault().or_else(|| options.fault()).or_else(|| self.body.misfit(options))
     }
 
+    /// Returns the level from which on it may be added in this way.
+    #[must_use]
+    pub fn level(&self, placing: &Placing) -> Level {
+        let own = if placing.is_plain() { Spec::level(&self.spec) } else { Level::MEMBERS };
+        self.options.as_ref().map_or(own, |options| own.max(options.level()))
+    }
+
     /// Returns about how many bytes of memory it takes.
     #[must_use]
     pub fn memory(&self) -> usize {
         let options = self.options.as_ref().map_or(0, |options| options.memory());
         CRON_BYTES + self.spec.len() + self.tz.len() + self.body.memory() + options
+    }
+}
+
+/// How a cron is added. All but the default is of [`Level::MEMBERS`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Placing {
+    /// It takes the place of another one of its name, whose pause and counts it keeps.
+    pub replace: bool,
+    /// The file that it comes from. Without one, a cron that is replaced keeps its own.
+    pub source: Option<CronName>,
+}
+
+impl Placing {
+    /// Tells whether it asks for nothing; then it is not written down.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The slots of a cron that came to no job, counted from [`Level::MEMBERS`] on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LostSlots {
+    /// Missed slots that were jumped over, beside those that `skipped` counts; [`LEFT_OUT_MAX`] of each gap at most.
+    pub left_out: u64,
+    /// The slot with which the latest gap began.
+    pub last_missed_ms: Option<Millis>,
+    /// Slots whose job was refused.
+    pub refused: u64,
+    /// The last of those.
+    pub last_refused_ms: Option<Millis>,
+}
+
+impl LostSlots {
+    /// Tells whether there are none; then they are not written down.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
     }
 }
 
@@ -135,15 +194,36 @@ pub enum CronChange {
 }
 
 impl CronView {
-    /// Says in a few words what is to be known of it beside its slots; `-` for nothing.
+    /// Returns how many slots were missed and not made up for; a lower bound from [`LEFT_OUT_MAX`] on.
     #[must_use]
-    pub fn note(&self) -> String {
-        match (self.paused_ms, self.next_ms, &self.last_error) {
-            (Some(_), ..) => "paused".into(),
-            (None, None, _) => "no slot comes any more".into(),
-            (None, Some(_), Some(error)) => error.clone(),
-            (None, Some(_), None) => "-".into(),
-        }
+    pub fn missed_count(&self) -> u64 {
+        self.skipped.saturating_add(self.lost.left_out)
+    }
+
+    /// Says how many slots were missed and how many refused, where any were; `time` writes a slot.
+    pub fn losses(&self, time: impl Fn(Millis) -> String) -> Vec<String> {
+        let more = if self.lost.left_out >= LEFT_OUT_MAX.into() { " or more" } else { "" };
+        let last = |words: &str, at: Option<Millis>| {
+            at.map(|at| format!(", {words} {}", time(at))).unwrap_or_default()
+        };
+        let (missed, refused) = (self.missed_count(), self.lost.refused);
+        let gap = if self.lost.left_out == 0 { "last" } else { "last gap from" };
+        let missed = (missed > 0)
+            .then(|| format!("missed {missed}{more}{}", last(gap, self.lost.last_missed_ms)));
+        let refused = (refused > 0)
+            .then(|| format!("refused {refused}{}", last("last", self.lost.last_refused_ms)));
+        missed.into_iter().chain(refused).collect()
+    }
+
+    /// Says in a few words what is to be known of it beside its slots; `-` for nothing.
+    pub fn note(&self, time: impl Fn(Millis) -> String) -> String {
+        let mut notes = self.losses(time);
+        notes.extend(match (self.paused_ms, self.next_ms) {
+            (Some(_), _) => Some("paused".into()),
+            (None, None) => Some("no slot comes any more".into()),
+            (None, Some(_)) => self.last_error.clone(),
+        });
+        if notes.is_empty() { "-".into() } else { notes.join("; ") }
     }
 }
 
@@ -181,6 +261,12 @@ pub struct CronView {
     pub fired: u64,
     /// How often slots were left out because they were missed.
     pub skipped: u64,
+    /// More about slots that came to no job.
+    #[serde(default, skip_serializing_if = "LostSlots::is_empty")]
+    pub lost: LostSlots,
+    /// The file that it came from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<CronName>,
     /// What its jobs ask for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<Arc<Options>>,

@@ -1,6 +1,8 @@
 //! When a cron fires, as people write it: five fields, six with seconds, a word, or a length of time.
 
+use crate::jobs::duration;
 use crate::jobs::options::DURATION_MS_MAX;
+use crate::types::Level;
 
 /// The bytes of a spec, at most.
 pub const SPEC_BYTES_MAX: usize = 256;
@@ -16,6 +18,9 @@ pub const EVERY_MS_MIN: u64 = 1000;
 /// - If neither day field begins with `*`, a day that either of them names will do, as in cron(8); else both must hold.
 /// - `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`.
 /// - `@every 90s`: counted from when it was added, whatever the clocks on the wall show.
+/// - Of [`Level::MEMBERS`]: ranges that wrap (`22-6`), whole names (`monday`), `L` (the last day of the month), `mon#1`
+///   and `friL` (the first Monday, the last Friday), `?` for any day, `@midnight`, `@annually`, and `@every` with all
+///   that [`duration::parse_ms`] reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Spec {
     /// Milliseconds from one slot to the next.
@@ -39,6 +44,10 @@ pub struct Fields {
     pub months: u64,
     /// Days of the week, 0 (Sunday) to 6.
     pub weekdays: u64,
+    /// The last day of each month will do.
+    pub last_day: bool,
+    /// Weekdays of one week of the month: seven bits for the last week, then seven for each of the first to the fifth.
+    pub nth_weekdays: u64,
     /// Neither day field begins with `*`: a day that either of them names will do.
     pub either_day: bool,
     /// The hours begin with `*`: it goes by the hours that pass, and not by what a clock shows when it is put back.
@@ -57,11 +66,14 @@ pub enum SpecError {
     /// It begins with `@`, and no word does so.
     #[error("`{0}` is not known: @hourly, @daily, @weekly, @monthly, @yearly or `@every 10m`")]
     Word(String),
-    /// What follows `@every` is no length of time, or out of bounds.
+    /// What follows `@every` is missing, or out of bounds.
     #[error(
         "@every takes a length of time such as 90s, 10m or 1h30m, from 1s to ten years; not `{0}`"
     )]
     Every(String),
+    /// It is written for another scheduler, or nearly right: the text has the way out.
+    #[error("{0}")]
+    Advice(String),
     /// A field is wrong.
     #[error("field {number} ({name}): {why}")]
     Field {
@@ -86,9 +98,25 @@ struct Form {
     words: &'static [&'static str],
 }
 
-const MONTHS: [&str; 12] =
-    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+/// The names of the months.
+pub const MONTHS: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
+
+/// The names of the days of the week, from Sunday on.
+pub const WEEKDAYS: [&str; 7] =
+    ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
 const SECOND: Form = Form { name: "second", min: 0, max: 59, words: &[] };
 const MINUTE: Form = Form { name: "minute", min: 0, max: 59, words: &[] };
@@ -106,49 +134,118 @@ impl Spec {
     /// # Errors
     /// [`SpecError`], in words for the one who wrote it.
     pub fn parse(text: &str) -> Result<Self, SpecError> {
-        let text = text.to_ascii_lowercase();
-        let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        match words.as_slice() {
-            ["@hourly"] => Self::parse("0 * * * *"),
-            ["@daily"] => Self::parse("0 0 * * *"),
-            ["@weekly"] => Self::parse("0 0 * * 0"),
-            ["@monthly"] => Self::parse("0 0 1 * *"),
-            ["@yearly"] => Self::parse("0 0 1 1 *"),
-            ["@every", length] => match duration_ms(length) {
-                Some(ms) if (EVERY_MS_MIN..=DURATION_MS_MAX).contains(&ms) => Ok(Self::Every(ms)),
-                Some(_) | None => Err(SpecError::Every((*length).into())),
-            },
-            ["@every", rest @ ..] => Err(SpecError::Every(rest.join(" "))),
-            [first, ..] if first.starts_with('@') => Err(SpecError::Word(words.join(" "))),
-            [minute, hour, day, month, weekday] => {
-                Fields::parse(["0", minute, hour, day, month, weekday], 0)
-            }
-            [second, minute, hour, day, month, weekday] => {
-                Fields::parse([second, minute, hour, day, month, weekday], 1)
-            }
-            other => Err(SpecError::Count(text.clone(), other.len())),
-        }
+        Reader::default().spec(text)
+    }
+
+    /// Returns the level from which on all nodes can read this spec.
+    #[must_use]
+    pub fn level(text: &str) -> Level {
+        let mut reader = Reader::default();
+        if reader.spec(text).is_ok() && reader.is_newer { Level::MEMBERS } else { Level::FIRST }
     }
 }
 
 impl Fields {
+    /// Tells whether one of the months has one of the days.
+    fn has_a_day(&self) -> bool {
+        self.last_day
+            || (1u64..).zip(MONTH_DAYS).any(|(month, length)| {
+                self.months >> month & 1 == 1 && (1..=length).any(|day| self.days >> day & 1 == 1)
+            })
+    }
+
+    /// Tells whether it fires on a day: of a month of `length` days, and of the week from Sunday on.
+    #[must_use]
+    pub fn has_day(&self, month: u8, day: u8, weekday: u8, length: u8) -> bool {
+        let is_of_week = |week: u8| self.nth_weekdays >> (7 * week + weekday) & 1 == 1;
+        let in_month = self.days >> day & 1 == 1 || (self.last_day && day == length);
+        let in_week = self.weekdays >> weekday & 1 == 1
+            || is_of_week(day.div_ceil(7))
+            || (day + 7 > length && is_of_week(0));
+        let fits = if self.either_day { in_month || in_week } else { in_month && in_week };
+        fits && self.months >> month & 1 == 1
+    }
+}
+
+/// Reads one spec, and keeps what is no bit of a field.
+#[derive(Default)]
+struct Reader {
+    /// It has met a form that the first release refuses.
+    is_newer: bool,
+    last_day: bool,
+    nth_weekdays: u64,
+}
+
+impl Reader {
+    fn spec(&mut self, text: &str) -> Result<Spec, SpecError> {
+        let text = text.to_ascii_lowercase();
+        let words: Vec<&str> = text.split_ascii_whitespace().collect();
+        self.is_newer |= matches!(*words, ["@midnight" | "@annually"]);
+        let advice = |text: String| Err(SpecError::Advice(text));
+        match *words {
+            ["@hourly"] => self.spec("0 * * * *"),
+            ["@daily" | "@midnight"] => self.spec("0 0 * * *"),
+            ["@weekly"] => self.spec("0 0 * * 0"),
+            ["@monthly"] => self.spec("0 0 1 * *"),
+            ["@yearly" | "@annually"] => self.spec("0 0 1 1 *"),
+            ["@reboot", ..] => advice("`@reboot` is about one machine, not a cluster: leave it to that machine's cron or systemd".into()),
+            ["@every"] => Err(SpecError::Every(String::new())),
+            ["@every", ref rest @ ..] => self.every(&rest.join(" ")),
+            [first, ..] if first.starts_with('@') => Err(SpecError::Word(words.join(" "))),
+            // AWS and Quartz end with the year.
+            [_, _, "?", _, _, "*"] | [_, _, _, _, "?", "*"] | [_, _, _, _, _, _, "*"] => {
+                let fields = text.trim().trim_end_matches('*').trim_end();
+                self.spec(fields)?;
+                advice(format!("there is no field for the year: write '{fields}'"))
+            }
+            [minute, hour, day, month, weekday] => self.fields(["0", minute, hour, day, month, weekday], 0),
+            [second, minute, hour, day, month, weekday] => self.fields([second, minute, hour, day, month, weekday], 1),
+            _ => Err(SpecError::Count(text.clone(), words.len())),
+        }
+    }
+
+    fn every(&mut self, length: &str) -> Result<Spec, SpecError> {
+        let mut units = length.split(|c: char| c.is_ascii_digit());
+        self.is_newer |= !units.all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit));
+        match duration::parse_ms(length)
+            .map_err(|why| SpecError::Advice(format!("@every: {why}")))?
+        {
+            ms @ EVERY_MS_MIN..=DURATION_MS_MAX => Ok(Spec::Every(ms)),
+            _ => Err(SpecError::Every(length.into())),
+        }
+    }
+
     /// Reads the six fields; the first has this number, those after it the next.
-    fn parse(texts: [&str; 6], first: usize) -> Result<Spec, SpecError> {
+    fn fields(&mut self, texts: [&str; 6], first: usize) -> Result<Spec, SpecError> {
         let [second, minute, hour, day, month, weekday] = texts;
-        let read = |form: &Form, text: &str, place: usize| {
-            values(form, text).map_err(|why| {
-                let number = (place + first).max(1);
-                SpecError::Field { number, name: form.name, why }
+        if day == "?"
+            && weekday.split([',', '-']).any(|part| part.starts_with(|c: char| c.is_ascii_digit()))
+        {
+            let why = "weekday 1 is Sunday in Quartz and AWS, which have `?`, and Monday in cron: write the days by name, sun to sat";
+            return Err(SpecError::Advice(why.into()));
+        }
+        self.is_newer |= day == "?" || weekday == "?";
+        let [day, weekday] = [day, weekday].map(|text| if text == "?" { "*" } else { text });
+        let mut read = |form: &Form, text: &str, place: usize| {
+            let bits = text
+                .split(',')
+                .try_fold(0, |bits, part| self.part(form, part).map(|more| bits | more));
+            bits.map_err(|why| SpecError::Field {
+                number: (place + first).max(1),
+                name: form.name,
+                why,
             })
         };
-        let sundays = read(&WEEKDAY, weekday, 5)?;
-        let fields = Self {
+        let sundays: u64 = read(&WEEKDAY, weekday, 5)?;
+        let fields = Fields {
             seconds: read(&SECOND, second, 0)?,
             minutes: read(&MINUTE, minute, 1)?,
             hours: read(&HOUR, hour, 2)?,
             days: read(&DAY, day, 3)?,
             months: read(&MONTH, month, 4)?,
             weekdays: (sundays | sundays >> 7) & 0x7f,
+            last_day: self.last_day,
+            nth_weekdays: self.nth_weekdays,
             either_day: !day.starts_with('*') && !weekday.starts_with('*'),
             each_hour: hour.starts_with('*'),
         };
@@ -159,98 +256,115 @@ impl Fields {
         }
     }
 
-    /// Tells whether one of the months has one of the days.
-    fn has_a_day(&self) -> bool {
-        (1u64..).zip(MONTH_DAYS).any(|(month, length)| {
-            self.months >> month & 1 == 1 && (1..=length).any(|day| self.days >> day & 1 == 1)
+    /// Reads one part of a field's list: a bit for each value.
+    fn part(&mut self, form: &Form, part: &str) -> Result<u64, String> {
+        if self.day_by_place(form, part)? {
+            self.is_newer = true;
+            return Ok(0);
+        }
+        let (range, step) =
+            part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
+        let step_by = match step.map(str::parse::<u64>) {
+            None => 1,
+            Some(Ok(step)) if (1..=form.max).contains(&step) => step,
+            // People write `*/60` and `*/24`, and cron takes them.
+            Some(Ok(step)) if form.words.is_empty() && form.min == 0 && step == form.max + 1 => {
+                self.is_newer = true;
+                step
+            }
+            Some(step) => {
+                let long = step
+                    .ok()
+                    .filter(|step| *step > 0 && form.words.is_empty())
+                    .zip(form.name.get(..1));
+                let every = long.map(|(step, unit)| {
+                    format!("; for that interval the schedule is '@every {step}{unit}'")
+                });
+                return Err(format!(
+                    "the step of `{part}` is no number from 1 to {}{}",
+                    form.max,
+                    every.unwrap_or_default()
+                ));
+            }
+        };
+        let is_weekday = form.name == WEEKDAY.name;
+        let (first, last) = match range.split_once('-') {
+            _ if range == "*" => (form.min, form.max),
+            None => {
+                let first = self.value(form, range)?;
+                (first, if step.is_some() { form.max } else { first })
+            }
+            Some((first, last)) => {
+                let (first, last) = (self.value(form, first)?, self.value(form, last)?);
+                // `fri-sun` ends with the Sunday after.
+                (first, if is_weekday && last == 0 && first > 0 { 7 } else { last })
+            }
+        };
+        self.is_newer |= first > last;
+        let round = if is_weekday { 7 } else { form.max + 1 - form.min };
+        let values = (first..=if first > last { last + round } else { last })
+            .step_by(usize::try_from(step_by).unwrap_or(usize::MAX));
+        Ok(values.fold(0, |bits, value| {
+            bits | 1 << if value > form.max { value - round } else { value }
+        }))
+    }
+
+    /// Notes a day that is named by its place in the month: `L`, `mon#1`, `friL`. Tells whether the part is one.
+    fn day_by_place(&mut self, form: &Form, part: &str) -> Result<bool, String> {
+        if form.name == DAY.name && part == "l" {
+            self.last_day = true;
+            return Ok(true);
+        }
+        if form.name == DAY.name && (part.starts_with("l-") || part.ends_with('w')) {
+            return Err(format!(
+                "`{part}` is not supported: name all days that it can be, and let the command check the date"
+            ));
+        }
+        let (day, week) = match (part.split_once('#'), part.strip_suffix('l')) {
+            _ if form.name != WEEKDAY.name => return Ok(false),
+            (None, None) => return Ok(false),
+            (None, Some("")) => {
+                return Err("`L` needs its day: friL is the last Friday of the month".into());
+            }
+            (Some((day, "l")), _) | (None, Some(day)) => (day, 0),
+            (Some((day, week)), _) => match week.parse::<u64>() {
+                Ok(week @ 1..=5) => (day, week),
+                Ok(_) | Err(_) => {
+                    return Err(format!(
+                        "`{part}`: write {day}#1 to {day}#5, or {day}L for the last one"
+                    ));
+                }
+            },
+        };
+        self.nth_weekdays |= 1 << (7 * week + self.value(form, day)? % 7);
+        Ok(true)
+    }
+
+    /// Reads one value: a number, or a name by three or more of its letters.
+    fn value(&mut self, form: &Form, text: &str) -> Result<u64, String> {
+        let (min, max) = (form.min, form.max);
+        if let Some((value, _)) =
+            (min..).zip(form.words).find(|(_, word)| text.len() >= 3 && word.starts_with(text))
+        {
+            self.is_newer |= text.len() > 3;
+            return Ok(value);
+        }
+        let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+        Err(match (text.parse::<u64>(), form.words) {
+            (Ok(number), _) if is_number && (min..=max).contains(&number) => return Ok(number),
+            (Ok(24), _) if form.name == HOUR.name => {
+                format!("{text} is out of {min} to {max}: midnight is 0")
+            }
+            _ if is_number => format!("{text} is out of {min} to {max}"),
+            _ if text == "h" || text.contains('~') => {
+                format!("`{text}` asks for a random value: choose a number yourself")
+            }
+            (_, [first, .., last]) => format!(
+                "`{text}` is no number from {min} to {max} and no name from {first:.3} to {last:.3}"
+            ),
+            _ => format!("`{text}` is no number from {min} to {max}"),
         })
     }
-
-    /// Tells whether it fires on a day: of the month, of the week from Sunday on.
-    #[must_use]
-    pub fn has_day(&self, month: u8, day: u8, weekday: u8) -> bool {
-        let (in_month, in_week) = (self.days >> day & 1 == 1, self.weekdays >> weekday & 1 == 1);
-        let fits = if self.either_day { in_month || in_week } else { in_month && in_week };
-        fits && self.months >> month & 1 == 1
-    }
-}
-
-/// Reads a field: a bit for each value.
-fn values(form: &Form, text: &str) -> Result<u64, String> {
-    text.split(',').try_fold(0, |bits, part| Ok(bits | part_values(form, part)?))
-}
-
-/// Reads one part of a field's list.
-fn part_values(form: &Form, part: &str) -> Result<u64, String> {
-    let (range, step) = match part.split_once('/') {
-        None => (part, None),
-        Some((range, step)) => (range, Some(step)),
-    };
-    let step_by = match step.map(str::parse::<u64>) {
-        None => 1,
-        Some(Ok(step)) if (1..=form.max).contains(&step) => step,
-        Some(_) => return Err(format!("the step of `{part}` is no number from 1 to {}", form.max)),
-    };
-    let (first, last) = match range.split_once('-') {
-        _ if range == "*" => (form.min, form.max),
-        None => {
-            let first = value(form, range)?;
-            (first, if step.is_some() { form.max } else { first })
-        }
-        Some((first, last)) => {
-            let (first, last) = (value(form, first)?, value(form, last)?);
-            // `fri-sun` ends with the Sunday after.
-            let is_sunday = form.max == 7 && last == 0 && first > 0;
-            (first, if is_sunday { 7 } else { last })
-        }
-    };
-    if first > last {
-        return Err(format!("`{range}` goes backwards: write its two parts with a comma between"));
-    }
-    let step = usize::try_from(step_by).unwrap_or(usize::MAX);
-    Ok((first..=last).step_by(step).fold(0, |bits, value| bits | 1 << value))
-}
-
-/// Reads one value: a number, or a name where there are names.
-fn value(form: &Form, text: &str) -> Result<u64, String> {
-    if let Some(named) = (form.min..).zip(form.words).find(|(_, word)| **word == text) {
-        return Ok(named.0);
-    }
-    let (min, max) = (form.min, form.max);
-    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    match text.parse::<u64>() {
-        Ok(number) if is_number && (min..=max).contains(&number) => Ok(number),
-        Ok(_) | Err(_) if is_number => Err(format!("{text} is out of {min} to {max}")),
-        Ok(_) | Err(_) => match (form.words.first(), form.words.last()) {
-            (Some(first), Some(last)) => Err(format!(
-                "`{text}` is no number from {min} to {max} and no name from {first} to {last}"
-            )),
-            _ => Err(format!("`{text}` is no number from {min} to {max}")),
-        },
-    }
-}
-
-/// Reads a length of time, `90s` or `1h30m`, in milliseconds.
-fn duration_ms(text: &str) -> Option<u64> {
-    let mut rest = text;
-    let mut total = 0u64;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let (number, after) = rest.split_at_checked(digits)?;
-        let letters = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at_checked(letters)?;
-        let unit_ms = match unit {
-            "ms" => 1,
-            "s" => 1000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return None,
-        };
-        total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(unit_ms)?)?;
-        rest = after;
-    }
-    Some(total)
 }
 
 #[cfg(test)]
@@ -319,7 +433,6 @@ mod tests {
                 "0 0 * foo *",
                 "field 4 (month): `foo` is no number from 1 to 12 and no name from jan to dec",
             ),
-            ("0 22-5 * * *", "field 2 (hour): `22-5` goes backwards"),
             ("*/0 * * * *", "field 1 (minute): the step of `*/0`"),
             ("*/99 * * * *", "field 1 (minute): the step of `*/99`"),
             (", * * * *", "field 1 (minute): `` is no number from 0 to 59"),
@@ -335,12 +448,12 @@ mod tests {
             ("@noon", "`@noon` is not known"),
             ("@daily 5", "`@daily 5` is not known"),
             ("@every", "@every takes a length of time"),
-            ("@every 10", "not `10`"),
+            ("@every 10", "write 10s"),
             ("@every 0s", "from 1s"),
             ("@every 999ms", "from 1s"),
             ("@every 5000d", "ten years"),
             ("@every 9999999999999999999d", "ten years"),
-            ("@every 1h -5m", "not `1h -5m`"),
+            ("@every 1h -5m", "`1h -5m` is no duration"),
         ] {
             let error = Spec::parse(text).expect_err(text).to_string();
             assert!(error.contains(why), "{text}: {error}");

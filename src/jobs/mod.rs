@@ -5,7 +5,7 @@
 //! - [`setup`]: how its command is run; [`layout`]: which of its output is stderr; [`terminal`]: that output as text.
 //! - [`command`]: what the log can hold, and what each command came to.
 //! - [`rules`]: what people decide about a queue; [`intake`]: about a worker, and how far a job says that it is.
-//! - [`cron`] and [`cron_spec`]: jobs that are submitted again and again, and when.
+//! - [`cron`] and [`cron_spec`]: jobs that are submitted again and again, and when; [`duration`]: lengths of time in words.
 //! - [`access`]: roles and tokens; `secret`: how a token is written.
 //! - [`reason`]: why a job is where it is; [`change`]: what an entry changed, for those who watch; [`find`]: a text in a job.
 //!
@@ -17,6 +17,7 @@ pub mod change;
 pub mod command;
 pub mod cron;
 pub mod cron_spec;
+pub mod duration;
 pub mod find;
 pub mod intake;
 pub mod job;

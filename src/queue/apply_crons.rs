@@ -10,7 +10,7 @@ use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CRONS_MAX, CronChange, ON_TIME_MS}
 use crate::queue::crons::{Cron, Crons, content};
 use crate::queue::machine::Machine;
 use crate::queue::together::Together;
-use crate::types::{CronName, Millis};
+use crate::types::{CronName, Level, Millis};
 
 impl Machine {
     /// Returns the crons.
@@ -25,22 +25,25 @@ impl Machine {
         self.crons_fired
     }
 
-    /// Adds a cron, unless there is one of its name or no room.
+    /// Adds a cron, unless there is no room, or one of its name that it may not replace.
     pub(in crate::queue) fn add_cron(&mut self, add: &AddCron) -> CronAddOutcome {
         if let Some(fault) = add.cron.fault() {
             return CronAddOutcome::Invalid(fault);
         }
         if let Some(known) = self.crons.get(&add.cron.name) {
-            return match known.content == content(&add.cron) {
-                true => CronAddOutcome::Known { next_ms: known.next_ms },
-                false => CronAddOutcome::AlreadyExists,
+            let moves = add.placing.source.is_some() && add.placing.source != known.source;
+            return match (known.content == content(&add.cron), add.placing.replace) {
+                (is_same, true) if !is_same || moves => self.replace_cron(Cron::clone(known), add),
+                (true, _) => CronAddOutcome::Known { next_ms: known.next_ms },
+                (false, _) => CronAddOutcome::AlreadyExists,
             };
         }
         if self.crons.len() >= CRONS_MAX {
             return CronAddOutcome::TooMany;
         }
-        let next_ms = add.next_ms;
-        let cron = Cron { next_ms, ..Cron::new(Arc::clone(&add.cron), self.applied, self.now) };
+        let (next_ms, source) = (add.next_ms, add.placing.source.clone());
+        let cron =
+            Cron { next_ms, source, ..Cron::new(Arc::clone(&add.cron), self.applied, self.now) };
         let weight = self.resident_bytes().saturating_add(cron.weight());
         if weight > self.limits.resident_bytes_max {
             return CronAddOutcome::Exhausted;
@@ -48,6 +51,31 @@ impl Machine {
         self.note_cron(What::CronAdded, &cron, None);
         self.crons.put(cron);
         CronAddOutcome::Created { next_ms }
+    }
+
+    /// Gives a cron another schedule or job. Its pause and its counts stay.
+    fn replace_cron(&mut self, mut cron: Cron, add: &AddCron) -> CronAddOutcome {
+        let weight_before = cron.weight();
+        if (&cron.new.spec, &cron.new.tz) != (&add.cron.spec, &add.cron.tz) {
+            // A slot that is on its way names the next one by the old schedule: this makes it stale.
+            cron.created = self.applied;
+            let is_due = cron.next_ms.is_some_and(|slot| slot <= self.now);
+            if cron.paused_ms.is_none() && !is_due {
+                cron.next_ms = add.next_ms;
+            }
+        }
+        (cron.new, cron.content, cron.made_up) = (Arc::clone(&add.cron), content(&add.cron), 0);
+        cron.source = add.placing.source.clone().or(cron.source);
+        let growth = cron.weight().saturating_sub(weight_before);
+        if growth > 0
+            && self.resident_bytes().saturating_add(growth) > self.limits.resident_bytes_max
+        {
+            return CronAddOutcome::Exhausted;
+        }
+        let next_ms = cron.next_ms;
+        self.note_cron(What::CronAdded, &cron, None);
+        self.crons.put(cron);
+        CronAddOutcome::Replaced { next_ms }
     }
 
     /// Changes a cron; `next_ms` is its next slot, where the change is that it goes on.
@@ -126,6 +154,16 @@ impl Machine {
             cron.skipped += 1;
             Fired::Skipped
         };
+        if self.level >= Level::MEMBERS {
+            let lost = &mut cron.lost;
+            lost.left_out += u64::from(fire.left_out.unwrap_or_default());
+            if fired == Fired::Skipped || fire.left_out.is_some() {
+                lost.last_missed_ms = Some(slot);
+            }
+            if fired == Fired::Refused {
+                (lost.refused, lost.last_refused_ms) = (lost.refused + 1, Some(slot));
+            }
+        }
         let came_to = match fired {
             Fired::Submitted(job) => Ok(job),
             Fired::Refused | Fired::Stale => Err(cron.last_error.as_deref().unwrap_or_default()),

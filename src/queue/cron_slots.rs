@@ -135,7 +135,7 @@ fn next_shown(fields: &Fields, shown: DateTime) -> Option<DateTime> {
 fn has_date(fields: &Fields, date: Date) -> bool {
     let part = |value: i8| u8::try_from(value).unwrap_or_default();
     let weekday = date.weekday().to_sunday_zero_offset();
-    fields.has_day(part(date.month()), part(date.day()), part(weekday))
+    fields.has_day(part(date.month()), part(date.day()), part(weekday), part(date.days_in_month()))
 }
 
 /// Returns the first time of day after this one that the fields name; the first of all without one.

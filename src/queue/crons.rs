@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CronView, MADE_UP_MAX, Missed, NewCron, ON_TIME_MS};
+use crate::jobs::cron::{
+    CRON_ERROR_BYTES_MAX, CronView, LostSlots, MADE_UP_MAX, Missed, NewCron, ON_TIME_MS,
+};
 use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
 use crate::queue::digest::{Content, Fold, Sum};
@@ -28,9 +30,9 @@ pub struct Cron {
     pub new: Arc<NewCron>,
     /// The hash of that.
     pub content: Content,
-    /// The entry that added it: another cron of the same name has another one.
+    /// The entry that added it, or gave it its schedule: another cron of the same name has another one.
     pub created: Index,
-    /// When that was.
+    /// When it was added.
     pub created_ms: Millis,
     /// It submits nothing since then.
     pub paused_ms: Option<Millis>,
@@ -48,6 +50,10 @@ pub struct Cron {
     pub skipped: u64,
     /// Missed slots that it has made up for since the last one on time; at most [`MADE_UP_MAX`].
     pub made_up: u32,
+    /// More about slots that came to no job.
+    pub lost: LostSlots,
+    /// The file that it came from.
+    pub source: Option<CronName>,
 }
 
 impl Cron {
@@ -67,6 +73,8 @@ impl Cron {
             fired: 0,
             skipped: 0,
             made_up: 0,
+            lost: LostSlots::default(),
+            source: None,
         }
     }
 
@@ -120,6 +128,8 @@ impl Cron {
             last_error: self.last_error.as_deref().map(str::to_owned),
             fired: self.fired,
             skipped: self.skipped,
+            lost: self.lost,
+            source: self.source.clone(),
             options: options.clone(),
             body: with_body.then(|| body.clone()),
         }
@@ -131,11 +141,16 @@ impl Cron {
         CRON_BYTES.saturating_add(u64::try_from(self.new.memory()).unwrap_or(u64::MAX))
     }
 
+    /// Returns what the first release did not keep. A cron without any of it is hashed and stored as it was then.
+    pub(in crate::queue) fn additions(&self) -> Option<(LostSlots, Option<CronName>)> {
+        (!self.lost.is_empty() || self.source.is_some()).then(|| (self.lost, self.source.clone()))
+    }
+
     /// Hashes it.
     fn record(&self) -> u128 {
         let number = |value: Option<Millis>| value.map_or(0, |value| value.0.saturating_add(1));
-        Fold::new(b'c')
-            .bytes(self.new.name.as_str().as_bytes())
+        let mut fold = Fold::new(b'c');
+        fold.bytes(self.new.name.as_str().as_bytes())
             .id(&self.content.0)
             .index(self.created)
             .millis(self.created_ms)
@@ -146,8 +161,13 @@ impl Cron {
             .bytes(self.last_error.as_deref().unwrap_or_default().as_bytes())
             .u64(self.fired)
             .u64(self.skipped)
-            .u64(u64::from(self.made_up))
-            .finish()
+            .u64(u64::from(self.made_up));
+        if let Some((lost, source)) = self.additions() {
+            fold.u64(lost.left_out).u64(number(lost.last_missed_ms));
+            fold.u64(lost.refused).u64(number(lost.last_refused_ms));
+            fold.bytes(source.as_ref().map_or("", CronName::as_str).as_bytes());
+        }
+        fold.finish()
     }
 }
 

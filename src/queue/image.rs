@@ -14,7 +14,7 @@ use serde_bytes::Bytes;
 use crate::jobs::access::TokenId;
 use crate::jobs::after::Members;
 use crate::jobs::command::Limits;
-use crate::jobs::cron::NewCron;
+use crate::jobs::cron::{LostSlots, NewCron};
 use crate::jobs::job::Serves;
 use crate::jobs::layout::Layout;
 use crate::jobs::options::{Options, Tags, known_value};
@@ -32,8 +32,8 @@ use crate::queue::registry::Worker;
 use crate::queue::resident::{self, Job};
 use crate::queue::stored::{InRecord, Kept, Whole};
 use crate::types::{
-    ASSIGNMENTS_PER_ENTRY_MAX, Fence, Incarnation, Index, JobId, Level, Millis, QueueName,
-    UniqueKey, WorkerId,
+    ASSIGNMENTS_PER_ENTRY_MAX, CronName, Fence, Incarnation, Index, JobId, Level, Millis,
+    QueueName, UniqueKey, WorkerId,
 };
 
 /// The version of the records of a queue of the first level. Each level has one of its own, a higher one: an image is
@@ -162,6 +162,9 @@ pub(in crate::queue) struct CronRecord {
     pub(in crate::queue) fired: u64,
     pub(in crate::queue) skipped: u64,
     pub(in crate::queue) made_up: u32,
+    /// Of [`Level::MEMBERS`]. It is the last element, and left out where there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) additions: Option<(LostSlots, Option<CronName>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -489,6 +492,7 @@ fn cron_out(cron: &Cron) -> CronRecord {
         fired: cron.fired,
         skipped: cron.skipped,
         made_up: cron.made_up,
+        additions: cron.additions(),
     }
 }
 

@@ -223,12 +223,13 @@ impl Restore {
         let machine = machine(&mut self.machine)?;
         rising(&mut self.last_cron, it.new.name.clone(), "crons by name")?;
         let error_bytes = it.last_error.as_ref().map_or(0, |error| error.len());
+        let (lost, source) = it.additions.unwrap_or_default();
         let fits = it.new.fault().is_none()
             && machine.crons.len() < CRONS_MAX
             && it.created <= machine.applied
             && (it.paused_ms.is_none() || it.next_ms.is_none())
             && error_bytes <= CRON_ERROR_BYTES_MAX
-            && it.fired | it.skipped <= COUNTER_MAX
+            && it.fired | it.skipped | lost.left_out | lost.refused <= COUNTER_MAX
             && it.made_up <= MADE_UP_MAX;
         if !fits {
             return Err(contradiction(&format!("cron {} is out of bounds", it.new.name)));
@@ -242,6 +243,8 @@ impl Restore {
             fired: it.fired,
             skipped: it.skipped,
             made_up: it.made_up,
+            lost,
+            source,
             ..Cron::new(it.new, it.created, it.created_ms)
         });
         Ok(())

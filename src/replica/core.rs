@@ -113,6 +113,8 @@ pub struct Replica<W> {
     pub(super) placed_at: Index,
     /// The last entry by which slots of crons were fired, of this leadership.
     pub(super) fired_at: Option<Index>,
+    /// And the last one that may replace a cron.
+    pub(super) cron_replaced_at: Option<Index>,
     pub(super) zones: Zones,
     pub(super) configured_at: Option<Ticks>,
     pub(super) rising: Rising,
@@ -199,6 +201,7 @@ impl<W> Replica<W> {
             has_heard: false,
             placed_at: Index(0),
             fired_at: None,
+            cron_replaced_at: None,
             zones: Zones::built_in(),
             configured_at: None,
             rising: Rising::default(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::jobs::command::{AddCron, Command, CronChangeOutcome, CronFire};
-use crate::jobs::cron::{CronChange, NewCron};
+use crate::jobs::cron::{CronChange, LEFT_OUT_MAX, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
 use crate::planted::{Bug, is_planted};
 use crate::queue::cron_slots::following;
@@ -23,15 +23,17 @@ const FIRES_MAX: usize = 128;
 /// copied. One slot may be of a larger one.
 const FIRES_BYTES_MAX: usize = 2 << 20;
 
+/// Missed slots that are counted for one entry, about; further crons go into the next one.
+const COUNTED_MAX: u32 = 16 * LEFT_OUT_MAX;
+
 impl<W> Replica<W> {
     /// Proposes a cron with its first slot.
-    pub(super) fn add_cron(&mut self, cron: NewCron, waiter: W, arrived: Ticks) {
+    pub(super) fn add_cron(&mut self, cron: NewCron, placing: Placing, waiter: W, arrived: Ticks) {
         if let Some(fault) = cron.fault() {
             return self.refuse(waiter, Refusal::invalid(fault));
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        let needed = cron.options.as_ref().map_or(Level::FIRST, |options| options.level());
-        if let Some(refusal) = self.below_level(needed) {
+        if let Some(refusal) = self.below_level(cron.level(&placing)) {
             return self.refuse(waiter, refusal);
         }
         let Some(zone) = self.zones.zone(&cron.tz) else {
@@ -44,13 +46,16 @@ impl<W> Replica<W> {
             let text = format!("`{}` never comes: no such time in forty years", cron.spec);
             return self.refuse(waiter, Refusal::invalid(text));
         }
-        if let Some(refusal) =
-            self.no_room().filter(|_| self.machine.crons().get(&cron.name).is_none())
-        {
+        let (known, replace) = (self.machine.crons().get(&cron.name), placing.replace);
+        let grows = known.is_none_or(|known| replace && cron.memory() > known.new.memory());
+        if let Some(refusal) = self.no_room().filter(|_| grows) {
             return self.refuse(waiter, refusal);
         }
-        let add = AddCron { cron: Arc::new(cron), next_ms };
+        let add = AddCron { cron: Arc::new(cron), next_ms, placing };
         self.propose_next(Command::AddCron(add), arrived, Waits::Whole { waiter });
+        if replace {
+            self.cron_replaced_at = Some(self.raft.last_index());
+        }
     }
 
     /// Proposes a change of a cron, with its next slot if it is to go on.
@@ -63,8 +68,10 @@ impl<W> Replica<W> {
     ) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         let now = self.log_time();
-        // What a new leader has not applied yet it does not know: the next slot is told from the cron.
-        if change == CronChange::Resume && !self.raft.own_term_applied() {
+        // What a leader has not applied yet it does not know: the next slot is told from the cron.
+        let is_replacing =
+            self.cron_replaced_at.is_some_and(|index| self.machine.applied_index() < index);
+        if change == CronChange::Resume && (is_replacing || !self.raft.own_term_applied()) {
             let text = "this leader has not caught up with its log yet; ask again in a moment";
             let refusal = Refusal::unavailable(text);
             let retry_after_ms = Some(RETRY_AFTER_MS);
@@ -108,18 +115,20 @@ impl<W> Replica<W> {
         }
         let now = self.log_time();
         let mut fires = Vec::new();
-        let mut bytes = 0usize;
+        let (mut bytes, mut counted) = (0usize, 0);
         // One whose zone is not known here costs a look, and does not stand in the way: there are no more than
         // CRONS_MAX.
         for (slot_ms, cron) in self.machine.crons().due(now) {
-            if fires.len() >= FIRES_MAX || bytes >= FIRES_BYTES_MAX {
+            if fires.len() >= FIRES_MAX || bytes >= FIRES_BYTES_MAX || counted >= COUNTED_MAX {
                 break;
             }
             let after = cron.resumes_after(slot_ms, now);
             let Some(next_ms) = self.slot_after(cron, slot_ms, after) else { continue };
             bytes = bytes.saturating_add(cron.new.body.len());
             let (name, created) = (cron.new.name.clone(), cron.created);
-            fires.push(CronFire { name, created, slot_ms, next_ms });
+            let left_out = self.left_out(cron, slot_ms, after);
+            counted += left_out.unwrap_or_default();
+            fires.push(CronFire { name, created, slot_ms, next_ms, left_out });
         }
         if !fires.is_empty() {
             self.fired_at = self.propose(Command::FireCron(fires), self.now, Waits::Nobody);
@@ -131,6 +140,20 @@ impl<W> Replica<W> {
     fn slot_after(&self, cron: &Cron, slot: Millis, after: Millis) -> Option<Option<Millis>> {
         let zone = self.zones.zone(&cron.new.tz)?;
         Some(Spec::parse(&cron.new.spec).ok().and_then(|it| following(&it, &zone, slot, after)))
+    }
+
+    /// Counts the slots after this one up to a time, if there are any and all nodes can read the count.
+    fn left_out(&self, cron: &Cron, slot: Millis, until: Millis) -> Option<u32> {
+        if until <= slot || self.machine.level() < Level::MEMBERS {
+            return None;
+        }
+        let (spec, zone) = (Spec::parse(&cron.new.spec).ok()?, self.zones.zone(&cron.new.tz)?);
+        let next =
+            |slot: &Millis| following(&spec, &zone, *slot, *slot).filter(|next| *next <= until);
+        (1..=LEFT_OUT_MAX)
+            .zip(std::iter::successors(next(&slot), next))
+            .last()
+            .map(|(count, _)| count)
     }
 
     /// Returns the time that an entry proposed now would get.

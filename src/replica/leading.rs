@@ -51,7 +51,7 @@ impl<W> Replica<W> {
             self.proposed.clear();
             self.proposed_at.clear();
             self.placed_at = Index(0);
-            self.fired_at = None;
+            (self.fired_at, self.cron_replaced_at) = (None, None);
             self.configured_at = None;
             self.begin_rising();
             self.looks = Looks::default();
@@ -66,7 +66,7 @@ impl<W> Replica<W> {
             self.liveness.clear();
             self.proposed.clear();
             self.proposed_at.clear();
-            self.fired_at = None;
+            (self.fired_at, self.cron_replaced_at) = (None, None);
         }
     }
 

@@ -244,14 +244,17 @@ pub(super) fn nothing_changed(watch: &history::Watch, applied: Index) -> Reply {
 pub(super) fn cron_added(outcome: &CronAddOutcome) -> Reply {
     match outcome {
         CronAddOutcome::Created { next_ms } => {
-            Reply::CronAdded(CronAdded { created: true, next_ms: *next_ms })
+            Reply::CronAdded(CronAdded { created: true, replaced: false, next_ms: *next_ms })
         }
         CronAddOutcome::Known { next_ms } => {
-            Reply::CronAdded(CronAdded { created: false, next_ms: *next_ms })
+            Reply::CronAdded(CronAdded { created: false, replaced: false, next_ms: *next_ms })
+        }
+        CronAddOutcome::Replaced { next_ms } => {
+            Reply::CronAdded(CronAdded { created: false, replaced: true, next_ms: *next_ms })
         }
         CronAddOutcome::AlreadyExists => Reply::Refused(Refusal::new(
             Code::AlreadyExists,
-            "there is another cron of this name; remove it first, or take another name",
+            "there is another cron of this name; replace it (cron add --replace; in JSON \"replace\":true), or take another name",
         )),
         CronAddOutcome::TooMany => {
             let text = format!("{CRONS_MAX} crons are there, the most there can be");

@@ -146,7 +146,7 @@ impl<W> Replica<W> {
                     self.propose(command, arrived, Waits::Whole { waiter });
                 }
             }
-            Request::AddCron(cron) => self.add_cron(*cron, waiter, arrived),
+            Request::AddCron(cron, placing) => self.add_cron(*cron, placing, waiter, arrived),
             Request::ChangeCron { name, change } => {
                 self.change_cron(name, change, waiter, arrived);
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use crate::jobs::command::{CronFire, Fired};
-use crate::jobs::cron::{CronChange, Missed, NewCron, ON_TIME_MS};
+use crate::jobs::cron::{CronChange, Missed, NewCron, ON_TIME_MS, Placing};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::queue::crons::Cron;
@@ -47,7 +47,7 @@ pub fn draw(rng: &mut Rng) -> Request {
         0 => CronChange::Pause,
         1 => CronChange::Resume,
         2 => CronChange::Remove,
-        _ => return Request::AddCron(Box::new(new_cron(name, rng))),
+        _ => return Request::AddCron(Box::new(new_cron(name, rng)), Placing::default()),
     };
     Request::ChangeCron { name, change }
 }
@@ -223,7 +223,8 @@ mod tests {
         let new = Arc::new(new_cron(name(true), &mut Rng::with_seed(1)));
         let cron = Cron { next_ms: Some(Millis(slot)), ..Cron::new(new, Index(1), Millis(1)) };
         let (slot_ms, next_ms) = (Millis(slot), Some(Millis(next)));
-        let fire = CronFire { name: name(true), created: Index(1), slot_ms, next_ms };
+        let fire =
+            CronFire { name: name(true), created: Index(1), slot_ms, next_ms, left_out: None };
         watch.slot(Some(&cron), &fire, fired, Millis(now))
     }
 

@@ -35,7 +35,7 @@ pub(super) fn is_decision(request: &Request) -> bool {
         request,
         Request::ChangeQueue { .. }
             | Request::ChangeWorker { .. }
-            | Request::AddCron(_)
+            | Request::AddCron(..)
             | Request::ChangeCron { .. }
     )
 }

@@ -379,7 +379,7 @@ pub(super) struct ChangeCronBody {
 pub(super) fn add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let cron: NewCron = named::decode(name, body)?;
     match cron.fault() {
-        None => Ok(Request::AddCron(Box::new(cron))),
+        None => Ok(Request::AddCron(Box::new(cron), named::decode(name, body)?)),
         Some(reason) => Err(WireError::Invalid { name, reason }),
     }
 }

@@ -119,7 +119,7 @@ impl Request {
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "forget") },
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "decide about worker") },
-            Self::AddCron(_) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
+            Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
             Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change cron") },
             // What reads it.
             Self::GetJob { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },

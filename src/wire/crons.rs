@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::cron::CRON_ERROR_BYTES_MAX;
+use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, NewCron, Placing};
 use crate::jobs::cron_spec::SPEC_BYTES_MAX;
 use crate::types::{CronName, JobId, Millis};
 
@@ -10,7 +10,16 @@ use crate::types::{CronName, JobId, Millis};
 pub const LIST_CRONS_MAX: usize = 1000;
 
 /// What the keys, names and numbers of a cron take in a page, at most, its spec and its error included.
-pub(super) const CRON_BYTES: usize = 768 + SPEC_BYTES_MAX + CRON_ERROR_BYTES_MAX;
+pub(super) const CRON_BYTES: usize = 1024 + SPEC_BYTES_MAX + CRON_ERROR_BYTES_MAX;
+
+/// The body of a cron to add that says how: the keys of both in one map.
+#[derive(Serialize)]
+pub(super) struct PlacedCron<'a> {
+    #[serde(flatten)]
+    pub(super) cron: &'a NewCron,
+    #[serde(flatten)]
+    pub(super) placing: &'a Placing,
+}
 
 /// Which crons to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,8 +38,11 @@ pub struct CronFilter {
 /// A cron that was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CronAdded {
-    /// `false`: the same cron was added before.
+    /// `false`: the same cron was added before, or one was replaced.
     pub created: bool,
+    /// It has taken the place of another one of its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replaced: bool,
     /// Its next slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_ms: Option<Millis>,

@@ -6,7 +6,7 @@ use crate::jobs::access::{By, KeyChange, TokenView};
 use crate::jobs::after::Members;
 use crate::jobs::change::{Event, Position};
 use crate::jobs::command::{Registration, Release, StatusUpdate};
-use crate::jobs::cron::{CronChange, CronView, NewCron};
+use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{Assignment, JobView, NewJob, Serves, Status};
 use crate::jobs::options::Tags;
@@ -180,7 +180,7 @@ pub enum Request {
     /// Notes how far a job says that it is: [`Reply::ProgressNoted`]. Leader only.
     ReportProgress(ProgressReport),
     /// Adds a cron: [`Reply::CronAdded`]. Leader only.
-    AddCron(Box<NewCron>),
+    AddCron(Box<NewCron>, Placing),
     /// Changes a cron: [`Reply::CronChanged`]. Leader only.
     ChangeCron {
         /// The cron's name.

@@ -14,6 +14,7 @@ use crate::wire::bodies::{
     change_cron, change_keys, ids, list_crons, list_jobs, list_queues, progress, read_output,
     register, reserve, submit, submit_batch, wait_jobs, watch,
 };
+use crate::wire::crons::PlacedCron;
 use crate::wire::error::{WireError, check_count, check_header, not};
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
 use crate::wire::members::ChangeMembersBody;
@@ -70,8 +71,8 @@ impl Request {
             job.level()
         } else if let Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) = self {
             jobs.iter().map(NewJob::level).max().unwrap_or_default()
-        } else if let Self::AddCron(cron) = self {
-            cron.options.as_ref().map_or(Level::FIRST, |options| options.level())
+        } else if let Self::AddCron(cron, placing) = self {
+            cron.level(placing)
         } else if let Self::HoldLevel { .. } = self {
             Level::FIRST.next()
         } else if let Self::ChangeKeys(_) | Self::ListTokens = self {
@@ -167,7 +168,8 @@ impl Request {
                 let percent = u32::from(percent);
                 named::append(&ProgressBody { job, fence, percent, note }, out);
             }
-            Self::AddCron(cron) => named::append(&**cron, out),
+            Self::AddCron(cron, placing) if placing.is_plain() => named::append(&**cron, out),
+            Self::AddCron(cron, placing) => named::append(&PlacedCron { cron, placing }, out),
             Self::ChangeCron { name, change } => {
                 named::append(&ChangeCronBody { name: name.clone(), change: *change }, out);
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raftq::jobs::after::AFTER_MAX;
 use raftq::jobs::command::{Command, Outcome, Release, StatusUpdate};
-use raftq::jobs::cron::{Missed, NewCron};
+use raftq::jobs::cron::{Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Verdict, WORKER_SLOTS_MAX};
 use raftq::jobs::layout::Layout;
@@ -468,7 +468,7 @@ fn with_crons(jobs: u64, crons: u64) -> Node {
     let mut node = Node::new(made);
     for number in 0..crons {
         assert!(matches!(
-            node.ask(Request::AddCron(Box::new(cron(number)))),
+            node.ask(Request::AddCron(Box::new(cron(number)), Placing::default())),
             Reply::CronAdded { .. }
         ));
     }
@@ -477,7 +477,9 @@ fn with_crons(jobs: u64, crons: u64) -> Node {
 
 fn added_cron(jobs: u64) -> Duration {
     let mut node = with_crons(jobs, jobs.min(9_999));
-    node.longest(|node| drop(node.ask(Request::AddCron(Box::new(cron(jobs.min(9_999)))))))
+    node.longest(|node| {
+        drop(node.ask(Request::AddCron(Box::new(cron(jobs.min(9_999))), Placing::default())))
+    })
 }
 
 fn triggered(jobs: u64) -> Duration {

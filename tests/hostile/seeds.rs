@@ -8,7 +8,7 @@ use raftq::jobs::after::{AfterFailed, JobIds};
 use raftq::jobs::command::{
     AddCron, Command, CronFire, Limits, Pair, Registration, Release, Stamped, StatusUpdate,
 };
-use raftq::jobs::cron::{CronChange, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
 use raftq::jobs::layout::Layout;
@@ -377,10 +377,24 @@ fn cron_commands(first: u64) -> Vec<(&'static str, Command)> {
     let slot_ms = Millis(1_700_000_000_000 + (first + 1) * 10);
     let next_ms = Some(slot_ms);
     let (created, after) = (Index(first), Some(Millis(1_700_000_300_000)));
-    let fire = CronFire { name: beat(), created, slot_ms, next_ms: after };
+    let fire = CronFire { name: beat(), created, slot_ms, next_ms: after, left_out: None };
     vec![
-        ("cron-add", Command::AddCron(AddCron { cron: Arc::new(cron("beat")), next_ms })),
-        ("cron-add-another", Command::AddCron(AddCron { cron: Arc::new(cron("rest")), next_ms })),
+        (
+            "cron-add",
+            Command::AddCron(AddCron {
+                cron: Arc::new(cron("beat")),
+                next_ms,
+                placing: Placing::default(),
+            }),
+        ),
+        (
+            "cron-add-another",
+            Command::AddCron(AddCron {
+                cron: Arc::new(cron("rest")),
+                next_ms,
+                placing: Placing::default(),
+            }),
+        ),
         ("cron-fire", Command::FireCron(vec![fire])),
         ("cron-pause", Command::ChangeCron(beat(), CronChange::Pause, None)),
         ("cron-trigger", Command::ChangeCron(beat(), CronChange::Trigger(id(97)), None)),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raftq::jobs::change::{CHANGE_ERROR_BYTES_MAX, Change, OfCron, What};
 use raftq::jobs::command::{AddCron, Command, CronFire, Limits};
-use raftq::jobs::cron::{CronChange, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{NewJob, Status};
 use raftq::jobs::options::Options;
@@ -164,7 +164,8 @@ fn life_of_a_cron_is_told_step_by_step() {
         options: None,
     };
     let next_ms = Some(Millis(2_000));
-    let add = Command::AddCron(AddCron { cron: Arc::new(cron), next_ms });
+    let add =
+        Command::AddCron(AddCron { cron: Arc::new(cron), next_ms, placing: Placing::default() });
     rig.apply(add.clone());
     let created = rig.machine.applied_index();
     let told = only(&rig).clone();
@@ -179,6 +180,7 @@ fn life_of_a_cron_is_told_step_by_step() {
             created,
             slot_ms,
             next_ms,
+            left_out: None,
         }])
     };
     rig.now = 2_000;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use raftq::jobs::access::{By, KeyChange};
 use raftq::jobs::command::{AddCron, Command, CronFire, Limits, Registration, Release, Stamped};
-use raftq::jobs::cron::{CronChange, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves};
 use raftq::jobs::options::Options;
@@ -36,11 +36,15 @@ fn name() -> CronName {
 }
 
 fn add_cron(cron: NewCron) -> Command {
-    Command::AddCron(AddCron { cron: Arc::new(cron), next_ms: Some(Millis(5)) })
+    Command::AddCron(AddCron {
+        cron: Arc::new(cron),
+        next_ms: Some(Millis(5)),
+        placing: Placing::default(),
+    })
 }
 
 fn fire(next_ms: Option<Millis>) -> CronFire {
-    CronFire { name: name(), created: Index(4), slot_ms: Millis(7), next_ms }
+    CronFire { name: name(), created: Index(4), slot_ms: Millis(7), next_ms, left_out: None }
 }
 
 fn by(token: Option<&str>, command: Command) -> Command {

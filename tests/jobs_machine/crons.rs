@@ -8,13 +8,14 @@ use raftq::jobs::command::{
     SubmitOutcome,
 };
 use raftq::jobs::cron::{
-    CRONS_MAX, CronChange, CronView, MADE_UP_MAX, Missed, NewCron, ON_TIME_MS,
+    CRONS_MAX, CronChange, CronView, MADE_UP_MAX, Missed, NewCron, ON_TIME_MS, Placing,
 };
 use raftq::jobs::job::Body;
 use raftq::jobs::options::Options;
 use raftq::jobs::rules::QueueChange;
-use raftq::types::{CronName, Index, JobId, Millis};
+use raftq::types::{CronName, Index, JobId, Level, Millis};
 
+use crate::level::{raise, restore};
 use crate::support::{Rig, id, queue};
 
 fn name(text: &str) -> CronName {
@@ -35,7 +36,8 @@ pub(crate) fn cron(text: &str, missed: Missed) -> NewCron {
 }
 
 fn add(rig: &mut Rig, cron: NewCron, next: u64) -> CronAddOutcome {
-    let add = AddCron { cron: Arc::new(cron), next_ms: Some(Millis(next)) };
+    let add =
+        AddCron { cron: Arc::new(cron), next_ms: Some(Millis(next)), placing: Placing::default() };
     let Outcome::CronAdded(outcome) = rig.apply(Command::AddCron(add)) else {
         panic!("not the outcome of an addition")
     };
@@ -58,7 +60,7 @@ fn view(rig: &Rig, text: &str) -> CronView {
 fn fire(rig: &mut Rig, text: &str, slot: u64, next: u64) -> Fired {
     let created = rig.machine.crons().get(&name(text)).map_or(Index(0), |cron| cron.created);
     let (slot_ms, next_ms) = (Millis(slot), Some(Millis(next)));
-    let fire = CronFire { name: name(text), created, slot_ms, next_ms };
+    let fire = CronFire { name: name(text), created, slot_ms, next_ms, left_out: None };
     fire_all(rig, vec![fire])[0]
 }
 
@@ -140,7 +142,7 @@ fn cron_of_a_former_one_s_name_is_another_cron() {
     assert!(rig.machine.job(first).is_some(), "its jobs stay");
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     let (slot_ms, next_ms) = (Millis(11_000), None);
-    let old = CronFire { name: name("c"), created, slot_ms, next_ms };
+    let old = CronFire { name: name("c"), created, slot_ms, next_ms, left_out: None };
     assert_eq!(fire_all(&mut rig, vec![old]), [Fired::Stale], "meant for the one that is gone");
     let Fired::Submitted(second) = fire(&mut rig, "c", 11_000, 21_000) else { panic!("not fired") };
     assert_ne!(first, second, "its jobs have ids of their own");
@@ -253,7 +255,8 @@ fn crons_are_bounded_in_number_and_in_bytes() {
     let mut machine = raftq::queue::machine::Machine::new();
     let mut outcome = |number: usize| {
         let cron = Arc::new(cron(&format!("c{number}"), Missed::Skip));
-        let command = Command::AddCron(AddCron { cron, next_ms: None });
+        let command =
+            Command::AddCron(AddCron { cron, next_ms: None, placing: Placing::default() });
         let stamped = raftq::jobs::command::Stamped { now: Millis(1), command };
         machine.apply(machine.applied_index().next(), &stamped).outcome
     };
@@ -301,6 +304,71 @@ fn cron_that_is_none_is_refused_by_every_replica_alike() {
     }
 }
 
+fn replace(rig: &mut Rig, cron: NewCron, next: u64) -> Outcome {
+    let placing = Placing { replace: true, source: Some(name("file")) };
+    let command =
+        Command::AddCron(AddCron { cron: Arc::new(cron), next_ms: Some(Millis(next)), placing });
+    assert_eq!(command.level(), Level::MEMBERS);
+    rig.apply(command)
+}
+
+#[test]
+fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
+    let every = |length| NewCron { spec: format!("@every {length}"), ..cron("c", Missed::Once) };
+    let replaced = |next: Option<u64>| {
+        Outcome::CronAdded(CronAddOutcome::Replaced { next_ms: next.map(Millis) })
+    };
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::MEMBERS);
+    add(&mut rig, cron("c", Missed::Skip), 11_000);
+    assert_eq!(replace(&mut rig, every("10s"), 12_000), replaced(Some(11_000)), "the same beat");
+    rig.now = 11_000;
+    let created = rig.machine.crons().get(&name("c")).unwrap().created;
+    assert_eq!(replace(&mut rig, every("5s"), 16_000), replaced(Some(11_000)), "it is due");
+    let old = CronFire {
+        name: name("c"),
+        created,
+        slot_ms: Millis(11_000),
+        next_ms: Some(Millis(21_000)),
+        left_out: None,
+    };
+    assert_eq!(fire_all(&mut rig, vec![old]), [Fired::Stale], "by the old schedule");
+    fire(&mut rig, "c", 11_000, 16_000);
+    assert_eq!(replace(&mut rig, every("2s"), 13_000), replaced(Some(13_000)));
+    change(&mut rig, "c", CronChange::Pause, None);
+    assert_eq!(replace(&mut rig, every("3s"), 14_000), replaced(None));
+    assert_eq!(
+        replace(&mut rig, every("3s"), 14_000),
+        Outcome::CronAdded(CronAddOutcome::Known { next_ms: None })
+    );
+    rig.apply(Command::SetLimits(Limits { resident_bytes_max: 20_000, ..Limits::default() }));
+    let large = NewCron { body: Body::Payload(vec![1; 30_000].into()), ..every("4s") };
+    assert_eq!(replace(&mut rig, large, 15_000), Outcome::CronAdded(CronAddOutcome::Exhausted));
+    let view = view(&rig, "c");
+    assert_eq!((&*view.spec, view.fired, view.paused_ms), ("@every 3s", 1, Some(Millis(11_000))));
+    assert_eq!(restore(rig.machine.records()).unwrap(), rig.machine);
+}
+
+#[test]
+fn lost_slots_stay_in_the_note_from_their_level_on() {
+    for (level, note) in [
+        (Level::COMMANDS, "missed 1"),
+        (Level::MEMBERS, "missed 1, last 21000; refused 1, last 11000"),
+    ] {
+        let mut rig = Rig::new();
+        raise(&mut rig, level);
+        add(&mut rig, cron("c", Missed::Skip), 11_000);
+        rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Drain));
+        rig.now = 11_000;
+        assert_eq!(fire_due(&mut rig, "c"), [Fired::Refused]);
+        rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Resume));
+        rig.now = 85_000;
+        assert_eq!(count(&fire_due(&mut rig, "c")), 6);
+        assert_eq!(view(&rig, "c").note(|at| at.0.to_string()), note);
+        assert_eq!(restore(rig.machine.records()).unwrap(), rig.machine);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -323,7 +391,7 @@ proptest! {
                 (slot, Millis(next), cron.created)
             });
             if let Some((slot_ms, next, created)) = due {
-                proposed.push(CronFire { name: name("c"), created, slot_ms, next_ms: Some(next) });
+                proposed.push(CronFire { name: name("c"), created, slot_ms, next_ms: Some(next), left_out: None});
             }
             if restart {
                 change(&mut rig, "c", CronChange::Pause, None);

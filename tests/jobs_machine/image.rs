@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use raftq::jobs::command::{AddCron, Command, CronFire, Registration, Stamped};
-use raftq::jobs::cron::{CronChange, NewCron};
+use raftq::jobs::cron::{CronChange, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{BODY_BYTES_MAX, Body, NewJob, Serves};
 use raftq::jobs::options::{Options, Tags};
@@ -80,12 +80,18 @@ fn sample() -> Machine {
         let options = Options::shared(Options { retries: 2, ..Options::default() });
         let cron = NewCron { options, ..cron };
         let (cron, next_ms) = (Arc::new(cron), next.map(Millis));
-        rig.apply(Command::AddCron(AddCron { cron, next_ms }));
+        rig.apply(Command::AddCron(AddCron { cron, next_ms, placing: Placing::default() }));
     }
     let created = rig.machine.applied_index().prev();
     let (name, slot_ms, next_ms) =
         (CronName::new("a").unwrap(), Millis(1_000), Some(Millis(9_000)));
-    rig.apply(Command::FireCron(vec![CronFire { name: name.clone(), created, slot_ms, next_ms }]));
+    rig.apply(Command::FireCron(vec![CronFire {
+        name: name.clone(),
+        created,
+        slot_ms,
+        next_ms,
+        left_out: None,
+    }]));
     rig.apply(Command::ChangeCron(name, CronChange::Pause, None));
     while !rig.machine.applied_index().0.is_multiple_of(64) {
         rig.machine.apply_noop(rig.machine.applied_index().next());
@@ -212,7 +218,11 @@ fn restore_rules_out_of_bounds_is_refused() {
 fn restore_cron_out_of_bounds_is_refused() {
     let mut rig = Rig::new();
     let cron = crate::crons::cron("c", raftq::jobs::cron::Missed::Skip);
-    rig.apply(Command::AddCron(AddCron { cron: Arc::new(cron), next_ms: Some(Millis(2_000)) }));
+    rig.apply(Command::AddCron(AddCron {
+        cron: Arc::new(cron),
+        next_ms: Some(Millis(2_000)),
+        placing: Placing::default(),
+    }));
     let whole = records(&rig.machine);
     assert!(restore(&whole).is_ok());
     for (from, to) in [(b"@every 10s", b"@every 10x"), (b"@every 10s", b"* * 0 * * ")] {

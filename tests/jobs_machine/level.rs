@@ -14,7 +14,7 @@ use raftq::types::{Fence, Incarnation, JobId, Level, Millis};
 
 use crate::support::{Rig, command, id, update, worker};
 
-fn raise(rig: &mut Rig, level: Level) {
+pub(crate) fn raise(rig: &mut Rig, level: Level) {
     rig.machine.apply_level(rig.machine.applied_index().next(), level);
 }
 
@@ -107,7 +107,7 @@ fn level_never_falls() {
     raise(&mut rig, Level::FIRST);
 }
 
-fn restore(records: impl IntoIterator<Item = Vec<u8>>) -> Result<Machine, ImageError> {
+pub(crate) fn restore(records: impl IntoIterator<Item = Vec<u8>>) -> Result<Machine, ImageError> {
     let mut restore = Restore::new();
     records.into_iter().try_for_each(|record| restore.push(&record))?;
     restore.finish()

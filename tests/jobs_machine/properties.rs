@@ -11,7 +11,7 @@ use raftq::jobs::command::{
     AddCron, Command, CronFire, Event, Limits, Outcome, Pair, Registration, Release, RetryOutcome,
     Stamped, StatusUpdate,
 };
-use raftq::jobs::cron::{CronChange, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Status, Verdict};
 use raftq::jobs::options::{Options, Tags};
@@ -172,6 +172,7 @@ fn fires(machine: &Machine, ahead: u64) -> Vec<CronFire> {
         created: Index(cron.created.0 + ahead / 2 % 2),
         slot_ms,
         next_ms: Some(Millis(cron.resumes_after(slot_ms, now).0 + 1_000)),
+        left_out: None,
     });
     due.collect()
 }
@@ -331,7 +332,11 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         }),
         Op::AddCron(which, shape) => {
             let cron = Arc::new(new_cron(*which, *shape));
-            Command::AddCron(AddCron { cron, next_ms: Some(Millis(machine.now().0 + 500)) })
+            Command::AddCron(AddCron {
+                cron,
+                next_ms: Some(Millis(machine.now().0 + 500)),
+                placing: Placing { replace: shape % 2 == 1, source: None },
+            })
         }
         Op::ChangeCron(which, change) => {
             let next_ms =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftq::jobs::access::{KeyChange, NewToken, QueuePattern, Right, Role, Secret};
 use raftq::jobs::command::{Command, Registration, Release, Stamped, StatusUpdate};
-use raftq::jobs::cron::{CronChange, NewCron};
+use raftq::jobs::cron::{CronChange, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
 use raftq::jobs::layout::Layout;
@@ -151,7 +151,7 @@ fn requests() -> Vec<Request> {
             leaving: false,
         }),
         Request::CloseBatch { id },
-        Request::AddCron(Box::new(cron())),
+        Request::AddCron(Box::new(cron()), Placing::default()),
         Request::ChangeCron { name: cron().name, change: CronChange::Pause },
         Request::ListCrons(raftq::wire::crons::CronFilter::default()),
         Request::ChangeWorker { worker: worker(), intake: Intake::Quiet },

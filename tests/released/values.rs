@@ -8,7 +8,7 @@ use raftq::jobs::after::{AfterFailed, JobIds};
 use raftq::jobs::command::{
     AddCron, Command, CronFire, Limits, Pair, Registration, Release, Stamped, StatusUpdate,
 };
-use raftq::jobs::cron::{CronChange, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
 use raftq::jobs::layout::Layout;
@@ -152,7 +152,11 @@ fn cron(name: &str, missed: Missed, of: NewJob) -> NewCron {
 }
 
 fn add(cron: NewCron, next_ms: Option<u64>) -> Command {
-    Command::AddCron(AddCron { cron: Arc::new(cron), next_ms: next_ms.map(Millis) })
+    Command::AddCron(AddCron {
+        cron: Arc::new(cron),
+        next_ms: next_ms.map(Millis),
+        placing: Placing::default(),
+    })
 }
 
 fn fire(slot: u64, next_ms: Option<u64>) -> CronFire {
@@ -161,6 +165,7 @@ fn fire(slot: u64, next_ms: Option<u64>) -> CronFire {
         created: Index(42),
         slot_ms: Millis(slot),
         next_ms: next_ms.map(Millis),
+        left_out: None,
     }
 }
 

@@ -84,6 +84,23 @@ fn level_that_is_held_stays_until_it_is_released() {
     assert_eq!(level(&world), Level(2));
 }
 
+#[test]
+fn newer_schedules_and_the_count_of_missed_slots_wait_for_their_level() {
+    for (known, missed) in [(Level::FIRST, 1), (Level::MEMBERS, 4)] {
+        let mut world = leader(&[(2, known), (3, known)]);
+        world.turns(6000);
+        assert_eq!(level(&world), known);
+        let reply = add_cron(&mut world, "@every 10 sec", "UTC");
+        assert_eq!(matches!(reply, Reply::CronAdded(_)), known == Level::MEMBERS, "{reply:?}");
+        add_cron(&mut world, "@every 10s", "UTC");
+        // 105 s on, the slots at 10 to 40 s are more than a minute old.
+        world.now += 10_500;
+        world.turns(300);
+        let cron = world.replica.machine().crons().after(None).next().unwrap().view(false);
+        assert_eq!((cron.missed_count(), cron.fired), (missed, 6), "{cron:?}");
+    }
+}
+
 /// A leader whose snapshot an older program wrote has forgotten it; the others have not.
 #[test]
 fn level_is_held_too_if_only_another_member_remembers() {

@@ -36,6 +36,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("PATCH", format!("workers/{worker}"), json!({"intake": "quiet"})),
         ("PATCH", format!("workers/{worker}"), json!({"intake": "open"})),
         ("PUT", "crons/beat".into(), json!({"spec": "@hourly", "command": ["true"], "retries": 2})),
+        ("PUT", "crons/beat".into(), json!({"spec": "5pm", "command": ["true"], "replace": true})),
         ("GET", "crons".into(), NONE),
         ("POST", "crons/beat:trigger".into(), NONE),
         ("PATCH", "crons/beat".into(), json!({"paused": true})),

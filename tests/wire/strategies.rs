@@ -15,7 +15,7 @@ use raftq::jobs::access::Secret;
 use raftq::jobs::after::{AfterFailed, JobIds, Members};
 use raftq::jobs::change::{Change, Event, OfCron, Position, Said, What};
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
-use raftq::jobs::cron::{CronChange, CronView, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, PERCENT_MAX, Progress, ProgressReport};
 use raftq::jobs::job::{Assignment, AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
 use raftq::jobs::layout::{Layout, Span, Stream};
@@ -284,6 +284,7 @@ fn cron_view() -> impl Strategy<Value = CronView> {
     let last = (ms(), option::of(job_id()), option::of("[^\0]{0,40}"));
     (new_cron(), number(), ms(), ms(), last, number(), any::<bool>()).prop_map(
         |(new, number, paused_ms, next_ms, last, fired, with_body)| CronView {
+            source: with_body.then(|| new.name.clone()),
             name: new.name,
             spec: new.spec,
             tz: new.tz,
@@ -299,6 +300,12 @@ fn cron_view() -> impl Strategy<Value = CronView> {
             skipped: number,
             options: new.options,
             body: with_body.then_some(new.body),
+            lost: LostSlots {
+                left_out: number,
+                last_missed_ms: next_ms,
+                refused: fired,
+                last_refused_ms: paused_ms,
+            },
         },
     )
 }
@@ -435,7 +442,9 @@ fn requests() -> impl Strategy<Value = Request> {
         (job_id(), number(), 0..=PERCENT_MAX, ".{0,60}").prop_map(|(job, fence, percent, note)| {
             Request::ReportProgress(ProgressReport { job, fence: Fence(fence), percent, note })
         }),
-        new_cron().prop_map(|cron| Request::AddCron(Box::new(cron))),
+        (new_cron(), any::<bool>(), option::of(cron_name())).prop_map(|(cron, replace, source)| {
+            Request::AddCron(Box::new(cron), Placing { replace, source })
+        }),
         (cron_name(), cron_change())
             .prop_map(|(name, change)| Request::ChangeCron { name, change }),
         (option::of(cron_name()), option::of(cron_name()), 1..=1000_u32)
@@ -658,7 +667,7 @@ fn replies() -> impl Strategy<Value = Reply> {
         (vec(events(), 0..5), position())
             .prop_map(|(events, next)| Reply::Watched(Watched { events, next })),
         (any::<bool>(), option::of(number())).prop_map(|(created, next)| {
-            Reply::CronAdded(CronAdded { created, next_ms: next.map(Millis) })
+            Reply::CronAdded(CronAdded { created, next_ms: next.map(Millis), replaced: !created })
         }),
         (option::of(number()), option::of(job_id())).prop_map(|(next, job)| {
             Reply::CronChanged(CronChanged { next_ms: next.map(Millis), job })

@@ -8,7 +8,7 @@ use raftq::jobs::access::{By, KeyChange, NewToken, Role as KeyRole, Secret, Toke
 use raftq::jobs::after::{AfterFailed, JobIds, Members};
 use raftq::jobs::change::{Change, Event, OfCron, Position, Said, What};
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
-use raftq::jobs::cron::{CronChange, CronView, Missed, NewCron};
+use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Assignment, AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
 use raftq::jobs::layout::Layout;
@@ -610,13 +610,19 @@ fn crons() -> Vec<(&'static str, u32, Any)> {
         skipped: 1,
         options: new.options.clone(),
         body: Some(payload()),
+        lost: LostSlots::default(),
+        source: None,
     };
     let next_ms = view.next_ms;
     let change = |change| Any::Request(Request::ChangeCron { name: name(), change });
     let filter = CronFilter { name: Some(name()), after: None, limit: 1 };
     vec![
-        ("ADD_CRON", 48, Any::Request(Request::AddCron(Box::new(new)))),
-        ("CRON_ADDED", 48, Any::Reply(Reply::CronAdded(CronAdded { created: true, next_ms }))),
+        ("ADD_CRON", 48, Any::Request(Request::AddCron(Box::new(new), Placing::default()))),
+        (
+            "CRON_ADDED",
+            48,
+            Any::Reply(Reply::CronAdded(CronAdded { created: true, next_ms, replaced: false })),
+        ),
         ("CHANGE_CRON to pause", 49, change(CronChange::Pause)),
         ("CHANGE_CRON to trigger", 50, change(CronChange::Trigger(job()))),
         (

@@ -560,7 +560,7 @@ fn crons(look: &Look, limit: usize) -> String {
             ms(view.next_ms),
             ms(view.last_slot_ms),
             view.fired.to_string(),
-            view.note(),
+            view.note(|at| at.to_string()),
         ]);
     }
     let rest =

@@ -5,9 +5,10 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
-use crate::forms::cron::CronShape;
+use crate::forms::cron::{AddedShape, CronShape};
 use crate::forms::number::Number;
-use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, UTC};
+use crate::forms::schedule;
+use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
 use crate::net::page::Response;
 use crate::types::{CronName, JobId};
 use crate::web::api::jobs;
@@ -51,14 +52,7 @@ fn take<T: for<'de> Deserialize<'de>>(
     value.map_err(|error| Refusal::invalid(format!("{key}: {error}")))
 }
 
-#[derive(Serialize)]
-struct AddedShape {
-    cron: String,
-    created: bool,
-    next_ms: Option<Number>,
-}
-
-/// Adds a cron. The very same one again changes nothing; another one of that name is refused.
+/// Adds a cron. The very same one again changes nothing; another one of that name is refused, unless it is to be replaced.
 pub(super) async fn put(mut call: Call) -> Result<Response, Refusal> {
     let name: CronName = call.name()?;
     call.query.end()?;
@@ -67,19 +61,19 @@ pub(super) async fn put(mut call: Call) -> Result<Response, Refusal> {
     let spec = spec.ok_or_else(|| {
         Refusal::invalid(r#"a cron has a spec, such as "*/10 * * * *" or "@hourly""#)
     })?;
+    let spec = schedule::spec(&spec).map_err(Refusal::invalid)?;
+    let placing =
+        Placing { replace: take(&mut body, "replace")?.unwrap_or_default(), source: None };
     let tz = take(&mut body, "tz")?.unwrap_or_else(|| UTC.into());
     let missed: Missed = take(&mut body, "missed")?.unwrap_or_default();
     let asked = serde_json::from_value(Value::Object(body));
     let job = jobs::job(asked.map_err(|error| Refusal::invalid(error.to_string()))?, None)?;
     let (queue, body, options) = (job.queue, job.body, job.options);
     let cron = NewCron { name: name.clone(), spec, tz, missed, queue, body, options };
-    let added = call.client().add_new_cron(cron).await.map_err(|error| Refusal::from(&error))?;
+    let added =
+        call.client().place_cron(cron, placing).await.map_err(|error| Refusal::from(&error))?;
     let status = if added.created { StatusCode::CREATED } else { StatusCode::OK };
-    let next_ms = added.next_ms.map(|at| Number(at.0));
-    Ok(answer::json(
-        status,
-        &AddedShape { cron: name.to_string(), created: added.created, next_ms },
-    ))
+    Ok(answer::json(status, &AddedShape::new(&name, added)))
 }
 
 #[derive(Serialize)]

@@ -5,6 +5,7 @@ use hyper::header::{ACCEPT, HeaderValue, REFERER};
 use maud::html;
 
 use crate::forms::job_options::JobOptions;
+use crate::forms::schedule;
 use crate::forms::{new_job, rules};
 use crate::jobs::cron::{CronChange, Missed, NewCron, UTC};
 use crate::jobs::intake::Intake;
@@ -334,7 +335,8 @@ fn typed(line: &str) -> Vec<String> {
 async fn add_cron(call: &Call, form: &mut Query) -> Result<Done, Refusal> {
     let cron = NewCron {
         name: needed(form.get::<CronName>("cron")?, "name")?,
-        spec: needed(form.text("spec")?, "when")?.trim().to_owned(),
+        spec: schedule::spec(needed(form.text("spec")?, "when")?.trim())
+            .map_err(Refusal::invalid)?,
         tz: form.text("tz")?.unwrap_or_else(|| UTC.into()),
         missed: Missed::default(),
         queue: form.get("queue")?.unwrap_or_default(),

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::forms::{schedule, times};
 use crate::jobs::cron::CronView;
 use crate::jobs::job::Body;
 use crate::net::page::Response;
@@ -48,6 +49,7 @@ fn row(cron: &CronView, seen: &Seen<'_>, frame: &Frame) -> Markup {
             td { strong { (name) } }
             td { code { (cron.spec) } " " span .dim { (cron.tz) } }
             td .what { code { (what.chars().take(100).collect::<String>()) }
+                @for note in schedule::either_day(&cron.spec).into_iter().chain(cron.losses(times::written)) { div .dim { (note) } }
                 @if let Some(error) = &cron.last_error { div .why { (error) } } }
             td { (to_queue(&cron.queue, frame)) }
             td .end { @if cron.paused_ms.is_some() { "paused" }

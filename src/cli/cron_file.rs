@@ -1,0 +1,513 @@
+//! The verbs `cron import` and `cron apply`: the crons of a whole crontab.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use serde::Serialize;
+
+use crate::cli::cron_plan::{self, Likeness};
+use crate::cli::deadline::Deadline;
+use crate::cli::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::out::Out;
+use crate::cli::session::Session;
+use crate::cli::workers::{self, Need};
+use crate::clock;
+use crate::forms::crontab::{self, Entry, Item, Line, UserColumn};
+use crate::forms::number::Number;
+use crate::forms::words::plain;
+use crate::forms::{new_job, saved_text, schedule, times};
+use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
+use crate::jobs::cron_spec::Spec;
+use crate::jobs::job::{Body, NewJob};
+use crate::jobs::options::{Options, Tags};
+use crate::queue::cron_slots::{Zones, following};
+use crate::types::{CronName, JobId, Millis, QueueName, Tag};
+
+/// The bytes of a crontab, at most; a longer one is refused.
+const FILE_BYTES_MAX: usize = 2 << 20;
+
+const HELP: &str = "\
+Each line runs by `/bin/sh -c` (or SHELL), with the variables above it. A cron is called after its program, \
+or as a comment `# name: backup` above its line says. Crons remember the name of their file: `apply` changes \
+and removes only those.
+
+Examples:
+  crontab -l | raftq cron import -
+  raftq cron apply shop.cron --dry-run";
+
+/// Options of `cron import`, which `cron apply` has too.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = HELP)]
+pub struct FileArgs {
+    /// The crontab, or (-) stdin.
+    #[arg(value_name = "FILE|-")]
+    pub file: PathBuf,
+
+    /// Say what would be done, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+
+    /// The name by which its crons remember the file [default: its own, without the directory].
+    #[arg(long, value_name = "NAME")]
+    pub source: Option<CronName>,
+
+    /// The time zone of lines without CRON_TZ [default: that of this machine; a cron that is there keeps its own].
+    #[arg(long, value_name = "ZONE")]
+    pub tz: Option<String>,
+
+    /// Whether a user stands before each command [default: yes in /etc/crontab and cron.d; else where it is root or the
+    /// like].
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub user_column: Option<bool>,
+
+    /// What becomes of slots that were missed, as for cron add.
+    #[arg(long, value_name = "skip|once|all", default_value = "skip")]
+    pub missed: Missed,
+
+    /// The queue of the jobs.
+    #[arg(long, value_name = "Q", default_value = "default")]
+    pub queue: QueueName,
+
+    /// Run the jobs on nodes that have this tag (node --tag), such as the one machine that has their files.
+    #[arg(long = "tag", value_name = "TAG")]
+    pub tags: Vec<Tag>,
+}
+
+/// Options of `cron apply`.
+#[derive(Clone, Debug, Args)]
+pub struct ApplyArgs {
+    /// Which file, and how it is read.
+    #[command(flatten)]
+    pub read: FileArgs,
+
+    /// The file stands for all crons: change and remove those of cron add and of other files too.
+    #[arg(long)]
+    pub all: bool,
+
+    /// Go on even if the file keeps none of its crons, or looks cut off.
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// Runs `cron import`, which only ever adds.
+pub(super) fn import(args: &FileArgs, session: &Session, out: &mut Out) -> Outcome {
+    let plan = Plan::new(&read(&args.file)?, args, Reach::Nothing, session)?;
+    plan.carry_out(session, out)?;
+    if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
+        narrate("raftq: nothing to import: there is no schedule in the file");
+    }
+    let gone = plan.without_line(true);
+    if !gone.is_empty() {
+        let source = &plan.source;
+        narrate(&format!(
+            "raftq: these came from {source} earlier, and stay (cron apply removes them): {}",
+            listed(&gone)
+        ));
+    }
+    match plan.refused().count() {
+        0 => Ok(Exit::Ok),
+        count => {
+            Err(Failure::usage(format!("{count} of {} lines cannot be taken", plan.steps.len()))
+                .hint("Correct them and import the file again: no line is added twice."))
+        }
+    }
+}
+
+/// Runs `cron apply`.
+pub(super) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outcome {
+    let text = read(&args.read.file)?;
+    let mut plan =
+        Plan::new(&text, &args.read, if args.all { Reach::All } else { Reach::Own }, session)?;
+    if plan.refused().next().is_some() {
+        plan.refused().try_for_each(|step| step.tell(None, false, session, out))?;
+        return Err(Failure::usage("nothing was changed: not every line can be taken")
+            .hint("Correct those lines, or put # before them."));
+    }
+    let (gone, others) = (plan.without_line(true), plan.without_line(false));
+    let doubt = if gone.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
+        Some("keeps none of its crons")
+    } else {
+        (!text.ends_with('\n')).then_some("may be cut off (its last line has no line end)")
+    };
+    if let Some(doubt) = doubt.filter(|_| !gone.is_empty() && !args.force) {
+        let message = format!(
+            "nothing was changed: {} {doubt}, and would remove {}",
+            plan.source,
+            listed(&gone)
+        );
+        return Err(Failure::usage(message)
+            .hint("If that is meant, add --force. If it is another file of the same name, add --source NAME."));
+    }
+    // Last, so that a run that fails half-way has removed nothing.
+    let removals = gone.into_iter().map(|name| Step {
+        line: None,
+        action: Action::Remove(name),
+        notes: Vec::new(),
+    });
+    plan.steps.extend(removals);
+    plan.carry_out(session, out)?;
+    if !others.is_empty() {
+        narrate(&format!(
+            "raftq: these did not come from {}, and stay (--all removes them): {}",
+            plan.source,
+            listed(&others)
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
+/// Which crons a file may change.
+#[derive(Clone, Copy, PartialEq)]
+enum Reach {
+    Nothing,
+    Own,
+    All,
+}
+
+/// What is to be done, worked out before anything is changed.
+struct Plan<'a> {
+    args: &'a FileArgs,
+    reach: Reach,
+    source: CronName,
+    zone_here: Option<String>,
+    /// All of the cluster; with their bodies where a line may stand for them.
+    crons: BTreeMap<CronName, CronView>,
+    /// The crons that a line stands for.
+    named: BTreeSet<CronName>,
+    steps: Vec<Step>,
+}
+
+struct Step {
+    line: Option<usize>,
+    action: Action,
+    notes: Vec<String>,
+}
+
+enum Action {
+    Set(String),
+    Add(NewCron),
+    Replace(NewCron),
+    Keep(NewCron),
+    Remove(CronName),
+    Refuse(String),
+}
+
+impl<'a> Plan<'a> {
+    fn new(
+        text: &str,
+        args: &'a FileArgs,
+        reach: Reach,
+        session: &Session,
+    ) -> Result<Self, Failure> {
+        let path = args.file.canonicalize().unwrap_or_default();
+        let is_of_system = path.ends_with("etc/crontab")
+            || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
+        let users = args.user_column.or(is_of_system.then_some(true));
+        let mut lines =
+            crontab::parse(text, users.map_or(UserColumn::Unknown(&is_program), UserColumn::Known));
+        let file = args.file.file_name().filter(|name| *name != "-");
+        let file =
+            cron_plan::name_from(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
+        let mut plan = Self {
+            args,
+            reach,
+            source: args.source.clone().unwrap_or(file),
+            zone_here: schedule::zone_here(),
+            crons: BTreeMap::new(),
+            named: BTreeSet::new(),
+            steps: Vec::new(),
+        };
+        let entries = lines.iter_mut().filter_map(|line| match &mut line.read {
+            Ok(Item::Entry(entry)) => Some(&mut **entry),
+            Ok(Item::Variable(_)) | Err(_) => None,
+        });
+        let mut entries: Vec<&mut Entry> = entries.collect();
+        let specs: BTreeSet<_> = entries.iter().map(|entry| entry.spec.clone()).collect();
+        for cron in session.crons()? {
+            let is_needed = plan.owns(&cron) || specs.contains(&cron.spec);
+            let cron = if is_needed { session.cron(&cron.name)? } else { cron };
+            plan.crons.insert(cron.name.clone(), cron);
+        }
+        plan.name(&mut entries);
+        for Line { number, read, mut notes } in lines {
+            let action = read.and_then(|item| match item {
+                Item::Variable(name) => Ok(Action::Set(name)),
+                Item::Entry(entry) => plan.decide(&entry, &mut notes),
+            });
+            plan.steps.push(Step {
+                line: Some(number),
+                action: action.unwrap_or_else(Action::Refuse),
+                notes,
+            });
+        }
+        Ok(plan)
+    }
+
+    fn owns(&self, cron: &CronView) -> bool {
+        self.reach == Reach::All || cron.source.as_ref() == Some(&self.source)
+    }
+
+    /// Gives each entry the name of its cron, by the closest likeness first.
+    fn name(&self, entries: &mut [&mut Entry]) {
+        let (own, mut others): (Vec<_>, Vec<_>) =
+            self.crons.values().partition(|cron| self.owns(cron));
+        cron_plan::pair(entries, &own, Likeness::CommandAndSchedule);
+        // The lines of a file that was renamed must not run twice.
+        others.retain(|cron| entries.iter().all(|entry| entry.name.as_ref() != Some(&cron.name)));
+        for entry in entries.iter_mut().filter(|entry| entry.name.is_none()) {
+            let body = Some(Body::Command(entry.command.to_vec()));
+            let is_twin = |known: &&CronView| {
+                known.body == body
+                    && self
+                        .cron(entry, &known.name)
+                        .is_ok_and(|cron| differences(&cron, known).is_empty())
+            };
+            entry.name =
+                others.iter().position(is_twin).map(|place| others.remove(place).name.clone());
+        }
+        cron_plan::pair(entries, &own, Likeness::Command);
+        if self.reach != Reach::Nothing {
+            cron_plan::pair(entries, &own, Likeness::ProgramAndSchedule);
+            cron_plan::pair(entries, &own, Likeness::Program);
+        }
+        cron_plan::name_the_rest(entries, self.crons.keys());
+    }
+
+    /// Makes the cron of an entry, and checks it as the leader will.
+    fn cron(&self, entry: &Entry, name: &CronName) -> Result<NewCron, String> {
+        // The same file applied from a laptop and from a server must not move its crons by hours.
+        let kept = self.crons.get(name).map(|known| &known.tz);
+        let tz = entry.zone.as_ref().or(self.args.tz.as_ref()).or(kept).or(self.zone_here.as_ref());
+        let tz = tz.ok_or(
+            "the time zone of this machine has no name: give it with --tz, such as Europe/Berlin",
+        )?;
+        let (tags, setup) =
+            (Tags::new(self.args.tags.iter().cloned()), entry.setup.clone().shared());
+        let cron = NewCron {
+            name: name.clone(),
+            spec: entry.spec.clone(),
+            tz: tz.clone(),
+            missed: self.args.missed,
+            queue: self.args.queue.clone(),
+            body: Body::Command(entry.command.to_vec()),
+            options: Options::shared(Options { tags, setup, ..Options::default() }),
+        };
+        first_slot(&cron)?;
+        new_job::fault(&cron.body).or_else(|| cron.fault()).map_or(Ok(cron), Err)
+    }
+
+    fn decide(&mut self, entry: &Entry, notes: &mut Vec<String>) -> Result<Action, String> {
+        let rename = "put `# name: NAME` with a new name above this line";
+        let name = entry.name.as_ref().ok_or(rename)?;
+        if !self.named.insert(name.clone()) {
+            return Err(format!("an earlier line is called {name} too: {rename}"));
+        }
+        let cron = self.cron(entry, name)?;
+        let Some(known) = self.crons.get(name) else { return Ok(Action::Add(cron)) };
+        let changes = differences(&cron, known).join(", ");
+        let origin = known.source.as_ref().map_or("cron add", CronName::as_str);
+        let is_from_here = known.source.as_ref() == Some(&self.source);
+        notes.extend(known.paused_ms.map(|_| "it stays paused".into()));
+        match (changes.is_empty(), self.reach == Reach::Nothing) {
+            (true, only_adds) if only_adds || is_from_here => return Ok(Action::Keep(cron)),
+            (true, _) => {}
+            (false, _) if !self.owns(known) => {
+                return Err(format!(
+                    "another cron is called {name}, from {origin}: remove that one, or {rename}"
+                ));
+            }
+            (false, true) => {
+                return Err(format!(
+                    "it differs from cron {name} in its {changes}: cron apply changes that; to have both, {rename}"
+                ));
+            }
+            (false, false) => notes.push(format!("changed: {changes}")),
+        }
+        notes.extend(
+            (!is_from_here)
+                .then(|| format!("it came from {origin}, and now belongs to {}", self.source)),
+        );
+        Ok(Action::Replace(cron))
+    }
+
+    fn refused(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| matches!(step.action, Action::Refuse(_)))
+    }
+
+    /// Returns the crons that no line stands for: the file's own, or the others.
+    fn without_line(&self, own: bool) -> Vec<CronName> {
+        let crons = self
+            .crons
+            .values()
+            .filter(|cron| self.owns(cron) == own && !self.named.contains(&cron.name));
+        crons.map(|cron| cron.name.clone()).collect()
+    }
+
+    fn carry_out(&self, session: &Session, out: &mut Out) -> Result<(), Failure> {
+        let mut needs = BTreeSet::new();
+        // A reader that has gone away (`| head`) does not leave the file half applied.
+        let mut told = Ok(());
+        for step in &self.steps {
+            let next = self.act(&step.action, session).map_err(|failure| {
+                let place = step.line.map_or("a removal".into(), |line| format!("line {line}"));
+                failure.hint(format!("Stopped at {place}. The same command again does what is left, and nothing twice."))
+            })?;
+            told = told.and_then(|()| step.tell(next, self.args.dry_run, session, out));
+            if let Action::Add(cron) | Action::Replace(cron) = &step.action {
+                let NewCron { queue, body, options, .. } = cron.clone();
+                needs.extend(Need::of(&NewJob { id: JobId::default(), queue, body, options }));
+            }
+        }
+        if self.args.dry_run {
+            narrate("raftq: a dry run: nothing was changed");
+        }
+        workers::warn_unserved(&needs, Deadline::after(session.limit()), session);
+        told
+    }
+
+    /// Does one thing, and returns the next slot of its cron.
+    fn act(&self, action: &Action, session: &Session) -> Result<Option<Millis>, Failure> {
+        match action {
+            Action::Keep(cron) => Ok(self.crons.get(&cron.name).and_then(|known| known.next_ms)),
+            Action::Add(cron) | Action::Replace(cron) if self.args.dry_run => {
+                Ok(first_slot(cron).ok())
+            }
+            Action::Add(cron) | Action::Replace(cron) => {
+                let placing = Placing {
+                    replace: matches!(action, Action::Replace(_)),
+                    source: Some(self.source.clone()),
+                };
+                Ok(session.add_cron(cron.clone(), placing)?.next_ms)
+            }
+            Action::Remove(name) if !self.args.dry_run => {
+                match session.change_cron(name, CronChange::Remove) {
+                    Err(failure) if failure.exit != Exit::NotFound => Err(failure),
+                    Ok(_) | Err(_) => Ok(None),
+                }
+            }
+            Action::Remove(_) | Action::Set(_) | Action::Refuse(_) => Ok(None),
+        }
+    }
+}
+
+/// The object of one line, or of one removal.
+#[derive(Default, Serialize)]
+struct StepShape<'a> {
+    line: Option<usize>,
+    action: &'static str,
+    cron: Option<&'a CronName>,
+    spec: Option<&'a str>,
+    tz: Option<&'a str>,
+    next_ms: Option<Number>,
+    variable: Option<&'a str>,
+    error: Option<&'a str>,
+    notes: &'a [String],
+}
+
+impl Step {
+    fn tell(
+        &self,
+        next: Option<Millis>,
+        is_dry: bool,
+        session: &Session,
+        out: &mut Out,
+    ) -> Result<(), Failure> {
+        let (action, is_change) = match self.action {
+            Action::Set(_) => ("set", false),
+            Action::Add(_) => ("added", true),
+            Action::Replace(_) => ("replaced", true),
+            Action::Keep(_) => ("unchanged", false),
+            Action::Remove(_) => ("removed", true),
+            Action::Refuse(_) => ("refused", false),
+        };
+        let did = if is_dry && is_change { format!("would be {action}") } else { action.into() };
+        let next_ms = next.map(|at| Number(at.0));
+        let base = StepShape {
+            line: self.line,
+            action,
+            next_ms,
+            notes: &self.notes,
+            ..StepShape::default()
+        };
+        let (shape, text) = match &self.action {
+            Action::Set(name) => {
+                (StepShape { variable: Some(name), ..base }, format!("{name}  {did}"))
+            }
+            Action::Remove(name) => {
+                (StepShape { cron: Some(name), ..base }, format!("{name}  {did}"))
+            }
+            Action::Refuse(why) => {
+                (StepShape { error: Some(why), ..base }, format!("{did}: {why}"))
+            }
+            Action::Add(cron) | Action::Replace(cron) | Action::Keep(cron) => {
+                let NewCron { name, spec, tz, .. } = cron;
+                let next = next.map_or("-".into(), |at| {
+                    schedule::on_both_clocks(at, tz, times::local_zone().ok().as_ref())
+                });
+                let text = format!("{name}  {did}  '{spec}'  next {next}");
+                (StepShape { cron: Some(name), spec: Some(spec), tz: Some(tz), ..base }, text)
+            }
+        };
+        if session.json() {
+            out.json(&shape)?;
+        } else {
+            let place = self.line.map(|line| format!("line {line}: ")).unwrap_or_default();
+            out.line(&format!("{place}{}", plain(&text)))?;
+            self.notes.iter().try_for_each(|note| out.line(&format!("    {}", plain(note))))?;
+        }
+        out.flush()
+    }
+}
+
+fn first_slot(cron: &NewCron) -> Result<Millis, String> {
+    let NewCron { spec, tz, .. } = cron;
+    let zone = Zones::built_in()
+        .zone(tz)
+        .ok_or_else(|| format!("no time zone `{tz}` is known: name one as Europe/Berlin"))?;
+    let now = clock::wall();
+    let slot = Spec::parse(spec).ok().and_then(|spec| following(&spec, &zone, now, now));
+    slot.ok_or_else(|| format!("`{spec}` never comes"))
+}
+
+fn differences(cron: &NewCron, known: &CronView) -> Vec<&'static str> {
+    let parts = [
+        ("schedule", cron.spec == known.spec),
+        ("zone", cron.tz == known.tz),
+        ("command", Some(&cron.body) == known.body.as_ref()),
+        ("queue", cron.queue == known.queue),
+        ("variables or options", cron.options == known.options && cron.missed == known.missed),
+    ];
+    parts.into_iter().filter(|(_, is_same)| !is_same).map(|(part, _)| part).collect()
+}
+
+fn listed(names: &[CronName]) -> String {
+    const SHOWN_MAX: usize = 10;
+    let shown: Vec<_> = names.iter().take(SHOWN_MAX).map(CronName::as_str).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+fn is_program(name: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    std::env::split_paths(&path).any(|dir| dir.join(name).is_file())
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    let wrong =
+        |why: String| Failure::usage(format!("cannot read the crontab {}: {why}", path.display()));
+    let (mut bytes, limit) = (Vec::new(), FILE_BYTES_MAX as u64 + 1);
+    let read = match path == Path::new("-") {
+        true => io::stdin().take(limit).read_to_end(&mut bytes),
+        false => File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
+    };
+    if read.map_err(|error| wrong(error.to_string()))? > FILE_BYTES_MAX {
+        return Err(wrong(format!("it has more than {FILE_BYTES_MAX} bytes: split it")));
+    }
+    saved_text::decode(&bytes).map_err(wrong)
+}

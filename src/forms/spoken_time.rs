@@ -1,0 +1,200 @@
+//! A time in words, taken apart into its day, its time of day and its zone: `monday 8:30`, `27 Nov 5pm +01:00`.
+
+use jiff::civil::{Time, Weekday};
+use jiff::tz::{Offset, TimeZone};
+
+use crate::jobs::cron_spec::{MONTHS, WEEKDAYS};
+use crate::queue::cron_slots::Zones;
+
+/// No zone is further from UTC, in hours.
+const OFFSET_HOURS_MAX: i8 = 14;
+
+/// What was said; each part at most once, in any order.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Spoken {
+    pub(super) year: Option<i16>,
+    pub(super) month: Option<i8>,
+    pub(super) day: Option<i8>,
+    pub(super) weekday: Option<Weekday>,
+    /// Days from today: `tomorrow` is 1.
+    pub(super) days_ahead: Option<i32>,
+    /// `next` is 1, `last` is -1.
+    pub(super) direction: Option<i32>,
+    pub(super) time: Option<Time>,
+    pub(super) zone: Option<TimeZone>,
+}
+
+impl Spoken {
+    /// Takes a text apart. The error has advice where there is some for this very text.
+    pub(super) fn parse(text: &str) -> Result<Self, Option<String>> {
+        let lower = text.to_ascii_lowercase().replace("a.m.", "am").replace("p.m.", "pm");
+        let mut words = lower.split_whitespace().map(|word| word.trim_end_matches(',')).peekable();
+        let mut said = Self::default();
+        while let Some(word) = words.next() {
+            let half = words.next_if(|next| ["am", "pm"].contains(next)).unwrap_or_default();
+            said.take(&format!("{word}{half}")).ok_or_else(|| advice(word))?;
+        }
+        let has_date = said.month.is_some();
+        let has_day = has_date || said.weekday.is_some() || said.days_ahead.is_some();
+        if has_day && lower.contains("midnight") {
+            return Err(Some(
+                "a day has a midnight at each end: write 00:00 for its start, or 23:59:59".into(),
+            ));
+        }
+        let is_whole = (has_day || said.time.is_some())
+            && has_date == said.day.is_some()
+            && (has_date || said.year.is_none())
+            && !(has_date && said.days_ahead.is_some())
+            && (said.direction.is_none() || said.weekday.is_some());
+        is_whole.then_some(said).ok_or(None)
+    }
+
+    fn take(&mut self, word: &str) -> Option<()> {
+        match word {
+            "at" | "on" => return Some(()),
+            "yesterday" => return once(&mut self.days_ahead, -1),
+            "today" => return once(&mut self.days_ahead, 0),
+            "tomorrow" => return once(&mut self.days_ahead, 1),
+            "next" => return once(&mut self.direction, 1),
+            "last" => return once(&mut self.direction, -1),
+            _ => {}
+        }
+        if let Some(place) = named(word, &WEEKDAYS) {
+            once(&mut self.weekday, Weekday::from_sunday_zero_offset(place).ok()?)
+        } else if let Some(place) = named(word, &MONTHS) {
+            once(&mut self.month, place + 1)
+        } else if let Some(time) = time_of_day(word) {
+            once(&mut self.time, time)
+        } else if let Some(zone) = zone(word) {
+            once(&mut self.zone, zone)
+        } else if let Some((year, month, day)) = date(word) {
+            once(&mut self.year, year)?;
+            once(&mut self.month, month)?;
+            once(&mut self.day, day)
+        } else if let Some(year) = year(word) {
+            once(&mut self.year, year)
+        } else if let Some(day) =
+            ["", "st", "nd", "rd", "th"].iter().find_map(|end| small(word.strip_suffix(end)?))
+        {
+            once(&mut self.day, day)
+        } else if let Some((day, rest)) =
+            word.split_once('t').filter(|(day, _)| date(day).is_some())
+        {
+            self.take(day)?;
+            self.take(rest)
+        } else {
+            let (time, offset) = word.split_at(word.find(['+', '-', 'z'])?);
+            once(&mut self.time, time_of_day(time)?)?;
+            once(&mut self.zone, zone(offset)?)
+        }
+    }
+}
+
+fn once<T>(part: &mut Option<T>, value: T) -> Option<()> {
+    part.replace(value).is_none().then_some(())
+}
+
+/// Finds a name by three or more of its first letters.
+fn named(word: &str, names: &[&str]) -> Option<i8> {
+    (0..)
+        .zip(names)
+        .find(|(_, name)| word.len() >= 3 && name.starts_with(word))
+        .map(|(place, _)| place)
+}
+
+fn is_digits(word: &str) -> bool {
+    word.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Reads one digit or two.
+fn small(word: &str) -> Option<i8> {
+    word.parse().ok().filter(|_| word.len() <= 2 && is_digits(word))
+}
+
+fn year(word: &str) -> Option<i16> {
+    word.parse().ok().filter(|_| word.len() == 4 && is_digits(word))
+}
+
+/// Reads a date that means the same in every country: the year first, or last after dots.
+fn date(word: &str) -> Option<(i16, i8, i8)> {
+    match *word.split(['-', '/', '.']).collect::<Vec<_>>() {
+        [first, month, day] if first.len() == 4 => Some((year(first)?, small(month)?, small(day)?)),
+        [day, month, last] if !word.contains(['-', '/']) => {
+            Some((year(last)?, small(month)?, small(day)?))
+        }
+        _ => None,
+    }
+}
+
+fn time_of_day(word: &str) -> Option<Time> {
+    let (clock, half) = match (word, word.strip_suffix("am"), word.strip_suffix("pm")) {
+        ("noon", ..) => ("12:00", None),
+        ("midnight", ..) => ("0:00", None),
+        (_, Some(clock), _) => (clock, Some(0)),
+        (_, _, Some(clock)) => (clock, Some(12)),
+        _ => (word, None),
+    };
+    let (hour, minute, second) = match *clock.split(':').map(small).collect::<Option<Vec<_>>>()? {
+        [hour] if half.is_some() => (hour, 0, 0),
+        [hour, minute] => (hour, minute, 0),
+        // A leap second counts as the one before it.
+        [hour, minute, 60] => (hour, minute, 59),
+        [hour, minute, second] => (hour, minute, second),
+        _ => return None,
+    };
+    let hour = match half {
+        Some(half) => (1..=12).contains(&hour).then_some(hour % 12 + half)?,
+        None => hour,
+    };
+    Time::new(hour, minute, second, 0).ok()
+}
+
+/// Reads `utc`, `+01:00`, `-0500`, `utc+2` or `europe/berlin`. No abbreviations: IST is the time of three countries.
+fn zone(word: &str) -> Option<TimeZone> {
+    if ["z", "utc", "gmt"].contains(&word) {
+        return Some(TimeZone::UTC);
+    }
+    if word.contains('/') {
+        return Zones::built_in().zone(word);
+    }
+    let offset = word.strip_prefix("utc").or(word.strip_prefix("gmt")).unwrap_or(word);
+    let digits = offset.strip_prefix(['+', '-'])?;
+    let packed = digits.split_at_checked(2).filter(|_| digits.len() == 4);
+    let (hours, minutes) = digits.split_once(':').or(packed).unwrap_or((digits, "0"));
+    let hours = small(hours).filter(|hours| *hours <= OFFSET_HOURS_MAX)?;
+    let minutes = small(minutes).filter(|minutes| *minutes < 60)?;
+    let seconds = i32::from(hours) * 3600 + i32::from(minutes) * 60;
+    Offset::from_seconds(if offset.starts_with('-') { -seconds } else { seconds })
+        .ok()
+        .map(TimeZone::fixed)
+}
+
+/// Says what to write for a word that was not understood.
+fn advice(word: &str) -> Option<String> {
+    if let [one, other, last] = *word.split(['/', '-']).collect::<Vec<_>>() {
+        let (one, other, year) = (small(one)?, small(other)?, year(last)?);
+        let readings = [(one, other), (other, one)].into_iter().filter(|(month, _)| *month <= 12);
+        let mut dates: Vec<_> =
+            readings.map(|(month, day)| format!("{year}-{month:02}-{day:02}")).collect();
+        dates.dedup();
+        return (!dates.is_empty())
+            .then(|| format!("write the date as year, month, day: {}", dates.join(" or ")));
+    }
+    let zone = match word {
+        "est" | "edt" | "et" => "America/New_York",
+        "cst" | "cdt" | "ct" => "America/Chicago",
+        "mst" | "mdt" | "mt" => "America/Denver",
+        "pst" | "pdt" | "pt" => "America/Los_Angeles",
+        "cet" | "cest" => "Europe/Berlin",
+        "bst" => "Europe/London",
+        "ist" => "Asia/Kolkata",
+        "jst" => "Asia/Tokyo",
+        _ => {
+            let clock = word.replace(['.', 'h'], ":");
+            return time_of_day(&clock)
+                .filter(|_| clock != word)
+                .map(|_| format!("write the time of day as {clock}"));
+        }
+    };
+    Some(format!("name the zone by its city, such as {zone}, or by its offset from UTC"))
+}

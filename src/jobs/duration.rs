@@ -1,0 +1,117 @@
+//! Lengths of time as people write them, for every option and for `@every`.
+//!
+//! Nodes read the schedule of a cron with this, so a new form needs a new level: see `Spec::level`.
+
+/// Digits after the point, at most.
+const FRACTION_DIGITS_MAX: u32 = 20;
+
+/// The letters of a text that an error repeats, at most.
+const QUOTED_CHARS_MAX: usize = 64;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// The milliseconds of each unit and its names, the shortest first.
+const UNITS: [(u64, &[&str]); 6] = [
+    (7 * DAY_MS, &["w", "wk", "wks", "week", "weeks"]),
+    (DAY_MS, &["d", "day", "days"]),
+    (3_600_000, &["h", "hr", "hrs", "hour", "hours"]),
+    (60_000, &["m", "min", "mins", "minute", "minutes"]),
+    (1000, &["s", "sec", "secs", "second", "seconds"]),
+    (1, &["ms", "msec", "msecs", "millisecond", "milliseconds"]),
+];
+
+/// Reads `90s`, `5 min`, `1.5h`, `1h 30m` or `2w` as milliseconds, rounded up. What does not fit is `u64::MAX`: the
+/// caller has the bound.
+///
+/// # Errors
+/// A text for the user. Where it can be told what was meant, its advice has the same length.
+pub fn parse_ms(text: &str) -> Result<u64, String> {
+    let lower = text.trim().to_ascii_lowercase();
+    sum(&lower).ok_or_else(|| {
+        let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
+        let advice = (lower.len() <= QUOTED_CHARS_MAX).then(|| advice(&lower)).flatten();
+        let general = "is no duration: write a number and its unit (ms, s, m, h, d, w), such as 90s, 1.5h or '1h 30m'";
+        format!("`{quoted}` {}", advice.as_deref().unwrap_or(general))
+    })
+}
+
+fn sum(mut rest: &str) -> Option<u64> {
+    let mut total = 0u64;
+    loop {
+        let (number, after) = split(rest, is_of_number);
+        let (unit, after) = split(after, |c| c.is_ascii_alphabetic());
+        total = total.saturating_add(times(number, unit_ms(unit)?)?);
+        if after.is_empty() {
+            return Some(total);
+        }
+        rest = after.strip_prefix(", ").or(after.strip_prefix("and ")).unwrap_or(after);
+    }
+}
+
+fn is_of_number(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
+}
+
+/// Splits off the letters at the start that fit, and the blanks after them.
+fn split(text: &str, fits: fn(char) -> bool) -> (&str, &str) {
+    let (head, rest) = text.split_at(text.find(|c| !fits(c)).unwrap_or(text.len()));
+    (head, rest.trim_start())
+}
+
+fn unit_ms(name: &str) -> Option<u64> {
+    UNITS.iter().find(|(_, names)| names.contains(&name)).map(|(ms, _)| *ms)
+}
+
+/// Multiplies a decimal number without floats, by which 1.1h would be a millisecond too long.
+fn times(number: &str, unit: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let places = u32::try_from(fraction.len()).ok().filter(|it| *it <= FRACTION_DIGITS_MAX)?;
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let product = digits.checked_mul(unit.into()).map(|it| it.div_ceil(10u128.pow(places)));
+    Some(product.and_then(|it| u64::try_from(it).ok()).unwrap_or(u64::MAX))
+}
+
+/// Says how to write what was probably meant.
+fn advice(text: &str) -> Option<String> {
+    let good = |text: String| sum(&text).map(|_| text.replace("and ", "").replace([' ', ','], ""));
+    let (number, unit) = split(text, is_of_number);
+    let in_days =
+        |days| Some(format!("is no fixed length: write it in days, {}d", times(number, days)?));
+    match unit {
+        "" => {
+            times(number, 1)?;
+            return Some(format!(
+                "has no unit: write {text}s or {text}ms; {text}m for minutes, {text}h for hours"
+            ));
+        }
+        "mo" | "month" | "months" => return in_days(30),
+        "y" | "yr" | "year" | "years" => return in_days(365),
+        _ if unit.ends_with("am") || unit.ends_with("pm") || unit.starts_with("tomorrow") => {
+            return Some(format!(
+                "is no duration but a time: a job begins then with --at '{text}'"
+            ));
+        }
+        _ => {}
+    }
+    let meant = match *text.split(':').collect::<Vec<_>>() {
+        [hours, minutes, seconds] => good(format!("{hours}h{minutes}m{seconds}s")),
+        [one, other] => good(format!("{one}h{other}m"))
+            .map(|long| format!("{long} or {one}m{other}s; a time of day goes with --at")),
+        _ if text.contains(',') => {
+            let decimal = good(text.replace(',', "."))?;
+            // 1,500 is one and a half in some countries, and fifteen hundred in others.
+            let is_thousands = split(text.split_once(',')?.1, is_of_number).0.len() == 3;
+            let whole = good(text.replace(',', "")).filter(|_| is_thousands);
+            Some(whole.map_or(decimal.clone(), |whole| format!("{whole} or {decimal}")))
+        }
+        _ if text.ends_with(is_of_number) => {
+            let last = text.trim_end_matches(is_of_number).trim_end();
+            let last = unit_ms(last.rsplit(|c: char| !c.is_ascii_alphabetic()).next()?)?;
+            let (_, smaller) = UNITS.iter().find(|(ms, _)| *ms < last)?;
+            good(format!("{text}{}", smaller.first()?))
+        }
+        // ISO 8601 has PT5M.
+        _ => ["pt", "in ", "+"].iter().find_map(|lead| good(text.strip_prefix(lead)?.into())),
+    };
+    meant.map(|meant| format!("is no duration: write {meant}"))
+}
