@@ -125,7 +125,7 @@ pub(super) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outco
     if plan.refused().next().is_some() {
         plan.refused().try_for_each(|step| step.tell(None, false, session, out))?;
         return Err(Failure::usage("nothing was changed: not every line can be taken")
-            .hint("Correct those lines, or put # before them."));
+            .hint("Correct those lines. One with # before it is left out, and its cron removed."));
     }
     let (gone, others) = (plan.without_line(true), plan.without_line(false));
     let doubt = if gone.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
