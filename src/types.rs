@@ -88,6 +88,9 @@ impl Level {
     /// Members are added, removed, replaced and moved.
     pub const MEMBERS: Self = Self(6);
 
+    /// Of the same level: jobs and crons can be replaced, crons count lost slots, and the end of a forgotten job is remembered.
+    pub const CORRECTIONS: Self = Self::MEMBERS;
+
     /// The highest that this program knows.
     pub const NEWEST: Self = Self::MEMBERS;
 

@@ -311,3 +311,23 @@ fn a_directory_of_one_cluster_does_not_seem_to_join_another() {
     let joining = own.bare_command(1).args(["--join", other.addr(1)]).output().unwrap();
     says(&joining, 1, "only an empty directory can join");
 }
+
+#[test]
+fn b10_a_copy_of_a_directory_is_turned_away_while_the_original_runs() {
+    let mut cluster = with_jobs("two copies", 2);
+    let copy = cluster.add_node();
+    cluster.kill(2);
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([cluster.data(2), cluster.data(copy)])
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.spawn(2);
+    wait_voter(&cluster, 2);
+    cluster.spawn_bare(copy, &[]);
+    until("a refusal", || cluster.log(copy).contains("two copies").then_some(()));
+    assert_eq!(jobs(&fill(cluster)), 2 * JOBS);
+}

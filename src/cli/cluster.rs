@@ -58,7 +58,7 @@ pub enum ClusterVerb {
     /// Take a node out of the cluster for good, running or not. Refused if the rest would be no majority. To add or replace
     /// one: raftq node --join.
     Remove(RemoveArgs),
-    /// Ask whether the cluster goes on while a node is stopped. Exit code 0: yes; 5: no; 4: there is no leader.
+    /// Ask whether the cluster goes on while a node is stopped. Exit code 0: yes; 5: no; 4: there is no leader. A yes reserves nothing.
     MayStop(MayStopArgs),
     /// Show the cluster's level: what all its nodes can do. It rises by itself 10 s after the last node got a program that
     /// knows the next one, and never falls.

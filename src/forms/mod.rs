@@ -12,8 +12,8 @@
 pub mod behind;
 pub mod change;
 pub mod cron;
-mod fields;
 pub mod crontab;
+mod fields;
 pub mod job_options;
 pub mod named;
 pub mod new_job;

@@ -85,7 +85,7 @@ impl Command {
             }
             Self::AddCron(add) => add.cron.level(&add.placing),
             Self::FireCron(fires) if fires.iter().any(|fire| fire.left_out.is_some()) => {
-                Level::MEMBERS
+                Level::CORRECTIONS
             }
             Self::ChangeKeys(_) | Self::By(..) => Level::KEYS,
             Self::UpdateJobStatus(update) => update.verdict.level(),
@@ -231,7 +231,7 @@ pub struct CronFire {
     pub slot_ms: Millis,
     /// The slot after it, which the leader has worked out; `None`: there is no more.
     pub next_ms: Option<Millis>,
-    /// How many slots lie between the two. Of [`Level::MEMBERS`]: it is the last element, and left out where none do.
+    /// How many slots lie between the two. Of [`Level::CORRECTIONS`]: it is the last element, and left out where none do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_out: Option<u32>,
 }

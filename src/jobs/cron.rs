@@ -130,7 +130,7 @@ impl NewCron {
     /// Returns the level from which on it may be added in this way.
     #[must_use]
     pub fn level(&self, placing: &Placing) -> Level {
-        let own = if placing.is_plain() { Spec::level(&self.spec) } else { Level::MEMBERS };
+        let own = if placing.is_plain() { Spec::level(&self.spec) } else { Level::CORRECTIONS };
         self.options.as_ref().map_or(own, |options| own.max(options.level()))
     }
 
@@ -142,7 +142,7 @@ impl NewCron {
     }
 }
 
-/// How a cron is added. All but the default is of [`Level::MEMBERS`].
+/// How a cron is added. All but the default is of [`Level::CORRECTIONS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Placing {
@@ -160,7 +160,7 @@ impl Placing {
     }
 }
 
-/// The slots of a cron that came to no job, counted from [`Level::MEMBERS`] on.
+/// The slots of a cron that came to no job, counted from [`Level::CORRECTIONS`] on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LostSlots {

@@ -18,7 +18,7 @@ pub const EVERY_MS_MIN: u64 = 1000;
 /// - If neither day field begins with `*`, a day that either of them names will do, as in cron(8); else both must hold.
 /// - `@hourly`, `@daily`, `@weekly`, `@monthly`, `@yearly`.
 /// - `@every 90s`: counted from when it was added, whatever the clocks on the wall show.
-/// - Of [`Level::MEMBERS`]: ranges that wrap (`22-6`), whole names (`monday`), `L` (the last day of the month), `mon#1`
+/// - Of [`Level::CORRECTIONS`]: ranges that wrap (`22-6`), whole names (`monday`), `L` (the last day of the month), `mon#1`
 ///   and `friL` (the first Monday, the last Friday), `?` for any day, `@midnight`, `@annually`, and `@every` with all
 ///   that [`duration::parse_ms`] reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,7 +141,7 @@ impl Spec {
     #[must_use]
     pub fn level(text: &str) -> Level {
         let mut reader = Reader::default();
-        if reader.spec(text).is_ok() && reader.is_newer { Level::MEMBERS } else { Level::FIRST }
+        if reader.spec(text).is_ok() && reader.is_newer { Level::CORRECTIONS } else { Level::FIRST }
     }
 }
 

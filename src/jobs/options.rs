@@ -129,7 +129,7 @@ options! {
     /// How often it may be interrupted; once more, and it fails. `None`: as often as it happens. Of
     /// [`Level::INTERRUPTIONS`].
     interruptions: Option<u32> = None,
-    /// If a pending job holds the `unique` key, that one is cancelled and this one takes the key. Of [`Level::MEMBERS`].
+    /// If a pending job holds the `unique` key, that one is cancelled and this one takes the key. Of [`Level::CORRECTIONS`].
     replace: bool = false,
 }
 
@@ -230,7 +230,7 @@ impl Options {
     #[must_use]
     pub fn level(&self) -> Level {
         if self.replace {
-            Level::MEMBERS
+            Level::CORRECTIONS
         } else if self.setup.is_some() {
             Level::COMMANDS
         } else if self.interruptions.is_some() {

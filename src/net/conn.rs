@@ -309,6 +309,8 @@ pub struct Greeted {
     pub guest: Guest,
     /// Its place among the few that a full node has left, to be held as long as the connection.
     pub place: Option<Place>,
+    /// A node's claim to its directory, to be held as long too.
+    pub claim: Option<Arc<str>>,
     /// What it may do.
     pub pass: Arc<Pass>,
     /// When it would be let in no more; `None`: that never comes.
@@ -342,7 +344,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
     };
     frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
     match judged {
-        Ok((Judged { guest, place, pass, token }, corr)) => {
+        Ok((Judged { guest, place, claim, pass, token }, corr)) => {
             let welcome = handshake::welcome(&ctx.config, &view, &guest);
             write(&mut frames, [welcome.to_frame(corr)], patience.write).await?;
             frames.codec_mut().set_body_bytes_max(BODY_BYTES_MAX);
@@ -354,7 +356,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
                 Entry::Client => ctx.shared.auth.ended(&caller, token, &pass, ctx.shared.wall),
                 Entry::Raft { .. } | Entry::Bulk { .. } | Entry::Short { .. } => None,
             };
-            Ok(Greeted { frames, guest, place, pass, ended })
+            Ok(Greeted { frames, guest, place, claim, pass, ended })
         }
         Err(reject) => {
             ctx.metrics().handshakes_refused.raise();
@@ -369,6 +371,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
 struct Judged {
     guest: Guest,
     place: Option<Place>,
+    claim: Option<Arc<str>>,
     pass: Arc<Pass>,
     token: Option<Secret>,
 }
@@ -392,14 +395,15 @@ fn judge(
     let pass = pass.map_err(|no| Reject::new(no.code, no.message))?;
     let guest = handshake::check(&hello, &ctx.config, view)
         .inspect_err(|_no| meeting::stranger(ctx, &hello))?;
+    let claim = hello.peer.as_ref().map_or(Ok(None), |peer| ctx.copies.claim(peer))?;
     meeting::caller(ctx, &hello);
     if !reserved || guest.entry != Entry::Client {
-        return Ok(Judged { guest, place: None, pass, token });
+        return Ok(Judged { guest, place: None, claim, pass, token });
     }
     if guest.agent.starts_with(WORKER_AGENT)
         && let Some(place) = ctx.workers.take()
     {
-        return Ok(Judged { guest, place: Some(place), pass, token });
+        return Ok(Judged { guest, place: Some(place), claim, pass, token });
     }
     Err(Reject::new(Code::ResourceExhausted, FULL))
 }

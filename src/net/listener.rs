@@ -138,7 +138,7 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
         }
         Err(error) => return log::debug!("a handshake was not finished: {error}"),
     };
-    let Greeted { frames, guest, place: _place, pass, ended } = greeted;
+    let Greeted { frames, guest, place: _place, claim: _claim, pass, ended } = greeted;
     match guest.entry {
         Entry::Client => session::serve(Arc::clone(ctx), frames, &guest, pass, ended).await,
         Entry::Raft { node, dir } => link::serve(ctx, frames, node, dir).await,

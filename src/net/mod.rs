@@ -23,6 +23,7 @@ pub mod asking;
 pub mod auth;
 pub mod bulk;
 pub mod conn;
+pub mod copies;
 pub mod direct;
 pub mod guard;
 pub mod handshake;

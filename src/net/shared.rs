@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use crate::dial::names::Names;
 use crate::jobs::access::{Pass, Secret};
 use crate::net::auth::{Auth, Caller};
+use crate::net::copies::Copies;
 use crate::net::inbox::Inbox;
 use crate::net::metrics::Metrics;
 use crate::net::page::{Request, Response};
@@ -408,6 +409,8 @@ pub struct Ctx {
     pub turned_away: Sparing,
     /// Who is connected on which lane, so that a node that dials again takes its own old place.
     pub lanes: Lanes,
+    /// From where each directory is linked.
+    pub copies: Copies,
     /// Held while a snapshot is received: one at a time, whoever sends it.
     pub receiving: async_std::sync::Mutex<()>,
     /// What other nodes say about the place of this one.
@@ -432,6 +435,7 @@ impl Ctx {
             bytes_partial: Budget::new(PARTIAL_BYTES_MAX),
             turned_away: Sparing::default(),
             lanes: Lanes::default(),
+            copies: Copies::default(),
             receiving: async_std::sync::Mutex::new(()),
             verdicts: crossbeam_channel::bounded(VERDICTS_MAX),
             stop: Stop::new(),

@@ -154,7 +154,7 @@ impl Machine {
             cron.skipped += 1;
             Fired::Skipped
         };
-        if self.level >= Level::MEMBERS {
+        if self.level >= Level::CORRECTIONS {
             let lost = &mut cron.lost;
             lost.left_out += u64::from(fire.left_out.unwrap_or_default());
             if fired == Fired::Skipped || fire.left_out.is_some() {

@@ -16,7 +16,7 @@ pub struct Forgotten {
     pub content: Content,
     /// When the id is dropped too.
     pub expires_ms: Millis,
-    /// How it ended; `None` if it was forgotten below [`crate::types::Level::MEMBERS`].
+    /// How it ended; `None` if it was forgotten below [`crate::types::Level::CORRECTIONS`].
     pub status: Option<Status>,
 }
 

@@ -163,7 +163,7 @@ pub(in crate::queue) struct CronRecord {
     pub(in crate::queue) fired: u64,
     pub(in crate::queue) skipped: u64,
     pub(in crate::queue) made_up: u32,
-    /// Of [`Level::MEMBERS`]. It is the last element, and left out where there are none.
+    /// Of [`Level::CORRECTIONS`]. It is the last element, and left out where there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) additions: Option<(LostSlots, Option<CronName>)>,
 }
@@ -279,7 +279,7 @@ pub(in crate::queue) struct ForgottenRecord {
     pub(in crate::queue) id: JobId,
     pub(in crate::queue) content: Content,
     pub(in crate::queue) expires_ms: Millis,
-    /// Of [`Level::MEMBERS`]. It is the last element, and left out where it is not known.
+    /// Of [`Level::CORRECTIONS`]. It is the last element, and left out where it is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) status: Option<u8>,
 }

@@ -230,7 +230,7 @@ impl Machine {
         let job = self.jobs.remove(&id).expect("the job to forget is there");
         self.note_forgotten(&job);
         self.indexes.leave(&job);
-        let status = (self.level >= Level::MEMBERS).then_some(job.status);
+        let status = (self.level >= Level::CORRECTIONS).then_some(job.status);
         self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });
     }
 

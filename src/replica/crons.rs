@@ -144,7 +144,7 @@ impl<W> Replica<W> {
 
     /// Counts the slots after this one up to a time, if there are any and all nodes can read the count.
     fn left_out(&self, cron: &Cron, slot: Millis, until: Millis) -> Option<u32> {
-        if until <= slot || self.machine.level() < Level::MEMBERS {
+        if until <= slot || self.machine.level() < Level::CORRECTIONS {
             return None;
         }
         let (spec, zone) = (Spec::parse(&cron.new.spec).ok()?, self.zones.zone(&cron.new.tz)?);

@@ -74,7 +74,7 @@ impl Request {
         } else if let Self::AddCron(cron, placing) = self {
             cron.level(placing)
         } else if let Self::ListJobs(filter) = self.plain() {
-            if filter.newest { Level::MEMBERS } else { Level::FIRST }
+            if filter.newest { Level::CORRECTIONS } else { Level::FIRST }
         } else if let Self::HoldLevel { .. } = self {
             Level::FIRST.next()
         } else if let Self::ChangeKeys(_) | Self::ListTokens = self {

@@ -37,7 +37,7 @@ fn newer_schedules_have_their_slots_and_their_level() {
             found[1].starts_with(slots[0]) && found[2].starts_with(slots[1]),
             "{spec}: {found:?}"
         );
-        assert_eq!(Spec::level(spec), Level::MEMBERS, "{spec}");
+        assert_eq!(Spec::level(spec), Level::CORRECTIONS, "{spec}");
     }
     for (newer, older) in [
         ("0 22-6 * * *", "0 22,23,0-6 * * *"),
@@ -57,7 +57,7 @@ fn newer_schedules_have_their_slots_and_their_level() {
         assert_eq!(Spec::parse(newer).unwrap(), Spec::parse(older).unwrap(), "{newer}");
         assert_eq!(
             (Spec::level(newer), Spec::level(older)),
-            (Level::MEMBERS, Level::FIRST),
+            (Level::CORRECTIONS, Level::FIRST),
             "{newer}"
         );
     }

@@ -599,7 +599,7 @@ fn end_of_a_forgotten_job_decides_from_level_6_on() {
     }
     rig.cancel(4);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    rig.machine.apply_level(rig.machine.applied_index().next(), raftq::types::Level::MEMBERS);
+    rig.machine.apply_level(rig.machine.applied_index().next(), raftq::types::Level::CORRECTIONS);
     rig.apply(Command::PurgeJob(vec![id(2), id(3), id(4)]));
     rig.machine = rig.restored();
     assert_eq!(rig.submit(after(11, &[1])), SubmitOutcome::Untied(Untied::NoPrerequisite(id(1))));

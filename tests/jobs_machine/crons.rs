@@ -308,7 +308,7 @@ fn replace(rig: &mut Rig, cron: NewCron, next: u64) -> Outcome {
     let placing = Placing { replace: true, source: Some(name("file")) };
     let command =
         Command::AddCron(AddCron { cron: Arc::new(cron), next_ms: Some(Millis(next)), placing });
-    assert_eq!(command.level(), Level::MEMBERS);
+    assert_eq!(command.level(), Level::CORRECTIONS);
     rig.apply(command)
 }
 
@@ -319,7 +319,7 @@ fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
         Outcome::CronAdded(CronAddOutcome::Replaced { next_ms: next.map(Millis) })
     };
     let mut rig = Rig::new();
-    raise(&mut rig, Level::MEMBERS);
+    raise(&mut rig, Level::CORRECTIONS);
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     assert_eq!(replace(&mut rig, every("10s"), 12_000), replaced(Some(11_000)), "the same beat");
     rig.now = 11_000;
@@ -353,7 +353,7 @@ fn replaced_cron_keeps_pause_counts_and_a_slot_that_is_due() {
 fn lost_slots_stay_in_the_note_from_their_level_on() {
     for (level, note) in [
         (Level::COMMANDS, "missed 1"),
-        (Level::MEMBERS, "missed 1, last 21000; refused 1, last 11000"),
+        (Level::CORRECTIONS, "missed 1, last 21000; refused 1, last 11000"),
     ] {
         let mut rig = Rig::new();
         raise(&mut rig, level);

@@ -166,7 +166,7 @@ fn replacing(number: u64) -> NewJob {
 
 #[test]
 fn job_that_waits_is_replaced_and_one_that_runs_is_not() {
-    assert_eq!(Command::SubmitJob(vec![replacing(1)]).level(), Level::MEMBERS);
+    assert_eq!(Command::SubmitJob(vec![replacing(1)]).level(), Level::CORRECTIONS);
     let mut rig = Rig::new();
     rig.register_commands("w", 4);
     rig.submit(with(unique(1, "k"), |it| it.retries = 1));

@@ -86,12 +86,12 @@ fn level_that_is_held_stays_until_it_is_released() {
 
 #[test]
 fn newer_schedules_and_the_count_of_missed_slots_wait_for_their_level() {
-    for (known, missed) in [(Level::FIRST, 1), (Level::MEMBERS, 4)] {
+    for (known, missed) in [(Level::FIRST, 1), (Level::CORRECTIONS, 4)] {
         let mut world = leader(&[(2, known), (3, known)]);
         world.turns(6000);
         assert_eq!(level(&world), known);
         let reply = add_cron(&mut world, "@every 10 sec", "UTC");
-        assert_eq!(matches!(reply, Reply::CronAdded(_)), known == Level::MEMBERS, "{reply:?}");
+        assert_eq!(matches!(reply, Reply::CronAdded(_)), known == Level::CORRECTIONS, "{reply:?}");
         add_cron(&mut world, "@every 10s", "UTC");
         // 105 s on, the slots at 10 to 40 s are more than a minute old.
         world.now += 10_500;
