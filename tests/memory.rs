@@ -266,8 +266,12 @@ fn peer_short_of_memory_keeps_the_leader_from_taking_jobs_for_a_while() {
     let mut one = One::new();
     one.turns(vec![Input::PeerShort(NodeId(3))]);
     let job = one.job(10);
+    assert!(one.submit(job).is_ok(), "a node without a vote holds nobody up");
+    // The only voter stands in for a peer.
+    one.turns(vec![Input::PeerShort(NodeId(1))]);
+    let job = one.job(10);
     let refusal = one.submit(job.clone()).unwrap_err();
-    assert!(refusal.message.contains("node 3 has too little memory"), "{refusal:?}");
+    assert!(refusal.message.contains("node 1 has too little memory"), "{refusal:?}");
     one.pass(1499);
     assert!(one.submit(job.clone()).is_err());
     one.pass(1);

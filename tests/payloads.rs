@@ -297,10 +297,12 @@ fn submits_are_refused_before_the_next_snapshot_would_not_fit() {
     let known = node.ask(Request::SubmitJob(job(20, STORED_BYTES_MIN - 1)));
     assert!(matches!(known, Reply::Submitted(it) if !it.created));
     look(&mut node, 33 * MIB);
-    node.submit(30, 10);
+    // A node without a vote holds nobody up. Then the only voter stands in for a peer.
     node.turns(vec![Input::PeerDiskShort(NodeId(3))]);
+    node.submit(30, 10);
+    node.turns(vec![Input::PeerDiskShort(NodeId(1))]);
     let refused = node.ask(Request::SubmitJob(job(31, 10)));
-    assert!(matches!(refused, Reply::Refused(it) if it.message.contains("disk of node 3")));
+    assert!(matches!(refused, Reply::Refused(it) if it.message.contains("disk of node 1")));
 }
 
 /// Its snapshots and its log would stay as they were when it was large, for nobody can submit.
