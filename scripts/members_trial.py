@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Types the commands that change members at a real cluster under a steady load, and prints what came of them:
 
+  blank     two of three come back empty with their old command lines, and what they advise is done
   replace   one of three directories is deleted and replaced; the old one is put back
   resize    3 -> 5 -> 3 nodes, with the leader among the removed
   moments   each verb without a quorum, during another change, twice, and with a wrong id
@@ -110,7 +111,7 @@ class Cluster:
         return ",".join(dict.fromkeys(node.addr for node in self.nodes if node.runs()))
 
     def ask(self, *words: str, at: str = "") -> "subprocess.CompletedProcess[str]":
-        line = [self.program, "--addrs", at or self.addrs(), *words]
+        line = [self.program, "--addrs", at or self.addrs() or self.nodes[0].addr, *words]
         return subprocess.run(line, capture_output=True, text=True, env=self.env, timeout=2 * PATIENCE_S, check=False)
 
     def verb(self, code: int, *words: str) -> str:
@@ -209,6 +210,28 @@ class Load:
         if idle := commands - set(self.effects.read_text().split()):
             raise Broken(f"completed, and never run: {sorted(idle)}")
         return f"{len(self.payloads)} payloads and {len(commands)} commands acknowledged, all on {len(members)} nodes: 0 lost"
+
+
+def blank(cluster: Cluster, load: Load) -> None:
+    """The leader survives: a follower may lack the last acknowledged entries, as `recover` says."""
+    id, survivor = cluster.find("leader")
+    name = json.loads(cluster.ask("cluster", "status", "--json").stdout)["cluster_id"]
+    lost = [node for node in cluster.nodes if node is not survivor]
+    with load.step("two of three come back empty; recover on the third, --join on both, until they vote"):
+        for node in lost:
+            node.kill()
+            shutil.rmtree(node.data)
+        empty = [cluster.again(node) for node in lost]
+        for node in empty:
+            node.says(f"raftq recover DIR  on node {id}")
+        for node in [*empty, survivor]:
+            node.kill()
+        recovered = cluster.ask("recover", str(survivor.data), "--confirm", name, at=survivor.addr)
+        if recovered.returncode != 0:
+            raise Broken(f"recover has failed: {recovered.stderr}")
+        cluster.again(survivor)
+        for node in [cluster.join(*node.flags, addr=node.addr, data=node.data) for node in lost]:
+            cluster.wait_role(node, *VOTER)
 
 
 def replace(cluster: Cluster, load: Load) -> None:
@@ -314,7 +337,7 @@ def moments(cluster: Cluster, _load: Load) -> None:
 
 
 def main() -> int:
-    parts = {"replace": replace, "resize": resize, "moments": moments}
+    parts = {"blank": blank, "replace": replace, "resize": resize, "moments": moments}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", help="the raftq to run, such as target/release/raftq")
     parser.add_argument("--only", choices=list(parts), help="one part instead of all")
