@@ -162,10 +162,18 @@ fn apply_follows_edits_and_removes_nothing_by_surprise() {
     let apply = |flags: &[&str], file: &str| feed(&cluster, &[&["apply"], flags].concat(), file);
     cluster.ok(&["cron", "add", "tidy", "@yearly", "--", "true"]);
     let file = "@yearly ./dump a\n@yearly ./dump b\n@yearly cd /x && nice ./tidy.sh\n";
-    assert_eq!(apply(&[], file), "0, added dump, added dump-2, added tidy-2");
+    let placed = ["--tag", "db", "--queue", "night", "--missed", "once"];
+    assert_eq!(apply(&placed, file), "0, added dump, added dump-2, added tidy-2");
+    assert_eq!(apply(&[], file), "0, unchanged dump, unchanged dump-2, unchanged tidy-2");
     cluster.ok(&["cron", "pause", "dump-2"]);
     let before = cluster.ok(&["cron", "list"]);
-    for doubtful in ["", "# nothing\n", "@yearly ./other\n", "@yearly ./dump a\n@yearly ./du"] {
+    for doubtful in [
+        "",
+        "# nothing\n",
+        "@yearly ./other\n",
+        "@daily /shop/dump c\n",
+        "@yearly ./dump a\n@yearly ./du",
+    ] {
         assert_eq!(apply(&[], doubtful), "2", "{doubtful}");
     }
     for wrong in ["@yaerly ./dump b\n", "# name: tidy\n@yearly ./b\n"] {

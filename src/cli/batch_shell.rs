@@ -70,27 +70,53 @@ fn goes_on(line: &str) -> bool {
 
 /// Recognises the usual lines of a script: after `cd build`, the job `rm *` would run somewhere else.
 fn needs_other_lines(command: &str) -> bool {
-    let command = command.trim_end().trim_end_matches(';');
-    let first = command.split_whitespace().next().unwrap_or_default();
-    let is_alone = !command.contains(';') && !command.contains("&&");
-    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    let is_assignment =
-        command.split_once('=').is_some_and(|(name, value)| is_name(name) && is_one_word(value));
+    let steps = steps(command);
+    let first = steps.first().and_then(|words| words.first());
     let has_document =
-        command.split_whitespace().any(|word| word.starts_with("<<") && !word.starts_with("<<<"))
-            && command.contains("EOF");
-    CONTINUING.contains(&first)
+        steps.iter().flatten().any(|word| word.starts_with("<<") && !word.starts_with("<<<"));
+    first.is_some_and(|word| CONTINUING.contains(word))
         || has_document
-        || is_alone && (is_assignment || PREPARING.contains(&first))
+        || match steps.as_slice() {
+            // It only tidies up after `cd a && make`.
+            [_, .., last] if matches!(last.as_slice(), ["cd", ".." | "-"]) => false,
+            [.., last] => only_prepares(last),
+            [] => false,
+        }
 }
 
-fn is_one_word(value: &str) -> bool {
-    let is_within = |(open, close): (&str, char)| {
-        value
-            .strip_prefix(open)
-            .and_then(|rest| rest.split_once(close))
-            .is_some_and(|(_, behind)| !behind.contains(' '))
-    };
-    !value.contains(char::is_whitespace)
-        || [("\"", '"'), ("'", '\''), ("$(", ')')].into_iter().any(is_within)
+fn only_prepares(words: &[&str]) -> bool {
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_name(name));
+    words.iter().find(|word| !is_assignment(word)).is_none_or(|word| PREPARING.contains(word))
+}
+
+/// Splits a line at `;` and `&`, and each step into words, up to a comment. Quotes and parentheses keep a word together.
+fn steps(command: &str) -> Vec<Vec<&str>> {
+    let (mut steps, mut words, mut start) = (Vec::new(), Vec::new(), 0);
+    let (mut quote, mut depth) = (None, 0usize);
+    let mut signs = command.char_indices().chain([(command.len(), ' ')]);
+    while let Some((at, sign)) = signs.next() {
+        let word = command.get(start..at).unwrap_or_default();
+        match (sign, quote) {
+            ('\\', None | Some('"' | '`')) => _ = signs.next(),
+            (_, Some(open)) => quote = (sign != open).then_some(open),
+            ('\'' | '"' | '`', None) => quote = Some(sign),
+            ('(', None) => depth += 1,
+            (')', None) => depth = depth.saturating_sub(1),
+            _ if depth > 0 => {}
+            ('#', None) if word.is_empty() => break,
+            ('&', None) if word.ends_with(['<', '>']) => {}
+            (' ' | '\t' | '\n' | ';' | '&', None) => {
+                words.extend((!word.is_empty()).then_some(word));
+                start = at + 1;
+                if matches!(sign, ';' | '&') {
+                    steps.push(std::mem::take(&mut words));
+                }
+            }
+            _ => {}
+        }
+    }
+    steps.push(words);
+    steps.retain(|words| !words.is_empty());
+    steps
 }

@@ -18,7 +18,7 @@ use crate::cli::workers::{self, Need};
 use crate::clock;
 use crate::forms::crontab::{self, Entry, Item, Line, UserColumn};
 use crate::forms::number::Number;
-use crate::forms::words::plain;
+use crate::forms::words::{plain, quote};
 use crate::forms::{new_job, saved_text, schedule, times};
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
@@ -64,15 +64,16 @@ pub struct FileArgs {
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub user_column: Option<bool>,
 
-    /// What becomes of slots that were missed, as for cron add.
-    #[arg(long, value_name = "skip|once|all", default_value = "skip")]
-    pub missed: Missed,
+    /// What becomes of slots that were missed, as for cron add [default: skip; a cron that is there keeps its own].
+    #[arg(long, value_name = "skip|once|all")]
+    pub missed: Option<Missed>,
 
-    /// The queue of the jobs.
-    #[arg(long, value_name = "Q", default_value = "default")]
-    pub queue: QueueName,
+    /// The queue of the jobs [default: default; a cron that is there keeps its own].
+    #[arg(long, value_name = "Q")]
+    pub queue: Option<QueueName>,
 
-    /// Run the jobs on nodes that have this tag (node --tag), such as the one machine that has their files.
+    /// Run the jobs on nodes that have this tag (node --tag), such as the one machine that has their files
+    /// [default: none; a cron that is there keeps its own].
     #[arg(long = "tag", value_name = "TAG")]
     pub tags: Vec<Tag>,
 }
@@ -128,16 +129,17 @@ pub(super) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outco
             .hint("Correct those lines. One with # before it is left out, and its cron removed."));
     }
     let (gone, others) = (plan.without_line(true), plan.without_line(false));
-    let doubt = if gone.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
+    let lost = [gone.as_slice(), &plan.rewritten].concat();
+    let doubt = if lost.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
         Some("keeps none of its crons")
     } else {
         (!text.ends_with('\n')).then_some("may be cut off (its last line has no line end)")
     };
-    if let Some(doubt) = doubt.filter(|_| !gone.is_empty() && !args.force) {
+    if let Some(doubt) = doubt.filter(|_| !lost.is_empty() && !args.force) {
         let message = format!(
-            "nothing was changed: {} {doubt}, and would remove {}",
+            "nothing was changed: {} {doubt}, and would remove or overwrite {}",
             plan.source,
-            listed(&gone)
+            listed(&lost)
         );
         return Err(Failure::usage(message)
             .hint("If that is meant, add --force. If it is another file of the same name, add --source NAME."));
@@ -145,8 +147,8 @@ pub(super) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outco
     // Last, so that a run that fails half-way has removed nothing.
     let removals = gone.into_iter().map(|name| Step {
         line: None,
+        notes: plan.crons.get(&name).map(as_it_was).into_iter().collect(),
         action: Action::Remove(name),
-        notes: Vec::new(),
     });
     plan.steps.extend(removals);
     plan.carry_out(session, out)?;
@@ -178,6 +180,8 @@ struct Plan<'a> {
     crons: BTreeMap<CronName, CronView>,
     /// The crons that a line stands for.
     named: BTreeSet<CronName>,
+    /// The crons that have nothing but the program in common with their line.
+    rewritten: Vec<CronName>,
     steps: Vec<Step>,
 }
 
@@ -219,6 +223,7 @@ impl<'a> Plan<'a> {
             zone_here: schedule::zone_here(),
             crons: BTreeMap::new(),
             named: BTreeSet::new(),
+            rewritten: Vec::new(),
             steps: Vec::new(),
         };
         let entries = lines.iter_mut().filter_map(|line| match &mut line.read {
@@ -252,7 +257,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Gives each entry the name of its cron, by the closest likeness first.
-    fn name(&self, entries: &mut [&mut Entry]) {
+    fn name(&mut self, entries: &mut [&mut Entry]) {
         let (own, mut others): (Vec<_>, Vec<_>) =
             self.crons.values().partition(|cron| self.owns(cron));
         cron_plan::pair(entries, &own, Likeness::CommandAndSchedule);
@@ -272,7 +277,7 @@ impl<'a> Plan<'a> {
         cron_plan::pair(entries, &own, Likeness::Command);
         if self.reach != Reach::Nothing {
             cron_plan::pair(entries, &own, Likeness::ProgramAndSchedule);
-            cron_plan::pair(entries, &own, Likeness::Program);
+            self.rewritten = cron_plan::pair(entries, &own, Likeness::Program);
         }
         cron_plan::name_the_rest(entries, self.crons.keys());
     }
@@ -280,19 +285,25 @@ impl<'a> Plan<'a> {
     /// Makes the cron of an entry, and checks it as the leader will.
     fn cron(&self, entry: &Entry, name: &CronName) -> Result<NewCron, String> {
         // The same file applied from a laptop and from a server must not move its crons by hours.
-        let kept = self.crons.get(name).map(|known| &known.tz);
+        let known = self.crons.get(name);
+        let kept = known.map(|known| &known.tz);
         let tz = entry.zone.as_ref().or(self.args.tz.as_ref()).or(kept).or(self.zone_here.as_ref());
         let tz = tz.ok_or(
             "the time zone of this machine has no name: give it with --tz, such as Europe/Berlin",
         )?;
-        let (tags, setup) =
-            (Tags::new(self.args.tags.iter().cloned()), entry.setup.clone().shared());
+        // Nor must a flag that was forgotten move them to other machines.
+        let tags = match known.and_then(|known| known.options.as_ref()) {
+            Some(options) if self.args.tags.is_empty() => options.tags.clone(),
+            _ => Tags::new(self.args.tags.iter().cloned()),
+        };
+        let queue = self.args.queue.as_ref().or(known.map(|known| &known.queue));
+        let setup = entry.setup.clone().shared();
         let cron = NewCron {
             name: name.clone(),
             spec: entry.spec.clone(),
             tz: tz.clone(),
-            missed: self.args.missed,
-            queue: self.args.queue.clone(),
+            missed: self.args.missed.or(known.map(|known| known.missed)).unwrap_or(Missed::Skip),
+            queue: queue.cloned().unwrap_or_default(),
             body: Body::Command(entry.command.to_vec()),
             options: Options::shared(Options { tags, setup, ..Options::default() }),
         };
@@ -325,7 +336,7 @@ impl<'a> Plan<'a> {
                     "it differs from cron {name} in its {changes}: cron apply changes that; to have both, {rename}"
                 ));
             }
-            (false, false) => notes.push(format!("changed: {changes}")),
+            (false, false) => notes.extend([format!("changed: {changes}"), as_it_was(known)]),
         }
         notes.extend(
             (!is_from_here)
@@ -482,6 +493,17 @@ fn differences(cron: &NewCron, known: &CronView) -> Vec<&'static str> {
         ("variables or options", cron.options == known.options && cron.missed == known.missed),
     ];
     parts.into_iter().filter(|(_, is_same)| !is_same).map(|(part, _)| part).collect()
+}
+
+/// Says what is overwritten or removed, so that a mistake can be undone.
+fn as_it_was(cron: &CronView) -> String {
+    let what = match &cron.body {
+        Some(Body::Command(words)) => {
+            words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ")
+        }
+        _ => format!("a payload for queue {}", cron.queue),
+    };
+    format!("it was: '{}'  {what}", cron.spec)
 }
 
 fn listed(names: &[CronName]) -> String {

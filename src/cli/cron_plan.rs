@@ -37,8 +37,12 @@ impl Likeness {
     }
 }
 
-/// Gives each entry without a name that of a cron which is alike and which no other entry has.
-pub(super) fn pair(entries: &mut [&mut Entry], crons: &[&CronView], likeness: Likeness) {
+/// Gives each entry without a name that of a cron which is alike and which no other entry has. Returns the names given.
+pub(super) fn pair(
+    entries: &mut [&mut Entry],
+    crons: &[&CronView],
+    likeness: Likeness,
+) -> Vec<CronName> {
     let taken: BTreeSet<_> = entries.iter().filter_map(|entry| entry.name.clone()).collect();
     let mut free: BTreeMap<_, VecDeque<&CronView>> = BTreeMap::new();
     for cron in crons.iter().filter(|cron| !taken.contains(&cron.name)) {
@@ -49,6 +53,7 @@ pub(super) fn pair(entries: &mut [&mut Entry], crons: &[&CronView], likeness: Li
             free.entry(likeness.key(&cron.spec, command)).or_default().push_back(cron);
         }
     }
+    let mut given = Vec::new();
     // The same line may stand twice, under other variables: those whose variables are the same choose first.
     for is_exact in [true, false] {
         for entry in entries.iter_mut().filter(|entry| entry.name.is_none()) {
@@ -61,8 +66,10 @@ pub(super) fn pair(entries: &mut [&mut Entry], crons: &[&CronView], likeness: Li
             };
             let found = alike.iter().position(fits).and_then(|place| alike.remove(place));
             entry.name = found.map(|cron| cron.name.clone());
+            given.extend(entry.name.clone());
         }
     }
+    given
 }
 
 /// Calls each entry that still has no name after its program: `backup`, `backup-2`.

@@ -37,6 +37,25 @@ impl Template {
                 columns(names)
             ));
         }
+        if unique.as_ref().is_some_and(|key| key.column().is_none()) {
+            return Err(format!(
+                "all rows would have the same key, and only one would run: put a column into --unique\n{}",
+                columns(names)
+            ));
+        }
+        let is_set =
+            |name: &str| pattern.env.iter().flatten().any(|variable| variable.name == name);
+        let mut variables = words
+            .iter()
+            .flat_map(|word| word.split("${").skip(1))
+            .filter_map(|rest| Some(rest.split_once('}')?.0));
+        if let Some(name) =
+            variables.find(|name| names.iter().any(|it| it == name) && !is_set(name))
+        {
+            return Err(format!(
+                "${{{name}}} is a variable, not the cell: write {{{name}}}, or set it with --env {name}={{{name}}}"
+            ));
+        }
         for (at, word) in command.iter().enumerate() {
             let Some(name) = word.column() else { continue };
             if let Some(program) = runs_next_word(words.get(..at).unwrap_or_default()) {
@@ -182,11 +201,16 @@ fn runs_next_word(words: &[String]) -> Option<&str> {
         let between = words.get(at + 1..)?;
         let last = between.last().map_or("", String::as_str);
         let is_code = match program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.') {
-            "sh" | "bash" | "dash" | "ash" | "ksh" | "zsh" | "fish" | "csh" | "tcsh" | "python" => {
-                are_flags_with('c', between)
+            "sh" | "bash" | "dash" | "ash" | "ksh" | "zsh" | "fish" | "csh" | "tcsh" => {
+                are_flags_with(&["c", "--command"], &["o", "O", "--rcfile", "--init-file"], between)
             }
-            "perl" | "ruby" | "node" => are_flags_with('e', between),
-            "su" | "runuser" | "flock" | "script" => matches!(last, "-c" | "-lc" | "--command"),
+            "python" => are_flags_with(&["c"], &["W", "X"], between),
+            "perl" => are_flags_with(&["e", "E"], &["I"], between),
+            "ruby" => are_flags_with(&["e"], &["I", "r"], between),
+            "node" => {
+                are_flags_with(&["e", "p", "--eval", "--print"], &["r", "--require"], between)
+            }
+            "su" | "runuser" | "flock" | "script" => ends_in_flag(last, &["c", "--command"]),
             // All words behind the host are joined for the shell there. `rsync -e ssh` is no call of it.
             "ssh" => {
                 words.get(..at)?.last().is_none_or(|before| before != "-e")
@@ -198,17 +222,28 @@ fn runs_next_word(words: &[String]) -> Option<&str> {
     })
 }
 
-/// Tells whether words are nothing but flags, as in `-euo pipefail -c`, with this letter among them.
-fn are_flags_with(letter: char, words: &[String]) -> bool {
-    let (mut words, mut has_letter) = (words.iter(), false);
+/// Tells whether words are nothing but flags and the values of those in `with_value`, as in `-euo pipefail -c`, with one
+/// of `wanted` among them. A short flag is given as its letter.
+fn are_flags_with(wanted: &[&str], with_value: &[&str], words: &[String]) -> bool {
+    let (mut words, mut is_found) = (words.iter().peekable(), false);
     while let Some(word) = words.next() {
-        let Some(letters) = word.strip_prefix(['-', '+']) else { return false };
-        if !letters.starts_with('-') {
-            has_letter |= letters.contains(letter);
-            if letters.ends_with(['o', 'O']) {
-                words.next();
-            }
+        if !word.starts_with(['-', '+']) {
+            return false;
+        }
+        is_found |= wanted.iter().any(|flag| word == flag || is_short(word) && word.contains(flag));
+        if ends_in_flag(word, with_value) {
+            words.next_if(|value| !value.starts_with('-'));
         }
     }
-    has_letter
+    is_found
+}
+
+fn ends_in_flag(word: &str, flags: &[&str]) -> bool {
+    flags.iter().any(|flag| {
+        if is_short(word) { word.ends_with(flag) } else { word.starts_with("--") && word == *flag }
+    })
+}
+
+fn is_short(word: &str) -> bool {
+    word.starts_with(['-', '+']) && !word.starts_with("--")
 }

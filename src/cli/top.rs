@@ -73,7 +73,8 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
         .name("top watch".into())
         .spawn(move || follow(&mut watcher, &told))
         .map_err(|error| Failure::new(Exit::Failure, format!("cannot watch: {error}")))?;
-    let is_terminal = stdout().is_terminal();
+    // One screen alone would be gone before it is read.
+    let is_terminal = stdout().is_terminal() && args.count != Some(1);
     let screen = is_terminal.then(Screen::enter).transpose()?;
     let mut left = args.count.unwrap_or(u64::MAX);
     if !is_terminal {

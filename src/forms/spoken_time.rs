@@ -31,6 +31,13 @@ impl Spoken {
         let mut words = lower.split_whitespace().map(|word| word.trim_end_matches(',')).peekable();
         let mut said = Self::default();
         while let Some(word) = words.next() {
+            if let Some((from, to)) = word.split_once('-')
+                && time_of_day(from).zip(time_of_day(to)).is_some_and(|(from, to)| from < to)
+            {
+                return Err(Some(format!(
+                    "write one time, such as {from}; or with an offset, '{from} UTC-{to}'"
+                )));
+            }
             let half = words.next_if(|next| ["am", "pm"].contains(next)).unwrap_or_default();
             said.take(&format!("{word}{half}")).ok_or_else(|| advice(word))?;
         }

@@ -112,7 +112,7 @@ fn read(
     if text.len() > BYTES_MAX || text.contains('[') {
         return Err(wrong(None));
     }
-    if let Some(at) = from_now(&text.to_ascii_lowercase(), now) {
+    if let Some(at) = from_now(text, now) {
         return at;
     }
     let since_1970 = || Timestamp::from_second(text.strip_prefix('@')?.parse().ok()?).ok();
@@ -134,12 +134,16 @@ fn read(
 
 /// Reads `now`, `in 10m`, `+10m`, `now + 10m` and `10m ago`; `None` for other forms.
 fn from_now(text: &str, now: Millis) -> Option<Result<Millis, String>> {
-    if text == "now" {
+    let lower = text.to_ascii_lowercase();
+    if lower == "now" {
         return Some(Ok(now));
     }
     let length = |text: &str| values::duration(text.trim()).map(values::whole_ms);
-    let after = |leads: &[&str]| leads.iter().find_map(|lead| text.strip_prefix(lead));
-    if let Some(ago) = text.strip_suffix(" ago").or(after(&["now-", "now -"])) {
+    // The length keeps its capitals: `6M` is not `6m`.
+    let after =
+        |leads: &[&str]| text.get(leads.iter().find(|lead| lower.starts_with(**lead))?.len()..);
+    let before_ago = lower.strip_suffix(" ago").and_then(|head| text.get(..head.len()));
+    if let Some(ago) = before_ago.or(after(&["now-", "now -"])) {
         return Some(length(ago).map(|ms| Millis(now.0.saturating_sub(ms))));
     }
     Some(length(after(&["in ", "+", "now+", "now +"])?).map(|ms| Millis(now.0.saturating_add(ms))))

@@ -26,6 +26,12 @@ const UNITS: [(u64, &[&str]); 6] = [
 /// # Errors
 /// A text for the user. Where it can be told what was meant, its advice has the same length.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
+    // To systemd and Grafana a capital M is a month.
+    if let (number, "M") = split(text.trim(), is_of_number)
+        && let Some(days) = times(number, 30).filter(|_| number.len() <= QUOTED_CHARS_MAX)
+    {
+        return Err(format!("`{number}M` may be minutes or months: write {number}m or {days}d"));
+    }
     let lower = text.trim().to_ascii_lowercase();
     sum(&lower).ok_or_else(|| {
         let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();

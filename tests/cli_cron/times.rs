@@ -59,6 +59,8 @@ fn advice_for_a_length_means_the_same_length() {
         ("01:30:00", "01h30m00s", 5400),
         ("3 months", "90d", 7_776_000),
         ("1y", "365d", 31_536_000),
+        ("6M", "6m", 360),
+        ("6M", "180d", 15_552_000),
         ("PT5M", "5m", 300),
     ] {
         let error = values::duration(text).unwrap_err();
@@ -128,6 +130,8 @@ fn time_that_is_unclear_is_refused_with_the_way_out() {
         ("12/24/2026 5pm", ": 2026-12-24", "2026-12-24 5pm"),
         ("5pm PST", "America/Los_Angeles", "5pm America/Los_Angeles"),
         ("friday midnight", "23:59:59", "friday 23:59:59"),
+        ("9:00-10:00", "9:00 UTC-10:00", "9:00 UTC-10:00"),
+        ("In 6M", "180d", "In 180d"),
         ("9.30", "9:30", "9:30"),
         ("17h30", "17:30", "17:30"),
         ("10m", "'in 10m'", "in 10m"),

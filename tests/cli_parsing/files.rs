@@ -187,8 +187,21 @@ fn script_is_no_list_of_jobs() {
         "D=$(date +%F)",
         "done",
         "cat <<EOF",
+        "mkdir x && cd x",
+        "set -e; cd /tmp 2>&1",
+        "D=x # where",
+        "A=1 D=2",
     ] {
         refused(&Form::Shell, format!("true\n{line}\nrm *\n"), 2, "as one job");
+    }
+    for line in [
+        "cd a && make; cd ..",
+        "A=1 make",
+        "echo 'a; cd b' # c; cd d",
+        "(cd a; make)",
+        "echo $((1 << 2)) \\; cd",
+    ] {
+        assert_eq!(words(&Form::Shell, line), [["sh", "-c", line]]);
     }
 }
 
@@ -200,6 +213,12 @@ fn cell_is_never_code_and_other_braces_stay() {
         "bash -lc",
         "python3 -c",
         "flock f -c",
+        "bash --rcfile f -c",
+        "script -qc",
+        "python3 -W ignore -c",
+        "perl -I lib -E",
+        "node -p",
+        "node --eval",
         "ssh host ls",
     ] {
         let command: Vec<&str> = before.split(' ').chain(["x {a}"]).collect();
@@ -209,11 +228,15 @@ fn cell_is_never_code_and_other_braces_stay() {
         words(&csv(&["python3", "t.py", "-c", "{a}"]), "a\n1\n"),
         [["python3", "t.py", "-c", "1"]]
     );
-    let code = "${a} {} {print $1} {1..3} {{.Name}}";
+    let code = "${b} {} {print $1} {1..3} {{.Name}}";
     assert_eq!(
         words(&csv(&["sh", "-c", code, "{{b}}", r#"{"n":{a}}"#]), "a\n{a}\n"),
         [["sh", "-c", code, "{b}", r#"{"n":{a}}"#]]
     );
+    refused(&csv(&["sh", "-c", "rm -r /srv/${a}", "{b}"]), "a,b\n1,2\n", 1, "--env a={a}");
+    let Form::Csv(mut keyed) = csv(&["x", "{a}"]) else { unreachable!() };
+    keyed.unique = "import".parse().ok();
+    refused(&Form::Csv(keyed), "a\n1\n", 1, "the same key");
     refused(&csv(&["x", "{{a}}"]), "a\n1\n", 1, "single braces");
     refused(&csv(&["x", "{}"]), "a\n1\n", 1, "names: {a}");
 }
