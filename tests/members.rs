@@ -13,7 +13,8 @@
 mod harness;
 
 use std::fs;
-use std::process::{Command, Output};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::{Command, Output, Stdio};
 
 use harness::{Cluster, until};
 
@@ -56,14 +57,21 @@ fn says(output: &Output, code: i32, words: &str) {
     assert!(output.status.code() == Some(code) && said.contains(words), "{output:?}");
 }
 
+/// Runs a node that should refuse to run. One that does not is killed, so that the test fails and does not hang.
+fn ended(node: &mut Command) -> Output {
+    let mut child = node.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    catch_unwind(AssertUnwindSafe(|| until("the node ends", || child.try_wait().unwrap()))).ok();
+    child.kill().ok();
+    child.wait_with_output().unwrap()
+}
+
 #[test]
 fn m4_m9_m11_a_lost_directory_is_replaced_and_the_old_one_ends_for_good() {
     let mut cluster = with_jobs("replace", 3);
     let seed = cluster.addr(1).to_owned();
     let spare = cluster.add_node();
-    let ask = |flags: &[&str]| {
-        cluster.bare_command(spare).args(["--join", &seed]).args(flags).output().unwrap()
-    };
+    let ask =
+        |flags: &[&str]| ended(cluster.bare_command(spare).args(["--join", &seed]).args(flags));
     says(&ask(&["--replace"]), 2, "--id N");
     says(&ask(&["--id", "3", "--replace"]), 1, "node 3 is running");
     says(&ask(&["--id", "9", "--replace"]), 1, "there is no node 9: the members are 1, 2, 3");
@@ -72,14 +80,14 @@ fn m4_m9_m11_a_lost_directory_is_replaced_and_the_old_one_ends_for_good() {
     cluster.kill(3);
     fs::remove_dir_all(cluster.data(spare)).unwrap();
     fs::rename(cluster.data(3), cluster.data(spare)).unwrap();
-    says(&cluster.bare_command(3).args(["--join", &seed]).output().unwrap(), 1, "--id 3 --replace");
+    says(&ended(cluster.bare_command(3).args(["--join", &seed])), 1, "--id 3 --replace");
     let line = ["--id", "3", "--join", &seed, "--replace"];
     cluster.spawn_bare(3, &line);
     wait_voter(&cluster, 3);
 
-    says(&cluster.bare_command(spare).output().unwrap(), 10, "node 3 was replaced");
+    says(&ended(&mut cluster.bare_command(spare)), 10, "node 3 was replaced");
     [1, 2, 3].into_iter().for_each(|id| cluster.kill(id));
-    says(&cluster.bare_command(spare).output().unwrap(), 10, "never starts again");
+    says(&ended(&mut cluster.bare_command(spare)), 10, "never starts again");
 
     // The same line starts it again, with its seed down; and it takes its vote to have a leader.
     cluster.spawn_bare(3, &line);
@@ -127,8 +135,8 @@ fn m6_m8_m10_a_cluster_grows_and_its_founder_leaves_with_its_command_finished() 
     says(&cluster.raftq(&["cluster", "remove", "1"]), 0, "removed already");
     says(&cluster.raftq(&["cluster", "remove", "9"]), 3, "no node 9");
     fs::remove_dir_all(cluster.data(1)).unwrap();
-    let again = cluster.bare_command(1).args(["--id", "1", "--join", cluster.addr(2)]).output();
-    says(&again.unwrap(), 1, "never used twice: take --id 4");
+    let again = ended(cluster.bare_command(1).args(["--id", "1", "--join", cluster.addr(2)]));
+    says(&again, 1, "never used twice: take --id 4");
 }
 
 #[test]
@@ -246,7 +254,7 @@ fn m12_m15_p9_a_blank_majority_says_what_to_do_and_that_brings_all_jobs_back() {
         until(words, || cluster.log(1).contains(words).then_some(()));
     }
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    says(&cluster.node_command(1).output().unwrap(), 1, "founds no new cluster");
+    says(&ended(&mut cluster.node_command(1)), 1, "founds no new cluster");
     cluster.ok(&["recover", data.to_str().unwrap(), "--confirm", &name]);
     cluster.spawn(3);
     [1, 2].into_iter().for_each(|id| cluster.spawn_with(id, &["--join", &seed]));
@@ -308,7 +316,7 @@ fn an_address_at_which_a_node_is_not_reached_is_not_recorded() {
 fn a_directory_of_one_cluster_does_not_seem_to_join_another() {
     let (mut own, other) = (with_jobs("own", 1), with_jobs("other", 1));
     own.kill(1);
-    let joining = own.bare_command(1).args(["--join", other.addr(1)]).output().unwrap();
+    let joining = ended(own.bare_command(1).args(["--join", other.addr(1)]));
     says(&joining, 1, "only an empty directory can join");
 }
 
