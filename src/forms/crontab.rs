@@ -16,9 +16,9 @@ const EVERY_WORDS_MAX: usize = 10;
 const USERS: [&str; 6] = ["root", "www-data", "nobody", "apache", "ubuntu", "ec2-user"];
 
 /// What a shell knows without a file of that name.
-const SHELL_WORDS: [&str; 16] = [
-    "case", "cd", "command", "eval", "exec", "exit", "export", "for", "if", "set", "source",
-    "time", "trap", "ulimit", "umask", "while",
+const SHELL_WORDS: [&str; 18] = [
+    "case", "cd", "command", "echo", "eval", "exec", "exit", "export", "for", "if", "printf",
+    "set", "source", "time", "trap", "ulimit", "umask", "while",
 ];
 
 /// What only a cron daemon acts on, beside `MAILTO`.
