@@ -293,6 +293,13 @@ fn cron_that_is_none_is_refused_by_every_replica_alike() {
             "name a delay",
         ),
         (
+            NewCron {
+                options: options(Options { replace: true, ..Options::default() }),
+                ..plain()
+            },
+            "replace no others",
+        ),
+        (
             NewCron { options: options(Options { priority: 11, ..Options::default() }), ..plain() },
             "0 to 9",
         ),

@@ -38,22 +38,26 @@ proptest! {
     fn r17_quorum_equals_the_naive_count(values in prop::collection::vec(0_u64..12, 1..=7)) {
         prop_assert_eq!(reached_by_majority(values.iter().copied()), naive(&values));
     }
+}
 
-    #[test]
-    fn tally_is_won_or_lost_exactly_when_nothing_can_change_it(
-        voters in 1_usize..=7,
-        granted in 0_usize..=7,
-        refused in 0_usize..=7,
-    ) {
-        prop_assume!(granted + refused <= voters);
-        let best = voters - refused;
-        let expected = if 2 * granted > voters {
-            Tally::Won
-        } else if 2 * best > voters {
-            Tally::Open
-        } else {
-            Tally::Lost
-        };
-        prop_assert_eq!(tally(voters, granted, refused), expected);
+#[test]
+fn tally_is_won_or_lost_exactly_when_nothing_can_change_it() {
+    for voters in 1..=7 {
+        for granted in 0..=voters {
+            for refused in 0..=voters - granted {
+                let expected = if 2 * granted > voters {
+                    Tally::Won
+                } else if 2 * (voters - refused) > voters {
+                    Tally::Open
+                } else {
+                    Tally::Lost
+                };
+                assert_eq!(
+                    tally(voters, granted, refused),
+                    expected,
+                    "{granted}:{refused} of {voters}"
+                );
+            }
+        }
     }
 }

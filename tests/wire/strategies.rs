@@ -263,6 +263,7 @@ fn new_cron() -> impl Strategy<Value = NewCron> {
                 after_failed: None,
                 batch: None,
                 hold: false,
+                replace: false,
                 ..Options::clone(&it)
             });
             let options = plain.and_then(Options::shared);
