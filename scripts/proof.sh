@@ -58,10 +58,10 @@ short_damage() { rm -f "$logs/damage" && PROFILE=dev STATE=$logs/damage scripts/
 long_damage() { STATE=$logs/damage scripts/damage.sh 100; }
 short_sync-errors() { scripts/sync_errors.sh --to 20 --kind sync-eio --state "$logs/sync-errors.json" $fresh; }
 long_sync-errors() { scripts/sync_errors.sh --to 200 --state "$logs/sync-errors.json"; }
-# Four targets at a time: each is one thread, and has its 30 s.
+# Five targets at a time: each is one thread, and has its 30 s.
 short_fuzz() {
     cargo fuzz build -s none --fuzz-dir tests/fuzz --target-dir "$target/fuzz/build" >&2 || return
-    sed -n 's/^name = "\([a-z]*\)"$/\1/p' tests/fuzz/Cargo.toml | FUZZ_NO_BUILD=1 xargs -P 4 -n 1 scripts/fuzz.sh --secs 30 |
+    sed -n 's/^name = "\([a-z]*\)"$/\1/p' tests/fuzz/Cargo.toml | FUZZ_NO_BUILD=1 xargs -P 5 -n 1 scripts/fuzz.sh --secs 30 |
         awk '$1 != "target" { print; n++; runs += $2; crashes += $4 } END { print n " targets, " runs " executions, " crashes + 0 " crashes"; exit crashes > 0 }'
 }
 long_fuzz() {

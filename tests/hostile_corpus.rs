@@ -88,7 +88,10 @@ macro_rules! targets {
     };
 }
 
-targets! { bulk command configuration frame handshake http identity image log pack peer peers reply request snapshot text }
+targets! {
+    backup bulk command configuration crontab frame handshake http identity image
+    jobs log pack peer peers reply request snapshot text value
+}
 
 /// Every valid seed is read to its end: a corpus whose seeds are all refused tests the first check alone.
 #[test]

@@ -4,6 +4,9 @@
 //! to the same, and, where the allocator counts (`meter`), that reading took at most four times the input and
 //! 64 KiB. Checksums are no secret, so most entries mend them on demand: a bit of the first byte says so.
 
+#[path = "typed.rs"]
+mod typed;
+
 use std::sync::OnceLock;
 
 use bytes::{Bytes, BytesMut};
@@ -15,13 +18,14 @@ use raftq::net::text::command;
 use raftq::net::text::lines::{self, LINE_BYTES_MAX, Next};
 use raftq::pack::{self, Reader, Token};
 use raftq::queue::codec;
-use raftq::queue::image::ImageError;
+use raftq::queue::image::{ImageError, RECORD_BYTES_MAX};
 use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
 use raftq::queue::stored::Placed;
 use raftq::raft::configuration;
 use raftq::raft::message::{Configuration, Voter};
 use raftq::replica::view::View;
+use raftq::storage::backup;
 use raftq::storage::disk::{Disk, DiskFile};
 use raftq::storage::format::{HEADER_BYTES as RECORD_BYTES, MAGIC, Place, header};
 use raftq::storage::identity;
@@ -41,20 +45,24 @@ use raftq::wire::hello::{Greeting, Reject};
 use raftq::wire::kind;
 use raftq::wire::message::{Reply, Request};
 use raftq::wire::peer::PeerMessage;
+use sha2::{Digest, Sha256};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::meter;
 
 /// Every target by name.
-pub(crate) const TARGETS: [(&str, fn(&[u8])); 16] = [
+pub(crate) const TARGETS: [(&str, fn(&[u8])); 20] = [
+    ("backup", backup_file),
     ("bulk", bulk),
     ("command", command_of_the_log),
     ("configuration", configuration_entry),
+    ("crontab", typed::crontab_file),
     ("frame", frame),
     ("handshake", handshake_of_strangers),
     ("http", http_head),
     ("identity", identity_file),
     ("image", image),
+    ("jobs", typed::jobs_file),
     ("log", log_segments),
     ("pack", packed),
     ("peer", peer),
@@ -63,6 +71,7 @@ pub(crate) const TARGETS: [(&str, fn(&[u8])); 16] = [
     ("request", request),
     ("snapshot", snapshot),
     ("text", text_mode),
+    ("value", typed::value),
 ];
 
 /// The salt of the log that `log` reads.
@@ -513,6 +522,37 @@ fn snapshot(input: &[u8]) {
     if snapshot_file::scan(&file, "snap", start, None, &mut push).is_ok() {
         drop(restore.finish());
     }
+}
+
+/// Gives each record of a backup its checksum, and the whole its hash.
+fn mend_backup(bytes: &mut [u8]) -> Option<()> {
+    let (body, hash) = bytes.split_last_chunk_mut::<32>()?;
+    let mut rest = body.get_mut(12..)?;
+    while let Some((head, more)) = rest.split_first_chunk_mut::<8>() {
+        let (length, sum) = head.split_first_chunk_mut::<4>()?;
+        let (record, after) = more.split_at_mut_checked(u32::from_le_bytes(*length) as usize)?;
+        sum.copy_from_slice(&crc32fast::hash(record).to_le_bytes());
+        rest = after;
+    }
+    hash.copy_from_slice(&Sha256::digest(body));
+    Some(())
+}
+
+fn backup_file(input: &[u8]) {
+    let (how, rest) = first(input);
+    let mut bytes = rest.to_vec();
+    if how & MEND != 0 {
+        mend_backup(&mut bytes);
+    }
+    // A stream has no length to check that of a record against.
+    let copy = || backup::copy(&mut bytes.as_slice(), &mut std::io::sink());
+    let copied = meter::bounded(limit(input) + RECORD_BYTES_MAX, || 0, copy);
+    let load = |bytes: &[u8]| backup::load(put(&Memory::default(), "backup", bytes), "backup");
+    let Ok((verified, machine)) = load(&bytes) else { return };
+    assert_eq!(copied.expect("what loads can be copied"), verified);
+    let mut again = Vec::new();
+    backup::write(&verified.head, &machine, &mut again).expect("memory takes it");
+    assert_eq!(load(&again).expect("what was written is read").0.head, verified.head);
 }
 
 /// Builds a machine; reading one record may take no more than four times its bytes beside what is kept.
