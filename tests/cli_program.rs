@@ -112,8 +112,10 @@ fn wrong_command_lines_exit_with_2_and_say_what_to_do() {
     ] {
         assert_usage(&raftq(&["submit", flag, value, "--", "true"]), &[flag, word]);
     }
-    let both = ["submit", "--in", "5s", "--at", "10:00", "--", "true"];
-    assert_usage(&raftq(&both), &["--in", "cannot be used with '--at"]);
+    for delay in ["--in", "--delay"] {
+        let both = ["submit", delay, "5s", "--at", "10:00", "--", "true"];
+        assert_usage(&raftq(&both), &["--in", "cannot be used with '--at"]);
+    }
     let pauses = ["submit", "--backoff", "1m", "--backoff-max", "1s", "--", "true"];
     assert_usage(&raftq(&pauses), &["1s", "shorter than the first one, 1m"]);
     assert_usage(&raftq(&["queue", "limit", "q", "0"]), &["pause it"]);

@@ -16,7 +16,7 @@ use crate::cli::session::{REQUEST_TIME, Session};
 use crate::client::download;
 use crate::clock;
 use crate::forms::number::Number;
-use crate::forms::words::plain;
+use crate::forms::words::{counted_jobs, plain};
 use crate::storage::backup::{self, BackupError, Verified};
 use crate::storage::backup_file::BackupFile;
 use crate::storage::threads::in_background;
@@ -66,8 +66,8 @@ pub(in crate::cli) fn run(
     let fetched = in_background("backup", move || fetch.ask_all(&addrs));
     let Verified { head, bytes } = fetched.map_err(|error| failed(&args.file, error))??;
     narrate(&format!(
-        "raftq: saved and verified: {} jobs up to entry {}, {bytes} bytes, from node {}{}",
-        head.jobs,
+        "raftq: saved and verified: {} up to entry {}, {bytes} bytes, from node {}{}",
+        counted_jobs(head.jobs),
         head.index,
         head.node,
         if head.is_stale { "; stale: it may lack acknowledged jobs" } else { "" }

@@ -17,6 +17,7 @@ use crate::forms::named::Named;
 use crate::forms::number::Number;
 use crate::forms::shape::{ChangedShape, JobShape};
 use crate::forms::values;
+use crate::forms::words::counted_jobs;
 use crate::jobs::job::{JobView, Status};
 use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
@@ -341,10 +342,6 @@ fn name_undone(deed: Deed, sent: usize, ids: &[JobId], failure: &Failure, sessio
     }
 }
 
-fn counted(jobs: u64) -> String {
-    if jobs == 1 { "1 job".into() } else { format!("{jobs} jobs") }
-}
-
 /// The object of a deed with `--all`.
 #[derive(Serialize)]
 struct CountShape {
@@ -370,8 +367,12 @@ fn all(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome
                 Ok((ids, results))
             })
             .map_err(|failure| {
-                let so_far =
-                    format!("{} {}, and then: {}", counted(done), deed.done(), failure.message);
+                let so_far = format!(
+                    "{} {}, and then: {}",
+                    counted_jobs(done),
+                    deed.done(),
+                    failure.message
+                );
                 let rest = rest(deed, args, after, session);
                 Failure { exit: worse(exit, failure.exit), message: so_far, ..failure }
                     .hint(format!("Go on with the rest: {rest}"))
@@ -386,7 +387,7 @@ fn all(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome
                 }
             }
         }
-        progress.show(&format!("{done} of {} {}", counted(total), deed.done()));
+        progress.show(&format!("{done} of {} {}", counted_jobs(total), deed.done()));
         after = chunk.last().map(|job| job.id);
     }
     drop(progress);

@@ -15,7 +15,7 @@ use crate::cli::out::Out;
 use crate::clock;
 use crate::forms::number::Number;
 use crate::forms::values;
-use crate::forms::words::{moment, plain, quote};
+use crate::forms::words::{counted_jobs, moment, plain, quote};
 use crate::queue::machine::Machine;
 use crate::queue::rebase::{Rebase, Rebased};
 use crate::storage::backup::Head;
@@ -142,9 +142,9 @@ impl DataDir {
             committed.map_err(|error| failed(path, error).hint("Run the same command again"))?;
         let cluster = meta.configuration.cluster;
         narrate(&format!(
-            "raftq: {} is node {node} of the new cluster {cluster}, with {} jobs",
+            "raftq: {} is node {node} of the new cluster {cluster}, with {}",
             path.display(),
-            origin.jobs
+            counted_jobs(origin.jobs)
         ));
         let kept = retired.map(|it| format!("The old files are in {}.", path.join(it).display()));
         notes.iter().chain(&kept).for_each(|note| narrate(&format!("  - {note}")));

@@ -15,6 +15,7 @@ use crate::cli::new_cluster::{DataDir, NewClusterArgs, failed, next_steps, quote
 use crate::cli::out::{Column, Out, Table};
 use crate::forms::number::Number;
 use crate::forms::values;
+use crate::forms::words::counted_jobs;
 use crate::raft::quorum::majority;
 use crate::storage::backup::Head;
 use crate::storage::disk::Directory;
@@ -172,11 +173,11 @@ fn finish(dir: &DataDir, is_dry: bool) -> Outcome {
     new_cluster::finish(&dir.disk).map_err(|error| failed(path, error))?;
     let head = look(dir, false)?.head;
     narrate(&format!(
-        "raftq: finished what was interrupted: {} is node {} of the new cluster {}, with {} jobs",
+        "raftq: finished what was interrupted: {} is node {} of the new cluster {}, with {}",
         path.display(),
         head.node,
         head.cluster,
-        head.jobs
+        counted_jobs(head.jobs)
     ));
     narrate(&next_steps(path, own_addr(&head).unwrap_or("HOST:PORT")));
     Ok(Exit::Ok)

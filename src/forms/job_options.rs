@@ -36,7 +36,8 @@ pub struct JobOptions {
     pub priority: Option<Priority>,
 
     /// How long to wait before it may begin: 30s, 10m, 1h30m.
-    #[arg(long = "in", value_name = "DUR", allow_hyphen_values = true, conflicts_with = "at")]
+    #[arg(long = "in", alias = "delay", value_name = "DUR")]
+    #[arg(allow_hyphen_values = true, conflicts_with = "at")]
     #[serde(rename = "in", deserialize_with = "said")]
     pub delay: Option<Pause>,
 

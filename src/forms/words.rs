@@ -51,6 +51,11 @@ pub fn quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Writes `1 job` or `2 jobs`.
+pub(crate) fn counted_jobs(jobs: u64) -> String {
+    if jobs == 1 { "1 job".into() } else { format!("{jobs} jobs") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
