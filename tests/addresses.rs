@@ -38,7 +38,7 @@ impl Python {
     /// Starts one that finds `raftq.py` in this folder of the repository.
     fn start(folder: &str, args: &[&str]) -> Option<Self> {
         let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-            eprintln!("left out: RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
+            harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
             return None;
         };
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
