@@ -254,6 +254,7 @@ fn p2_p3_node_without_a_leader_is_ready_healthy_and_feeds_the_watchdog() {
     let health = || cluster.raftq(&["--addrs", cluster.addr(1), "health"]).status.code();
     let mut node = manager.start(&mut cluster.node_command(1));
     manager.hears("READY=1");
+    assert_eq!(health(), Some(0));
     assert_eq!(metric(&cluster, 1, "raftq_ready"), Some(0), "the port is open, and nobody leads");
     manager.hears("WATCHDOG=1");
     manager.hears("WATCHDOG=1");

@@ -19,6 +19,12 @@ const REPORTS_PER_INTERVAL: u32 = 4;
 /// How long a manager that reads nothing may hold up the node; then the message is dropped.
 const SEND_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// The pause between two health checks before the node reports ready. The first turn comes within a tick.
+const HEALTH_PAUSE: Duration = Duration::from_millis(5);
+
+/// Such checks, at most. After that the node reports ready anyway, which starts the watchdog.
+const HEALTH_CHECKS_MAX: u32 = 400;
+
 /// Asks for another minute: a large queue loads for longer than any fixed limit.
 const LOADING: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
@@ -43,10 +49,13 @@ impl Notifier {
         Self(name.and_then(|name| Link::open(&name).map_err(told).ok()))
     }
 
-    /// Says that the disk is read and the port is open. It must not wait for a leader: whoever starts nodes one after the
-    /// other would never get to the second.
-    pub(super) fn ready(&self, metrics: &Arc<Metrics>) {
+    /// Says that the disk is read, the port is open and a health check passes. It must not wait for a leader: whoever
+    /// starts nodes one after the other would never get to the second.
+    pub(super) fn ready(&self, metrics: &Arc<Metrics>, mut is_healthy: impl FnMut() -> bool) {
         let Some(link) = &self.0 else { return };
+        for _ in (0..HEALTH_CHECKS_MAX).take_while(|_| !is_healthy()) {
+            std::thread::sleep(HEALTH_PAUSE);
+        }
         link.metrics.get_or_init(|| Arc::clone(metrics));
         link.tell("READY=1\nSTATUS=running");
     }
@@ -118,14 +127,33 @@ fn watchdog_interval() -> Option<Duration> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn p3_watchdog_is_fed_only_after_a_turn() {
+    /// Returns a link and the manager's end of it.
+    fn linked() -> (Link, UnixDatagram) {
         let name = format!("raftq-watchdog-{}", fastrand::u64(..));
         let manager = SocketAddr::from_abstract_name(name).unwrap();
         let inbox = UnixDatagram::bind_addr(&manager).unwrap();
         inbox.set_nonblocking(true).unwrap();
         let socket = UnixDatagram::unbound().unwrap();
-        let link = Link { socket, manager, metrics: OnceLock::new() };
+        (Link { socket, manager, metrics: OnceLock::new() }, inbox)
+    }
+
+    #[test]
+    fn p2_ready_is_sent_only_after_a_health_check_has_passed() {
+        let (link, inbox) = linked();
+        let (mut checks, mut message) = (0, [0; 64]);
+        Notifier(Some(Arc::new(link))).ready(&Arc::default(), || {
+            assert!(inbox.recv(&mut message).is_err(), "too early");
+            checks += 1;
+            checks == 3
+        });
+        assert_eq!(checks, 3);
+        inbox.recv(&mut message).unwrap();
+        assert!(message.starts_with(b"READY=1"));
+    }
+
+    #[test]
+    fn p3_watchdog_is_fed_only_after_a_turn() {
+        let (link, inbox) = linked();
         let (metrics, mut turns_seen) = (Metrics::default(), 0);
         for has_turned in [false, true, false, false, true, true] {
             if has_turned {

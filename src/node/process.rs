@@ -17,6 +17,7 @@ use crate::clock;
 use crate::dial::plain::OrPlain;
 use crate::dial::tls::node_of;
 use crate::net::auth::{Auth, Trust};
+use crate::net::http::health;
 use crate::net::inbox::{ReplyTo, lanes};
 use crate::net::local_socket::LocalSocket;
 use crate::net::metrics::Metrics;
@@ -317,7 +318,7 @@ impl Node {
 
     /// Waits for the end and brings it about in order.
     fn run(mut self, notifier: &Notifier) -> i32 {
-        notifier.ready(&self.shared.metrics);
+        notifier.ready(&self.shared.metrics, || health(&self.shared).is_ok());
         self.measure_certificate();
         let daily = if self.shared.tls.is_some() { tick(DAY) } else { never() };
         let (verdicts, mut retired) = (self.net.verdicts(), None);
