@@ -6,12 +6,14 @@
 //! - [`names`] looks names up beside everything else, and remembers what they led to.
 //! - [`reach`] tries the addresses of one name until one answers.
 //! - [`stream`] is a connection, in plain text or encrypted by [`tls`]; [`plain`] says where plain text will do.
+//! - `local_auth` proves which user of this host opened a connection.
 //! - `certificates` makes an authority, and what it says of nodes and people.
 
 #[cfg(all(feature = "server", feature = "tls"))]
 pub mod certificates;
 #[cfg(feature = "tls")]
 mod encryption;
+pub(crate) mod local_auth;
 pub mod names;
 #[cfg(not(feature = "tls"))]
 mod no_encryption;

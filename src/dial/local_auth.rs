@@ -1,0 +1,90 @@
+//! Local authentication: proof, through a Unix socket, of which user opened a TCP connection.
+//!
+//! The owner of a TCP socket is weak evidence, because a relay opens connections for other people.
+//! A client that acts for itself therefore listens on an abstract Unix socket named after both ends
+//! of its TCP connection. The node connects to that name and reads the listener's uid with
+//! `SO_PEERCRED`. A relay creates no such socket, and a socket that another user creates carries
+//! that user's uid. No secret is sent, so nothing can be stolen or replayed. Abstract names belong
+//! to a network namespace (unix(7)), so the proof never reaches beyond the host or container.
+
+use std::net::SocketAddr;
+
+/// The environment variable that turns local authentication on in a client.
+pub(crate) const VARIABLE: &str = "RAFTQ_LOCAL_AUTH";
+
+/// Vouches for one connection. Create it before the first byte is sent, and keep it until the node
+/// has responded.
+#[derive(Debug)]
+pub(crate) struct Proof {
+    #[cfg(target_os = "linux")]
+    _listener: std::os::unix::net::UnixListener,
+}
+
+#[cfg(target_os = "linux")]
+fn name(client: SocketAddr, node: SocketAddr) -> String {
+    let end = |addr: SocketAddr| format!("{}/{}", addr.ip().to_canonical(), addr.port());
+    format!("raftq/{}/{}", end(client), end(node))
+}
+
+/// Vouches for the connection from `client` to `node`. Returns `None` if the node is on another
+/// host or the socket cannot be created; the node then requires another credential.
+#[cfg(target_os = "linux")]
+pub(crate) fn prove(client: SocketAddr, node: SocketAddr) -> Option<Proof> {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net;
+
+    let ip = node.ip().to_canonical();
+    if !ip.is_loopback() && ip != client.ip().to_canonical() {
+        return None;
+    }
+    net::SocketAddr::from_abstract_name(name(client, node))
+        .and_then(|addr| net::UnixListener::bind_addr(&addr))
+        .inspect_err(|error| log::debug!("no local authentication for {node}: {error}"))
+        .ok()
+        .map(|listener| Proof { _listener: listener })
+}
+
+/// Abstract Unix sockets exist only on Linux.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn prove(_client: SocketAddr, _node: SocketAddr) -> Option<Proof> {
+    None
+}
+
+/// Returns the uid that vouches for the connection from `client` to `node`. Never blocks.
+#[cfg(feature = "server")]
+pub(crate) fn prover(client: SocketAddr, node: SocketAddr) -> Option<u32> {
+    use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, sockopt};
+
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
+    let socket = socket.ok()?;
+    let addr = SocketAddrUnix::new_abstract_name(name(client, node).as_bytes()).ok()?;
+    rustix::net::connect(&socket, &addr).ok()?;
+    Some(sockopt::socket_peercred(&socket).ok()?.uid.as_raw())
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn a_proof_covers_one_connection_until_it_is_dropped() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = listener.local_addr().unwrap();
+        let streams = [(); 2].map(|()| TcpStream::connect(node).unwrap());
+        let [client, relay] = streams.each_ref().map(|stream| stream.local_addr().unwrap());
+        let proof = prove(client, node).unwrap();
+        assert_eq!(prover(client, node), Some(rustix::process::geteuid().as_raw()));
+        assert_eq!(prover(relay, node), None);
+        drop(proof);
+        assert_eq!(prover(client, node), None);
+    }
+
+    #[test]
+    fn a_connection_to_another_host_gets_no_proof() {
+        let (client, node) = ("192.0.2.1:40000".parse(), "192.0.2.2:7101".parse());
+        assert!(prove(client.unwrap(), node.unwrap()).is_none());
+    }
+}
