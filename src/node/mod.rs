@@ -2,6 +2,7 @@
 //!
 //! - `config`: what a node is told, checked;
 //! - `backups`: those that it saves on a timetable;
+//! - `certificates`: loading, reloading and expiry of its TLS certificates;
 //! - `memory`: how much memory there is, and what is left of it;
 //! - `place`: its id and address, and how it joins a cluster;
 //! - `thread`: the Raft thread's loop;
@@ -11,6 +12,7 @@
 //! - `process`: start, signals, stop; `stop`: why it ended by itself.
 
 pub mod backups;
+mod certificates;
 pub mod config;
 mod files;
 pub(crate) mod host;

@@ -8,14 +8,12 @@ use std::time::Duration;
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use async_std::channel;
 use async_std::task::block_on;
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, never, tick};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use rustix::process::geteuid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::clock;
-use crate::dial::plain::OrPlain;
-use crate::dial::tls::node_of;
 use crate::net::auth::{Auth, Trust};
 use crate::net::http::health;
 use crate::net::inbox::{ReplyTo, lanes};
@@ -24,7 +22,8 @@ use crate::net::metrics::Metrics;
 use crate::net::printed::Outputs;
 use crate::net::server::{self, Net};
 use crate::net::shared::{Info, Leaders, NetConfig, Patience, Shared, Verdict, ViewCell};
-use crate::net::tls::{CA, CERTIFICATE, Tls};
+use crate::net::tls::{CA, CERTIFICATE};
+use crate::node::certificates;
 use crate::node::config::Config;
 use crate::node::files;
 use crate::node::host::NodeHost;
@@ -60,12 +59,6 @@ const NOTICES_MAX: usize = 4096;
 
 /// Events of the disk that wait, at most: one batch, reads, one snapshot, one release at a time.
 const STORAGE_EVENTS_MAX: usize = 1024;
-
-/// How often certificates are read again without being told to.
-const DAY: Duration = Duration::from_secs(86_400);
-
-/// The days before its end from which on a certificate is warned of.
-const LAST_DAYS: i64 = 30;
 
 /// How long leadership may take to move before a stopping node ends all the same.
 const HANDOVER: Duration = Duration::from_secs(1);
@@ -240,7 +233,7 @@ impl Node {
     fn start(mut config: Config, connections_max: usize) -> Result<Self, Stop> {
         // Signals first, so that none is missed while the disk is read.
         let signals = signals()?;
-        let tls = certificates(&mut config)?;
+        let tls = certificates::load(&mut config)?;
         let connector = tls.as_ref().map(|tls| tls.connector().clone());
         let (lookout, raft_config) = fit_memory(&mut config);
         let options =
@@ -319,8 +312,8 @@ impl Node {
     /// Waits for the end and brings it about in order.
     fn run(mut self, notifier: &Notifier) -> i32 {
         notifier.ready(&self.shared.metrics, || health(&self.shared).is_ok());
-        self.measure_certificate();
-        let daily = if self.shared.tls.is_some() { tick(DAY) } else { never() };
+        let mut certificates = certificates::Monitor::new(&self.shared);
+        let polls = certificates.ticks();
         let (verdicts, mut retired) = (self.net.verdicts(), None);
         loop {
             crossbeam_channel::select! {
@@ -333,11 +326,10 @@ impl Node {
                     Ok(Verdict::Emptied) => self.marked(self.keeper.forbid_founding()),
                     Err(_closed) => unreachable!("the sockets hold the sender"),
                 },
-                // Whoever renews certificates may have forgotten to say so.
-                recv(daily) -> _ => self.renew_certificates(),
+                recv(polls) -> _ => certificates.poll(),
                 recv(self.signals.reloads) -> _ => {
                     log::info!("SIGHUP: only certificates are reloaded; other settings need a restart");
-                    self.renew_certificates();
+                    certificates.reload();
                 }
                 recv(self.signals.stops) -> signal => {
                     log::info!("signal {}: ending gently", signal.unwrap_or(SIGTERM));
@@ -407,33 +399,6 @@ impl Node {
         }
     }
 
-    fn measure_certificate(&self) {
-        if let Some(tls) = &self.shared.tls {
-            tls.measure(&self.shared.metrics);
-            let left = tls.good_until().saturating_sub_unsigned(clock::wall().0 / 1000);
-            if left < LAST_DAYS * 86_400 {
-                log::warn!(
-                    "the certificate in {} is good for {} days more: see raftq cert renew --help",
-                    tls.dir().display(),
-                    (left / 86_400).max(0)
-                );
-            }
-        }
-    }
-
-    /// Reads the certificates again. A mistake in them changes nothing.
-    fn renew_certificates(&self) {
-        let Some(tls) = &self.shared.tls else { return };
-        match tls.reload() {
-            Ok(()) => log::info!("the certificates were read again"),
-            Err(why) => {
-                self.shared.metrics.certificate_faults.raise();
-                log::error!("the certificates stay as they were: {why}");
-            }
-        }
-        self.measure_certificate();
-    }
-
     /// Takes no new work and waits for another leader, if this node leads.
     fn hand_over(&self) {
         let led = self.shared.view.load().leads;
@@ -482,17 +447,6 @@ fn spawn_raft(raft_thread: RaftThread) -> Result<Receiver<Result<(), Stop>>, Str
         })
         .map_err(|error| format!("cannot start a thread: {error}"))?;
     Ok(ended)
-}
-
-/// Reads the certificates of a node that has some. They say which node it is, if nothing else does.
-fn certificates(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
-    let Some(dir) = &config.tls else { return Ok(None) };
-    if config.id == UNNAMED {
-        let certificate = std::fs::read(dir.join(CERTIFICATE)).unwrap_or_default();
-        config.id = node_of(&certificate).unwrap_or(UNNAMED);
-    }
-    let or_plain = if config.insecure { OrPlain::Anywhere } else { OrPlain::Here };
-    Tls::load(dir, config.id, or_plain).map(|tls| Some(Arc::new(tls)))
 }
 
 /// Opens the socket in the data directory; a node does without where there can be none.
