@@ -19,5 +19,6 @@ pub mod names;
 mod no_encryption;
 pub mod plain;
 pub mod reach;
+pub(crate) mod secret_file;
 pub mod stream;
 pub mod tls;
