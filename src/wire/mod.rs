@@ -12,6 +12,7 @@ pub mod calls;
 pub mod consistency;
 pub mod crons;
 pub mod error;
+pub(crate) mod forward;
 pub mod frame;
 pub mod hello;
 mod jobs_in;
