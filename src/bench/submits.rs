@@ -9,6 +9,8 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use crate::bench::load::{Line, Speech, Verdict};
 use crate::bench::traces::Block;
+use crate::client::credentials::wants_local_auth;
+use crate::dial::local_auth;
 use crate::dial::plain::{Duplex, is_here};
 use crate::dial::tls::Connector;
 use crate::jobs::access::Secret;
@@ -164,6 +166,8 @@ pub fn connect(
             (Box::new(socket.try_clone().map_err(wrong)?), true)
         }
     };
+    let client = socket.local_addr().map_err(wrong)?;
+    let _proof = wants_local_auth().then(|| local_auth::prove(client, found)).flatten();
     let mut codec = FrameCodec::new(BODY_BYTES_MAX);
     let mut out = BytesMut::from(&PREAMBLE[..]);
     let hello = Hello::client(concat!("raftq bench/", env!("CARGO_PKG_VERSION")));

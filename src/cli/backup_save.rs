@@ -13,6 +13,7 @@ use crate::cli::exit::{Exit, Failure, narrate};
 use crate::cli::new_cluster::failed;
 use crate::cli::out::Out;
 use crate::cli::session::{REQUEST_TIME, Session};
+use crate::client::credentials::wants_local_auth;
 use crate::client::download;
 use crate::clock;
 use crate::forms::number::Number;
@@ -152,8 +153,15 @@ impl Fetch {
             if self.is_stale { "/api/v1/backup?consistency=stale" } else { "/api/v1/backup" };
         let Access { token, tls } = &self.access;
         let lost = |error: io::Error| Miss::Retry(error.to_string());
-        let (status, body) =
-            download::get(addr, path, token.as_ref(), tls.as_ref(), self.patience).map_err(lost)?;
+        let (status, body) = download::get(
+            addr,
+            path,
+            token.as_ref(),
+            tls.as_ref(),
+            wants_local_auth(),
+            self.patience,
+        )
+        .map_err(lost)?;
         if status == 200 {
             return Ok(body);
         }

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use crate::bench::submits::Access;
 use crate::cli::exit::{Exit, Failure, narrate};
 use crate::client::client::{Builder, Client};
+use crate::client::credentials::wants_local_auth;
 use crate::clock;
 use crate::dial::tls::{Connector, good_until};
 use crate::jobs::access::Secret;
@@ -49,7 +50,7 @@ pub fn setting(name: &str) -> Option<PathBuf> {
 /// A [`Failure`]: something is damaged, or a file that others can read.
 pub fn client() -> Result<Builder, Failure> {
     let token = find()?.map(|token| token.expose().to_owned()).unwrap_or_default();
-    Ok(Client::builder().token(token).encryption(encryption()?))
+    Ok(Client::builder().token(token).encryption(encryption()?).local_auth(wants_local_auth()))
 }
 
 /// Finds what a load shows, which speaks the protocol itself.

@@ -10,8 +10,8 @@ use futures::future::join_all;
 
 use crate::client::clock;
 use crate::client::cluster::{Addr, Cluster, SEEDS_MAX, is_addr};
-use crate::client::connection::Asked;
-use crate::client::core::{Call, Reached, Step};
+use crate::client::connection::{Asked, Settings};
+use crate::client::driver;
 use crate::client::error::{Error, Story};
 use crate::client::in_flight::Lost;
 use crate::client::job::Job;
@@ -75,6 +75,7 @@ pub struct Builder {
     names: Names,
     token: Option<Secret>,
     tls: Option<Connector>,
+    local_auth: bool,
 }
 
 /// How one call of [`Client::call`] is made.
@@ -158,6 +159,14 @@ impl Builder {
         self
     }
 
+    /// Proves this process's uid to nodes on the same host, which `node --require-token` accepts
+    /// in place of a token.
+    #[must_use]
+    pub(crate) fn local_auth(mut self, on: bool) -> Self {
+        self.local_auth = on;
+        self
+    }
+
     /// Has the names of the nodes looked up in a way of your own, instead of by the system: it is given `HOST:PORT`,
     /// and may block. Where it has no answer yet, or an error, the addresses it gave before are used.
     #[must_use]
@@ -194,8 +203,9 @@ impl Builder {
         }
         let seeds = self.seeds.iter().map(|seed| Addr::from(seed.as_str()));
         let cluster = Cluster::new(seeds, self.seed.unwrap_or_else(|| fastrand::u64(..)));
-        let pool =
-            Pool::new(cluster, self.names, self.agent, self.token, self.tls, self.connect_timeout);
+        let Self { names, agent, token, tls, local_auth, connect_timeout, .. } = self;
+        let settings = Settings { names, agent, token, tls, local_auth, connect_timeout };
+        let pool = Pool::new(cluster, Arc::new(settings));
         Ok(Client { pool, request_timeout: self.request_timeout, pass: None })
     }
 }
@@ -213,6 +223,7 @@ impl Client {
             names: Names::default(),
             token: None,
             tls: None,
+            local_auth: false,
         }
     }
 
@@ -589,96 +600,15 @@ impl Client {
         only: Option<Addr>,
         deadline: Moment,
     ) -> Result<Reply, Error> {
-        let Some(pass) = &self.pass else { return self.ask_until(request, only, deadline).await };
+        let Some(pass) = &self.pass else {
+            return driver::call(&self.pool, request, only, deadline).await;
+        };
         let refused =
             |refusal| Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         rights::check(pass, &request).map_err(refused)?;
-        let reply = self.ask_until(rights::signed(pass, request), only, deadline).await?;
+        let reply = driver::call(&self.pool, rights::signed(pass, request), only, deadline).await?;
         let reply = rights::shown(pass, reply);
         if let Reply::Refused(refusal) = reply { Err(refused(refusal)) } else { Ok(reply) }
-    }
-
-    async fn ask_until(
-        &self,
-        request: Request,
-        only: Option<Addr>,
-        deadline: Moment,
-    ) -> Result<Reply, Error> {
-        let pool = &self.pool;
-        let mut now = clock::now();
-        let mut call = Call::new(Arc::new(request), only, &mut pool.cluster(), now, deadline);
-        loop {
-            if pool.is_closed() {
-                call.closed();
-            }
-            let step = call.step(&mut pool.cluster(), now);
-            match step {
-                Step::Reach(addrs) => {
-                    if let Some(done) = self.attempt(&mut call, &addrs, now).await {
-                        return done;
-                    }
-                }
-                Step::Wait { until } => clock::sleep_until(until).await,
-                Step::Fail(error) => return Err(error),
-            }
-            now = clock::now();
-        }
-    }
-
-    /// Reaches one of the nodes and asks it. Returns what the caller gets, if it is decided.
-    async fn attempt(
-        &self,
-        call: &mut Call,
-        addrs: &[Addr],
-        mut now: Moment,
-    ) -> Option<Result<Reply, Error>> {
-        let pool = &self.pool;
-        let request = Arc::clone(call.request());
-        let reached = match addrs.first().and_then(|addr| pool.up(addr)) {
-            Some(connection) => Some(Ok(connection)),
-            None => {
-                let reached = clock::within(call.deadline(), pool.reach(addrs)).await;
-                now = clock::now();
-                reached
-            }
-        };
-        let connection = match reached {
-            Some(Ok(connection)) => connection,
-            Some(Err(failures)) => {
-                // Another node would say the same.
-                if let Some(refusal) = failures.iter().find_map(|failure| failure.no_key.clone()) {
-                    return Some(Err(Error::Refused { refusal, story: Box::default() }));
-                }
-                let why: Vec<&str> = failures.iter().map(|failure| &*failure.why).collect();
-                let are_rejected = failures.iter().all(|failure| failure.is_rejected);
-                call.unreached(&mut pool.cluster(), why.join("; "), are_rejected, now);
-                return None;
-            }
-            None => {
-                call.unreached(&mut pool.cluster(), pool.out_of_time(addrs), false, now);
-                return None;
-            }
-        };
-        let addr = connection.addr();
-        let until = match call.reached(&pool.cluster(), addr, now) {
-            Reached::Send { until } => until,
-            Reached::Elsewhere => return None,
-        };
-        let asked = connection.ask(&request, until).await;
-        let (mut cluster, now) = (pool.cluster(), clock::now());
-        match asked {
-            Asked::Answered(reply) => {
-                if let Some(refusal) = pool.refused_by_leader(&reply) {
-                    return Some(Err(Error::Refused { refusal, story: Box::default() }));
-                }
-                return call.answered(&mut cluster, addr, reply, now);
-            }
-            Asked::Lost(Lost { was_sent, why }) => {
-                call.lost(&mut cluster, addr, was_sent, why.as_ref(), now);
-            }
-            Asked::Late { was_sent } => call.unanswered(&mut cluster, addr, was_sent, now),
-        }
-        None
     }
 }
 

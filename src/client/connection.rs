@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_std::future::timeout;
+use async_std::net::TcpStream;
 use async_std::task;
 use futures::future::BoxFuture;
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt};
@@ -24,11 +25,13 @@ use crate::client::clock;
 use crate::client::cluster::{Addr, Cluster};
 use crate::client::in_flight::{Lost, Outcome, Shared};
 use crate::client::moment::Moment;
+use crate::dial::local_auth::{self, Proof};
 use crate::dial::names::Names;
 use crate::dial::plain::is_here;
 use crate::dial::reach::reach;
 use crate::dial::stream::{self, Stream};
 use crate::dial::tls::Connector;
+use crate::jobs::access::Secret;
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, HELLO_BYTES_MAX, PREAMBLE};
 use crate::wire::hello::{Greeting, Reject};
 use crate::wire::hello::{Hello, Nodes};
@@ -49,6 +52,17 @@ const SILENCE_STEPS_MAX: u32 = 4;
 
 /// What a caller hears of a node that says nothing and goes.
 const HANDSHAKE_CUT: &str = "it closed the connection during the handshake";
+
+/// How a client connects to nodes.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) names: Names,
+    pub(crate) agent: String,
+    pub(crate) token: Option<Secret>,
+    pub(crate) tls: Option<Connector>,
+    pub(crate) local_auth: bool,
+    pub(crate) connect_timeout: Duration,
+}
 
 /// Why a connection did not come to be. Nothing was asked on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,15 +117,17 @@ impl Connection {
     /// look-up of the name. `cluster` hears what the node says of the others, now and for as long as the connection lasts.
     pub(crate) async fn dial(
         cluster: Arc<Mutex<Cluster>>,
-        names: &Names,
         addr: &Addr,
-        hello: &Hello,
-        tls: Option<&Connector>,
-        patience: Duration,
+        settings: &Settings,
     ) -> Result<Self, DialError> {
+        let Settings { names, agent, token, tls, local_auth, connect_timeout } = settings;
+        let (tls, patience) = (tls.as_ref(), *connect_timeout);
+        let id = cluster.lock().unwrap_or_else(PoisonError::into_inner).id();
+        let hello = &Hello { cluster: id, token: token.clone(), ..Hello::client(&**agent) };
         let host = addr.rsplit_once(':').map_or(&**addr, |(host, _)| host);
         let greeted = reach(names, addr, patience, |at| async move {
-            match timeout(patience, greet(at, hello, tls.map(|tls| (tls, host)))).await {
+            match timeout(patience, greet(at, hello, tls.map(|tls| (tls, host)), *local_auth)).await
+            {
                 Ok(greeted) => greeted.map_err(io::Error::other),
                 Err(_late) => {
                     let text = format!("no connection within {:.1} s", patience.as_secs_f64());
@@ -203,8 +219,10 @@ async fn greet(
     addr: SocketAddr,
     hello: &Hello,
     tls: Option<(&Connector, &str)>,
+    local_auth: bool,
 ) -> Result<(Reader, Greeting), String> {
     let mut socket = stream::open(addr, tls).await.map_err(|error| error.to_string())?;
+    let _proof = local_auth.then(|| prove(socket.socket())).flatten();
     let in_words = |error: io::Error| {
         let is_end = error.kind() == io::ErrorKind::UnexpectedEof;
         if is_end { HANDSHAKE_CUT.into() } else { error.to_string() }
@@ -230,6 +248,11 @@ async fn greet(
     };
     let greeting = Greeting::from_frame(&frame).map_err(|error| error.to_string())?;
     Ok((frames, greeting))
+}
+
+/// Vouches for a connection. The proof must live until the node has responded.
+pub(crate) fn prove(socket: &TcpStream) -> Option<Proof> {
+    local_auth::prove(socket.local_addr().ok()?, socket.peer_addr().ok()?)
 }
 
 /// Serves a connection until its end.

@@ -7,6 +7,7 @@ use async_std::io::timeout;
 use async_std::task::block_on;
 use futures::{AsyncReadExt, AsyncWriteExt};
 
+use crate::client::connection::prove;
 use crate::dial::names::Names;
 use crate::dial::plain::is_here;
 use crate::dial::reach::reach;
@@ -37,12 +38,14 @@ pub(crate) fn get(
     path: &str,
     token: Option<&Secret>,
     tls: Option<&Connector>,
+    local_auth: bool,
     patience: Duration,
 ) -> io::Result<(u16, impl Read + use<>)> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
-    let stream = block_on(timeout(patience, async {
+    let (stream, _proof) = block_on(timeout(patience, async {
         let open = |at| stream::open(at, tls.map(|tls| (tls, host)));
         let mut stream = reach(&Names::default(), addr, patience, open).await?;
+        let proof = local_auth.then(|| prove(stream.socket())).flatten();
         // A token does not travel to another machine in plain text.
         let is_private = stream.plain().is_none() || is_here(stream.socket().peer_addr()?);
         let token = token
@@ -51,7 +54,7 @@ pub(crate) fn get(
         // Without a `Host` a node answers under any name.
         let request = format!("GET {path} HTTP/1.0\r\n{}\r\n", token.unwrap_or_default());
         stream.write_all(request.as_bytes()).await?;
-        stream.flush().await.map(|()| stream)
+        stream.flush().await.map(|()| (stream, proof))
     }))?;
     let mut answer = BufReader::new(Patient { stream, patience });
     let mut lines = answer.by_ref().take(HEAD_BYTES_MAX).lines();

@@ -96,11 +96,13 @@ pub mod cluster;
 mod connection;
 pub mod context;
 pub mod core;
+pub(crate) mod credentials;
 pub mod crons;
 mod deciding;
 mod describe;
 #[cfg(feature = "server")]
 pub(crate) mod download;
+mod driver;
 pub mod duty;
 pub mod error;
 pub mod handler;

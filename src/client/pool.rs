@@ -14,11 +14,7 @@ use futures::{FutureExt, StreamExt};
 
 use crate::client::clock;
 use crate::client::cluster::{Addr, Cluster};
-use crate::client::connection::{Connection, DialError};
-use crate::dial::names::Names;
-use crate::dial::tls::Connector;
-use crate::jobs::access::Secret;
-use crate::wire::hello::Hello;
+use crate::client::connection::{Connection, DialError, Settings};
 use crate::wire::message::{Refusal, Reply};
 
 /// The next address is tried too when one has not let us in after this long.
@@ -32,11 +28,7 @@ pub(crate) struct Pool {
     /// [`crate::client::cluster::ADDRS_MAX`] and hints, and broken connections are taken out.
     slots: Mutex<BTreeMap<Addr, Slot>>,
     /// Shared with the siblings.
-    names: Names,
-    agent: String,
-    token: Option<Secret>,
-    tls: Option<Connector>,
-    connect_timeout: Duration,
+    settings: Arc<Settings>,
     /// The node that last asked for another key than ours.
     no_key: Mutex<Option<(Addr, Box<Refusal>)>>,
     is_closed: AtomicBool,
@@ -54,22 +46,11 @@ enum Slot {
 type Dial = Shared<oneshot::Receiver<Result<Connection, DialError>>>;
 
 impl Pool {
-    pub(crate) fn new(
-        cluster: Cluster,
-        names: Names,
-        agent: String,
-        token: Option<Secret>,
-        tls: Option<Connector>,
-        connect_timeout: Duration,
-    ) -> Arc<Self> {
+    pub(crate) fn new(cluster: Cluster, settings: Arc<Settings>) -> Arc<Self> {
         Arc::new(Self {
             cluster: Arc::new(Mutex::new(cluster)),
             slots: Mutex::default(),
-            names,
-            agent,
-            token,
-            tls,
-            connect_timeout,
+            settings,
             no_key: Mutex::default(),
             is_closed: AtomicBool::new(false),
             was_rejected: AtomicBool::new(false),
@@ -78,8 +59,7 @@ impl Pool {
 
     /// Makes a pool with the same settings and no connections.
     pub(crate) fn sibling(&self, cluster: Cluster) -> Arc<Self> {
-        let (names, agent, token) = (self.names.clone(), self.agent.clone(), self.token.clone());
-        Self::new(cluster, names, agent, token, self.tls.clone(), self.connect_timeout)
+        Self::new(cluster, Arc::clone(&self.settings))
     }
 
     /// Returns what is known of the cluster; held for a decision, never over a wait.
@@ -106,14 +86,14 @@ impl Pool {
     /// Says that none of these nodes has let us in, where there was no more time.
     pub(crate) fn out_of_time(&self, addrs: &[Addr]) -> String {
         let why = format!("no connection to {} in time", addrs.join(", "));
-        let unanswered = addrs.iter().find(|addr| self.names.is_unanswered(addr));
+        let unanswered = addrs.iter().find(|addr| self.settings.names.is_unanswered(addr));
         let silence = unanswered.map(|addr| format!(": no name server has answered for {addr}"));
         why + &silence.unwrap_or_default()
     }
 
     /// Tells whether the names of nodes are being looked up.
     pub(crate) fn is_looking_up(&self) -> bool {
-        self.names.are_looked_up()
+        self.settings.names.are_looked_up()
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -226,20 +206,9 @@ async fn dial_into(
     addr: Addr,
     done: oneshot::Sender<Result<Connection, DialError>>,
 ) {
-    let settings = pool.upgrade().map(|pool| {
-        let token = pool.token.clone();
-        let hello = Hello { cluster: pool.cluster().id(), token, ..Hello::client(&*pool.agent) };
-        (
-            Arc::clone(&pool.cluster),
-            pool.names.clone(),
-            hello,
-            pool.tls.clone(),
-            pool.connect_timeout,
-        )
-    });
-    let Some((cluster, names, hello, tls, patience)) = settings else { return };
-    let mut outcome =
-        Connection::dial(cluster, &names, &addr, &hello, tls.as_ref(), patience).await;
+    let shared = pool.upgrade().map(|pool| (Arc::clone(&pool.cluster), Arc::clone(&pool.settings)));
+    let Some((cluster, settings)) = shared else { return };
+    let mut outcome = Connection::dial(cluster, &addr, &settings).await;
     // A client that is gone needs no connection.
     if let Some(pool) = pool.upgrade() {
         outcome = pool.dialled(&addr, outcome);
