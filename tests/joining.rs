@@ -12,6 +12,7 @@
 mod harness;
 
 use std::fs;
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -104,4 +105,65 @@ fn cluster_is_encrypted_node_by_node() {
     cluster.signal(1, "HUP");
     until("it is mended", || cluster.log(1).contains("were read again").then_some(()));
     assert_eq!(cluster.ok(&["submit", "--wait", "--", "echo", "as before"]), "as before\n");
+}
+
+/// Starts node 1 with a CA, and returns a ticket for node 2: as a founder, or to join later.
+fn cluster_with_ticket(is_founder: bool) -> (Cluster, String) {
+    let mut cluster = Cluster::start("moved", 1, &["--slots", "0"]);
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    let alone = cluster.peers();
+    cluster.add_node();
+    let peers = if is_founder { cluster.peers() } else { alone };
+    let tls = cluster.dir().join("authority").display().to_string();
+    cluster.ok(&["cert", "init", "--peers", &peers, &tls]);
+    cluster.spawn_bare(1, &["--id", "1", "--peers", &peers, "--tls", &tls]);
+    until("node 1 listens", || TcpStream::connect(cluster.addr(1)).ok());
+    let mut invite = vec!["cluster", "invite", "2", "--tls", &tls];
+    if !is_founder {
+        invite.extend(["--at", cluster.addr(2)]);
+    }
+    let ticket = cluster.ok(&invite).trim().to_owned();
+    (cluster, ticket)
+}
+
+fn wait_alive_at(cluster: &Cluster, addr: &str) {
+    until("node 2 is alive at its address", || {
+        let status = cluster.status()?;
+        let node = status["nodes"].as_array()?.iter().find(|node| node["id"] == 2)?;
+        (node["addr"] == addr && node["is_alive"] == true).then_some(())
+    });
+}
+
+#[test]
+fn node_with_a_ticket_moves_when_its_listen_address_changes() {
+    for is_founder in [true, false] {
+        let (mut cluster, ticket) = cluster_with_ticket(is_founder);
+        // The first start, a move, and a second move.
+        for _ in 0..3 {
+            cluster.spawn_bare(2, &["--join", &ticket]);
+            wait_alive_at(&cluster, cluster.addr(2));
+            assert_eq!(cluster.stop(2), Some(0));
+            cluster.move_node(2);
+        }
+        let log = cluster.log(2);
+        assert!(!log.contains("--peers") && !log.contains("--advertise"), "{log}");
+    }
+}
+
+/// Behind NAT the listen address differs from the ticket's from the first start on.
+#[test]
+fn node_behind_nat_keeps_the_address_of_its_ticket_across_restarts() {
+    let (mut cluster, ticket) = cluster_with_ticket(true);
+    let warning = format!("advertises {}, the address in its ticket", cluster.addr(2));
+    cluster.move_node(2);
+    for starts in 1..=2 {
+        cluster.spawn_bare(2, &["--join", &ticket]);
+        until("the start", || {
+            (cluster.log(2).matches("node 2 listens on").count() == starts).then_some(())
+        });
+        assert_eq!(cluster.log(2).matches(&warning).count(), starts, "{}", cluster.log(2));
+        cluster.kill(2);
+    }
+    assert!(!cluster.log(2).contains("--peers"), "{}", cluster.log(2));
 }

@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 use crate::cli::exit::{Exit, Failure, narrate};
 use crate::cli::own_settings::settle;
 use crate::cli::owned_files::{Readers, make_dir, write};
+use crate::cli::ticket_address;
 use crate::client::one_request;
 use crate::dial::certificates;
 use crate::dial::tls::{Connector, first_certificate};
@@ -57,11 +58,12 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
             whole.extend([name.into(), value]);
         }
     };
+    let listen =
+        given("--listen").map_or_else(|| listen_at(own), |it| it.to_string_lossy().into_owned());
     add("--id", ticket.node.to_string().into());
-    add("--listen", listen_at(own).into());
-    match joins {
-        true => add("--advertise", own.into()),
-        false => add("--peers", ticket.peers.clone().into()),
+    add("--listen", listen.clone().into());
+    if !joins {
+        add("--peers", ticket.peers.clone().into());
     }
     if let Some(data) = given("--data") {
         // Without a slash at its end.
@@ -70,6 +72,11 @@ pub fn expand(args: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
         let tls = given("--tls").unwrap_or(beside);
         if !Path::new(&tls).join(CERTIFICATE).exists() {
             fetch(&ticket, Path::new(&tls))?;
+        }
+        // A founder's entry in an explicit `--peers` is its address.
+        if given("--advertise").is_none() && (joins || given("--peers").is_none()) {
+            let addr = ticket_address::advertised(own, &listen, Path::new(&data), Path::new(&tls));
+            add("--advertise", addr.into());
         }
         add("--tls", tls);
     }

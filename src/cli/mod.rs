@@ -82,6 +82,8 @@ pub mod sim;
 pub mod submit;
 pub mod target;
 mod template;
+#[cfg(feature = "tls")]
+mod ticket_address;
 pub mod token;
 pub mod top;
 pub mod watch;

@@ -228,8 +228,9 @@ fn place(config: &Config, known: Option<&Configuration>, addr: String) -> Place 
     let voters: Vec<_> = voters.map(|voter| (voter.id, voter.addr.clone())).collect();
     if known.is_some() && config.join.is_none() && !given.is_empty() && given != voters {
         log::warn!(
-            "--peers differs from the members, which are {}: it only says where else to look for them. Add --join ADDR, \
-             so that this line founds no second cluster should the directory be lost",
+            "the members are {}, which differs from the founders that this node was started \
+             with. Add --join ADDR, so that it does not bootstrap a second cluster if its data \
+             directory is lost",
             peers_text(&voters)
         );
     }
