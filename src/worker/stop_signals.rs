@@ -9,18 +9,23 @@ use signal_hook::iterator::Signals;
 
 use crate::worker::clock::Moment;
 
-/// How soon after a signal another one is taken for the same, passed on by process 1.
-const ECHO_TIME: Duration = Duration::from_millis(500);
+/// Two stop signals within this time count as one. GNU `timeout` signals its child and then its
+/// whole process group.
+const ECHO_TIME: Duration = Duration::from_millis(50);
 
-/// Returns the signals as they come. One that is sent to all processes of a container arrives twice, for its init passes it
-/// on, and counts once.
+/// The same below raftq's own init. A signal sent to every process of a container arrives a second
+/// time when process 1 forwards it.
+const INIT_ECHO_TIME: Duration = Duration::from_millis(500);
+
+/// Returns the signals as they arrive, without duplicates of the first stop signal.
 pub(crate) fn without_echoes(signals: &mut Signals) -> impl Iterator<Item = i32> {
     let is_this_program = || fs::read_link("/proc/1/exe").ok() == std::env::current_exe().ok();
     let has_init = getppid().is_some_and(|parent| parent.is_init()) && is_this_program();
+    let echo_time = if has_init { INIT_ECHO_TIME } else { ECHO_TIME };
     let mut first = None;
     signals.forever().filter(move |signal| match first {
-        _ if *signal == SIGHUP || !has_init => true,
-        Some(first) => Moment::now().since(first) >= ECHO_TIME,
+        _ if *signal == SIGHUP => true,
+        Some(first) => Moment::now().since(first) >= echo_time,
         None => first.replace(Moment::now()).is_none(),
     })
 }
