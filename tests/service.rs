@@ -16,8 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use clap::CommandFactory;
 use raftq::cli::args::Cli;
@@ -393,4 +395,202 @@ fn counters_begin_at_zero_and_count_an_event_on_one_node() {
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
     cluster.ok(&["cluster", "ready", "--wait", "--timeout", "60s"]);
     assert_eq!(fired(&cluster), 0);
+}
+
+/// A process whose standard error goes to a file.
+struct Logged {
+    process: Running,
+    log: PathBuf,
+}
+
+impl Logged {
+    fn start(command: &mut Command, dir: &Path) -> Self {
+        let log = dir.join("stderr.log");
+        let file = fs::File::create(&log).unwrap();
+        Self { process: Running(command.env_remove("RUST_LOG").stderr(file).spawn().unwrap()), log }
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    fn wait_for(&mut self, words: &str) {
+        until(words, || {
+            let has_ended = self.process.0.try_wait().unwrap().is_some();
+            let is_logged = self.text().contains(words);
+            assert!(is_logged || !has_ended, "it ended without {words:?}: {}", self.text());
+            is_logged.then_some(())
+        });
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process.0), signal).unwrap();
+    }
+
+    fn wait_end(&mut self) -> ExitStatus {
+        until("the exit", || self.process.0.try_wait().unwrap())
+    }
+}
+
+/// Returns a command that runs raftq in new mount and network namespaces, after a shell script.
+fn isolated(folder: &Folder, setup: &str, line: &str) -> Option<Command> {
+    let shell = |script: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount", "--net", "sh", "-ec"]);
+        command.arg(format!("PATH=$PATH:/usr/sbin; ip link set lo up; {setup}; {script}"));
+        command.current_dir(&folder.0).env("XDG_CONFIG_HOME", &folder.0);
+        command
+    };
+    if !shell("true").status().is_ok_and(|status| status.success()) {
+        harness::left_out("a test that needs unshare, ip and mount");
+        return None;
+    }
+    let mut command = shell(r#"exec "$0" "$@""#);
+    command.arg(env!("CARGO_BIN_EXE_raftq")).args(line.split(' '));
+    Some(command)
+}
+
+/// Makes the C library resolve names as the files `hosts` and `nsswitch.conf` in the folder say.
+fn own_resolver(folder: &Folder, sources: &str) -> &'static str {
+    fs::write(folder.0.join("hosts"), "").unwrap();
+    fs::write(folder.0.join("nsswitch.conf"), format!("hosts: {sources}\n")).unwrap();
+    "mount --bind hosts /etc/hosts; mount --bind nsswitch.conf /etc/nsswitch.conf"
+}
+
+#[test]
+fn node_waits_for_the_name_server() {
+    let folder = Folder::with(NODE);
+    let line = "node --config f.toml --listen queue.test:1";
+    let Some(mut node) = isolated(&folder, own_resolver(&folder, "files dns"), line) else {
+        return;
+    };
+    let mut node = Logged::start(&mut node, &folder.0);
+    node.wait_for("waiting up to 120 s to start: cannot resolve queue.test:1");
+    fs::write(folder.0.join("hosts"), "127.0.0.1 queue.test\n").unwrap();
+    node.wait_for("node 1 listens on");
+}
+
+#[test]
+fn node_waits_for_its_address_and_tells_the_service_manager() {
+    let folder = Folder::with(NODE);
+    let line = "node --config f.toml --listen 192.0.2.1:1 --insecure";
+    let Some(mut node) = isolated(&folder, "true", line) else { return };
+    // An abstract socket is not visible from another network namespace.
+    let socket = UnixDatagram::bind(folder.0.join("notify")).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let manager = Manager { socket, name: folder.0.join("notify").display().to_string() };
+    let mut node = Logged::start(node.env("NOTIFY_SOCKET", &manager.name), &folder.0);
+    node.wait_for("no network interface has this address");
+    let message = manager.hears("EXTEND_TIMEOUT_USEC=");
+    assert!(message.contains("STATUS=waiting: cannot listen on 192.0.2.1:1"), "{message}");
+    let mut add = Command::new("nsenter");
+    add.args(["--target", &node.process.0.id().to_string(), "--user", "--net"]);
+    add.args(["--preserve-credentials", "sh", "-c"]);
+    ends(0, add.arg("PATH=$PATH:/usr/sbin; ip address add 192.0.2.1/32 dev lo"));
+    manager.hears("READY=1");
+}
+
+#[test]
+fn restarted_node_waits_for_its_directories_until_it_is_stopped() {
+    let cluster = stopped(1);
+    let dir = cluster.dir().join("mount");
+    let mut node = Logged::start(cluster.node_command(1).arg("--tls").arg(&dir), cluster.dir());
+    node.wait_for("waiting up to 120 s to start: --tls");
+    node.signal(Signal::TERM);
+    assert_eq!(node.wait_end().signal(), Some(Signal::TERM.as_raw()));
+
+    let mut node = cluster.node_command(1);
+    let mut node = Logged::start(node.arg("--command-dir").arg(&dir), cluster.dir());
+    node.wait_for("waiting up to 120 s to start: --command-dir");
+    node.signal(Signal::HUP);
+    fs::create_dir(&dir).unwrap();
+    node.wait_for("node 1 listens on");
+    assert!(cluster.ok(&["submit", "--wait", "--", "pwd"]).trim().ends_with("/mount"));
+}
+
+#[test]
+fn typing_errors_fail_without_waiting() {
+    let folder = Folder::with(NODE);
+    for (sources, flags, code, told) in [
+        ("files", "--listen queue.test:1", 2, "--listen queue.test:1"),
+        ("files dns", "--listen queue.test:1 --slots 99999", 2, "--slots"),
+        ("files", "--command-dir missing", 2, "no such directory"),
+        ("files", "--listen 192.0.2.1:1 --insecure", 1, "no such address"),
+        // The previous start has created the data directory.
+        ("files", "--listen 192.0.2.1:1", 2, "--insecure"),
+        ("files", "--command-dir f.toml", 2, "no such directory"),
+    ] {
+        let line = format!("node --config f.toml {flags}");
+        let Some(mut node) = isolated(&folder, own_resolver(&folder, sources), &line) else {
+            return;
+        };
+        let text = ends(code, &mut node);
+        assert!(text.contains(told) && !text.contains("waiting"), "{flags}: {text}");
+    }
+}
+
+#[test]
+fn node_that_runs_commands_warns_of_a_group_oom_kill() {
+    let folder = Folder::with(NODE);
+    for (value, slots, warns) in [(1, 1, true), (1, 0, false), (0, 1, false)] {
+        let setup = format!(
+            "top=$(findmnt -nft cgroup2 -o TARGET); mount -t tmpfs none \"$top\"; \
+             echo {value} >\"$top/memory.oom.group\""
+        );
+        let line = format!("node --config f.toml --slots {slots}");
+        let Some(mut node) = isolated(&folder, &setup, &line) else { return };
+        let mut node = Logged::start(&mut node, &folder.0);
+        node.wait_for("node 1 listens on");
+        assert_eq!(node.text().contains("memory.oom.group is 1"), warns, "{}", node.text());
+        node.signal(Signal::TERM);
+        node.wait_end();
+    }
+}
+
+/// GNU `timeout` sends SIGTERM to its child, and immediately afterwards to its process group.
+#[test]
+fn repeated_sigterm_counts_once_and_a_later_one_ends_at_once() {
+    for is_node in [true, false] {
+        // Under load the second signal can be late, so one gentle stop in five is enough. Without
+        // the filter there is none: the pause keeps the kernel from merging the two signals.
+        let is_gentle = (0..5).any(|_| {
+            let (cluster, mut process) = running_a_job(is_node);
+            process.signal(Signal::TERM);
+            std::thread::sleep(Duration::from_millis(10));
+            process.signal(Signal::TERM);
+            fs::write(cluster.dir().join("finish"), "").unwrap();
+            process.wait_end().success()
+        });
+        assert!(is_gentle, "node: {is_node}");
+
+        let (_cluster, mut process) = running_a_job(is_node);
+        until("the second signal", || {
+            process.signal(Signal::TERM);
+            process.process.0.try_wait().unwrap()
+        });
+        assert!(process.text().contains("a second signal"), "{}", process.text());
+    }
+}
+
+/// Starts a node or a worker, with a job that runs until the file `finish` exists.
+fn running_a_job(is_node: bool) -> (Cluster, Logged) {
+    let mut cluster = Cluster::start("signals", 1, &[]);
+    let dir = cluster.dir().display().to_string();
+    let script = "cd \"$0\"; touch started; until [ -e finish ]; do sleep 0.05; done";
+    let job = ["sh", "-c", script, &dir];
+    let process = if is_node {
+        cluster.kill(1);
+        let node = Logged::start(cluster.node_command(1).args(["--grace", "60s"]), cluster.dir());
+        cluster.wait_whole();
+        cluster.ok(&[&["submit", "--"], &job[..]].concat());
+        node
+    } else {
+        let mut worker = Command::new(env!("CARGO_BIN_EXE_raftq"));
+        worker.args(["--addrs", cluster.addr(1), "worker", "--queue", "q", "--grace", "60s"]);
+        worker.arg("--exec").args(job).env("XDG_CONFIG_HOME", cluster.settings());
+        cluster.ok(&["submit", "--queue", "q", "--payload", "x"]);
+        Logged::start(&mut worker, cluster.dir())
+    };
+    until("the job", || cluster.dir().join("started").exists().then_some(()));
+    (cluster, process)
 }

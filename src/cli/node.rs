@@ -12,6 +12,8 @@ use crate::jobs::command::Limits;
 use crate::jobs::options::Tags;
 use crate::node::backups::Timetable;
 use crate::node::config::{Config, Elsewhere, Join};
+use crate::node::memory::warn_of_group_oom_kill;
+use crate::node::prerequisites::{self, StartError};
 use crate::node::process;
 use crate::storage::identity::UNNAMED;
 use crate::types::{NodeId, Tag};
@@ -253,23 +255,30 @@ pub fn config(args: NodeArgs) -> Config {
 /// Runs a node until it is told to end or must, and returns the process's exit code.
 ///
 /// # Errors
-/// A [`Failure`] of usage when the options make no node.
+/// A [`Failure`] of usage when the options make no node, or a plain one when the listen address or
+/// a directory does not become available in time.
 pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     let ends_with_stdin = args.end_with_stdin;
     let config = config(args);
-    config.check().map_err(|why| {
-        Failure::usage(why).hint("For the options and an example: raftq node --help")
+    if ends_with_stdin && let Err(error) = end_with_stdin() {
+        return Err(Failure::new(
+            Exit::Failure,
+            format!("a node that ends with stdin cannot start: {error}"),
+        ));
+    }
+    prerequisites::wait(&config).map_err(|error| match error {
+        StartError::Invalid(why) => {
+            Failure::usage(why).hint("For the options and an example: raftq node --help")
+        }
+        StartError::Unavailable(why) => Failure::new(Exit::Failure, why),
     })?;
     match config.reached_elsewhere() {
         None => {}
         Some(Elsewhere::Wildcard(text)) => log::info!("{text}"),
         Some(Elsewhere::Other(text)) => log::warn!("{text}"),
     }
-    if ends_with_stdin && let Err(error) = end_with_stdin() {
-        return Err(Failure::new(
-            Exit::Failure,
-            format!("a node that ends with stdin cannot start: {error}"),
-        ));
+    if config.slots > 0 {
+        warn_of_group_oom_kill("Set --slots 0 and run jobs in workers with their own containers");
     }
     Ok(process::run(config))
 }

@@ -103,9 +103,13 @@ impl Config {
     /// # Errors
     /// What is wrong and what to do, in one sentence for the one who typed it.
     pub fn check(&self) -> Result<(), String> {
-        self.check_place()?;
-        self.check_peers()?;
-        let listen = resolve(&self.listen).map_err(|why| format!("--listen {why}"))?;
+        self.check_values()?;
+        self.check_exposure(&resolve(&self.listen).map_err(|why| format!("--listen {why}"))?)?;
+        self.commands.fault().map_or(Ok(()), Err)
+    }
+
+    /// Rejects unencrypted listening on `listen`, the resolved listen address, unless it is local.
+    pub(super) fn check_exposure(&self, listen: &[SocketAddr]) -> Result<(), String> {
         if !listen.iter().all(|address| address.ip().is_loopback())
             && !self.insecure
             && self.tls.is_none()
@@ -117,6 +121,14 @@ impl Config {
                 self.listen
             ));
         }
+        Ok(())
+    }
+
+    /// Checks the settings that depend neither on the network nor on the command directory.
+    pub(super) fn check_values(&self) -> Result<(), String> {
+        self.check_place()?;
+        self.check_peers()?;
+        split(&self.listen).map_err(|why| format!("--listen {why}"))?;
         if self.slots > WORKER_SLOTS_MAX {
             return Err(format!("--slots {}: at most {WORKER_SLOTS_MAX}", self.slots));
         }
@@ -129,7 +141,8 @@ impl Config {
                  and as {user}: raftq worker --exec"
             ));
         }
-        if let Some(fault) = self.commands.fault() {
+        let without_dir = CommandDefaults { command_dir: None, ..self.commands.clone() };
+        if let Some(fault) = without_dir.fault() {
             return Err(fault);
         }
         if let Some(fault) = self.tags.fault() {

@@ -137,6 +137,23 @@ impl Lookout {
     }
 }
 
+/// Warns if the kernel would kill this process together with a command that runs out of memory.
+///
+/// With `memory.oom.group` set on a cgroup (version 2), the OOM killer kills every process in and
+/// below it, whichever one it chose. Kubernetes sets it on containers since 1.28.
+pub(crate) fn warn_of_group_oom_kill(advice: &str) {
+    let groups = Lookout::new(Path::new("/")).groups;
+    let mut files = groups.iter().map(|(_, group)| group.join("memory.oom.group"));
+    let is_set = |file: &PathBuf| fs::read_to_string(file).is_ok_and(|text| text.trim() == "1");
+    if let Some(file) = files.find(is_set) {
+        log::warn!(
+            "{} is 1: if one command runs out of memory, the kernel also kills this process and \
+             all other commands. {advice}",
+            file.display()
+        );
+    }
+}
+
 /// What was seen in one look; `None` where the system tells nothing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Looks {

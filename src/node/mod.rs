@@ -20,6 +20,7 @@ pub mod memory;
 mod notify;
 mod outputs;
 pub mod place;
+pub(crate) mod prerequisites;
 pub mod process;
 pub(crate) mod snapshots;
 pub mod stop;

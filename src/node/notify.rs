@@ -1,7 +1,7 @@
 //! What a node tells its service manager: that it loads, is ready, still works, and stops (sd_notify(3)).
 
 use std::env;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -43,7 +43,7 @@ struct Link {
 impl Notifier {
     /// Begins to report, if the environment names a manager. One that cannot be reached does not stop the node.
     pub(super) fn start() -> Self {
-        let name = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty());
+        let name = manager_name();
         let told =
             |error| log::warn!("the service manager is told nothing: NOTIFY_SOCKET: {error}");
         Self(name.and_then(|name| Link::open(&name).map_err(told).ok()))
@@ -71,16 +71,37 @@ impl Notifier {
     }
 }
 
+fn manager_name() -> Option<OsString> {
+    env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
+}
+
+/// Tells whether a service manager started this process and expects notifications.
+pub(super) fn has_manager() -> bool {
+    manager_name().is_some()
+}
+
+/// Extends the start timeout and sets the status, before a [`Notifier`] exists.
+pub(super) fn waiting(status: &str) {
+    // `Notifier::start` logs an invalid socket name.
+    if let Some(link) = manager_name().and_then(|name| Link::new(&name).ok()) {
+        link.tell(&format!("{LOADING}\nSTATUS={}", status.replace('\n', " ")));
+    }
+}
+
 impl Link {
-    /// Sends the first message, and starts the thread that reports for as long as the process lives.
-    fn open(name: &OsStr) -> io::Result<Arc<Self>> {
+    fn new(name: &OsStr) -> io::Result<Self> {
         let manager = match name.as_encoded_bytes().strip_prefix(b"@") {
             Some(name) => SocketAddr::from_abstract_name(name)?,
             None => SocketAddr::from_pathname(name)?,
         };
         let socket = UnixDatagram::unbound()?;
         socket.set_write_timeout(Some(SEND_TIME_MAX))?;
-        let link = Arc::new(Self { socket, manager, metrics: OnceLock::new() });
+        Ok(Self { socket, manager, metrics: OnceLock::new() })
+    }
+
+    /// Sends the first message, and starts the thread that reports for as long as the process lives.
+    fn open(name: &OsStr) -> io::Result<Arc<Self>> {
+        let link = Arc::new(Self::new(name)?);
         link.tell(&format!("{LOADING}\nSTATUS=starting"));
         let reporter = Arc::clone(&link);
         std::thread::Builder::new().name("notify".into()).spawn(move || reporter.report())?;

@@ -1,0 +1,114 @@
+//! Waits for what a node needs and a booting host may not have yet: DNS, its address and a mount.
+
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use signal_hook::consts::SIGHUP;
+
+use crate::clock;
+use crate::node::config::Config;
+use crate::node::notify;
+use crate::storage::identity;
+
+/// Maximum wait. Starts that take this long never reach the start limit of `raftq.service`.
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// Time between two checks.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// How glibc and musl describe `EAI_AGAIN`. The standard library exposes only this text.
+const TEMPORARY_LOOKUP_ERRORS: [&str; 2] = ["Temporary failure in name resolution", "Try again"];
+
+/// Why a node cannot start.
+#[derive(Debug)]
+pub(crate) enum StartError {
+    /// A setting is wrong, so a restart does not help.
+    Invalid(String),
+    /// A prerequisite is missing and may still appear.
+    Unavailable(String),
+}
+
+/// Checks the configuration, and waits up to [`WAIT_MAX`] for missing prerequisites.
+///
+/// The node has no handlers for SIGTERM and SIGINT yet, so both end the wait at once, even during
+/// a DNS lookup.
+pub(crate) fn wait(config: &Config) -> Result<(), StartError> {
+    config.check_values().map_err(StartError::Invalid)?;
+    // A missing address or directory looks the same as a typing error. On a first start by hand,
+    // the typing error is far more likely.
+    let may_be_booting = notify::has_manager() || config.data.join(identity::NAME).exists();
+    let deadline = clock::monotonic() + WAIT_MAX;
+    let mut logged = None;
+    while let Some(missing) = find_missing(config, may_be_booting)? {
+        let seconds = WAIT_MAX.as_secs();
+        if clock::monotonic() >= deadline {
+            let why = format!("cannot start after waiting {seconds} s: {missing}");
+            notify::waiting(&why);
+            return Err(StartError::Unavailable(why));
+        }
+        if logged.is_none() {
+            ignore_reloads();
+        }
+        if logged.as_ref() != Some(&missing) {
+            log::warn!("waiting up to {seconds} s to start: {missing}");
+        }
+        notify::waiting(&format!("waiting: {missing}"));
+        logged = Some(missing);
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    // Not `Config::check`: it would repeat the lookup, which could now fail temporarily.
+    config.commands.fault().map_or(Ok(()), |why| Err(StartError::Invalid(why)))
+}
+
+/// Describes the first prerequisite that is worth waiting for.
+fn find_missing(config: &Config, may_be_booting: bool) -> Result<Option<String>, StartError> {
+    let listen = &config.listen;
+    let addrs: Vec<SocketAddr> = match listen.to_socket_addrs() {
+        Ok(addrs) => addrs.collect(),
+        Err(error) if is_temporary(&error) => {
+            return Ok(Some(format!("cannot resolve {listen}: {error}. Check the name server")));
+        }
+        Err(error) => {
+            return Err(StartError::Invalid(format!(
+                "--listen {listen}: {error}; name an address of this machine"
+            )));
+        }
+    };
+    config.check_exposure(&addrs).map_err(StartError::Invalid)?;
+    if !may_be_booting {
+        return Ok(None);
+    }
+    if addrs.iter().all(is_unassigned) {
+        return Ok(Some(format!(
+            "cannot listen on {listen}: no network interface has this address. Bring the \
+             interface up, or set --listen to an address of this host"
+        )));
+    }
+    let dirs = [("--command-dir", &config.commands.command_dir), ("--tls", &config.tls)];
+    Ok(dirs.into_iter().find_map(|(flag, dir)| {
+        let dir = dir.as_ref().filter(|dir| dir.try_exists().is_ok_and(|exists| !exists))?;
+        Some(format!("{flag} {}: no such directory. Mount or create it", dir.display()))
+    }))
+}
+
+/// Tells whether a lookup failed with `EAI_AGAIN` or `EAI_SYSTEM` (getaddrinfo(3)).
+fn is_temporary(error: &io::Error) -> bool {
+    let text = error.to_string();
+    error.raw_os_error().is_some() || TEMPORARY_LOOKUP_ERRORS.iter().any(|it| text.ends_with(it))
+}
+
+/// Tells whether no interface has this IP address. Binding a UDP socket occupies no TCP port.
+fn is_unassigned(addr: &SocketAddr) -> bool {
+    let mut any_port = *addr;
+    any_port.set_port(0);
+    UdpSocket::bind(any_port).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+}
+
+/// Keeps SIGHUP from ending the process: systemd treats that as a clean exit and does not restart.
+fn ignore_reloads() {
+    if let Err(error) = signal_hook::flag::register(SIGHUP, Arc::default()) {
+        log::warn!("cannot handle SIGHUP: {error}");
+    }
+}
