@@ -10,6 +10,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use crate::bench::load::{Line, Speech, Verdict};
 use crate::bench::traces::Block;
 use crate::client::credentials::wants_local_auth;
+use crate::client::tls_failure;
 use crate::dial::local_auth;
 use crate::dial::plain::{Duplex, is_here};
 use crate::dial::tls::Connector;
@@ -144,7 +145,9 @@ pub fn connect(
     places: usize,
     access: &Access,
 ) -> Result<Line, String> {
-    let wrong = |error: std::io::Error| format!("{addr}: {error}");
+    let wrong = |error: std::io::Error| {
+        format!("{addr}: {}", tls_failure::describe_any(&error, access.tls.is_some()))
+    };
     let mut found = addr.to_socket_addrs().map_err(wrong)?;
     let found = found.next().ok_or_else(|| format!("{addr} has no address"))?;
     let connect = || {

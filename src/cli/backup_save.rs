@@ -14,7 +14,8 @@ use crate::cli::new_cluster::failed;
 use crate::cli::out::Out;
 use crate::cli::session::{REQUEST_TIME, Session};
 use crate::client::credentials::wants_local_auth;
-use crate::client::download;
+use crate::client::error::TLS_FAILURE;
+use crate::client::{download, tls_failure};
 use crate::clock;
 use crate::forms::number::Number;
 use crate::forms::words::{counted_jobs, plain};
@@ -46,6 +47,8 @@ pub struct SaveArgs {
 enum Miss {
     /// Another node may, or this one later.
     Retry(String),
+    /// The node rejected the credentials. Another node may know them.
+    Unauthenticated(String),
     /// To ask again does not help.
     Final(Failure),
 }
@@ -115,16 +118,24 @@ impl Fetch {
         loop {
             let mut failure =
                 Failure::new(Exit::Unreachable, "no node gave a backup; nothing was saved");
+            let mut rejections = Vec::new();
             for addr in addrs {
                 match self.ask(addr) {
                     Ok(verified) => return Ok(verified),
                     Err(Miss::Final(failure)) => return Err(failure),
                     Err(Miss::Retry(why)) => failure.hints.push(format!("{addr}: {why}")),
+                    Err(Miss::Unauthenticated(why)) => rejections.push(format!("{addr}: {why}")),
                 }
             }
+            let is_conclusive = rejections.len() * 2 >= addrs.len() || self.access.token.is_none();
+            if let Some(first) = rejections.first().filter(|_| is_conclusive) {
+                return Err(Failure::new(Exit::Denied, first));
+            }
+            failure.hints.extend(rejections);
             if clock::monotonic().saturating_sub(began) + PAUSE >= self.patience {
                 let hint = "If a node runs and has no leader, --stale saves what it has";
-                return Err(if self.is_stale { failure } else { failure.hint(hint) });
+                let is_tls = failure.hints.iter().any(|why| why.contains(TLS_FAILURE));
+                return Err(if self.is_stale || is_tls { failure } else { failure.hint(hint) });
             }
             std::thread::sleep(PAUSE);
         }
@@ -152,7 +163,7 @@ impl Fetch {
         let path =
             if self.is_stale { "/api/v1/backup?consistency=stale" } else { "/api/v1/backup" };
         let Access { token, tls } = &self.access;
-        let lost = |error: io::Error| Miss::Retry(error.to_string());
+        let lost = |error: io::Error| Miss::Retry(tls_failure::describe_any(&error, tls.is_some()));
         let (status, body) = download::get(
             addr,
             path,
@@ -169,7 +180,8 @@ impl Fetch {
         let refusal: Value = serde_json::from_str(&text).unwrap_or_default();
         let why = plain(refusal.get("message").and_then(Value::as_str).unwrap_or(text.trim()));
         Err(match status {
-            401 | 403 => Miss::Final(Failure::new(Exit::Denied, format!("{addr}: {why}"))),
+            401 => Miss::Unauthenticated(why),
+            403 => Miss::Final(Failure::new(Exit::Denied, format!("{addr}: {why}"))),
             404 => Miss::Retry("it runs a release without backups: upgrade it first".into()),
             _ => Miss::Retry(why),
         })

@@ -81,6 +81,14 @@ impl Builder {
         Ok(Self { inner: self.inner.authority(ca)? })
     }
 
+    /// See [`client::Builder::credentials_from_env`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn credentials_from_env(self) -> Result<Self, Error> {
+        Ok(Self { inner: self.inner.credentials_from_env()? })
+    }
+
     /// See [`client::Builder::build`].
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use futures::future::join_all;
 use crate::client::clock;
 use crate::client::cluster::{Addr, Cluster, SEEDS_MAX, is_addr};
 use crate::client::connection::{Asked, Settings};
+use crate::client::credentials::{self, Credential, CredentialError};
 use crate::client::driver;
 use crate::client::error::{Error, Story};
 use crate::client::in_flight::Lost;
@@ -73,8 +74,8 @@ pub struct Builder {
     request_timeout: Duration,
     seed: Option<u64>,
     names: Names,
-    token: Option<Secret>,
-    tls: Option<Connector>,
+    token: Credential<Secret>,
+    tls: Credential<Connector>,
     local_auth: bool,
 }
 
@@ -139,7 +140,7 @@ impl Builder {
     #[must_use]
     pub fn token(mut self, token: impl AsRef<str>) -> Self {
         let token = token.as_ref().trim();
-        self.token = (!token.is_empty()).then(|| Secret::new(token));
+        self.token = Credential::fixed((!token.is_empty()).then(|| Secret::new(token)));
         self
     }
 
@@ -155,8 +156,28 @@ impl Builder {
     /// Does the same with a certificate of one's own.
     #[must_use]
     pub(crate) fn encryption(mut self, tls: Option<Connector>) -> Self {
-        self.tls = tls;
+        self.tls = Credential::fixed(tls);
         self
+    }
+
+    /// Takes the token, the CA and the client certificate from where the command line finds them:
+    /// `RAFTQ_TOKEN`, `RAFTQ_TOKEN_FILE`, `RAFTQ_CA`, `RAFTQ_CERT`, `RAFTQ_LOCAL_AUTH` and
+    /// `~/.config/raftq`. The files are read again for each new connection. A CA needs the feature
+    /// `tls`. This replaces earlier calls of [`Self::token`] and [`Self::authority`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if a credential is missing, unreadable, invalid, or accessible to others.
+    pub fn credentials_from_env(self) -> Result<Self, Error> {
+        self.load_credentials(&mut |text| log::warn!("{text}"))
+            .map_err(|error| Error::Invalid(error.message))
+    }
+
+    pub(crate) fn load_credentials(
+        mut self,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<Self, CredentialError> {
+        (self.token, self.tls) = (credentials::token(warn)?, credentials::tls(warn)?);
+        Ok(self.local_auth(credentials::wants_local_auth()))
     }
 
     /// Proves this process's uid to nodes on the same host, which `node --require-token` accepts
@@ -221,8 +242,8 @@ impl Client {
             request_timeout: REQUEST_TIMEOUT,
             seed: None,
             names: Names::default(),
-            token: None,
-            tls: None,
+            token: Credential::fixed(None),
+            tls: Credential::fixed(None),
             local_auth: false,
         }
     }
@@ -582,7 +603,7 @@ impl Client {
                 None => return Err(format!("no connection to {addr} in time")),
             },
         };
-        match connection.ask(&Arc::new(request), until).await {
+        match connection.ask(&Arc::new(request), false, until).await {
             Asked::Answered(Reply::Refused(refusal)) => Err(refusal.to_string()),
             Asked::Answered(reply) => Ok(reply),
             Asked::Lost(Lost { why, .. }) => Err(why.to_string()),
@@ -601,12 +622,13 @@ impl Client {
         deadline: Moment,
     ) -> Result<Reply, Error> {
         let Some(pass) = &self.pass else {
-            return driver::call(&self.pool, request, only, deadline).await;
+            return driver::call(&self.pool, request, only, true, deadline).await;
         };
         let refused =
             |refusal| Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         rights::check(pass, &request).map_err(refused)?;
-        let reply = driver::call(&self.pool, rights::signed(pass, request), only, deadline).await?;
+        let reply =
+            driver::call(&self.pool, rights::signed(pass, request), only, false, deadline).await?;
         let reply = rights::shown(pass, reply);
         if let Reply::Refused(refusal) = reply { Err(refused(refusal)) } else { Ok(reply) }
     }

@@ -42,10 +42,18 @@ pub struct Cluster {
 struct Node {
     addr: Addr,
     is_seed: bool,
+    /// The latest list of nodes has this address.
+    is_advertised: bool,
+    /// A node at this address has accepted a connection.
+    was_reached: bool,
     failed_at: Option<Moment>,
 }
 
 impl Node {
+    fn new(addr: Addr, is_seed: bool) -> Self {
+        Self { addr, is_seed, is_advertised: false, was_reached: false, failed_at: None }
+    }
+
     fn fails(&self, now: Moment) -> bool {
         self.failed_at.is_some_and(|at| now.since(at) < FAILED_LAST)
     }
@@ -58,7 +66,7 @@ impl Cluster {
         let mut nodes: Vec<Node> = Vec::new();
         for addr in seeds.into_iter().take(SEEDS_MAX) {
             if nodes.iter().all(|node| node.addr != addr) {
-                nodes.push(Node { addr, is_seed: true, failed_at: None });
+                nodes.push(Node::new(addr, true));
             }
         }
         Self {
@@ -98,6 +106,19 @@ impl Cluster {
         self.nodes.iter().map(|node| node.addr.clone()).collect()
     }
 
+    /// Returns whether the client has reached a node at an address that the cluster advertises.
+    pub(crate) fn has_reached_advertised(&self) -> bool {
+        self.nodes.iter().any(|node| node.is_advertised && node.was_reached)
+    }
+
+    /// Returns one address for each node: the advertised ones if they work from here, otherwise
+    /// the seeds. A seed may be another name for an advertised address, so the two are not mixed.
+    pub(crate) fn distinct_nodes(&self) -> Vec<Addr> {
+        let is_inside = self.has_reached_advertised();
+        let counts = |node: &&Node| if is_inside { node.is_advertised } else { node.is_seed };
+        self.nodes.iter().filter(counts).map(|node| node.addr.clone()).collect()
+    }
+
     /// Returns the same knowledge for another client of this cluster.
     pub(crate) fn sibling(&mut self) -> Self {
         let nodes = self.nodes.iter().map(|node| Node { addr: node.addr.clone(), ..*node });
@@ -129,7 +150,7 @@ impl Cluster {
         }
         self.listed(welcome.node, welcome.leader.as_ref(), &welcome.nodes);
         if let Some(node) = self.nodes.iter_mut().find(|node| node.addr == *addr) {
-            node.failed_at = None;
+            (node.failed_at, node.was_reached) = (None, true);
         }
         true
     }
@@ -140,7 +161,12 @@ impl Cluster {
         let listed = || nodes.iter().take(NODES_MAX).map(|(_, addr)| addr.as_str());
         for addr in listed() {
             if self.nodes.iter().all(|node| *node.addr != *addr) {
-                self.nodes.push(Node { addr: addr.into(), is_seed: false, failed_at: None });
+                self.nodes.push(Node::new(addr.into(), false));
+            }
+        }
+        if !nodes.is_empty() {
+            for node in &mut self.nodes {
+                node.is_advertised = listed().any(|addr| *addr == *node.addr);
             }
         }
         let learned = self.nodes.iter().filter(|node| !node.is_seed).count();

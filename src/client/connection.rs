@@ -5,10 +5,10 @@
 //! caller that goes away leaves its place behind until the node has answered, because the node counts it until
 //! then; the answer is dropped.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -23,8 +23,11 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
 use crate::client::clock;
 use crate::client::cluster::{Addr, Cluster};
+use crate::client::credentials::Credential;
+use crate::client::dial_faults::{DialError, DialErrorKind};
 use crate::client::in_flight::{Lost, Outcome, Shared};
 use crate::client::moment::Moment;
+use crate::client::tls_failure;
 use crate::dial::local_auth::{self, Proof};
 use crate::dial::names::Names;
 use crate::dial::plain::is_here;
@@ -32,6 +35,7 @@ use crate::dial::reach::reach;
 use crate::dial::stream::{self, Stream};
 use crate::dial::tls::Connector;
 use crate::jobs::access::Secret;
+use crate::types::NodeId;
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, HELLO_BYTES_MAX, PREAMBLE};
 use crate::wire::hello::{Greeting, Reject};
 use crate::wire::hello::{Hello, Nodes};
@@ -58,27 +62,10 @@ const HANDSHAKE_CUT: &str = "it closed the connection during the handshake";
 pub(crate) struct Settings {
     pub(crate) names: Names,
     pub(crate) agent: String,
-    pub(crate) token: Option<Secret>,
-    pub(crate) tls: Option<Connector>,
+    pub(crate) token: Credential<Secret>,
+    pub(crate) tls: Credential<Connector>,
     pub(crate) local_auth: bool,
     pub(crate) connect_timeout: Duration,
-}
-
-/// Why a connection did not come to be. Nothing was asked on it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DialError {
-    /// In words, the address among them.
-    pub(crate) why: Arc<str>,
-    /// The node answered that it will not have us, now or later: another version, another cluster.
-    pub(crate) is_rejected: bool,
-    /// It asks for another key than ours, and says what helps.
-    pub(crate) no_key: Option<Box<Refusal>>,
-}
-
-impl DialError {
-    pub(crate) fn new(addr: &str, why: impl fmt::Display) -> Self {
-        Self { why: Arc::from(format!("{addr}: {why}")), is_rejected: false, no_key: None }
-    }
 }
 
 /// What became of a request on a connection.
@@ -104,6 +91,8 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 struct Handle {
     shared: Arc<Shared>,
+    /// The token with which the connection was opened.
+    token: Option<Secret>,
 }
 
 impl Drop for Handle {
@@ -121,34 +110,52 @@ impl Connection {
         settings: &Settings,
     ) -> Result<Self, DialError> {
         let Settings { names, agent, token, tls, local_auth, connect_timeout } = settings;
+        let (token, tls) = (token.current(), tls.current());
         let (tls, patience) = (tls.as_ref(), *connect_timeout);
         let id = cluster.lock().unwrap_or_else(PoisonError::into_inner).id();
         let hello = &Hello { cluster: id, token: token.clone(), ..Hello::client(&**agent) };
         let host = addr.rsplit_once(':').map_or(&**addr, |(host, _)| host);
+        let is_tls_failure = &AtomicBool::new(false);
         let greeted = reach(names, addr, patience, |at| async move {
             match timeout(patience, greet(at, hello, tls.map(|tls| (tls, host)), *local_auth)).await
             {
-                Ok(greeted) => greeted.map_err(io::Error::other),
+                Ok(greeted) => greeted.map_err(|error| match tls_failure::describe(&error) {
+                    Some(why) => {
+                        is_tls_failure.store(true, Ordering::Relaxed);
+                        io::Error::other(why)
+                    }
+                    None => error,
+                }),
                 Err(_late) => {
                     let text = format!("no connection within {:.1} s", patience.as_secs_f64());
                     Err(io::Error::new(io::ErrorKind::TimedOut, text))
                 }
             }
         });
-        let (mut frames, greeting) = greeted.await.map_err(|why| DialError::new(addr, why))?;
+        let (mut frames, greeting) = greeted.await.map_err(|why| {
+            let is_tls = is_tls_failure.load(Ordering::Relaxed);
+            let kind = if is_tls { DialErrorKind::Tls } else { DialErrorKind::Unreachable };
+            DialError::new(addr, kind, why)
+        })?;
         let welcome = match greeting {
             Greeting::Welcome(welcome) => welcome,
             Greeting::Reject(Reject { code, message, .. }) => {
-                let is_rejected = !Refusal::new(code, "").is_retryable();
-                let error = DialError::new(addr, format!("it rejects us: {code}: {message}"));
-                let no_key = (code == Code::Unauthenticated).then(|| Refusal::new(code, message));
-                return Err(DialError { is_rejected, no_key: no_key.map(Box::new), ..error });
+                let why = format!("it rejects us: {code}: {message}");
+                let refusal = Box::new(Refusal::new(code, message));
+                let kind = if code == Code::Unauthenticated {
+                    DialErrorKind::Unauthenticated { refusal, token }
+                } else if refusal.is_retryable() {
+                    DialErrorKind::Busy
+                } else {
+                    DialErrorKind::Incompatible
+                };
+                return Err(DialError::new(addr, kind, why));
             }
         };
         // It said hello before the cluster was known, and has met another one.
         if !cluster.lock().unwrap_or_else(PoisonError::into_inner).welcomed(addr, &welcome) {
-            let error = DialError::new(addr, "it belongs to another cluster");
-            return Err(DialError { is_rejected: true, ..error });
+            let why = "it belongs to another cluster";
+            return Err(DialError::new(addr, DialErrorKind::Incompatible, why));
         }
         // Frames may have the size that the node said.
         let frame_bytes_max =
@@ -157,12 +164,22 @@ impl Connection {
         let socket = frames.get_ref().get_ref().clone();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
         task::spawn(drive(Arc::clone(&shared), cluster, frames));
-        Ok(Self { handle: Arc::new(Handle { shared }) })
+        Ok(Self { handle: Arc::new(Handle { shared, token }) })
     }
 
     /// Returns the address it was made to.
     pub(crate) fn addr(&self) -> &Addr {
         &self.handle.shared.addr
+    }
+
+    /// Returns the node that accepted the connection.
+    pub(crate) fn node(&self) -> NodeId {
+        self.handle.shared.welcome.node
+    }
+
+    /// Returns the token with which the connection was opened.
+    pub(crate) fn token(&self) -> Option<&Secret> {
+        self.handle.token.as_ref()
     }
 
     /// Tells whether nothing can be asked on it any more.
@@ -176,8 +193,8 @@ impl Connection {
     }
 
     /// Makes a request, after waiting for a place, and waits for its answer until then. A caller that stops
-    /// waiting disturbs nothing.
-    pub(crate) async fn ask(&self, request: &Arc<Request>, until: Moment) -> Asked {
+    /// waiting disturbs nothing. With `forward`, a follower relays the request to the leader.
+    pub(crate) async fn ask(&self, request: &Arc<Request>, forward: bool, until: Moment) -> Asked {
         let shared = &self.handle.shared;
         let (known, needed) = (shared.welcome.level_max, request.level());
         if needed > known {
@@ -195,7 +212,7 @@ impl Connection {
             None => return Asked::Late { was_sent: false },
         }
         // Up to the answer nothing waits: a place that was taken cannot be forgotten.
-        let outcome = match shared.enqueue(request, until) {
+        let outcome = match shared.enqueue(request, forward, until) {
             Ok(outcome) => outcome,
             Err(lost) => return Asked::Lost(lost),
         };
@@ -220,12 +237,12 @@ async fn greet(
     hello: &Hello,
     tls: Option<(&Connector, &str)>,
     local_auth: bool,
-) -> Result<(Reader, Greeting), String> {
-    let mut socket = stream::open(addr, tls).await.map_err(|error| error.to_string())?;
+) -> io::Result<(Reader, Greeting)> {
+    let mut socket = stream::open(addr, tls).await?;
     let _proof = local_auth.then(|| prove(socket.socket())).flatten();
     let in_words = |error: io::Error| {
         let is_end = error.kind() == io::ErrorKind::UnexpectedEof;
-        if is_end { HANDSHAKE_CUT.into() } else { error.to_string() }
+        if is_end { io::Error::other(HANDSHAKE_CUT) } else { error }
     };
     // Whoever listens on the way to another machine would have it.
     let is_read = !is_here(addr) && socket.plain().is_some();
@@ -234,19 +251,21 @@ async fn greet(
     let mut first = bytes::BytesMut::from(PREAMBLE.as_slice());
     FrameCodec::new(HELLO_BYTES_MAX)
         .encode(hello.to_frame(0), &mut first)
-        .map_err(|error| error.to_string())?;
-    socket.write_all(&first).await.map_err(in_words)?;
+        .map_err(io::Error::other)?;
+    // A node that rejects the client certificate sends an alert and closes the connection. The
+    // write may then fail, but only the read says why.
+    let written = socket.write_all(&first).await;
     let mut preamble = [0; PREAMBLE.len()];
-    socket.read_exact(&mut preamble).await.map_err(in_words)?;
+    socket.read_exact(&mut preamble).await.and(written).map_err(in_words)?;
     if preamble != PREAMBLE {
-        return Err("something else than raftq listens there".into());
+        return Err(io::Error::other("something else than raftq listens there"));
     }
     let mut frames = FramedRead::new(socket.compat(), FrameCodec::new(HELLO_BYTES_MAX));
     let frame = match frames.next().await {
-        Some(frame) => frame.map_err(|error| error.to_string())?,
-        None => return Err(HANDSHAKE_CUT.into()),
+        Some(frame) => frame.map_err(io::Error::other)?,
+        None => return Err(io::Error::other(HANDSHAKE_CUT)),
     };
-    let greeting = Greeting::from_frame(&frame).map_err(|error| error.to_string())?;
+    let greeting = Greeting::from_frame(&frame).map_err(io::Error::other)?;
     Ok((frames, greeting))
 }
 

@@ -238,6 +238,15 @@ impl Call {
         self.back_off(cluster, Duration::ZERO, now);
     }
 
+    /// Ends the call because the nodes reject its credentials. The outcome of an earlier attempt
+    /// may still be unknown.
+    pub(crate) fn rejected(&mut self, cluster: &Cluster, refusal: Refusal, now: Moment) -> Error {
+        self.heard = Heard::Refused(refusal);
+        // The rejection came in a handshake, not from a node that received the request.
+        self.asked.clear();
+        self.failure(cluster, now)
+    }
+
     /// Hears that a connection broke; `was_sent`: the request, or a part of it, had left.
     pub fn lost(
         &mut self,

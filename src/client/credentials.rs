@@ -1,8 +1,377 @@
-//! The credentials that a client takes from its environment.
+//! A client's token and certificates, which are read again from their files for each connection.
+//!
+//! | credential | environment | file in `~/.config/raftq` |
+//! |---|---|---|
+//! | token | `RAFTQ_TOKEN`, or a path in `RAFTQ_TOKEN_FILE` | `token` |
+//! | CA | a path in `RAFTQ_CA` | `ca.crt` |
+//! | client certificate and key | a path in `RAFTQ_CERT` | `client.pem` |
 
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::client::clock;
 use crate::dial::local_auth;
+use crate::dial::secret_file::{self, SecretFileError};
+use crate::dial::tls::{Connector, good_until};
+use crate::jobs::access::Secret;
+
+/// The name of the CA file in the settings directory.
+pub(crate) const CA_FILE: &str = "ca.crt";
+
+/// The name of the client certificate and key file in the settings directory.
+pub(crate) const CERTIFICATE_FILE: &str = "client.pem";
+
+/// Why a credential cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CredentialError {
+    pub(crate) message: String,
+    /// The user named something that is missing, unreadable or not a token.
+    pub(crate) is_usage: bool,
+}
+
+impl CredentialError {
+    fn usage(message: String) -> Self {
+        Self { message, is_usage: true }
+    }
+}
+
+/// Reads the current value of a credential. `Ok(None)` means that it is absent.
+trait Source<T>: std::fmt::Debug + Send {
+    fn load(&mut self, warn: &mut dyn FnMut(String)) -> Result<Option<T>, CredentialError>;
+
+    /// Returns whether the files can be read again. A pipe cannot.
+    fn is_rereadable(&self) -> bool;
+}
+
+/// A value that is either fixed or follows its files. Clones share the value.
+#[derive(Clone, Debug)]
+pub(crate) struct Credential<T>(Arc<Mutex<State<T>>>);
+
+#[derive(Debug)]
+struct State<T> {
+    value: Option<T>,
+    source: Option<Box<dyn Source<T>>>,
+    /// The failure that was logged last, so that it is logged once.
+    warned: Option<String>,
+}
+
+impl<T: Clone> Credential<T> {
+    pub(crate) fn fixed(value: Option<T>) -> Self {
+        Self(Arc::new(Mutex::new(State { value, source: None, warned: None })))
+    }
+
+    fn load(
+        mut source: impl Source<T> + 'static,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<Self, CredentialError> {
+        let value = source.load(warn)?;
+        let source = Some(Box::new(source) as Box<dyn Source<T>>);
+        Ok(Self(Arc::new(Mutex::new(State { value, source, warned: None }))))
+    }
+
+    /// Reads the files again and returns the value. A file that has disappeared, is half written
+    /// or is invalid leaves the previous value in place.
+    pub(crate) fn current(&self) -> Option<T> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let source = state.source.as_mut().filter(|source| source.is_rereadable());
+        match source.map(|source| source.load(&mut drop)) {
+            Some(Ok(value)) => (state.value, state.warned) = (value, None),
+            Some(Err(error)) if state.warned.as_ref() != Some(&error.message) => {
+                log::warn!("keeping the previous credentials: {}", error.message);
+                state.warned = Some(error.message);
+            }
+            Some(Err(_)) | None => {}
+        }
+        state.value.clone()
+    }
+}
+
+/// Finds the token that the environment or the settings directory provides.
+pub(crate) fn token(warn: &mut dyn FnMut(String)) -> Result<Credential<Secret>, CredentialError> {
+    if let Some(text) = variable("RAFTQ_TOKEN") {
+        let token = parse_token(text.to_string_lossy().trim(), "RAFTQ_TOKEN")?;
+        return Ok(Credential::fixed(Some(token)));
+    }
+    match Location::named("RAFTQ_TOKEN_FILE").or_else(|| Location::default("token")) {
+        Some(file) => Credential::load(TokenFile(file), warn),
+        None => Ok(Credential::fixed(None)),
+    }
+}
+
+/// Finds the CA and the client certificate that the environment or the settings directory provides.
+pub(crate) fn tls(warn: &mut dyn FnMut(String)) -> Result<Credential<Connector>, CredentialError> {
+    // An empty RAFTQ_CA turns TLS off, whatever the settings directory holds.
+    if std::env::var_os("RAFTQ_CA").is_some_and(|path| path.is_empty()) {
+        return Ok(Credential::fixed(None));
+    }
+    let certificate = Location::named("RAFTQ_CERT");
+    let (ca, certificate) = match Location::named("RAFTQ_CA") {
+        Some(ca) => (Some(ca), certificate),
+        // The default certificate belongs to the default CA, so it is not used with another one.
+        None => (
+            Location::default(CA_FILE),
+            certificate.or_else(|| Location::default(CERTIFICATE_FILE)),
+        ),
+    };
+    Credential::load(TlsFiles { ca, certificate, loaded: None }, warn)
+}
 
 /// Returns whether the environment turns local authentication on.
 pub(crate) fn wants_local_auth() -> bool {
-    std::env::var_os(local_auth::VARIABLE).is_some_and(|value| value == "1")
+    variable(local_auth::VARIABLE).is_some_and(|value| value == "1")
+}
+
+/// Returns the path of a file in the user's settings directory.
+pub(crate) fn setting(name: &str) -> Option<PathBuf> {
+    let home = || variable("HOME").map(|home| Path::new(&home).join(".config"));
+    let directory = variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
+    Some(directory.join("raftq").join(name))
+}
+
+fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+/// Where a credential file is expected.
+#[derive(Debug)]
+struct Location {
+    path: PathBuf,
+    /// The environment variable that named the file.
+    variable: Option<&'static str>,
+    /// A default file is optional until it has been read once.
+    is_required: bool,
+}
+
+impl Location {
+    fn named(name: &'static str) -> Option<Self> {
+        Some(Self { path: variable(name)?.into(), variable: Some(name), is_required: true })
+    }
+
+    fn default(name: &str) -> Option<Self> {
+        Some(Self { path: setting(name)?, variable: None, is_required: false })
+    }
+
+    /// Returns whether there is a file to read. An inaccessible settings directory is only a
+    /// warning, because a process that changed its user often still has the former user's `HOME`.
+    fn is_present(&self, warn: &mut dyn FnMut(String)) -> bool {
+        if self.is_required {
+            return true;
+        }
+        match fs::metadata(&self.path).map_err(SecretFileError::from) {
+            Ok(_) => true,
+            Err(SecretFileError::Missing) => false,
+            Err(error) => {
+                let directory = self.path.parent().unwrap_or(&self.path).display();
+                warn(format!("ignoring the credentials in {directory}: {error}"));
+                false
+            }
+        }
+    }
+
+    fn is_rereadable(&self) -> bool {
+        fs::metadata(&self.path).ok().is_none_or(|metadata| metadata.is_file())
+    }
+
+    fn read_public(&self) -> Result<Vec<u8>, CredentialError> {
+        fs::read(&self.path).map_err(|error: io::Error| self.error(&self.path, &error.into()))
+    }
+
+    fn read_secret(&self, path: &Path) -> Result<Vec<u8>, CredentialError> {
+        secret_file::read(path).map_err(|error| self.error(path, &error))
+    }
+
+    fn error(&self, path: &Path, error: &SecretFileError) -> CredentialError {
+        let prefix = self.variable.map(|name| format!("{name}: ")).unwrap_or_default();
+        let is_exposed = matches!(error, SecretFileError::Exposed { .. });
+        CredentialError {
+            message: format!("{prefix}{}: {error}", path.display()),
+            is_usage: self.variable.is_some() && !is_exposed,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct TokenFile(Location);
+
+impl Source<Secret> for TokenFile {
+    fn load(&mut self, warn: &mut dyn FnMut(String)) -> Result<Option<Secret>, CredentialError> {
+        let Self(file) = self;
+        if !file.is_present(warn) {
+            return Ok(None);
+        }
+        // Editors add line ends, byte order marks and, in UTF-16, zeros. A token has none of them.
+        let bytes = file.read_secret(&file.path)?;
+        let text: String = bytes.into_iter().filter(u8::is_ascii_graphic).map(char::from).collect();
+        let token = parse_token(&text, &file.path.display().to_string())?;
+        file.is_required = true;
+        Ok(Some(token))
+    }
+
+    fn is_rereadable(&self) -> bool {
+        self.0.is_rereadable()
+    }
+}
+
+fn parse_token(text: &str, origin: &str) -> Result<Secret, CredentialError> {
+    let token = Secret::new(text);
+    #[cfg(feature = "server")]
+    let fault = crate::jobs::secret::fault(&token);
+    // Without the checksum code, the length still detects a half-written file.
+    #[cfg(not(feature = "server"))]
+    let fault = (!text.starts_with("rq_") || text.len() != 61)
+        .then_some("it is no token: one begins with rq_ and has 61 characters");
+    match fault {
+        None => Ok(token),
+        Some(fault) => Err(CredentialError::usage(format!(
+            "{origin}: {fault}. Create a token with: raftq token add NAME"
+        ))),
+    }
+}
+
+#[derive(Debug)]
+struct TlsFiles {
+    ca: Option<Location>,
+    certificate: Option<Location>,
+    loaded: Option<Loaded>,
+}
+
+/// The connector is reused while the files are unchanged, so that TLS sessions can be resumed.
+struct Loaded {
+    ca: Vec<u8>,
+    identity: Option<Identity>,
+    connector: Connector,
+}
+
+impl std::fmt::Debug for Loaded {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Loaded").finish_non_exhaustive()
+    }
+}
+
+/// A client certificate and its key, as PEM.
+#[derive(PartialEq, Eq)]
+struct Identity {
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+}
+
+impl TlsFiles {
+    fn identity(&self, warn: &mut dyn FnMut(String)) -> Result<Option<Identity>, CredentialError> {
+        let Some(file) = self.certificate.as_ref().filter(|file| file.is_present(warn)) else {
+            return Ok(None);
+        };
+        // A node keeps its key in a separate file beside the certificate.
+        let beside = file.path.with_extension("key");
+        let identity = if beside.exists() {
+            Identity { certificate: file.read_public()?, key: file.read_secret(&beside)? }
+        } else {
+            let both = file.read_secret(&file.path)?;
+            Identity { certificate: both.clone(), key: both }
+        };
+        // A certificate that expires while it is in use stays in use. The handshake then fails
+        // with a retryable error, whereas a worker without credentials would exit.
+        let is_in_use = self.loaded.as_ref().is_some_and(|loaded| loaded.identity.is_some());
+        let now = i64::try_from(clock::wall().0 / 1000).unwrap_or(i64::MAX);
+        if !is_in_use && good_until(&identity.certificate).is_ok_and(|end| end < now) {
+            let path = file.path.display();
+            warn(format!("{path} has expired, and is not shown: raftq cert --help"));
+            return Ok(None);
+        }
+        Ok(Some(identity))
+    }
+}
+
+impl Source<Connector> for TlsFiles {
+    fn load(&mut self, warn: &mut dyn FnMut(String)) -> Result<Option<Connector>, CredentialError> {
+        let Some(file) = self.ca.as_ref().filter(|file| file.is_present(warn)) else {
+            if self.certificate.as_ref().is_some_and(|file| file.variable.is_some()) {
+                let text = "RAFTQ_CERT needs RAFTQ_CA, the path of the cluster's ca.crt";
+                return Err(CredentialError::usage(text.into()));
+            }
+            return Ok(None);
+        };
+        let (ca, identity) = (file.read_public()?, self.identity(warn)?);
+        if let Some(loaded) =
+            self.loaded.as_ref().filter(|it| it.ca == ca && it.identity == identity)
+        {
+            return Ok(Some(loaded.connector.clone()));
+        }
+        let pems = identity.as_ref().map(|it| (it.certificate.as_slice(), it.key.as_slice()));
+        let connector = Connector::new(&ca, pems).map_err(|why| {
+            let certificate = self.certificate.as_ref().filter(|_| identity.is_some());
+            let second = certificate.map(|it| format!(", {}", it.path.display()));
+            let message = format!("{}{}: {why}", file.path.display(), second.unwrap_or_default());
+            CredentialError { message, is_usage: false }
+        })?;
+        let certificate = self.certificate.as_mut().filter(|_| identity.is_some());
+        for file in self.ca.iter_mut().chain(certificate) {
+            file.is_required = true;
+        }
+        self.loaded = Some(Loaded { ca, identity, connector: connector.clone() });
+        Ok(Some(connector))
+    }
+
+    fn is_rereadable(&self) -> bool {
+        self.ca.iter().chain(&self.certificate).all(Location::is_rereadable)
+    }
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use crate::jobs::secret;
+
+    fn token(seed: u64) -> Secret {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        secret::make(|| rng.u8(..))
+    }
+
+    fn write(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) {
+        fs::write(path, bytes).unwrap();
+        fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
+    }
+
+    fn default_token_file(name: &str) -> (PathBuf, Credential<Secret>) {
+        let path = std::env::temp_dir().join(format!("raftq-{name}-{}", std::process::id()));
+        let file = Location { path: path.clone(), variable: None, is_required: false };
+        (path, Credential::load(TokenFile(file), &mut drop).unwrap())
+    }
+
+    #[test]
+    fn a_token_file_may_have_line_ends_a_byte_order_mark_or_utf16() {
+        let (path, credential) = default_token_file("token-forms");
+        assert_eq!(credential.current(), None);
+        let forms: [fn(&str) -> Vec<u8>; 3] = [
+            |text| format!("{text}\r\n").into_bytes(),
+            |text| format!("\u{feff}{text}").into_bytes(),
+            |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        ];
+        for (seed, form) in (1..).zip(forms) {
+            write(&path, form(token(seed).expose()), 0o600);
+            assert_eq!(credential.current(), Some(token(seed)));
+        }
+        fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn an_unusable_token_file_keeps_the_previous_token() {
+        let (path, credential) = default_token_file("token-reload");
+        let (old, new) = (token(1), token(2));
+        write(&path, old.expose(), 0o600);
+        assert_eq!(credential.current(), Some(old.clone()));
+        for (text, mode) in [("", 0o600), (&new.expose()[..30], 0o600), (new.expose(), 0o644)] {
+            write(&path, text, mode);
+            assert_eq!(credential.current(), Some(old.clone()), "{text:?} {mode:o}");
+        }
+        fs::remove_file(&path).unwrap();
+        assert_eq!(credential.current(), Some(old));
+        write(&path, new.expose(), 0o600);
+        assert_eq!(credential.current(), Some(new));
+        fs::remove_file(path).unwrap();
+    }
 }

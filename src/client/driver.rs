@@ -1,95 +1,227 @@
-//! Drives a [`Call`] over the connections of a [`Pool`].
+//! Drives a [`Call`] over the connections of a [`Pool`], and handles what only real connections
+//! have: credentials, TLS failures and a leader that cannot be reached.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::client::clock;
 use crate::client::cluster::Addr;
-use crate::client::connection::Asked;
+use crate::client::connection::{Asked, Connection};
 use crate::client::core::{Call, Reached, Step};
-use crate::client::error::Error;
+use crate::client::describe::needs_leader;
+use crate::client::dial_faults::DialErrorKind;
+use crate::client::error::{Error, LEADER_UNREACHABLE};
 use crate::client::in_flight::Lost;
 use crate::client::moment::Moment;
 use crate::client::pool::Pool;
-use crate::wire::message::{Reply, Request};
+use crate::jobs::access::Right;
+use crate::wire::message::{Code, LeaderHint, Refusal, Reply, Request};
 
-/// Makes a request with all its retries.
+/// How long a call retries a token that most nodes reject. A follower applies a new token shortly
+/// after the leader has acknowledged it.
+const NEW_TOKEN_GRACE: Duration = Duration::from_millis(250);
+
+/// How long a call retries when only the leader, or only half of the nodes, reject its credentials.
+/// By then the followers have replaced a leader that came back empty.
+const ELECTION_GRACE: Duration = Duration::from_millis(1500);
+
+/// Makes a request with all its retries. With `only`, no other node is asked. `may_forward` is
+/// false for a request that a node is already relaying, which must not go around in circles.
 pub(super) async fn call(
     pool: &Arc<Pool>,
     request: Request,
     only: Option<Addr>,
+    may_forward: bool,
     deadline: Moment,
 ) -> Result<Reply, Error> {
-    let mut now = clock::now();
-    let mut call = Call::new(Arc::new(request), only, &mut pool.cluster(), now, deadline);
+    let began = clock::now();
+    let may_forward = may_forward && only.is_none() && !matches!(request, Request::By { .. });
+    let call = Call::new(Arc::new(request), only.clone(), &mut pool.cluster(), began, deadline);
+    let mut driver =
+        Driver { pool, call, only, may_forward, began, rejected_at: None, unreached_leader: None };
+    let mut now = began;
     loop {
         if pool.is_closed() {
-            call.closed();
+            driver.call.closed();
         }
-        let step = call.step(&mut pool.cluster(), now);
+        let step = driver.call.step(&mut pool.cluster(), now);
         match step {
             Step::Reach(addrs) => {
-                if let Some(done) = attempt(pool, &mut call, &addrs, now).await {
-                    return done;
+                if let Some(result) = driver.attempt(addrs, now).await {
+                    return result;
                 }
             }
             Step::Wait { until } => clock::sleep_until(until).await,
-            Step::Fail(error) => return Err(error),
+            Step::Fail(error) => return Err(driver.give_up(error, now)),
         }
         now = clock::now();
     }
 }
 
-/// Reaches one of the nodes and asks it. Returns what the caller gets, if it is decided.
-async fn attempt(
-    pool: &Arc<Pool>,
-    call: &mut Call,
-    addrs: &[Addr],
-    mut now: Moment,
-) -> Option<Result<Reply, Error>> {
-    let request = Arc::clone(call.request());
-    let reached = match addrs.first().and_then(|addr| pool.up(addr)) {
-        Some(connection) => Some(Ok(connection)),
-        None => {
-            let reached = clock::within(call.deadline(), pool.reach(addrs)).await;
-            now = clock::now();
-            reached
-        }
-    };
-    let connection = match reached {
-        Some(Ok(connection)) => connection,
-        Some(Err(failures)) => {
-            // Another node would say the same.
-            if let Some(refusal) = failures.iter().find_map(|failure| failure.no_key.clone()) {
-                return Some(Err(Error::Refused { refusal, story: Box::default() }));
+struct Driver<'a> {
+    pool: &'a Arc<Pool>,
+    call: Call,
+    only: Option<Addr>,
+    may_forward: bool,
+    began: Moment,
+    /// Since when nodes have been rejecting the current credentials.
+    rejected_at: Option<Moment>,
+    /// The leader that the latest response named, if it is known to be unreachable.
+    unreached_leader: Option<LeaderHint>,
+}
+
+impl Driver<'_> {
+    /// Sends the request to one of the nodes. Returns the result of the call once it is decided.
+    async fn attempt(
+        &mut self,
+        mut addrs: Vec<Addr>,
+        mut now: Moment,
+    ) -> Option<Result<Reply, Error>> {
+        let pool = self.pool;
+        let is_forwarding = self.may_forward && pool.order_for_forwarding(&mut addrs);
+        let connection = match addrs.first().and_then(|addr| pool.up(addr)) {
+            Some(connection) => connection,
+            None => {
+                let reached = clock::within(self.call.deadline(), pool.reach(&addrs)).await;
+                now = clock::now();
+                match reached {
+                    Some(Ok(connection)) => connection,
+                    Some(Err(failures)) => {
+                        let why: Vec<&str> = failures.iter().map(|it| &*it.why).collect();
+                        let is_final =
+                            failures.iter().all(|it| it.kind == DialErrorKind::Incompatible);
+                        return self.unreached(why.join("; "), is_final, now).map(Err);
+                    }
+                    None => return self.unreached(pool.out_of_time(&addrs), false, now).map(Err),
+                }
             }
-            let why: Vec<&str> = failures.iter().map(|failure| &*failure.why).collect();
-            let are_rejected = failures.iter().all(|failure| failure.is_rejected);
-            call.unreached(&mut pool.cluster(), why.join("; "), are_rejected, now);
-            return None;
-        }
-        None => {
-            call.unreached(&mut pool.cluster(), pool.out_of_time(addrs), false, now);
-            return None;
-        }
-    };
-    let addr = connection.addr();
-    let until = match call.reached(&pool.cluster(), addr, now) {
-        Reached::Send { until } => until,
-        Reached::Elsewhere => return None,
-    };
-    let asked = connection.ask(&request, until).await;
-    let (mut cluster, now) = (pool.cluster(), clock::now());
-    match asked {
-        Asked::Answered(reply) => {
-            if let Some(refusal) = pool.refused_by_leader(&reply) {
-                return Some(Err(Error::Refused { refusal, story: Box::default() }));
+        };
+        let addr = connection.addr();
+        let reached = self.call.reached(&pool.cluster(), addr, now);
+        let Reached::Send { until } = reached else { return None };
+        let request = Arc::clone(self.call.request());
+        let forward =
+            is_forwarding && needs_leader(&request) && pool.forwarding().next_request(now);
+        let asked = connection.ask(&request, forward, until).await;
+        let now = clock::now();
+        self.unreached_leader = None;
+        match asked {
+            Asked::Answered(reply) => {
+                if let Some(result) = self.answered(&connection, reply, now) {
+                    return Some(result);
+                }
             }
-            return call.answered(&mut cluster, addr, reply, now);
+            Asked::Lost(Lost { was_sent, why }) => {
+                self.call.lost(&mut pool.cluster(), addr, was_sent, why.as_ref(), now);
+            }
+            Asked::Late { was_sent } => {
+                self.call.unanswered(&mut pool.cluster(), addr, was_sent, now);
+            }
         }
-        Asked::Lost(Lost { was_sent, why }) => {
-            call.lost(&mut cluster, addr, was_sent, why.as_ref(), now);
+        if is_forwarding {
+            // Open connections come first while forwarding, so nothing else would try the others.
+            pool.dial_in_background(&addrs);
         }
-        Asked::Late { was_sent } => call.unanswered(&mut cluster, addr, was_sent, now),
+        None
     }
-    None
+
+    fn answered(
+        &mut self,
+        connection: &Connection,
+        reply: Reply,
+        now: Moment,
+    ) -> Option<Result<Reply, Error>> {
+        let (pool, addr) = (self.pool, connection.addr());
+        if let Reply::Refused(refusal) = &reply {
+            let is_denied = matches!(refusal.code, Code::Unauthenticated | Code::PermissionDenied);
+            if is_denied && !refusal.unknown && pool.has_outdated_token(connection) {
+                self.call.lost(&mut pool.cluster(), addr, false, refusal.to_string(), now);
+                return None;
+            }
+            if let Some(hint) = refusal.leader.as_ref().filter(|_| refusal.code == Code::NotLeader)
+            {
+                if let Some(rejection) = pool.rejection_by(&hint.addr, self.began) {
+                    if self.rejected_for(now) >= ELECTION_GRACE {
+                        return Some(Err(self.call.rejected(&pool.cluster(), rejection, now)));
+                    }
+                } else if self.may_forward && pool.redirected(addr, hint, now) {
+                    self.unreached_leader = Some(hint.clone());
+                }
+            }
+        }
+        self.call.answered(&mut pool.cluster(), addr, reply, now)
+    }
+
+    /// Handles an attempt that reached no node. Returns the error if the credentials are rejected.
+    fn unreached(&mut self, why: String, is_final: bool, now: Moment) -> Option<Error> {
+        match self.conclusive_rejection() {
+            Some((refusal, grace)) if self.rejected_for(now) >= grace => {
+                return Some(self.call.rejected(&self.pool.cluster(), refusal, now));
+            }
+            Some(_) => {}
+            None => self.rejected_at = None,
+        }
+        self.call.unreached(&mut self.pool.cluster(), why, is_final, now);
+        None
+    }
+
+    fn rejected_for(&mut self, now: Moment) -> Duration {
+        now.since(*self.rejected_at.get_or_insert(now))
+    }
+
+    /// Returns the rejection of the current credentials if enough nodes agree on it, and for how
+    /// long they must keep doing so.
+    fn conclusive_rejection(&self) -> Option<(Refusal, Duration)> {
+        let nodes = match &self.only {
+            Some(only) => vec![only.clone()],
+            None => self.pool.cluster().distinct_nodes(),
+        };
+        let (refusal, count, has_token) = self.pool.rejections(&nodes, self.began)?;
+        // A service manager does not restart a rejected worker, so a worker waits for a majority.
+        let request = self.call.request();
+        let is_worker =
+            request.call().needs == Right::Work && !matches!(**request, Request::ReportProgress(_));
+        let grace = if !has_token {
+            Duration::ZERO
+        } else if count * 2 > nodes.len() {
+            NEW_TOKEN_GRACE
+        } else if count * 2 == nodes.len() && !is_worker {
+            ELECTION_GRACE
+        } else {
+            return None;
+        };
+        Some((refusal, grace))
+    }
+
+    /// Adds to the error of a call that ran out of time what kept it from the nodes.
+    fn give_up(&self, error: Error, now: Moment) -> Error {
+        if self.pool.is_closed() {
+            return error;
+        }
+        if matches!(error, Error::Unreachable(_))
+            && let Some((refusal, _)) = self.conclusive_rejection()
+        {
+            return Error::Refused { refusal: Box::new(refusal), story: Box::default() };
+        }
+        let faults = self.pool.faults();
+        let mut error = error;
+        let (Error::Unreachable(story)
+        | Error::NoLeader(story)
+        | Error::Timeout(story)
+        | Error::Unknown(story)) = &mut error
+        else {
+            return error;
+        };
+        if let Some(LeaderHint { id, addr, .. }) = &self.unreached_leader {
+            let fault = faults.get(addr, now).map(|fault| fault.why.to_string());
+            let why = fault.unwrap_or_else(|| format!("no connection to it at {addr}"));
+            story.last = format!("node {id} {LEADER_UNREACHABLE}: {why}");
+        }
+        for fault in faults.credential_faults(now) {
+            if !story.last.contains(fault) {
+                story.last = format!("{fault}; {}", story.last);
+            }
+        }
+        error
+    }
 }

@@ -199,6 +199,8 @@ pub(crate) struct Duty {
     short_lives: u32,
     /// Whether an incarnation of this process was registered, ever.
     has_lived: bool,
+    /// Since when its registrations have been denied.
+    denied_at: Option<Moment>,
     /// Whether its driver can start no jobs for now.
     is_paused: bool,
     running: BTreeMap<Fence, Running>,
@@ -236,6 +238,7 @@ impl Duty {
             leaving: Retry::default(),
             short_lives: 0,
             has_lived: false,
+            denied_at: None,
             is_paused: false,
             running: BTreeMap::new(),
             ending: BTreeMap::new(),

@@ -9,6 +9,12 @@ use crate::wire::message::{Code, LeaderHint, Refusal};
 /// Job ids named in the text of an error, at most; the others are counted. All are in [`Story::ids`].
 const IDS_SHOWN_MAX: usize = 3;
 
+/// Marks a TLS failure in [`Story::last`].
+pub(crate) const TLS_FAILURE: &str = "TLS failure";
+
+/// Follows `node N` in [`Story::last`] when followers name a leader that the client cannot reach.
+pub(crate) const LEADER_UNREACHABLE: &str = "leads and cannot be reached from here";
+
 /// Why a request failed.
 ///
 /// All but [`Error::Unknown`] are *definite*: what was asked for did not happen and will not. See
@@ -25,11 +31,11 @@ pub enum Error {
         /// How it came to that.
         story: Box<Story>,
     },
-    /// No node could be reached. Nothing was sent, nothing was done.
-    #[error("{}: no node could be reached {}; nothing was done. Do the nodes run at these addresses?", .0.what, .0)]
+    /// No node could be reached, or the TLS handshakes failed. Nothing was sent, nothing was done.
+    #[error("{}", .0.explain("no node could be reached", "Do the nodes run at these addresses?"))]
     Unreachable(Box<Story>),
-    /// Nodes answer, and none of them leads or knows who does. Nothing was done.
-    #[error("{}: no leader {}; nothing was done. A majority of the nodes must be up: look at the cluster's status", .0.what, .0)]
+    /// Nodes answer, and none of them leads or can pass the request to the leader. Nothing was done.
+    #[error("{}", .0.explain("no leader", "A majority of the nodes must be up: look at the cluster's status"))]
     NoLeader(Box<Story>),
     /// It may have been done, or may be done yet: a request was sent and its answer did not come.
     /// Asking again with the same job id finds out, and does it at most once.
@@ -63,6 +69,24 @@ pub struct Story {
 }
 
 impl Story {
+    /// Formats an error after which nothing was done. A known cause replaces the general wording.
+    fn explain(&self, summary: &str, advice: &str) -> String {
+        let (summary, advice) = if self.last.contains(TLS_FAILURE) {
+            (
+                TLS_FAILURE,
+                "Check RAFTQ_CA and RAFTQ_CERT here, and run raftq config check on the node",
+            )
+        } else if self.last.contains(LEADER_UNREACHABLE) {
+            (
+                "the leader is unreachable",
+                "Make its address reachable, or upgrade the nodes so that followers forward requests",
+            )
+        } else {
+            (summary, advice)
+        };
+        format!("{}: {summary} {self}; nothing was done. {advice}", self.what)
+    }
+
     fn by(&self) -> String {
         match (self.asked.last(), self.attempts) {
             (Some(addr), 0 | 1) => format!(" (said {addr})"),

@@ -21,6 +21,7 @@ use crate::client::clock;
 use crate::client::cluster::Addr;
 use crate::client::moment::Moment;
 use crate::dial::stream::Stream;
+use crate::wire::forward;
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
 use crate::wire::hello::IN_FLIGHT_MAX;
 use crate::wire::hello::Welcome;
@@ -115,6 +116,7 @@ struct Waiting {
 struct Outgoing {
     corr: u32,
     request: Arc<Request>,
+    forward: bool,
 }
 
 /// Bytes that were encoded and not yet written: at most [`WRITE_BYTES`] and one request.
@@ -187,6 +189,7 @@ impl Shared {
     pub(crate) fn enqueue(
         &self,
         request: &Arc<Request>,
+        forward: bool,
         until: Moment,
     ) -> Result<oneshot::Receiver<Outcome>, Lost> {
         let (answer, received) = oneshot::channel();
@@ -197,7 +200,7 @@ impl Shared {
         let corr = free_corr(&state);
         state.last_corr = corr;
         state.waiting.insert(corr, Waiting { was_sent: false, until, answer: Some(answer) });
-        state.outbox.push_back(Outgoing { corr, request: Arc::clone(request) });
+        state.outbox.push_back(Outgoing { corr, request: Arc::clone(request), forward });
         let is_sooner = until < state.look_at;
         state.look_at = state.look_at.min(until);
         let former = state.writer;
@@ -312,7 +315,11 @@ impl Shared {
     /// Asks the node whether it is there. For the task, which writes after this.
     pub(crate) fn ping(&self) {
         let mut state = self.state();
-        state.outbox.push_back(Outgoing { corr: PING_CORR, request: Arc::new(Request::Ping) });
+        state.outbox.push_back(Outgoing {
+            corr: PING_CORR,
+            request: Arc::new(Request::Ping),
+            forward: false,
+        });
         if state.writer == Writer::Nobody {
             state.writer = Writer::Task;
         }
@@ -392,9 +399,10 @@ impl Shared {
     /// Encodes requests, up to what one write carries.
     fn fill(&self, out: &mut Out) {
         while out.bytes.len() < WRITE_BYTES {
-            let Some(Outgoing { corr, request }) = self.next_out() else { return };
+            let Some(Outgoing { corr, request, forward }) = self.next_out() else { return };
             let former = out.bytes.len();
-            if let Err(error) = request.encode(corr, &out.codec, &mut out.bytes) {
+            let encode = if forward { forward::encode } else { Request::encode };
+            if let Err(error) = encode(&request, corr, &out.codec, &mut out.bytes) {
                 // Nothing of it was written, and the connection is as good as before.
                 log::warn!("for {}: {error}", self.addr);
                 self.deliver(std::iter::once(refused(corr, &error)));

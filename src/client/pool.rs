@@ -14,8 +14,12 @@ use futures::{FutureExt, StreamExt};
 
 use crate::client::clock;
 use crate::client::cluster::{Addr, Cluster};
-use crate::client::connection::{Connection, DialError, Settings};
-use crate::wire::message::{Refusal, Reply};
+use crate::client::connection::{Connection, Settings};
+use crate::client::dial_faults::{DialError, DialErrorKind, DialFaults};
+use crate::client::forwarding::Forwarding;
+use crate::client::moment::Moment;
+use crate::jobs::access::Secret;
+use crate::wire::message::{LeaderHint, Refusal};
 
 /// The next address is tried too when one has not let us in after this long.
 const STAGGER: Duration = Duration::from_millis(200);
@@ -29,11 +33,9 @@ pub(crate) struct Pool {
     slots: Mutex<BTreeMap<Addr, Slot>>,
     /// Shared with the siblings.
     settings: Arc<Settings>,
-    /// The node that last asked for another key than ours.
-    no_key: Mutex<Option<(Addr, Box<Refusal>)>>,
+    faults: Mutex<DialFaults>,
+    forwarding: Mutex<Forwarding>,
     is_closed: AtomicBool,
-    /// A node has turned it away, and the log says so.
-    was_rejected: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -51,9 +53,9 @@ impl Pool {
             cluster: Arc::new(Mutex::new(cluster)),
             slots: Mutex::default(),
             settings,
-            no_key: Mutex::default(),
+            faults: Mutex::default(),
+            forwarding: Mutex::default(),
             is_closed: AtomicBool::new(false),
-            was_rejected: AtomicBool::new(false),
         })
     }
 
@@ -71,16 +73,89 @@ impl Pool {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn no_key(&self) -> MutexGuard<'_, Option<(Addr, Box<Refusal>)>> {
-        self.no_key.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn faults(&self) -> MutexGuard<'_, DialFaults> {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns why the leader does not let us in, if a node sends us there and it has refused our key: asking on would lead
-    /// to the same two for ever.
-    pub(crate) fn refused_by_leader(&self, reply: &Reply) -> Option<Box<Refusal>> {
-        let Reply::Refused(Refusal { leader: Some(hint), .. }) = reply else { return None };
-        // The next call tries again: keys change.
-        self.no_key().take_if(|(addr, _)| **addr == *hint.addr).map(|(_, refusal)| refusal)
+    pub(crate) fn forwarding(&self) -> MutexGuard<'_, Forwarding> {
+        self.forwarding.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts the nodes that have rejected the current credentials since then. Returns one of the
+    /// rejections, the count, and whether the credentials include a token.
+    pub(crate) fn rejections(
+        &self,
+        nodes: &[Addr],
+        since: Moment,
+    ) -> Option<(Refusal, usize, bool)> {
+        let token = self.settings.token.current();
+        let faults = self.faults();
+        let mut all = nodes.iter().filter_map(|addr| faults.rejection(addr, token.as_ref(), since));
+        Some((all.next()?.clone(), 1 + all.count(), token.is_some()))
+    }
+
+    /// Returns the rejection of the current credentials by one node since then.
+    pub(crate) fn rejection_by(&self, addr: &str, since: Moment) -> Option<Refusal> {
+        // Most redirects name a leader without a fault, and need not read the token file.
+        self.faults().get(addr, clock::now())?;
+        self.rejections(&[addr.into()], since).map(|(refusal, ..)| refusal)
+    }
+
+    /// Returns whether the token has changed since the connection was opened. If so, later requests
+    /// use new connections.
+    pub(crate) fn has_outdated_token(&self, connection: &Connection) -> bool {
+        let token = self.settings.token.current();
+        self.retire_other_tokens(token.as_ref());
+        connection.token() != token.as_ref()
+    }
+
+    /// Stops using connections that were opened with another token. A worker belongs to the token
+    /// that registered it, so its connections must agree. Requests in flight still finish.
+    fn retire_other_tokens(&self, token: Option<&Secret>) {
+        self.slots().retain(|_, slot| !matches!(slot, Slot::Up(open) if open.token() != token));
+    }
+
+    fn is_connected_to(&self, leader: &LeaderHint) -> bool {
+        let connection = self.up(&leader.addr.as_str().into());
+        connection.is_some_and(|connection| connection.node() == leader.id)
+    }
+
+    /// Records that `follower` responded with `NOT_LEADER` and named `leader`. Returns whether the
+    /// leader is known to be unreachable, so that requests are forwarded.
+    pub(crate) fn redirected(&self, follower: &Addr, leader: &LeaderHint, now: Moment) -> bool {
+        let fault = self.faults().get(&leader.addr, now).map(|error| error.kind.clone());
+        let responds =
+            matches!(fault, Some(DialErrorKind::Busy | DialErrorKind::Unauthenticated { .. }));
+        if responds || self.is_connected_to(leader) {
+            *self.forwarding() = Forwarding::Direct;
+            return false;
+        }
+        // A forwarded port may even have the address that the leader advertises.
+        let is_outside = **follower == *leader.addr
+            || fault.is_some() && !self.cluster().has_reached_advertised();
+        let mut forwarding = self.forwarding();
+        forwarding.redirected(follower, leader, is_outside, now);
+        forwarding.via().is_some()
+    }
+
+    /// Returns whether requests are being forwarded. If so, moves the nodes that can be reached to
+    /// the front, so that a request does not wait for addresses that never respond.
+    pub(crate) fn order_for_forwarding(&self, addrs: &mut [Addr]) -> bool {
+        let mut forwarding = self.forwarding();
+        if forwarding.unreached_leader().is_some_and(|leader| self.is_connected_to(leader)) {
+            *forwarding = Forwarding::Direct;
+        }
+        let Some(via) = forwarding.via() else { return false };
+        addrs.sort_by_cached_key(|addr| self.up(addr).is_none().then_some(addr != via));
+        true
+    }
+
+    /// Starts connecting to those of the addresses that have no connection, without waiting.
+    pub(crate) fn dial_in_background(self: &Arc<Self>, addrs: &[Addr]) {
+        let leader = self.forwarding().unreached_leader().map(|hint| hint.addr.as_str().into());
+        for addr in addrs.iter().chain(&leader) {
+            self.slot(addr);
+        }
     }
 
     /// Says that none of these nodes has let us in, where there was no more time.
@@ -145,7 +220,8 @@ impl Pool {
                 Ok(Some(Ok(Ok(connection)))) => return Ok(connection),
                 Ok(Some(Ok(Err(error)))) => failures.push(error),
                 Ok(Some(Err(_canceled))) => {
-                    failures.push(DialError::new("this client", "it was closed"));
+                    let kind = DialErrorKind::Unreachable;
+                    failures.push(DialError::new("this client", kind, "it was closed"));
                 }
                 Ok(None) | Err(_) => {}
             }
@@ -178,16 +254,26 @@ impl Pool {
     ) -> Result<Connection, DialError> {
         match &outcome {
             Ok(connection) => {
+                self.faults().connected(addr);
+                let mut forwarding = self.forwarding();
+                let is_leader =
+                    |leader: &LeaderHint| *leader.addr == **addr && leader.id == connection.node();
+                if forwarding.unreached_leader().is_some_and(is_leader) {
+                    *forwarding = Forwarding::Direct;
+                }
+                drop(forwarding);
+                self.retire_other_tokens(connection.token());
                 self.slots().insert(addr.clone(), Slot::Up(connection.clone()));
             }
             Err(error) => {
-                log::debug!("cannot connect to {}", error.why);
-                if let Some(refusal) = &error.no_key {
-                    *self.no_key() = Some((addr.clone(), refusal.clone()));
-                } else if error.is_rejected && !self.was_rejected.swap(true, Ordering::Relaxed) {
-                    // A worker tries for ever, and would idle without a word.
-                    log::warn!("{} (after a restore, restart this program)", error.why);
-                }
+                // A worker retries indefinitely, and would otherwise idle without a message.
+                let warns = self.faults().failed(addr, error, clock::now());
+                let level = if warns { log::Level::Warn } else { log::Level::Debug };
+                let advice = match error.kind == DialErrorKind::Incompatible {
+                    true => " (after a restore, restart this program)",
+                    false => "",
+                };
+                log::log!(level, "cannot connect to {}{advice}", error.why);
                 self.cluster().failed(addr, clock::now());
                 self.slots().remove(addr);
             }

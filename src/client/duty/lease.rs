@@ -19,6 +19,10 @@ const HEARTBEATS_MAX: u32 = 3;
 /// How soon a heartbeat follows one that failed: the lease leaves time for few.
 const HEARTBEAT_RETRY: Duration = Duration::from_millis(150);
 
+/// How long a worker that was registered before retries a registration that is denied. After its
+/// token was replaced, its name belongs to the old token until the leader declares that worker lost.
+const TAKEOVER_TIME: Duration = Duration::from_secs(15);
+
 impl Duty {
     /// Returns until when jobs may run; `None`: it has no lease.
     pub(crate) fn lease(&self) -> Option<Moment> {
@@ -69,6 +73,7 @@ impl Duty {
             Ok(_) => {
                 log::info!("worker {} is registered as {}", self.profile.worker, self.incarnation);
                 self.has_lived = true;
+                self.denied_at = None;
                 self.gave_up = None;
                 self.session.standing = Standing::Registered;
                 self.session.registering = Retry::default();
@@ -77,17 +82,27 @@ impl Duty {
                 self.session.acknowledged = (now < self.session.heartbeat_due).then_some(sent);
             }
             Err(error) if is_over(&error) => self.superseded(&error, now),
+            Err(error) if self.has_lived && is_denied(&error) && !self.is_takeover_over(now) => {
+                self.denied_at.get_or_insert(now);
+                self.session.registering.failed(now, &mut self.rng);
+            }
             Err(error) if self.is_final(&error) => {
                 log::error!("worker {} ends: {error}", self.profile.worker);
                 self.ends = Some(StopReason::Refused(error));
             }
             Err(error) => {
+                // A new leader starts its wait for the old registration afresh.
+                self.denied_at = None;
                 if !error.is_definite() {
                     self.session.standing = Standing::Uncertain;
                 }
                 self.session.registering.failed(now, &mut self.rng);
             }
         }
+    }
+
+    fn is_takeover_over(&self, now: Moment) -> bool {
+        self.denied_at.is_some_and(|at| now.since(at) >= TAKEOVER_TIME)
     }
 
     /// Sends a heartbeat when it is due, or has news: until the leader hears that the worker drains, it assigns on.
@@ -212,4 +227,8 @@ impl Duty {
 /// Tells whether the cluster says that this incarnation of the worker is over.
 pub(super) fn is_over(error: &Error) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
+}
+
+fn is_denied(error: &Error) -> bool {
+    error.refusal().is_some_and(|refusal| refusal.code == Code::PermissionDenied)
 }

@@ -1,0 +1,47 @@
+//! Recognizes TLS failures among I/O errors, and says what to do about them.
+
+use std::io;
+
+use crate::client::error::TLS_FAILURE;
+
+/// Describes an error of an encrypted connection if TLS caused it. In TLS 1.3 the node's verdict on
+/// a client certificate arrives after the handshake, as an error of the first read.
+pub(crate) fn describe(error: &io::Error) -> Option<String> {
+    // rustls reports every protocol and certificate error with this kind; a socket never does.
+    (error.kind() == io::ErrorKind::InvalidData).then(|| {
+        format!("{TLS_FAILURE}: {}", rejected_certificate(error).unwrap_or(error.to_string()))
+    })
+}
+
+/// Describes any error of a connection that may be encrypted.
+#[cfg(feature = "server")]
+pub(crate) fn describe_any(error: &io::Error, is_encrypted: bool) -> String {
+    describe(error).filter(|_| is_encrypted).unwrap_or_else(|| error.to_string())
+}
+
+#[cfg(feature = "tls")]
+fn rejected_certificate(error: &io::Error) -> Option<String> {
+    use rustls::AlertDescription as Alert;
+
+    let rustls::Error::AlertReceived(alert) = error.get_ref()?.downcast_ref()? else { return None };
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other alerts are not about certificates")]
+    let why = match alert {
+        Alert::CertificateExpired => "it has expired, or one of the clocks is wrong",
+        Alert::CertificateRevoked => "it was revoked",
+        // A CA with the same name and another key causes a signature error.
+        Alert::UnknownCA | Alert::DecryptError => "no CA that the node trusts has signed it",
+        Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate => {
+            "it is not valid for client authentication"
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "the node rejected the client certificate: {why}. Replace RAFTQ_CERT or client.pem with a \
+         new one from raftq cert client"
+    ))
+}
+
+#[cfg(not(feature = "tls"))]
+fn rejected_certificate(_error: &io::Error) -> Option<String> {
+    None
+}
