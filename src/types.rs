@@ -91,8 +91,12 @@ impl Level {
     /// Of the same level: jobs and crons can be replaced, crons count lost slots, and the end of a forgotten job is remembered.
     pub const CORRECTIONS: Self = Self::MEMBERS;
 
+    /// Revocations are remembered, client certificates can be revoked, and the state machine checks
+    /// the jobs that a request refers to against the caller's token.
+    pub const ACCESS: Self = Self(7);
+
     /// The highest that this program knows.
-    pub const NEWEST: Self = Self::MEMBERS;
+    pub const NEWEST: Self = Self::ACCESS;
 
     /// Returns the one after this one.
     #[must_use]

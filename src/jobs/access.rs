@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::ByteArray;
 
-use crate::types::{Millis, QueueName};
+use crate::types::{Level, Millis, NodeId, QueueName};
 
 /// Tokens of a cluster, at most.
 pub const TOKENS_MAX: usize = 1000;
@@ -117,7 +117,11 @@ impl FromStr for Role {
     }
 }
 
-/// The public part of a token, by which it is found: 8 lower-case letters and digits.
+/// Identifies a credential. The id of a token is its public part: 8 lower-case letters and digits.
+///
+/// Other credentials have derived ids that start with a capital letter, so that the leader can
+/// check any caller in the same way: `C` for client certificates, `N` for node certificates, and
+/// `A` for local users who were admitted only because the cluster requires no tokens.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId([u8; TOKEN_ID_CHARS]);
 
@@ -126,6 +130,55 @@ impl TokenId {
     #[must_use]
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()
+    }
+
+    /// Returns the id of all client certificates with this name, ignoring case. Revoking the id
+    /// revokes those certificates.
+    #[must_use]
+    pub fn for_certificate(name: &str) -> Self {
+        // FNV-1a. The id is stored in the log, so this function must never change.
+        let step = |hash: u64, byte: u8| {
+            (hash ^ u64::from(byte.to_ascii_lowercase())).wrapping_mul(0x0000_0100_0000_01b3)
+        };
+        Self::derived(b'C', name.bytes().fold(0xcbf2_9ce4_8422_2325, step))
+    }
+
+    /// Returns whether this is the id of a token, and not a derived one.
+    #[must_use]
+    pub fn is_token(self) -> bool {
+        !self.0[0].is_ascii_uppercase()
+    }
+
+    /// Returns whether this is the id of client certificates.
+    #[must_use]
+    pub fn is_certificate(self) -> bool {
+        self.0[0] == b'C'
+    }
+
+    /// Builds an id from its kind and the last seven base-36 digits of `number`.
+    fn derived(kind: u8, mut number: u64) -> Self {
+        let mut id = [kind; TOKEN_ID_CHARS];
+        for byte in id.iter_mut().skip(1).rev() {
+            let digit = char::from_digit((number % 36) as u32, 36).unwrap_or('0');
+            (*byte, number) = (digit as u8, number / 36);
+        }
+        Self(id)
+    }
+}
+
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only nodes use these ids"))]
+impl TokenId {
+    /// The id of local users who were admitted only because the cluster requires no tokens.
+    pub(crate) const ANONYMOUS: Self = Self(*b"A0000000");
+
+    /// Returns the id of a node's certificate, unless the node's number does not fit.
+    pub(crate) fn for_node(node: NodeId) -> Option<Self> {
+        Some(Self::derived(b'N', node.0)).filter(|id| id.node() == Some(node))
+    }
+
+    /// Returns the node whose certificate has this id.
+    pub(crate) fn node(self) -> Option<NodeId> {
+        u64::from_str_radix(self.as_str().strip_prefix('N')?, 36).ok().map(NodeId)
     }
 }
 
@@ -161,7 +214,17 @@ impl Serialize for TokenId {
 
 impl<'de> Deserialize<'de> for TokenId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+        let text = String::deserialize(deserializer)?;
+        let id = match (text.as_bytes().first(), text.get(1..)) {
+            (Some(kind @ (b'A' | b'C' | b'N')), Some(digits)) => {
+                format!("0{digits}").parse().map(|Self(mut id)| {
+                    id[0] = *kind;
+                    Self(id)
+                })
+            }
+            _ => text.parse(),
+        };
+        id.map_err(serde::de::Error::custom)
     }
 }
 
@@ -196,6 +259,12 @@ impl fmt::Debug for Secret {
 pub struct QueuePattern(Arc<str>);
 
 impl QueuePattern {
+    /// Returns a pattern that matches no queue.
+    #[cfg(feature = "server")]
+    pub(crate) fn none() -> Self {
+        Self("(none)".into())
+    }
+
     /// Returns it as it was written.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -262,6 +331,9 @@ impl NewToken {
         if !is_name {
             return Some(format!("a token is named by 1 to {TOKEN_NAME_BYTES_MAX} bytes of text"));
         }
+        if !self.id.is_token() {
+            return Some(format!("{} is not the id of a token", self.id));
+        }
         if self.queues.len() > TOKEN_QUEUES_MAX {
             return Some(format!("{} queues; at most {TOKEN_QUEUES_MAX}", self.queues.len()));
         }
@@ -276,13 +348,24 @@ impl NewToken {
 pub enum KeyChange {
     /// A token is good from now on.
     Add(Box<NewToken>),
-    /// It is good no more.
+    /// Revokes a token, or client certificates (see [`TokenId::for_certificate`]).
     Revoke(TokenId),
     /// Whether other users of a node's machine need one.
     Required(bool),
 }
 
 impl KeyChange {
+    /// Returns the lowest level at which all nodes understand this change.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let id = match self {
+            Self::Add(new) => new.id,
+            Self::Revoke(id) => *id,
+            Self::Required(_) => return Level::KEYS,
+        };
+        if id.is_token() { Level::KEYS } else { Level::ACCESS }
+    }
+
     /// Says it in a few words. No secret is in it.
     #[must_use]
     pub fn in_words(&self) -> String {
@@ -290,6 +373,7 @@ impl KeyChange {
             Self::Add(new) => {
                 format!("token {} of {} added, {}", new.id, new.name, new.role.as_str())
             }
+            Self::Revoke(id) if id.is_certificate() => format!("client certificates {id} revoked"),
             Self::Revoke(id) => format!("token {id} revoked"),
             Self::Required(true) => "keys are asked for".into(),
             Self::Required(false) => "no keys are asked for".into(),
@@ -324,7 +408,7 @@ pub struct TokenView {
 pub struct By {
     /// Their name, at most [`TOKEN_NAME_BYTES_MAX`] bytes.
     pub name: Arc<str>,
-    /// The token that they showed.
+    /// The credential that they presented. The log stores only ids of tokens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<TokenId>,
 }
@@ -334,7 +418,7 @@ pub struct By {
 pub struct Pass {
     /// Who it is, as far as that is known.
     pub name: Arc<str>,
-    /// The token that was shown; `None`: none was needed.
+    /// The credential that the caller was admitted by, or `None` if nothing can revoke its access.
     pub token: Option<TokenId>,
     /// What they are.
     pub role: Role,
@@ -399,6 +483,25 @@ mod tests {
         }
         assert!(!Role::Worker.has(Right::Read), "who is given jobs does not see those of others");
         assert!(!Role::Reader.has(Right::Submit) && !Role::Submitter.has(Right::Work));
+    }
+
+    #[test]
+    fn derived_ids_are_stable_and_survive_the_wire() {
+        let alice = TokenId::for_certificate("alice");
+        assert_eq!(alice.as_str(), "C03wnrwn");
+        assert_eq!(TokenId::for_certificate("Alice"), alice);
+        assert_ne!(TokenId::for_certificate("alicf"), alice);
+        let node = TokenId::for_node(NodeId(1295)).unwrap();
+        assert_eq!((node.as_str(), node.node()), ("N00000zz", Some(NodeId(1295))));
+        assert_eq!((alice.node(), TokenId::for_node(NodeId(u64::MAX))), (None, None));
+        let decode = |text: &str| rmp_serde::from_slice(&rmp_serde::to_vec(text).unwrap()).ok();
+        for id in [alice, node, TokenId::ANONYMOUS] {
+            assert!(!id.is_token() && id.as_str().parse::<TokenId>().is_err());
+            assert_eq!(decode(id.as_str()), Some(id));
+        }
+        for wrong in ["X0000000", "CC000000", "C000000", "C", "ü000000"] {
+            assert_eq!(decode(wrong), None::<TokenId>, "{wrong}");
+        }
     }
 
     #[test]

@@ -87,7 +87,9 @@ impl Command {
             Self::FireCron(fires) if fires.iter().any(|fire| fire.left_out.is_some()) => {
                 Level::CORRECTIONS
             }
-            Self::ChangeKeys(_) | Self::By(..) => Level::KEYS,
+            Self::ChangeKeys(change) => change.level(),
+            Self::By(_, command) if command.is_submit() => Level::ACCESS,
+            Self::By(_, command) => command.level().max(Level::KEYS),
             Self::UpdateJobStatus(update) => update.verdict.level(),
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
@@ -108,6 +110,11 @@ impl Command {
             | Self::FireCron(_)
             | Self::CloseBatch(_) => Level::FIRST,
         }
+    }
+
+    /// Returns whether it submits jobs.
+    pub(crate) fn is_submit(&self) -> bool {
+        matches!(self, Self::SubmitJob(_) | Self::SubmitAtomic(_))
     }
 
     /// Returns its name, and in a few words what it does, for people who read the log.

@@ -192,7 +192,8 @@ impl Machine {
     /// Cancels a job that has not ended. One that runs is over for the queue at once; its worker
     /// hears of it and ends it.
     pub(in crate::queue) fn cancel(&mut self, id: JobId, events: &mut Vec<Event>) -> CancelOutcome {
-        let Some(job) = self.jobs.get(&id) else { return CancelOutcome::NotFound };
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
+        let Some(job) = job else { return CancelOutcome::NotFound };
         let reason = match job.status {
             Status::Pending => "cancelled while it waited",
             Status::Running => "cancelled while it ran",

@@ -119,7 +119,8 @@ impl Machine {
 
     /// Takes a job back: it waits as if it were new, with as many attempts, in its old place.
     fn retry_one(&mut self, id: JobId) -> RetryOutcome {
-        let Some(job) = self.jobs.get(&id) else { return RetryOutcome::NotFound };
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
+        let Some(job) = job else { return RetryOutcome::NotFound };
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }

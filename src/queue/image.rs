@@ -2,8 +2,8 @@
 //!
 //! A record is `[code, argument]`, one MessagePack value. They come in this order, and each kind in
 //! ascending order of its key: one header, the queues with rules, the crons, the workers, the jobs, the forgotten ids,
-//! the unique keys held for a time, what others wait for and has happened, the tokens, one trailer with
-//! the counts and the digest. Indexes, counts and hashes are not written: restoring builds them anew
+//! the unique keys held for a time, what others wait for and has happened, the tokens, the revocations,
+//! one trailer with the counts and the digest. Indexes, counts and hashes are not written: restoring builds them anew
 //! through the very code that keeps them, and the digest says whether all of it came out the same.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::queue::crons::Cron;
 use crate::queue::dependencies::Due;
 use crate::queue::digest::{Content, Digest};
 use crate::queue::extra::Extra;
-use crate::queue::keys::{Keys, Token};
+use crate::queue::keys::{Keys, Revocations, Token};
 use crate::queue::machine::Machine;
 use crate::queue::queues::Rules;
 use crate::queue::registry::Worker;
@@ -93,6 +93,8 @@ pub(in crate::queue) const TRAILER: u8 = 7;
 pub(in crate::queue) const DUE: u8 = 8;
 /// Whether keys are asked for, and some of the tokens. There is none in an image without either.
 pub(in crate::queue) const KEYS: u8 = 9;
+/// The revoked credentials, in one record. Of [`Level::ACCESS`].
+pub(in crate::queue) const REVOKED: u8 = 10;
 
 /// Records that are no image. The machine that was being built from them is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -443,10 +445,16 @@ impl Machine {
 /// Writes the keys, if there is anything to say of them.
 fn key_records(keys: &Keys) -> Vec<Vec<u8>> {
     let tokens: Vec<&Token> = keys.iter().collect();
+    let groups = tokens.chunks(GROUP_TOKENS);
+    let mut records: Vec<_> = groups.map(|it| record(KEYS, &(keys.are_required(), it))).collect();
     if tokens.is_empty() && keys.are_required() {
-        return vec![record(KEYS, &(true, tokens))];
+        records.push(record(KEYS, &(true, tokens)));
     }
-    tokens.chunks(GROUP_TOKENS).map(|group| record(KEYS, &(keys.are_required(), group))).collect()
+    let revocations = keys.revocations();
+    if *revocations != Revocations::default() {
+        records.push(record(REVOKED, &(revocations.is_complete, &revocations.ids)));
+    }
+    records
 }
 
 fn record<T: Serialize>(code: u8, argument: &T) -> Vec<u8> {

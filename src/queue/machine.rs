@@ -265,7 +265,7 @@ impl Machine {
     /// If `index` is not the one after the last applied, or the level falls.
     pub fn apply_level(&mut self, index: Index, level: Level) {
         assert!(level >= self.level, "the level falls from {} to {level} at {index}", self.level);
-        self.found_keys(level);
+        self.level_keys(level);
         self.starts_clean |= self.level == Level::FIRST && level >= Level::COMMANDS;
         self.level = level;
         self.apply_noop(index);

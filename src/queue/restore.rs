@@ -23,10 +23,10 @@ use crate::queue::forgotten::Forgotten;
 use crate::queue::image::{
     COUNTER_MAX, CRONS, CronRecord, DUE, DueRecord, EndingRecord, ExtraRecord, FORGOTTEN,
     ForgottenRecord, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, PastRecord, QUEUES,
-    RECORD_BYTES_MAX, RunRecord, TRAILER, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord,
-    level_of,
+    RECORD_BYTES_MAX, REVOKED, RunRecord, TRAILER, Trailer, UNIQUES, UniqueIn, WORKERS,
+    WorkerRecord, level_of,
 };
-use crate::queue::keys::{Keys, Token};
+use crate::queue::keys::{Keys, REVOKED_MAX, Revocations, Token};
 use crate::queue::machine::Machine;
 use crate::queue::ordered::Ordered;
 use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
@@ -36,8 +36,8 @@ use crate::queue::stored::{Kept, Placed};
 use crate::queue::unique::{Lock, Place};
 use crate::queue::{codec, locking, registration};
 use crate::types::{
-    ASSIGNMENTS_PER_ENTRY_MAX, CronName, Fence, Incarnation, Index, JobId, Millis, QueueName,
-    WorkerId,
+    ASSIGNMENTS_PER_ENTRY_MAX, CronName, Fence, Incarnation, Index, JobId, Level, Millis,
+    QueueName, WorkerId,
 };
 
 /// Builds a machine from the records of an image. Nothing in them is believed: whatever a record
@@ -106,7 +106,7 @@ impl Restore {
         let place = |code: u8| if code == TRAILER { u8::MAX } else { code };
         if place(code) < place(self.last) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
-                "header, queues, crons, workers, jobs, forgotten ids, unique keys, what is due, tokens, trailer",
+                "header, queues, crons, workers, jobs, forgotten ids, unique keys, what is due, tokens, revocations, trailer",
             ));
         }
         self.last = code;
@@ -143,6 +143,10 @@ impl Restore {
             KEYS => {
                 let (is_required, List::<Token>(group)) = argument(record)?;
                 self.tokens(is_required, group)
+            }
+            REVOKED => {
+                let (is_complete, List::<TokenId>(ids)) = argument(record)?;
+                self.revocations(is_complete, &ids)
             }
             TRAILER => self.trailer(&argument(record)?),
             code => Err(ImageError::Malformed(format!("a record of kind {code}"))),
@@ -403,7 +407,23 @@ impl Restore {
             }
             tokens.insert(token.new.id, token);
         }
-        machine.keys = Arc::new(Keys::new(is_required, tokens));
+        machine.keys = Arc::new(Keys::new(is_required, tokens, Revocations::default()));
+        Ok(())
+    }
+
+    fn revocations(&mut self, is_complete: bool, ids: &[TokenId]) -> Result<(), ImageError> {
+        let machine = machine(&mut self.machine)?;
+        let keys = &machine.keys;
+        if machine.level < Level::ACCESS
+            || *keys.revocations() != Revocations::default()
+            || ids.len() > 2 * REVOKED_MAX
+            || ids.iter().any(|id| keys.get(id).is_some())
+        {
+            return Err(contradiction("the revocations are out of bounds"));
+        }
+        let tokens = keys.iter().map(|token| (token.new.id, token.clone())).collect();
+        let revocations = Revocations { ids: ids.iter().copied().collect(), is_complete };
+        machine.keys = Arc::new(Keys::new(keys.are_required(), tokens, revocations));
         Ok(())
     }
 

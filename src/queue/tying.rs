@@ -38,7 +38,8 @@ impl Machine {
     ) -> Result<Tie, SubmitOutcome> {
         let mut tie = Tie::default();
         for (bit, id) in options.after.as_slice().iter().enumerate() {
-            let Some(status) = self.status_of(*id) else { return Err(unknown(new.id, *id, entry)) };
+            let status = self.status_of(*id).filter(|_| !self.is_hidden(*id));
+            let Some(status) = status else { return Err(unknown(new.id, *id, entry)) };
             match status {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
                 Status::Pending | Status::Running => tie.waits |= 1 << bit,
@@ -49,7 +50,7 @@ impl Machine {
             }
         }
         let Some(callback) = options.batch else { return Ok(tie) };
-        let job = self.jobs.get(&callback);
+        let job = self.jobs.get(&callback).filter(|_| !self.is_hidden(callback));
         let job = job.ok_or(SubmitOutcome::Untied(Untied::NoBatch(callback)))?;
         let members = job.members().ok_or(SubmitOutcome::Untied(Untied::NotABatch(callback)))?;
         if job.status.is_final() || members.released || members.is_done() {
@@ -225,7 +226,8 @@ impl Machine {
 
     /// Says that a batch has all its jobs, those that they add excepted. Said again, nothing changes.
     pub(in crate::queue) fn close_batch(&mut self, callback: JobId) -> CloseOutcome {
-        let Some(job) = self.jobs.get(&callback) else { return CloseOutcome::NotFound };
+        let job = self.jobs.get(&callback).filter(|_| !self.is_hidden(callback));
+        let Some(job) = job else { return CloseOutcome::NotFound };
         let Some(mut members) = job.members().copied() else { return CloseOutcome::NotABatch };
         if !members.closed {
             members.closed = true;
