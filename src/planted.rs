@@ -79,11 +79,14 @@ pub enum Bug {
     NeighbourBlamed,
     /// A guard is given a lease that never ends.
     CommandWithoutLease,
+    /// The leader authorizes a write by the applied tokens alone, and misses a revocation that is
+    /// already in its log.
+    RevocationOvertaken,
 }
 
 impl Bug {
     /// All of them, in order.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -118,6 +121,7 @@ impl Bug {
         Self::OutputCutOff,
         Self::NeighbourBlamed,
         Self::CommandWithoutLease,
+        Self::RevocationOvertaken,
     ];
 
     /// Returns the name that the command line knows it by.
@@ -158,6 +162,7 @@ impl Bug {
             Self::OutputCutOff => "output-cut-off",
             Self::NeighbourBlamed => "neighbour-blamed",
             Self::CommandWithoutLease => "command-without-lease",
+            Self::RevocationOvertaken => "revocation-overtaken",
         }
     }
 }

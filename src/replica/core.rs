@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::jobs::access::By;
 use crate::jobs::command::{Command, Event, Limits, Stamped};
 use crate::planted::{Bug, is_planted};
 use crate::queue::codec;
@@ -33,6 +32,7 @@ use crate::replica::rates::Rates;
 use crate::replica::readiness::Readiness;
 use crate::replica::reads::{Lot, Parked, Read, Rounds};
 use crate::replica::requests::Drafts;
+use crate::replica::rights::Callers;
 use crate::replica::routes::Whereabouts;
 use crate::replica::shortage::Shortage;
 use crate::replica::view::{Notice, View};
@@ -84,7 +84,7 @@ pub struct Replica<W> {
     pub(super) raft: Raft,
     pub(super) machine: Machine,
     pub(super) applied_term: Term,
-    applied_configuration: Configuration,
+    pub(super) applied_configuration: Configuration,
     pub(super) clock: LogClock,
     pub(super) now: Ticks,
     pub(super) wall: Millis,
@@ -149,8 +149,7 @@ pub struct Replica<W> {
     pub(super) view: Option<View>,
     pub(super) stopping: bool,
     pub(super) limits_compared: bool,
-    /// On whose behalf the request is made that is being taken.
-    pub(super) by: Option<By>,
+    pub(super) callers: Callers<W>,
     pub(super) out: Output<W>,
 }
 
@@ -230,7 +229,7 @@ impl<W> Replica<W> {
             view: None,
             stopping: false,
             limits_compared: false,
-            by: None,
+            callers: Callers::default(),
             out: Output::default(),
             config,
         }
@@ -385,7 +384,9 @@ impl<W> Replica<W> {
                 self.raft.snapshot_received(from, &meta);
             }
             Input::SnapshotSent { to, outcome } => self.raft.snapshot_sent(to, outcome),
-            Input::Request { request, waiter, arrived } => self.request(request, waiter, arrived),
+            Input::Request { request, waiter, arrived } => {
+                self.authorized_request(request, waiter, arrived);
+            }
             Input::Submits { jobs, arrived } => self.submits(jobs, arrived),
             Input::LocalWorker { worker, incarnation } => {
                 self.local = Some((worker, incarnation));
@@ -624,6 +625,7 @@ impl<W> Replica<W> {
         let data = codec::encode(&stamped);
         let bytes = data.len();
         let index = self.raft.propose(EntryKind::Command, vec![data])?;
+        self.note_revocation(index, &stamped.command);
         // A large payload is to be a slice of its entry.
         if !payloads::has_large(&stamped.command) {
             self.own.keep(index, self.raft.term(), bytes, stamped);

@@ -5,7 +5,8 @@
 //! The node's Raft thread and the simulator run the same turns.
 //!
 //! - `requests`: submits and reports share entries, reads share a confirmation;
-//! - `rights`: what the holder of a token may do with which job, and on whose behalf a command is proposed;
+//! - `rights`: authorization of requests, and on whose behalf a command is proposed;
+//! - `credentials`: whether this node knows enough to authenticate callers;
 //! - `answering`: every waiter hears once, definite or unknown;
 //! - `leading`: the leader gives out jobs, judges workers, completes the configuration;
 //! - `blame`: who pays when a worker dies with its jobs;
@@ -28,6 +29,7 @@ mod answering;
 pub mod blame;
 pub mod clock;
 pub mod core;
+pub(crate) mod credentials;
 mod crons;
 pub mod disk_room;
 pub mod founding;

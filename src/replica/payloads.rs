@@ -18,7 +18,7 @@ pub(super) fn has_large(command: &Command) -> bool {
 /// Goes through the jobs of a command that have one.
 fn large(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only submits carry payloads to the queue")]
-    let jobs = match command {
+    let jobs = match if let Command::By(_, inner) = command { inner } else { command } {
         Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => jobs.as_slice(),
         _ => &[],
     };

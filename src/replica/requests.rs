@@ -18,7 +18,7 @@ use crate::replica::reading::{self, RESERVE_BYTES_MAX};
 use crate::replica::reads::{Parked, Read};
 use crate::replica::view::Answer;
 use crate::replica::waiters::{PROPOSAL_TICKS_MAX, Report, Submit, Waits};
-use crate::types::{JobId, Level, NodeId, TICK_MS, Ticks};
+use crate::types::{JobId, NodeId, TICK_MS, Ticks};
 use crate::wire::message::{
     Code, RESERVE_JOBS_MAX, Refusal, Reply, Request, WAIT_MS_MAX, Watch, Watched,
 };
@@ -93,7 +93,10 @@ impl<W> Replica<W> {
     /// Takes submits that arrived together.
     pub(super) fn submits(&mut self, jobs: Vec<(NewJob, W)>, arrived: Ticks) {
         for (job, waiter) in jobs {
-            self.submit(job, waiter, arrived);
+            match self.callers.credential_of(&waiter) {
+                None => self.submit(job, waiter, arrived),
+                Some(_) => self.authorized_request(Request::SubmitJob(job), waiter, arrived),
+            }
         }
     }
 
@@ -182,11 +185,11 @@ impl<W> Replica<W> {
             Request::TransferLeadership { to } => self.transfer(to, waiter),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
             Request::HoldLevel { hold } => self.hold_level(hold, waiter, arrived),
-            Request::ChangeKeys(change) => match self.below_level(Level::KEYS) {
+            Request::ChangeKeys(change) => match self.below_level(change.level()) {
                 Some(refusal) => self.refuse(waiter, refusal),
                 None => self.propose_whole(Command::ChangeKeys(change), waiter, arrived),
             },
-            Request::By { by, request } => self.request_by(by, *request, waiter, arrived),
+            Request::By { .. } => self.authorized_request(request, waiter, arrived),
             Request::Watch(asked) => self.begin_watch(asked, waiter, arrived),
             // Sessions see to it themselves.
             Request::ReadOutput(_) => {
@@ -247,14 +250,20 @@ impl<W> Replica<W> {
         Some(waiter)
     }
 
+    /// Returns why a valid job cannot be proposed, whichever kind of submit it came in.
+    fn rejection_of(&self, job: &NewJob) -> Option<Refusal> {
+        self.below_level(job.level())
+            .or_else(|| self.hidden_reference(job))
+            .or_else(|| self.no_room_for(job))
+    }
+
     fn submit(&mut self, job: NewJob, waiter: W, arrived: Ticks) {
         if let Some(fault) = job.fault() {
             self.refuse(waiter, Refusal::invalid(fault));
             return;
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        let refusal = self.below_level(job.level()).or_else(|| self.no_room_for(&job));
-        if let Some(refusal) = refusal {
+        if let Some(refusal) = self.rejection_of(&job) {
             self.refuse(waiter, refusal);
             return;
         }
@@ -280,7 +289,7 @@ impl<W> Replica<W> {
         let refusal = |job: &NewJob| match job.fault() {
             Some(fault) => Some(Refusal::invalid(fault)),
             None => {
-                let refusal = self.below_level(job.level()).or_else(|| self.no_room_for(job));
+                let refusal = self.rejection_of(job);
                 let refusal = refusal.or_else(|| self.is_hopeless(job).then(no_room));
                 refusal.or_else(|| self.no_time_to_join(job))
             }
@@ -325,9 +334,7 @@ impl<W> Replica<W> {
         if let Some(not_taken) = not_taken {
             return self.refuse(waiter, none_taken(&ids, &not_taken));
         }
-        let refused =
-            |job: &NewJob| self.below_level(job.level()).or_else(|| self.no_room_for(job));
-        if let Some(refusal) = jobs.iter().find_map(refused) {
+        if let Some(refusal) = jobs.iter().find_map(|job| self.rejection_of(job)) {
             return self.refuse(waiter, refusal);
         }
         let joined: Vec<JobId> = jobs.iter().filter_map(searched_batch).collect();
@@ -420,9 +427,10 @@ impl<W> Replica<W> {
     pub(super) fn serve_reads(&mut self) {
         for read in self.rounds.ready(self.machine.applied_index()) {
             match read {
-                Read::Client { waiter, request, arrived } => {
-                    self.serve_read(waiter, request, arrived);
-                }
+                Read::Client { waiter, request, arrived } => match self.check_reader(&waiter) {
+                    Ok(()) => self.serve_read(waiter, request, arrived),
+                    Err(refusal) => self.refuse(waiter, refusal),
+                },
                 Read::Heartbeat { waiter, worker, incarnation, draining, held, .. } => {
                     self.heartbeat(waiter, &worker, incarnation, draining, &held);
                 }

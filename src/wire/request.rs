@@ -67,7 +67,9 @@ impl Request {
     /// Returns the level that a node must know to understand all of it: an older one would drop what it does not know.
     #[must_use]
     pub fn level(&self) -> Level {
-        if let Self::SubmitJob(job) = self {
+        if let Self::By { request, .. } = self {
+            request.level()
+        } else if let Self::SubmitJob(job) = self {
             job.level()
         } else if let Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) = self {
             jobs.iter().map(NewJob::level).max().unwrap_or_default()
@@ -77,7 +79,9 @@ impl Request {
             if filter.newest { Level::CORRECTIONS } else { Level::FIRST }
         } else if let Self::HoldLevel { .. } = self {
             Level::FIRST.next()
-        } else if let Self::ChangeKeys(_) | Self::ListTokens = self {
+        } else if let Self::ChangeKeys(change) = self {
+            change.level()
+        } else if let Self::ListTokens = self {
             Level::KEYS
         } else if let Self::ChangeMembers(_) = self {
             Level::MEMBERS
@@ -209,7 +213,7 @@ impl Request {
         let request = Self::read(name, frame)?;
         match reads::is_read(frame.kind) {
             true => reads::with_consistency(name, &frame.body, request),
-            false => rights::with_by(name, frame.kind, &frame.body, request),
+            false => rights::with_by(name, &frame.body, request),
         }
     }
 

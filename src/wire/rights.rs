@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::access::{By, Pass, Right, Role, TOKEN_NAME_BYTES_MAX};
+use crate::jobs::access::{By, Pass, Right, Role, TOKEN_NAME_BYTES_MAX, TokenId};
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::types::QueueName;
 use crate::wire::error::WireError;
 use crate::wire::message::{Code, Refusal, Reply, Request};
 use crate::wire::refusal::cut;
-use crate::wire::{kind, named, reads};
+use crate::wire::{named, reads};
 
 /// A node writes this key behind all others, so that it is looked for only in so many last bytes.
 const BY_BYTES_MAX: usize = 128;
@@ -22,34 +22,45 @@ const BY_KEY: [u8; 3] = [0xa2, b'b', b'y'];
 
 #[derive(Serialize, Deserialize)]
 struct OnBehalf {
-    by: Option<By>,
+    by: Option<WireBy>,
+}
+
+/// [`By`] on the wire. A derived id has its own key, because older nodes reject it under `token`.
+#[derive(Serialize, Deserialize)]
+struct WireBy {
+    name: Arc<str>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token: Option<TokenId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    credential: Option<TokenId>,
 }
 
 /// Appends the body of a request that is made on behalf of somebody.
 pub(in crate::wire) fn append(by: &By, request: &Request, out: &mut BytesMut) {
     let body = request.to_frame(0).body;
-    let name = cut(&by.name, TOKEN_NAME_BYTES_MAX).into();
-    let by = Some(By { name, token: by.token });
-    reads::add_pair(&body, &named::encode(&OnBehalf { by }), out);
+    let by = WireBy {
+        name: cut(&by.name, TOKEN_NAME_BYTES_MAX).into(),
+        token: by.token.filter(|id| id.is_token()),
+        credential: by.token.filter(|id| !id.is_token()),
+    };
+    reads::add_pair(&body, &named::encode(&OnBehalf { by: Some(by) }), out);
 }
 
 /// Looks into the body of a request for whom it is made.
 pub(in crate::wire) fn with_by(
     name: &'static str,
-    kind: u8,
     body: &[u8],
     request: Request,
 ) -> Result<Request, WireError> {
     let tail = body.get(body.len().saturating_sub(BY_BYTES_MAX)..).unwrap_or_default();
-    let is_submit = matches!(kind, kind::SUBMIT_JOB | kind::SUBMIT_BATCH);
-    if is_submit || !tail.windows(BY_KEY.len()).any(|bytes| bytes == BY_KEY) {
+    if !tail.windows(BY_KEY.len()).any(|bytes| bytes == BY_KEY) {
         return Ok(request);
     }
     let OnBehalf { by } = named::decode(name, body)?;
     Ok(match by {
-        Some(By { name, token }) => {
+        Some(WireBy { name, token, credential }) => {
             let name = cut(&name, TOKEN_NAME_BYTES_MAX).into();
-            Request::By { by: By { name, token }, request: Box::new(request) }
+            Request::By { by: By { name, token: token.or(credential) }, request: Box::new(request) }
         }
         None => request,
     })
@@ -106,7 +117,7 @@ fn check_job(pass: &Pass, job: &NewJob) -> Result<(), Refusal> {
 
 fn no_commands(pass: &Pass) -> String {
     format!(
-        "the key of {} is for payloads: commands run as the user of a node, and need one that was made with --commands",
+        "the token of {} does not allow commands: create one with `raftq token add --commands`",
         pass.name
     )
 }
@@ -121,17 +132,28 @@ pub fn check_queue(pass: &Pass, queue: Option<&QueueName>) -> Result<(), Refusal
     }
     let asked = queue.map_or("all queues".into(), |queue| format!("queue {queue}"));
     let text = format!(
-        "the key of {} is for {}, and this is about {asked}",
+        "the token of {} is limited to {}, and this request concerns {asked}",
         pass.name,
         pass.queues_in_words()
     );
     Err(denied(text))
 }
 
-/// Adds on whose behalf a request is made, where the log says so, or its leader checks more than can be checked here.
-/// Only an admin may speak for others: a node that passes on what it was asked.
+/// Names the caller in a request that a node forwards, so that the leader authorizes every write
+/// against the caller's own credential and not against the forwarding node's.
 #[must_use]
 pub fn signed(pass: &Pass, request: Request) -> Request {
+    let request = attributed(pass, request);
+    let is_named = matches!(request, Request::By { .. });
+    if !is_named && request.is_change() && pass.token.is_some() {
+        return on_behalf(pass, request);
+    }
+    request
+}
+
+/// Names the caller where the log records it, or where the request concerns a worker's own jobs.
+/// Only an admin may name somebody else.
+pub(crate) fn attributed(pass: &Pass, request: Request) -> Request {
     if matches!(request, Request::By { .. }) && pass.role == Role::Admin {
         return request;
     }
@@ -141,6 +163,10 @@ pub fn signed(pass: &Pass, request: Request) -> Request {
     if !is_checked && (pass.name.is_empty() || !call.is_signed()) {
         return request;
     }
+    on_behalf(pass, request)
+}
+
+fn on_behalf(pass: &Pass, request: Request) -> Request {
     let by = By { name: Arc::clone(&pass.name), token: pass.token };
     Request::By { by, request: Box::new(request) }
 }
@@ -151,7 +177,7 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
     if !pass.is_bound() {
         return reply;
     }
-    let hidden = || Refusal::not_found("no such job in the queues that this key is for");
+    let hidden = || Refusal::not_found("no such job in the queues that this token allows");
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are of one queue, or of none")]
     match reply {
         Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(hidden()),
