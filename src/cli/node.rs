@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 
 use crate::bench::own::end_with_stdin;
 use crate::cli::exit::{Exit, Failure};
@@ -116,6 +117,11 @@ pub struct NodeArgs {
     /// Let every user of this machine do everything, without a token, as this user.
     #[arg(long)]
     pub trust_local: bool,
+
+    /// Trust no TCP caller because of its uid, not even root. Use this wherever a proxy, a tunnel or a container port
+    /// forwarder reaches the node. Tokens, certificates, DATA/raftq.sock and RAFTQ_LOCAL_AUTH=1 still work.
+    #[arg(long, env = "RAFTQ_REQUIRE_TOKEN", value_parser = BoolishValueParser::new())]
+    pub require_token: bool,
 
     /// Show /metrics without a token.
     #[arg(long)]
@@ -252,13 +258,26 @@ pub fn config(args: NodeArgs) -> Config {
     }
 }
 
+/// Rejects contradictory options about who needs a token.
+pub(in crate::cli) fn check_access(args: &NodeArgs) -> Result<(), String> {
+    if args.require_token && args.trust_local {
+        return Err(
+            "--trust-local contradicts --require-token: remove one of them. The container \
+                    image sets the latter; RAFTQ_REQUIRE_TOKEN=false turns it off"
+                .into(),
+        );
+    }
+    Ok(())
+}
+
 /// Runs a node until it is told to end or must, and returns the process's exit code.
 ///
 /// # Errors
 /// A [`Failure`] of usage when the options make no node, or a plain one when the listen address or
 /// a directory does not become available in time.
 pub fn run(args: NodeArgs) -> Result<i32, Failure> {
-    let ends_with_stdin = args.end_with_stdin;
+    check_access(&args).map_err(Failure::usage)?;
+    let (ends_with_stdin, requires_token) = (args.end_with_stdin, args.require_token);
     let config = config(args);
     if ends_with_stdin && let Err(error) = end_with_stdin() {
         return Err(Failure::new(
@@ -280,5 +299,5 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     if config.slots > 0 {
         warn_of_group_oom_kill("Set --slots 0 and run jobs in workers with their own containers");
     }
-    Ok(process::run(config))
+    Ok(process::run_with(config, requires_token))
 }

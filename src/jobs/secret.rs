@@ -10,6 +10,9 @@ const BEGINNING: &str = "rq_";
 /// Characters of the secret part: 256 bits of chance.
 const SECRET_CHARS: usize = 43;
 
+/// Base-62 digits that hold 128 bits.
+const NUMBER_CHARS: usize = 22;
+
 /// Characters of the checksum behind it.
 const SUM_CHARS: usize = 6;
 
@@ -33,6 +36,29 @@ pub fn make(mut random: impl FnMut() -> u8) -> Secret {
     text.extend((0..SECRET_CHARS).map(|_| letter(62)));
     text.extend(sum(&text));
     Secret::new(&text)
+}
+
+/// Builds a well-formed token whose secret part encodes two numbers.
+pub(crate) fn from_numbers(id: &str, numbers: [u128; 2]) -> Secret {
+    let mut text = format!("{BEGINNING}{id}_");
+    for (mut number, digits) in numbers.into_iter().zip([NUMBER_CHARS, SECRET_CHARS - NUMBER_CHARS])
+    {
+        for _ in 0..digits {
+            text.extend(LETTERS.get((number % 62) as usize).copied().map(char::from));
+            number /= 62;
+        }
+    }
+    text.extend(sum(&text));
+    Secret::new(&text)
+}
+
+/// Returns the first number of a token that [`from_numbers`] built.
+pub(crate) fn first_number(secret: &Secret) -> Option<u128> {
+    let digits = secret.expose().rsplit_once('_')?.1.as_bytes().get(..NUMBER_CHARS)?;
+    digits.iter().rev().try_fold(0_u128, |number, digit| {
+        let value = LETTERS.iter().position(|letter| letter == digit)?;
+        number.checked_mul(62)?.checked_add(value as u128)
+    })
 }
 
 /// Returns the checksum of what stands before it.

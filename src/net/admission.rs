@@ -65,7 +65,7 @@ fn check_leader(answered_by: AnsweredBy, view: &View) -> Result<(), Refusal> {
 /// Says what is wrong with a job that nobody could run. The jobs of a batch are decided one by one when
 /// they are applied, so that each has its answer; every other bound was checked as the frame was read.
 fn fault(request: &Request) -> Option<String> {
-    if let Request::SubmitJob(job) = request { job.fault() } else { None }
+    if let Request::SubmitJob(job) = request.plain() { job.fault() } else { None }
 }
 
 #[cfg(test)]

@@ -1,6 +1,16 @@
-//! Who is let in: whoever the kernel says owns this node, whoever shows a token, and whom this node was told to trust.
+//! Authentication: decides from a caller's identity and token what the caller may do.
+//!
+//! The rules, in order:
+//!
+//! 1. A revoked certificate, or plain text from another host, is rejected.
+//! 2. A token that this cluster may have issued decides alone, with no fallback to the uid.
+//! 3. Certificates, the node's own user and root are admins, as are callers whom a flag trusts.
+//! 4. Other local users are admins only if the cluster requires no tokens.
+//!
+//! A decision that depends on replicated state fails with `UNAVAILABLE` while the node is behind.
 
-use std::net::IpAddr;
+mod caller;
+
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -9,181 +19,242 @@ use async_std::task;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+pub use caller::Caller;
+
+use crate::dial::local_auth;
 use crate::dial::stream::Stream;
-use crate::dial::tls::{client_in, node_in};
-use crate::jobs::access::{Pass, Secret};
+use crate::jobs::access::{Pass, Role, Secret, TokenId};
 use crate::jobs::secret;
+use crate::net::job_token::JobTokens;
 use crate::net::peer_user;
+use crate::net::places::Places;
 use crate::queue::keys::Keys;
+use crate::raft::message::Configuration;
+use crate::replica::credentials::Freshness;
 use crate::types::{Millis, NodeId};
 use crate::wire::message::{Code, Refusal};
 
-/// The user who may do everything on a machine.
 const ROOT: u32 = 0;
 
-/// A token that expires later than this is looked at again by then.
-const LOOK_AGAIN: Duration = Duration::from_secs(24 * 3600);
+/// Longest sleep before the expiry of a token is checked again.
+const RECHECK: Duration = Duration::from_secs(24 * 3600);
 
-/// Whom a node trusts without a key, as it was told at its start.
+/// How long a caller should wait before it retries at a node that is behind, in milliseconds.
+const RETRY_MS: u64 = 150;
+
+/// Maximum number of callers whose authentication waits for the Raft thread.
+const PENDING_MAX: usize = 64;
+
+/// Whom a node trusts without a token, by its flags.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Trust {
-    /// Every user of this machine.
+    /// Every user of this host.
     pub local: bool,
-    /// Everybody who reaches it from another machine.
+    /// Every caller on another host.
     pub remote: bool,
-    /// Everybody who asks for its metrics.
+    /// Every caller that requests the metrics.
     pub metrics: bool,
 }
 
-/// Who is at the other end, as far as the kernel knows.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Caller {
-    /// A node, by its certificate.
-    Node(NodeId),
-    /// A person or a program, by their certificate.
-    Certified(String),
-    /// Somebody elsewhere whose connection is encrypted.
-    Encrypted(IpAddr),
-    /// A user of this machine.
-    User(u32),
-    /// Somebody on this machine; the kernel does not say who.
-    Somebody,
-    /// Somebody elsewhere, in plain text.
-    Remote(IpAddr),
-}
-
-impl Caller {
-    /// Asks the kernel.
-    #[must_use]
-    pub fn of(stream: &Stream) -> Self {
-        let proven = stream.proven().unwrap_or_default();
-        if let Some(node) = proven.iter().find_map(|name| node_in(name)) {
-            return Self::Node(node);
-        }
-        if let Some(name) = proven.iter().find_map(|name| client_in(name)) {
-            return Self::Certified(name.into());
-        }
-        let socket = stream.socket();
-        let (Ok(other), Ok(own)) = (socket.peer_addr(), socket.local_addr()) else {
-            return Self::Somebody;
-        };
-        let ip = other.ip().to_canonical();
-        if !ip.is_loopback() && ip != own.ip().to_canonical() {
-            return if stream.plain().is_some() { Self::Remote(ip) } else { Self::Encrypted(ip) };
-        }
-        let user = peer_user::user_of(other, own).filter(|user| !peer_user::is_anybody(*user));
-        user.map_or(Self::Somebody, Self::User)
-    }
-
-    fn name(&self) -> String {
-        match self {
-            Self::Node(node) => format!("node {node}"),
-            Self::Certified(name) => name.clone(),
-            Self::User(user) => peer_user::name_of(*user),
-            Self::Somebody => "somebody on this machine".into(),
-            Self::Remote(ip) | Self::Encrypted(ip) => ip.to_string(),
-        }
-    }
-}
-
-/// The keys as this node has applied them, and how to hear that they have changed.
-#[derive(Debug)]
-struct Known {
+/// The replicated state that authentication depends on.
+#[derive(Clone, Debug)]
+struct State {
     keys: Arc<Keys>,
+    freshness: Freshness,
+    /// The node has been current or isolated since it started.
+    has_replayed: bool,
+    members: Arc<Configuration>,
+    /// Closed when this state is replaced.
     changed: (channel::Sender<()>, channel::Receiver<()>),
 }
 
-/// Decides who is let in.
+/// Authenticates the callers of one node.
 #[derive(Debug)]
 pub struct Auth {
-    /// This process's user.
+    /// The uid of this process.
     owner: u32,
     trust: Trust,
-    /// Nobody is asked who they are.
+    /// Every caller is an admin.
     is_open: bool,
-    known: RwLock<Known>,
+    /// No TCP caller is trusted because of its uid.
+    requires_token: bool,
+    /// A Raft thread keeps the state up to date.
+    follows_replica: bool,
+    job_tokens: Option<JobTokens>,
+    pending: Places,
+    state: RwLock<State>,
+}
+
+fn unauthenticated(text: impl Into<String>) -> Refusal {
+    Refusal::new(Code::Unauthenticated, text.into())
+}
+
+pub(super) fn not_yet(text: &str) -> Refusal {
+    Refusal { retry_after_ms: Some(RETRY_MS), ..Refusal::unavailable(text) }
+}
+
+fn behind() -> Refusal {
+    not_yet(
+        "this node cannot check credentials until it has caught up with its cluster: retry, or \
+         use another node",
+    )
 }
 
 impl Auth {
-    /// Begins with the keys that the node has at its start.
+    /// Creates one that goes by these keys until others are published.
     #[must_use]
     pub fn new(trust: Trust, keys: Arc<Keys>) -> Self {
-        let owner = rustix::process::geteuid().as_raw();
-        let known = RwLock::new(Known { keys, changed: channel::bounded(1) });
-        Self { owner, trust, is_open: false, known }
+        let state = State {
+            keys,
+            freshness: Freshness::Current,
+            has_replayed: true,
+            members: Arc::default(),
+            changed: channel::bounded(1),
+        };
+        Self {
+            owner: rustix::process::geteuid().as_raw(),
+            trust,
+            is_open: false,
+            requires_token: false,
+            follows_replica: false,
+            job_tokens: None,
+            pending: Places::new(PENDING_MAX),
+            state: RwLock::new(state),
+        }
     }
 
-    /// Lets everybody in, and asks nobody for a name: for sockets without a cluster behind them.
+    /// Creates the one of a starting node, which is behind until its Raft thread says otherwise.
+    pub(crate) fn starting(
+        trust: Trust,
+        requires_token: bool,
+        job_tokens: Option<JobTokens>,
+    ) -> Self {
+        let new = Self::new(trust, Arc::default());
+        new.update(|state| (state.freshness, state.has_replayed) = (Freshness::Behind, false));
+        Self { requires_token, job_tokens, follows_replica: true, ..new }
+    }
+
+    /// Creates one that admits everybody as an admin: for sockets without a cluster behind them.
     #[must_use]
     pub fn open() -> Self {
         let trust = Trust { local: true, remote: true, metrics: true };
         Self { is_open: true, ..Self::new(trust, Arc::default()) }
     }
 
-    /// Takes the keys as they are from now on, and has everybody looked at again.
+    /// Replaces the token set and re-authenticates open connections.
     pub fn publish(&self, keys: &Arc<Keys>) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        let next = Known { keys: Arc::clone(keys), changed: channel::bounded(1) };
-        std::mem::replace(&mut *known, next).changed.0.close();
+        self.publish_with(Arc::clone(keys), Freshness::Current);
     }
 
-    fn known(&self) -> (Arc<Keys>, channel::Receiver<()>) {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        (Arc::clone(&known.keys), known.changed.1.clone())
+    /// Does the same, and says how far the token set can be relied on.
+    pub(crate) fn publish_with(&self, keys: Arc<Keys>, freshness: Freshness) {
+        self.update(|state| {
+            state.has_replayed |= freshness != Freshness::Behind;
+            (state.keys, state.freshness) = (keys, freshness);
+        });
     }
 
-    /// Tells whether this node speaks plain text with other machines.
+    /// Takes the current membership, by which the certificates of removed nodes are rejected.
+    pub(crate) fn publish_members(&self, members: &Configuration) {
+        if *self.state().members != *members {
+            self.update(|state| state.members = Arc::new(members.clone()));
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        change(&mut state);
+        std::mem::replace(&mut state.changed, channel::bounded(1)).0.close();
+    }
+
+    fn state(&self) -> State {
+        self.state.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns whether this node accepts plain text from other hosts.
     #[must_use]
     pub fn trusts_others(&self) -> bool {
         self.trust.remote
     }
 
-    /// Tells whether metrics are shown to whoever asks.
+    /// Returns whether the metrics need no token.
     #[must_use]
     pub fn shows_metrics(&self) -> bool {
         self.trust.metrics
     }
 
-    /// Tells whether somebody needs no token, whatever the cluster decides.
+    pub(crate) fn requires_token(&self) -> bool {
+        self.requires_token
+    }
+
+    pub(crate) fn job_tokens(&self) -> Option<&JobTokens> {
+        self.job_tokens.as_ref()
+    }
+
+    /// Returns the places of callers whose authentication waits for the Raft thread.
+    pub(super) fn pending(&self) -> &Places {
+        &self.pending
+    }
+
+    /// Identifies the caller of an accepted connection, after its first byte has arrived.
+    pub(super) fn identify(&self, stream: &Stream) -> Caller {
+        Caller::identify(stream, !self.requires_token)
+    }
+
+    /// Returns whether a caller needs no token, whatever the cluster requires.
     fn is_trusted(&self, caller: &Caller) -> bool {
         match caller {
             Caller::Node(_) | Caller::Certified(_) => true,
             Caller::User(user) => self.trust.local || *user == self.owner || *user == ROOT,
-            Caller::Somebody => self.trust.local,
+            Caller::Somebody => self.trust.local && !self.requires_token,
             Caller::Remote(_) | Caller::Encrypted(_) => self.trust.remote,
         }
     }
 
-    /// Tells whether somebody may speak as this node of the cluster: a token never makes one, nor does the certificate of
-    /// another node, or of a person.
-    ///
-    /// # Errors
-    /// The refusal.
-    pub fn admit_node(&self, caller: &Caller, node: NodeId) -> Result<(), Refusal> {
-        let text = match caller {
-            Caller::Node(proven) if *proven == node => return Ok(()),
-            Caller::Node(proven) => {
-                format!(
-                    "the caller says that it is node {node}, and its certificate is that of node {proven}"
-                )
-            }
-            Caller::Certified(name) => {
-                format!(
-                    "the caller says that it is node {node}, and its certificate is that of {name}"
-                )
-            }
-            Caller::User(_) | Caller::Somebody | Caller::Remote(_) | Caller::Encrypted(_) => {
-                // Before it knows its cluster it does not know either whether that is open.
-                return self.admit(caller, None, true, Millis(0)).map(drop);
-            }
-        };
-        Err(Refusal::new(Code::Unauthenticated, text))
+    /// Returns whether a caller needs no token in a cluster that requires none.
+    fn is_local(&self, caller: &Caller) -> bool {
+        matches!(caller, Caller::User(_) | Caller::Somebody) && !self.requires_token
     }
 
-    /// Lets somebody in. Before the node knows its cluster (`is_founded`), only those whom it trusts anyway.
+    /// Checks whether the other end may act as this node of the cluster. A token never allows that,
+    /// nor does any certificate but that node's.
     ///
     /// # Errors
-    /// The refusal, with what helps.
+    /// `UNAUTHENTICATED`, with the reason.
+    pub fn admit_node(&self, caller: &Caller, node: NodeId) -> Result<(), Refusal> {
+        let state = self.state();
+        // Not by freshness: a node that is catching up needs its peers for that.
+        let is_open_cluster = state.has_replayed && !state.keys.are_required();
+        let name = caller.name();
+        Err(unauthenticated(match caller {
+            Caller::Node(proven) if *proven == node => return Ok(()),
+            Caller::Node(_) | Caller::Certified(_) => {
+                format!("the caller claims to be node {node}, but has the certificate of {name}")
+            }
+            _ if self.is_trusted(caller) || is_open_cluster && self.is_local(caller) => {
+                return Ok(());
+            }
+            Caller::Remote(_) => return Err(needs_tls()),
+            Caller::User(_) | Caller::Somebody | Caller::Encrypted(_) => format!(
+                "{name} cannot act as node {node}: run all nodes of one host as the same user, or \
+                 give them certificates with --tls"
+            ),
+        }))
+    }
+
+    /// Returns the pass of a node's built-in worker, if `caller` is a node. It has a worker's rights
+    /// only, and so may outlast the node's removal: running commands are allowed to finish.
+    pub(super) fn admit_worker(caller: &Caller) -> Option<Arc<Pass>> {
+        let Caller::Node(node) = caller else { return None };
+        let token = Some(TokenId::for_node(*node)?);
+        Some(Arc::new(Pass { token, role: Role::Worker, ..Pass::full(caller.name()) }))
+    }
+
+    /// Authenticates a client. Until the node knows its cluster (`is_founded`), it admits only
+    /// callers that need no replicated state.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` with what to do, or `UNAVAILABLE` if this node cannot decide yet.
     pub fn admit(
         &self,
         caller: &Caller,
@@ -191,42 +262,93 @@ impl Auth {
         is_founded: bool,
         now: Millis,
     ) -> Result<Arc<Pass>, Refusal> {
+        let mut state = self.state();
+        if !is_founded && !state.keys.are_required() {
+            state.freshness = Freshness::Behind;
+        }
+        self.decide(&state, caller, token, now).map(Arc::new)
+    }
+
+    fn decide(
+        &self,
+        state: &State,
+        caller: &Caller,
+        token: Option<&Secret>,
+        now: Millis,
+    ) -> Result<Pass, Refusal> {
         if self.is_open {
-            return Ok(Arc::new(Pass::full("")));
+            return Ok(Pass::full(""));
         }
-        let keys = self.known().0;
-        let shown = token.map(|token| by_token(&keys, token, now));
-        let is_elsewhere = matches!(caller, Caller::Remote(_) | Caller::Encrypted(_));
-        let is_free = is_founded && !keys.are_required() && !is_elsewhere;
-        match shown {
-            _ if matches!(caller, Caller::Remote(_)) && !self.trust.remote => {
-                let text = "this node takes encrypted connections from other machines only: name the certificate of its authority \
-                            (RAFTQ_CA=ca.crt)";
-                Err(Refusal::new(Code::Unauthenticated, text))
-            }
-            Some(Ok(pass)) => Ok(Arc::new(pass)),
-            // A token of another cluster takes nothing away from those who need none here.
-            _ if is_free || self.is_trusted(caller) => Ok(Arc::new(Pass::full(caller.name()))),
-            Some(Err(refusal)) => Err(refusal),
-            None if !is_founded && !keys.are_required() => Err(Refusal::unavailable(
-                "this node has not heard yet whether its cluster asks for keys; ask again in a moment",
+        let credential = check_connection(state, caller, self.trust.remote)?;
+        let is_behind = state.freshness == Freshness::Behind;
+        let without_token = if self.is_trusted(caller) {
+            Some(credential)
+        } else {
+            let is_free = self.is_local(caller) && !state.keys.are_required() && !is_behind;
+            is_free.then_some(Some(TokenId::ANONYMOUS))
+        };
+        let without_token = without_token.map(|token| Pass { token, ..Pass::full(caller.name()) });
+        let issued = token.filter(|token| !JobTokens::is_job_token(token));
+        let Some((token, id)) = issued.and_then(|token| Some((token, secret::id(token)?))) else {
+            return without_token.ok_or_else(|| match token {
+                _ if is_behind => behind(),
+                Some(_) => unknown_token(),
+                None => self.stranger(caller),
+            });
+        };
+        if is_behind {
+            return Err(behind());
+        }
+        let is_isolated = state.freshness == Freshness::Isolated;
+        let is_unknown = state.keys.get(&id).is_none() && !state.keys.is_revoked(id);
+        match (by_token(&state.keys, token, id, now), without_token) {
+            (Ok(pass), _) => Ok(pass),
+            // A token of another cluster takes nothing away from a caller who needs none here.
+            (Err(_), Some(pass)) if state.keys.is_foreign(id) => Ok(pass),
+            (Err(_), _) if is_unknown && is_isolated => Err(not_yet(
+                "this node does not know the token, and has no leader to ask: retry, or use another \
+                 node",
             )),
-            None => Err(self.stranger(caller)),
+            (Err(refusal), _) => Err(refusal),
         }
+    }
+
+    /// Returns whether a token may have been added in an entry that this node has not applied yet.
+    pub(super) fn may_be_new(&self, token: &Secret) -> bool {
+        let State { keys, freshness, .. } = self.state();
+        let is_unknown = |id| keys.get(&id).is_none() && !keys.is_revoked(id);
+        self.follows_replica
+            && freshness == Freshness::Current
+            && !JobTokens::is_job_token(token)
+            && secret::fault(token).is_none()
+            && secret::id(token).is_some_and(is_unknown)
     }
 
     fn stranger(&self, caller: &Caller) -> Refusal {
         let (owner, name) = (peer_user::name_of(self.owner), caller.name());
         let is_user = matches!(caller, Caller::User(_)) && !name.contains(' ');
         let for_whom = if is_user { &name } else { "NAME" };
-        let text = format!(
-            "this node is {owner}'s, and you are {name}: ask {owner} for a token (raftq token add {for_whom}), and put it into \
-             ~/.config/raftq/token or RAFTQ_TOKEN"
+        let mut text = format!(
+            "{name} needs a token: ask {owner} for one (raftq token add {for_whom}), and put it \
+             into ~/.config/raftq/token or RAFTQ_TOKEN"
         );
-        Refusal::new(Code::Unauthenticated, text)
+        if self.requires_token && !is_user {
+            let variable = local_auth::VARIABLE;
+            text += &format!(". On the node's host, {owner} can set {variable}=1 instead");
+        }
+        unauthenticated(text)
     }
 
-    /// Waits until somebody who was let in would not be any more, or not in the same way. `None`: that never comes.
+    /// Returns why a connection whose [`Self::ended`] has completed is closed.
+    pub(super) fn why_ended(&self) -> Refusal {
+        if self.state().freshness == Freshness::Behind {
+            return behind();
+        }
+        unauthenticated("the credential of this connection has expired or was revoked")
+    }
+
+    /// Returns a future that completes once an admitted caller no longer has the rights of `pass`,
+    /// or `None` if that cannot happen.
     #[must_use]
     pub fn ended(
         self: &Arc<Self>,
@@ -238,20 +360,21 @@ impl Auth {
         if pass.token.is_none() && (self.is_open || self.is_trusted(caller)) {
             return None;
         }
+        let token = token.filter(|_| pass.token.is_some_and(TokenId::is_token));
         let (auth, pass, caller) = (Arc::clone(self), Arc::clone(pass), caller.clone());
         let ended = async move {
             loop {
-                let changed = auth.known().1;
-                let now = wall();
-                if !auth.admit(&caller, token.as_ref(), true, now).is_ok_and(|next| next == pass) {
+                // Falling behind ends no connection. A revocation met while catching up does.
+                let (state, now) =
+                    (State { freshness: Freshness::Current, ..auth.state() }, wall());
+                if !auth.decide(&state, &caller, token.as_ref(), now).is_ok_and(|it| it == *pass) {
                     return;
                 }
                 let left = pass.expires_ms.map_or(u64::MAX, |at| at.0.saturating_sub(now.0));
-                let look =
-                    task::sleep(Duration::from_millis(left.saturating_add(1)).min(LOOK_AGAIN));
+                let expiry = task::sleep(Duration::from_millis(left).min(RECHECK));
                 futures::select_biased! {
-                    _closed = changed.recv().fuse() => {}
-                    () = look.fuse() => {}
+                    _closed = state.changed.1.recv().fuse() => {}
+                    () = expiry.fuse() => {}
                 }
             }
         };
@@ -259,27 +382,57 @@ impl Auth {
     }
 }
 
-/// Finds a token by its public part, and compares what is remembered of it.
-fn by_token(keys: &Keys, token: &Secret, now: Millis) -> Result<Pass, Refusal> {
-    let known = secret::id(token).and_then(|id| keys.get(&id));
-    let nobodys = [0; 32];
-    let digest = known.map_or(&nobodys, |known| &*known.new.digest);
-    let is_it = secret::is_same(&secret::digest(token), digest);
-    let Some(known) = known.filter(|_| is_it) else {
-        let text = "this token is not known here: it was revoked, or is of another cluster";
-        return Err(Refusal::new(Code::Unauthenticated, text));
-    };
-    let new = &known.new;
-    if new.expires_ms.is_some_and(|at| at <= now) {
-        let text = format!("the token {} has expired: ask for a new one (raftq token add)", new.id);
-        return Err(Refusal::new(Code::Unauthenticated, text));
+/// Checks what a connection proves by itself, and returns the id of its certificate.
+fn check_connection(
+    state: &State,
+    caller: &Caller,
+    takes_plain: bool,
+) -> Result<Option<TokenId>, Refusal> {
+    let is_behind = state.freshness == Freshness::Behind;
+    match caller {
+        Caller::Remote(_) if !takes_plain => Err(needs_tls()),
+        Caller::Node(node) if state.members.was_removed(*node) => Err(unauthenticated(format!(
+            "node {node} was removed from the cluster, and its certificate is no longer accepted: \
+             use a token or a client certificate"
+        ))),
+        Caller::Certified(name) if state.keys.is_revoked(TokenId::for_certificate(name)) => {
+            Err(unauthenticated(format!(
+                "the client certificates of {name} were revoked: use a token, or a certificate \
+                 with another name"
+            )))
+        }
+        // The revocation may be in the part of the log that this node has yet to apply.
+        Caller::Certified(_) if is_behind => Err(behind()),
+        Caller::Node(node) if is_behind && state.members.member(*node).is_none() => Err(behind()),
+        Caller::Node(node) => Ok(TokenId::for_node(*node)),
+        Caller::Certified(name) => Ok(Some(TokenId::for_certificate(name))),
+        Caller::Remote(_) | Caller::Encrypted(_) | Caller::User(_) | Caller::Somebody => Ok(None),
     }
-    Ok(Pass {
-        name: new.name.as_str().into(),
-        token: Some(new.id),
-        role: new.role,
-        queues: new.queues.clone(),
-        commands: new.commands || new.role == crate::jobs::access::Role::Admin,
-        expires_ms: new.expires_ms,
-    })
+}
+
+fn needs_tls() -> Refusal {
+    unauthenticated(
+        "this node accepts only TLS from other hosts: name the cluster's CA certificate \
+         (RAFTQ_CA=ca.crt)",
+    )
+}
+
+fn unknown_token() -> Refusal {
+    unauthenticated(
+        "this token was revoked, or belongs to another cluster: replace or remove it (RAFTQ_TOKEN, \
+         RAFTQ_TOKEN_FILE or ~/.config/raftq/token)",
+    )
+}
+
+/// Finds a token by its id and compares its digest, in the same time whether or not it exists.
+fn by_token(keys: &Keys, token: &Secret, id: TokenId, now: Millis) -> Result<Pass, Refusal> {
+    let known = keys.get(&id);
+    let digest = known.map_or(&[0; 32], |known| &*known.new.digest);
+    let is_same = secret::is_same(&secret::digest(token), digest);
+    let known = known.filter(|_| is_same).ok_or_else(unknown_token)?;
+    if known.new.expires_ms.is_some_and(|at| at <= now) {
+        let text = format!("the token {id} has expired: ask for a new one (raftq token add)");
+        return Err(unauthenticated(text));
+    }
+    Ok(known.pass())
 }

@@ -15,18 +15,19 @@ use socket2::{SockRef, Socket, TcpKeepalive};
 use tokio_util::codec::Framed;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
+use crate::dial::local_auth;
 use crate::dial::reach::reach;
 use crate::dial::stream::Stream;
 use crate::dial::tls::node_in;
-use crate::jobs::access::{Pass, Secret};
-use crate::net::auth::Caller;
+use crate::jobs::access::{self, Pass, Secret};
+use crate::net::auth::{Auth, Caller};
 use crate::net::guard::GuardedCodec;
 use crate::net::handshake::{self, Entry, Guest};
-use crate::net::meeting;
+use crate::net::job_token::Attempt;
 use crate::net::places::Place;
 use crate::net::shared::{Ctx, FULL, WORKER_AGENT};
+use crate::net::{login, meeting};
 use crate::replica::room::Scarce;
-use crate::replica::view::View;
 use crate::types::{DirId, NodeId};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameError, HELLO_BYTES_MAX, PREAMBLE};
 use crate::wire::hello::{Greeting, Reject};
@@ -323,7 +324,7 @@ pub struct Greeted {
 /// # Errors
 /// Why the connection is over: the caller was turned away and told so, or broke off.
 pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<Greeted> {
-    let caller = Caller::of(&stream);
+    let caller = ctx.shared.auth.identify(&stream);
     let patience = &ctx.config.patience;
     let mut preamble = [0; PREAMBLE.len()];
     let read = within(patience.handshake, async {
@@ -333,19 +334,23 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
         Ok((frames, hello))
     });
     let (mut frames, hello) = read.await?;
-    let view = ctx.shared.view.load();
     let judged = match hello {
         None => Err(Reject::new(Code::InvalidArgument, NO_PREAMBLE)),
         Some(Err(FrameError::Io(error))) => return Err(error),
         Some(Err(error)) => Err(Reject::new(Code::InvalidArgument, error.to_string())),
         Some(Ok(frame)) => {
-            judge(ctx, &view, &frame, &caller, reserved).map(|judged| (judged, frame.corr))
+            judge(ctx, &frame, &caller, reserved).await.map(|judged| (judged, frame.corr))
         }
     };
     frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
     match judged {
         Ok((Judged { guest, place, claim, pass, token }, corr)) => {
-            let welcome = handshake::welcome(&ctx.config, &view, &guest);
+            let mut welcome = handshake::welcome(&ctx.config, &ctx.shared.view.load(), &guest);
+            let is_job = Attempt::of(&pass).is_some();
+            if is_job {
+                // No other node accepts the job token, so the client must not look for one.
+                (welcome.leader, welcome.nodes) = (None, Vec::new());
+            }
             write(&mut frames, [welcome.to_frame(corr)], patience.write).await?;
             frames.codec_mut().set_body_bytes_max(BODY_BYTES_MAX);
             if guest.entry != Entry::Client {
@@ -353,6 +358,7 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
             }
             ctx.metrics().handshakes_accepted.raise();
             let ended = match guest.entry {
+                Entry::Client if is_job || is_built_in_worker(&pass) => None,
                 Entry::Client => ctx.shared.auth.ended(&caller, token, &pass, ctx.shared.wall),
                 Entry::Raft { .. } | Entry::Bulk { .. } | Entry::Short { .. } => None,
             };
@@ -376,9 +382,12 @@ struct Judged {
     token: Option<Secret>,
 }
 
-fn judge(
+fn is_built_in_worker(pass: &Pass) -> bool {
+    pass.role == access::Role::Worker && pass.token.is_some_and(|id| id.node().is_some())
+}
+
+async fn judge(
     ctx: &Ctx,
-    view: &View,
     frame: &Frame,
     caller: &Caller,
     reserved: bool,
@@ -386,15 +395,26 @@ fn judge(
     let hello = Hello::from_frame(frame).map_err(|error| Reject::from(&error))?;
     let token = hello.token.clone();
     let pass = match &hello.peer {
-        None => ctx.shared.admit(caller, token.as_ref()),
+        None => {
+            match Auth::admit_worker(caller).filter(|_| hello.agent.starts_with(WORKER_AGENT)) {
+                Some(pass) => Ok(pass),
+                None => login::authenticate(ctx, caller, token.as_ref()).await,
+            }
+        }
         Some(peer) => {
             let proven = ctx.shared.auth.admit_node(caller, peer.node);
             proven.map(|()| Arc::new(Pass::full(format!("node {}", peer.node))))
         }
     };
     let pass = pass.map_err(|no| Reject::new(no.code, no.message))?;
-    let guest = handshake::check(&hello, &ctx.config, view)
+    let view = ctx.shared.view.load();
+    let guest = handshake::check(&hello, &ctx.config, &view)
         .inspect_err(|_no| meeting::stranger(ctx, &hello))?;
+    // A removed node that passes the checks above has hidden its directory and its cluster.
+    if let Some(peer) = hello.peer.as_ref().filter(|it| view.configuration.was_removed(it.node)) {
+        let text = format!("node {} was removed from this cluster", peer.node);
+        return Err(Reject::new(Code::FailedPrecondition, text));
+    }
     let claim = hello.peer.as_ref().map_or(Ok(None), |peer| ctx.copies.claim(peer))?;
     meeting::caller(ctx, &hello);
     if !reserved || guest.entry != Entry::Client {
@@ -491,6 +511,7 @@ async fn call_with(
         let text = format!("{addr} shows the certificate of node {other} instead of node {to}");
         return Err(CallError::Refused(text));
     }
+    let _proof = local_auth::prove(stream.socket().local_addr()?, at);
     let greeted = say_hello(ctx, to, addr, &hello, framed(ctx, stream)).await;
     if greeted.is_err() {
         // Of a name with several addresses another one may lead to the node.
@@ -521,6 +542,13 @@ async fn say_hello(
     let Some(answer) = answer.await? else {
         return Err(CallError::Refused(format!("{addr} speaks another protocol")));
     };
+    // Another user of this host may have taken the node's port. The kernel names a socket's owner
+    // only once the connection is accepted, so this check cannot come earlier.
+    let stream = frames.get_ref().get_ref();
+    if let owner @ Caller::User(_) = Caller::of(stream) {
+        let checked = ctx.shared.auth.admit_node(&owner, to);
+        checked.map_err(|no| CallError::Refused(format!("{addr}: {}", no.message)))?;
+    }
     let greeting = Greeting::from_frame(&answer);
     if let Ok(greeting) = &greeting {
         meeting::answer(ctx, to, addr, greeting);

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use futures::AsyncWriteExt;
 use futures::future::{Either, select};
+use futures::{AsyncWriteExt, FutureExt};
 use hyper::header::{
     ALLOW, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue,
     RETRY_AFTER, WWW_AUTHENTICATE,
@@ -23,9 +23,10 @@ use crate::jobs::access::Secret;
 use crate::net::auth::Caller;
 use crate::net::conn::{linger, within};
 use crate::net::http_io::{Clock, Socket};
-use crate::net::metrics_state;
+use crate::net::job_token::Attempt;
 use crate::net::page::{Admitted, Request, Response, text, while_admitted};
 use crate::net::shared::{Ctx, Shared};
+use crate::net::{login, metrics_state};
 use crate::types::TICK_MS;
 use crate::wire::message::{Code, Refusal, Request as Message};
 use crate::wire::rights;
@@ -41,6 +42,17 @@ const IDLE: Duration = Duration::from_secs(20);
 const IDLE_TOLD: &str = "timeout=15";
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+
+/// Headers by which a proxy shows that it forwards somebody else's request.
+const FORWARDING: [&str; 7] = [
+    "forwarded",
+    "via",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
 
 /// How HTTP/2 begins, for those who know beforehand that it is spoken; it is not.
 const HTTP_2: &[u8] = b"PRI * HTTP/2.0";
@@ -138,9 +150,17 @@ async fn answer(
         return no;
     }
     let token = token_in(request.headers());
-    let admitted = Admitted(ctx.shared.admit(&caller, token.as_ref()));
-    let pass = admitted.0.as_ref().ok();
-    let ended = pass.and_then(|pass| ctx.shared.auth.ended(&caller, token, pass, ctx.shared.wall));
+    let is_proxied = FORWARDING.iter().any(|name| request.headers().contains_key(*name));
+    let caller = if is_proxied { caller.behind_proxy() } else { caller };
+    let admitted = Admitted(match request.uri().path() {
+        // Probes must never wait for the Raft thread.
+        "/healthz" | "/readyz" => ctx.shared.admit(&caller, None),
+        _ => login::authenticate(&ctx, &caller, token.as_ref()).await,
+    });
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+    let pass = admitted.0.as_ref().ok().filter(|pass| Attempt::of(pass).is_none());
+    let mut ended =
+        pass.and_then(|pass| ctx.shared.auth.ended(&caller, token, pass, ctx.shared.wall));
     // Who leaves out the host writes requests by hand, and waits for the end of the connection. The RFC wants 400 for
     // that, but the first release answered it, and probes rely on it.
     let is_by_hand = !request.headers().contains_key(HOST) && request.uri().host().is_none();
@@ -155,6 +175,9 @@ async fn answer(
         }
         (None, None) => text(StatusCode::NOT_FOUND, "try /metrics, /healthz or /readyz\n"),
     };
+    if is_read && ended.as_mut().is_some_and(|ended| ended.now_or_never().is_some()) {
+        (answer, ended) = (rejected(&ctx.shared.auth.why_ended()), None);
+    }
     let headers = answer.headers_mut();
     if is_by_hand {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
@@ -200,14 +223,7 @@ async fn for_machines(ctx: &Ctx, request: &Request, admitted: &Admitted) -> Opti
                 page.headers_mut().insert(CONTENT_TYPE, kind);
                 page
             }
-            Err(refusal) => {
-                let is_unknown = refusal.code == Code::Unauthenticated;
-                let status =
-                    if is_unknown { StatusCode::UNAUTHORIZED } else { StatusCode::FORBIDDEN };
-                let mut no = text(status, format!("{}\n", refusal.message));
-                no.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-                no
-            }
+            Err(refusal) => rejected(&refusal),
         },
         "/healthz" => match health(shared) {
             Ok(()) => text(StatusCode::OK, "ok\n"),
@@ -221,6 +237,20 @@ async fn for_machines(ctx: &Ctx, request: &Request, admitted: &Admitted) -> Opti
     };
     answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     Some(answer)
+}
+
+/// Turns a failed authentication or authorization into a plain-text response.
+fn rejected(refusal: &Refusal) -> Response {
+    let status = if refusal.code == Code::Unauthenticated {
+        StatusCode::UNAUTHORIZED
+    } else if refusal.is_retryable() {
+        StatusCode::SERVICE_UNAVAILABLE
+    } else {
+        StatusCode::FORBIDDEN
+    };
+    let mut response = text(status, format!("{}\n", refusal.message));
+    response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    response
 }
 
 /// Checks whether whoever asks may see what is counted: queues have names.

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use async_std::channel;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
+use crate::jobs::access::TokenId;
 use crate::jobs::job::NewJob;
 use crate::queue::machine::Machine;
 use crate::raft::effects::Offer;
@@ -60,6 +61,8 @@ pub struct ReplyTo {
     back: Arc<Back>,
     /// The request's number on its connection.
     pub corr: u32,
+    /// The credential of the caller, if it can be revoked.
+    credential: Option<TokenId>,
 }
 
 /// The ways back to one connection.
@@ -87,7 +90,16 @@ impl ReplyTo {
     /// Answers to one request go back by the ways of its connection.
     #[must_use]
     pub fn new(back: Arc<Back>, corr: u32) -> Self {
-        Self { back, corr }
+        Self { back, corr, credential: None }
+    }
+
+    /// Names the caller's credential, which the replica then checks.
+    pub(super) fn with_credential(self, credential: Option<TokenId>) -> Self {
+        Self { credential, ..self }
+    }
+
+    pub(crate) fn credential(&self) -> Option<TokenId> {
+        self.credential
     }
 
     /// Hands the answer to the session, or drops it with the session.

@@ -1,6 +1,6 @@
-//! A socket in the data directory of a node, for its user and root alone: `nc -U DATA/raftq.sock`. It is there for where the
-//! kernel cannot say who calls over TCP, as between containers. What comes by it goes on to the node's own port, as a
-//! caller of this user.
+//! The Unix socket in a node's data directory, for the node's user and root: `nc -U DATA/raftq.sock`.
+//! It works where a TCP caller's uid is unknown or not trusted. Connections are relayed to the node's
+//! own port with local authentication.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -16,6 +16,8 @@ use futures::future::try_join;
 use futures::io::copy;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
+
+use crate::dial::local_auth;
 
 /// The name of the socket.
 pub const NAME: &str = "raftq.sock";
@@ -56,7 +58,7 @@ impl LocalSocket {
 }
 
 /// Returns the address by which this machine reaches a node that may listen on all of them.
-fn reachable(node: SocketAddr) -> SocketAddr {
+pub(crate) fn reachable(node: SocketAddr) -> SocketAddr {
     let ip = match node.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
@@ -98,6 +100,7 @@ fn is_ours(caller: &UnixStream) -> bool {
 async fn relay(caller: &UnixStream, node: SocketAddr) -> io::Result<()> {
     let socket = TcpStream::connect(node).await?;
     socket.set_nodelay(true)?;
+    let _proof = local_auth::prove(socket.local_addr()?, node);
     let there = async {
         copy(caller, &mut &socket).await?;
         socket.shutdown(Shutdown::Write)

@@ -4,7 +4,8 @@
 //!
 //! - [`listener`] accepts it and counts it; [`sniff`] tells by its first byte what it speaks.
 //! - [`tls`] has the certificates of the node, for connections that begin encrypted.
-//! - [`auth`] decides who is let in: the kernel says which user of this machine calls.
+//! - [`auth`] authenticates callers; `login` adds the checks that need the Raft thread, such as those of a
+//!   `job_token`.
 //! - Frames: [`handshake`] decides whether the caller is welcome, then [`session`] serves a client
 //!   (its state is [`in_flight`], its rules are [`admission`], its codec is [`guard`], its fast path of answers is [`direct`], what jobs print comes by [`output`]), [`link`] a node's Raft lane and [`bulk`] a
 //!   node's lane for snapshots.
@@ -31,9 +32,11 @@ pub mod http;
 mod http_io;
 pub mod in_flight;
 pub mod inbox;
+pub(crate) mod job_token;
 pub mod link;
 pub mod listener;
 pub mod local_socket;
+pub(crate) mod login;
 pub mod meeting;
 pub mod metrics;
 mod metrics_state;

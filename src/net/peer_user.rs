@@ -6,6 +6,7 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
@@ -57,7 +58,10 @@ fn ask(other: SocketAddr, own: SocketAddr) -> rustix::io::Result<Option<u32>> {
     send(&socket, &request(other, own), SendFlags::empty())?;
     let mut answer = [0; 512];
     let count = recv(&socket, &mut answer[..], RecvFlags::empty())?.0;
-    Ok(read(answer.get(..count).unwrap_or_default()))
+    let answer = answer.get(..count).unwrap_or_default();
+    // A kernel without `tcp_diag` returns the same error message as for a socket that does not exist,
+    // and so does any kernel for a socket that is bound to a device.
+    if kind_of(answer) == Some(BY_FAMILY) { Ok(read(answer)) } else { Err(Errno::NOENT) }
 }
 
 fn request(other: SocketAddr, own: SocketAddr) -> Vec<u8> {
@@ -86,15 +90,18 @@ fn request(other: SocketAddr, own: SocketAddr) -> Vec<u8> {
     request
 }
 
-/// Reads an answer. One without a socket is an error message.
+fn kind_of(answer: &[u8]) -> Option<u16> {
+    answer.get(4..6)?.try_into().ok().map(u16::from_ne_bytes)
+}
+
+/// Reads the owner from the description of a socket.
 fn read(answer: &[u8]) -> Option<u32> {
     let number = |at: usize| {
         let bytes = answer.get(at..at + 4)?;
         bytes.try_into().ok().map(u32::from_ne_bytes)
     };
-    let kind = answer.get(4..6)?.try_into().ok().map(u16::from_ne_bytes)?;
     let is_held = HELD.contains(answer.get(STATE_AT)?) && number(INODE_AT)? != 0;
-    if kind == BY_FAMILY && is_held { number(USER_AT) } else { None }
+    if is_held { number(USER_AT) } else { None }
 }
 
 /// Finds the same in the kernel's tables, which are as long as there are connections.
@@ -192,6 +199,18 @@ mod tests {
             caller.shutdown(Shutdown::Write).unwrap();
             assert_eq!(both(&accepted), [me, me], "half closed, as nc leaves it");
         }
+    }
+
+    /// `sock_diag` returns an error for such a socket, as it does for all without `tcp_diag`.
+    #[test]
+    fn a_caller_that_is_bound_to_a_device_is_found_in_the_tables() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let caller = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None);
+        let caller = caller.unwrap();
+        caller.bind_device(Some(b"lo")).unwrap();
+        caller.connect(&listener.local_addr().unwrap().into()).unwrap();
+        let me = Some(rustix::process::geteuid().as_raw());
+        assert_eq!(both(&listener.accept().unwrap().0), [me, me]);
     }
 
     /// The kernel says of such a socket that it is root's.

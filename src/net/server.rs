@@ -61,8 +61,18 @@ pub fn start(config: NetConfig, shared: Arc<Shared>) -> io::Result<Net> {
 /// # Errors
 /// As [`start`].
 pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
-    let (first, others) = conn::listen_all(&config.listen)?;
+    let (first, mut others) = conn::listen_all(&config.listen)?;
     let local_addr = first.local_addr()?;
+    let is_local = |listener: &std::net::TcpListener| {
+        listener.local_addr().is_ok_and(|at| at.ip().is_loopback() || at.ip().is_unspecified())
+    };
+    if !is_local(&first) && !others.iter().any(is_local) {
+        // A uid is trusted on loopback only, so the owner's curl and browser need this address.
+        match conn::listen(&format!("127.0.0.1:{}", local_addr.port())) {
+            Ok(loopback) => others.push(loopback),
+            Err(error) => log::warn!("local callers need a token or raftq.sock: {error}"),
+        }
+    }
     let ctx = Arc::new(Ctx::new(config, shared, names));
     let (alive, ended) = channel::bounded(1);
     for bound in std::iter::once(first).chain(others) {

@@ -1,5 +1,9 @@
 //! One client's connection: requests in, each answered exactly once, in whatever order they are decided.
 
+mod access;
+mod cost;
+mod forward;
+mod job;
 mod nodes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,7 +18,7 @@ use async_std::task::{self, spawn_blocking};
 use futures::future::BoxFuture;
 use futures::{Future, FutureExt, StreamExt};
 
-use crate::jobs::access::{KeyChange, Pass};
+use crate::jobs::access::Pass;
 use crate::jobs::job::NewJob;
 use crate::net::conn::{self, Frames};
 use crate::net::direct::Direct;
@@ -24,14 +28,18 @@ use crate::net::in_flight::IN_FLIGHT_MAX;
 use crate::net::inbox::{
     Ask, Back, FastPath, NotTaken, ReplyTo, SUBMITS_SHARED_BYTES_MAX, SUBMITS_SHARED_MAX,
 };
+use crate::net::job_token::Attempt;
+use crate::net::session::access::{Authorized, authorize, is_confirmation};
+use crate::net::session::cost::{jobs_in, memory_of_answer, wait};
 use crate::net::shared::{Ctx, Hold, ticks_in};
 use crate::net::{admission, output};
 use crate::replica::past::Image;
 use crate::replica::view::{Answer, View};
 use crate::types::Ticks;
+use crate::wire::forward::is_forwarded;
 use crate::wire::frame::{Frame, FrameError};
 use crate::wire::hello::Reject;
-use crate::wire::message::{Code, LIST_JOBS_MAX, Refusal, Reply, Request};
+use crate::wire::message::{Code, Refusal, Reply, Request};
 use crate::wire::rights;
 
 /// Frames taken before answers are written and others have their turn.
@@ -55,9 +63,6 @@ const IMAGES_AT_ONCE: usize = 8;
 /// Memory of them, about; the one that passes it is the last. A client that does not read has no more payloads read for it.
 const READ_BYTES_AT_ONCE: usize = 2 << 20;
 
-/// Memory of one job in a list, about.
-const LISTED_JOB_BYTES: usize = 256;
-
 /// Lists that take less memory than this are not counted.
 const LIST_FREE_BYTES: usize = 64 << 10;
 
@@ -77,6 +82,9 @@ pub async fn serve(
     pass: Arc<Pass>,
     ended: Option<BoxFuture<'static, ()>>,
 ) {
+    if let Some(attempt) = Attempt::of(&pass) {
+        return job::serve(&ctx, frames, attempt).await;
+    }
     ctx.metrics().sessions_open.raise();
     let (sender, answers) = channel::unbounded();
     let socket = frames.get_ref().get_ref().plain().cloned();
@@ -88,7 +96,7 @@ pub async fn serve(
     let short: Arc<dyn FastPath> = Arc::<Direct>::clone(&direct);
     let back = Arc::new(Back { session: sender, direct: Some(short) });
     let session = Session {
-        stays: pass.token.is_some() || ended.is_none(),
+        forwarder: forward::Forwarder::default(),
         pass,
         direct: Arc::clone(&direct),
         submits: Submits::default(),
@@ -228,6 +236,9 @@ impl Reader {
         }
         if self.ended.as_mut().is_some_and(|ended| ended.poll_unpin(cx).is_ready()) {
             (self.ended, self.end) = (None, Some(End::Denied));
+            // These may have arrived after the revocation, and the responses may show later data.
+            turn.frames.clear();
+            turn.answers.retain(|(_, answer)| is_confirmation(answer));
         }
     }
 
@@ -261,8 +272,7 @@ struct Question {
 struct Session {
     ctx: Arc<Ctx>,
     pass: Arc<Pass>,
-    /// The client would be let in as well if keys were asked for.
-    stays: bool,
+    forwarder: forward::Forwarder,
     direct: Arc<Direct>,
     submits: Submits,
     /// Frames of this turn that were not looked at yet.
@@ -385,8 +395,8 @@ impl Session {
                 return Some(Reject::new(Code::ResourceExhausted, error.to_string()).to_frame(0));
             }
             End::Denied => {
-                let text = "the token that was shown here has expired, or was revoked or changed";
-                return Some(Reject::new(Code::Unauthenticated, text).to_frame(0));
+                let why = self.ctx.shared.auth.why_ended();
+                return Some(Reject::new(why.code, why.message).to_frame(0));
             }
             End::Closed | End::Broken(FrameError::Io(_) | FrameError::Truncated { .. }) => {
                 return None;
@@ -421,7 +431,7 @@ impl Session {
         self.reply(corr, &Reply::Refused(refusal));
     }
 
-    /// Takes one frame: a request is answered here, or asked of the Raft thread.
+    /// Takes one frame: a request is answered here, relayed, or asked of the Raft thread.
     fn take(&mut self, frame: &Frame, view: &View, arrived: Ticks) {
         let request = match Request::from_frame(frame) {
             Ok(request) => request,
@@ -432,22 +442,17 @@ impl Session {
         if request == Request::Ping {
             return self.reply(frame.corr, &Reply::Pong);
         }
-        if let Err(refusal) = rights::check(&self.pass, &request) {
-            return self.refuse(frame.corr, refusal);
-        }
-        if !self.stays
-            && let Request::ChangeKeys(KeyChange::Required(true)) = request.plain()
-        {
-            let text = "you would lock yourself out: do this as the user of a node, or with the token of an admin";
-            return self.refuse(frame.corr, Refusal::failed_precondition(text));
-        }
-        let is_submit = matches!(request, Request::SubmitJob(_));
-        let request = if is_submit { request } else { rights::signed(&self.pass, request) };
+        let Authorized { request, credential, is_own } = match authorize(&self.pass, request) {
+            Ok(authorized) => authorized,
+            Err(refusal) => return self.refuse(frame.corr, refusal),
+        };
         self.ctx.metrics().submits.add(jobs_in(&request));
-        if let Err(refusal) = admission::admit(&request, view) {
-            return self.refuse(frame.corr, refusal);
-        }
-        let Some(hold) = self.hold(&request, frame.body.len()) else {
+        let is_relayed = match admission::admit(&request, view) {
+            Ok(()) => false,
+            Err(no) if no.code == Code::NotLeader && is_own && is_forwarded(&frame.body) => true,
+            Err(refusal) => return self.refuse(frame.corr, refusal),
+        };
+        let Some(hold) = cost::hold(&self.ctx, &request, frame.body.len()) else {
             let message = if matches!(request, Request::ReadOutput(_)) {
                 "as much output is on its way as this node bears"
             } else {
@@ -468,8 +473,10 @@ impl Session {
             let message = format!("{IN_FLIGHT_MAX} requests are in flight on this connection");
             return self.refuse(frame.corr, admission::full(&message));
         };
-        let reply = self.reply_to(number);
-        if let Request::SubmitJob(job) = request {
+        let reply = self.reply_to(number).with_credential(credential);
+        if is_relayed {
+            self.forwarder.send(&self.ctx, &self.pass, request, reply);
+        } else if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
             self.share(job, reply, bytes, arrived);
         } else if let Request::ReadOutput(asked) = request {
@@ -480,25 +487,6 @@ impl Session {
             self.share_submits(arrived);
             self.ask(Ask::Request { request, reply, arrived });
         }
-    }
-
-    /// Counts the memory of a submit until it is answered; other requests are small or bounded by lanes
-    /// of their own, and must pass when submits do not.
-    fn hold(&self, request: &Request, bytes: usize) -> Option<Hold> {
-        #[expect(
-            clippy::wildcard_enum_match_arm,
-            reason = "only these carry jobs or large answers"
-        )]
-        let counted = match request {
-            Request::SubmitJob(job) => bytes.max(job.memory()),
-            Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => {
-                bytes.max(jobs.iter().map(NewJob::memory).sum())
-            }
-            // Until its answer leaves, whoever asked and does not read.
-            Request::ReadOutput(_) => return self.ctx.bytes_listed.hold(output::PIECE_BYTES),
-            _ => 0,
-        };
-        self.ctx.bytes_in_flight.hold(counted)
     }
 
     /// Puts a submit with those read just before it, unless they are enough.
@@ -637,34 +625,6 @@ impl Drop for Session {
 /// Nobody is left to answer.
 fn is_gone(end: &End) -> bool {
     matches!(end, End::Broken(FrameError::Io(_)))
-}
-
-fn jobs_in(request: &Request) -> u64 {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only these carry jobs")]
-    match request {
-        Request::SubmitJob(_) => 1,
-        Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => {
-            u64::try_from(jobs.len()).unwrap_or(u64::MAX)
-        }
-        _ => 0,
-    }
-}
-
-/// Returns about how much memory the answer to a request takes beside what it shares with the queue.
-fn memory_of_answer(request: &Request) -> usize {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are answered with one thing")]
-    let items = match request.plain() {
-        Request::ListJobs(filter) => usize::try_from(filter.limit).unwrap_or(usize::MAX),
-        Request::WaitJobs { ids, .. } => ids.len(),
-        Request::ListWorkers | Request::ListQueues(_) | Request::ListCrons(_) => LIST_JOBS_MAX,
-        _ => 1,
-    };
-    items.saturating_mul(LISTED_JOB_BYTES)
-}
-
-/// How long a request may wait by its own wish.
-fn wait(request: &Request) -> Duration {
-    Duration::from_millis(request.wait_ms().unwrap_or_default())
 }
 
 /// Looks for a frame that began and does not end: [`LOOKS`] times in a row bytes without a frame, with no

@@ -25,7 +25,7 @@ use crate::raft::message::SnapshotMeta;
 use crate::replica::routes::Route;
 use crate::replica::view::View;
 use crate::types::{DirId, Level, Millis, NodeId, TICK_MS, Term, Ticks};
-use crate::wire::message::Refusal;
+use crate::wire::message::{Refusal, Reply, Request as Message};
 use crate::wire::output::FOLLOWERS_MAX;
 
 /// Bytes of half-received frames over all connections of clients, at most. Above it the connection
@@ -229,6 +229,11 @@ pub trait SnapshotFiles: Send + Sync + 'static {
 pub trait Site: Debug + Send + Sync + 'static {
     /// Answers a request. Whether the caller may ask is the site's to decide.
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response>;
+
+    /// Relays a request to the leader on behalf of `pass`. Returns `None` if the site cannot.
+    fn forward(&self, _pass: &Arc<Pass>, _request: Message) -> Option<BoxFuture<'static, Reply>> {
+        None
+    }
 }
 
 /// The replica's published view: written by the Raft thread when it changes, read by every session

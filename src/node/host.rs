@@ -34,6 +34,7 @@ impl NodeHost {
             .seeds(addrs.iter().cloned())
             .name(format!("{WORKER_AGENT}{}", env!("CARGO_PKG_VERSION")))
             .encryption(tls)
+            .local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         Ok(Self { client, shared, is_retired: Arc::default() })

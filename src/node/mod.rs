@@ -13,6 +13,7 @@
 
 pub mod backups;
 mod certificates;
+mod command_credentials;
 pub mod config;
 mod files;
 pub(crate) mod host;

@@ -17,6 +17,7 @@ use crate::clock;
 use crate::net::auth::{Auth, Trust};
 use crate::net::http::health;
 use crate::net::inbox::{ReplyTo, lanes};
+use crate::net::job_token::JobTokens;
 use crate::net::local_socket::LocalSocket;
 use crate::net::metrics::Metrics;
 use crate::net::printed::Outputs;
@@ -53,6 +54,7 @@ use crate::worker::live::Live;
 use crate::worker::remains::end_survivors;
 use crate::worker::runner::{self, Jobs, Runner};
 use crate::worker::stop_signals::without_echoes;
+use crate::worker::user::User;
 
 /// Notices for the built-in worker that wait, at most; past it the worker is told all it holds again.
 const NOTICES_MAX: usize = 4096;
@@ -70,6 +72,11 @@ const CLOSING: Duration = Duration::from_secs(2);
 /// SIGINT, 1 when it could not start or had to stop, with the reason on stderr.
 #[must_use]
 pub fn run(config: Config) -> i32 {
+    run_with(config, false)
+}
+
+/// Does the same. With `requires_token`, no TCP caller is trusted because of its uid.
+pub(crate) fn run_with(config: Config, requires_token: bool) -> i32 {
     let notifier = Notifier::start();
     let files = files::raise_limit();
     huge_pages::turn_off();
@@ -77,7 +84,7 @@ pub fn run(config: Config) -> i32 {
     let started =
         files::connections_max(files, files::nodes_max(files, config.peers.len()), config.slots)
             .map_err(Stop::Fault)
-            .and_then(|connections_max| Node::start(config, connections_max));
+            .and_then(|connections_max| Node::start(config, requires_token, connections_max));
     match started {
         Ok(node) => node.run(&notifier),
         Err(why) => {
@@ -230,7 +237,11 @@ struct Node {
 }
 
 impl Node {
-    fn start(mut config: Config, connections_max: usize) -> Result<Self, Stop> {
+    fn start(
+        mut config: Config,
+        requires_token: bool,
+        connections_max: usize,
+    ) -> Result<Self, Stop> {
         // Signals first, so that none is missed while the disk is read.
         let signals = signals()?;
         let tls = certificates::load(&mut config)?;
@@ -251,6 +262,9 @@ impl Node {
         let view = first_view(config.id, &boot);
         let mut replica = start_replica(&config, raft_config, &storage, boot, machine);
         replica.advertise(place.addr.clone());
+        replica.identify_callers(ReplyTo::credential);
+        let auth = Arc::new(auth(&config, requires_token)?);
+        auth.publish_members(&view.configuration);
 
         let (inbox, outlets) = lanes();
         let metrics = Arc::new(Metrics::default());
@@ -269,7 +283,7 @@ impl Node {
             outputs: (config.slots > 0)
                 .then(|| Arc::new(LiveOutputs(live.clone())) as Arc<dyn Outputs>),
             site: Some(Arc::new(site)),
-            auth: Arc::new(Auth::new(trust(&config), Arc::clone(replica.machine().keys()))),
+            auth,
             tls,
         });
         let net_config = net_config(&config, &place, dir, connections_max);
@@ -469,7 +483,7 @@ fn start_worker(
     let worker = WorkerId::built_in(config.id);
     let guard = std::env::current_exe().map_err(|error| format!("cannot find myself: {error}"))?;
     let mut guard_args = vec!["guard".into(), "--addrs".into(), addrs.join(",")];
-    if let Some(user) = config.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw()) {
+    if let Some(user) = other_user(config) {
         guard_args.extend(["--run-as".into(), user.uid().to_string()]);
     }
     guard_args.extend(config.commands.flags());
@@ -498,8 +512,22 @@ fn start_worker(
         .map_err(|error| format!("cannot start the built-in worker: {error}"))
 }
 
-fn trust(config: &Config) -> Trust {
-    Trust { local: config.trust_local, remote: config.insecure, metrics: config.open_metrics }
+/// Returns the user whom commands run as, if that is not the node's own.
+fn other_user(config: &Config) -> Option<&User> {
+    config.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw())
+}
+
+fn auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
+    let trust =
+        Trust { local: config.trust_local, remote: config.insecure, metrics: config.open_metrics };
+    if requires_token && config.insecure {
+        log::warn!(
+            "--insecure admits callers from other hosts without a token, even with --require-token"
+        );
+    }
+    let job_tokens = other_user(config).map(|_| JobTokens::new()).transpose();
+    let job_tokens = job_tokens.map_err(|error| format!("cannot read /dev/urandom: {error}"))?;
+    Ok(Auth::starting(trust, requires_token, job_tokens))
 }
 
 /// Returns what the sockets are told.

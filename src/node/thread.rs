@@ -17,15 +17,16 @@ use crate::net::inbox::{Ask, Calls, InlineRunner, Outlets, PeerEvent, ReplyTo};
 use crate::net::metrics::Metrics;
 use crate::net::server::Net;
 use crate::net::shared::Shared;
+use crate::node::command_credentials;
 use crate::node::memory::{Looks, too_little};
 use crate::node::stop::Stop;
 use crate::node::turn_slot::{Panicked, TurnSlot};
-use crate::queue::keys::Keys;
 use crate::queue::machine::Machine;
 use crate::raft::config::HEALING_PATIENCE_TICKS;
 use crate::raft::core::{HealingStatus, LogGone, SendError};
 use crate::raft::effects::Offer;
 use crate::replica::core::Replica;
+use crate::replica::credentials::CredentialWatch;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::room::{Memory, Scarce};
 use crate::replica::view::{Notice, View};
@@ -113,8 +114,7 @@ struct Loop {
     /// Until it is, it is told nothing else: it takes its jobs in the order of their fencing tokens.
     has_gap: bool,
     discard: Sender<Machine>,
-    /// The keys that sessions know.
-    keys: Arc<Keys>,
+    credentials: CredentialWatch,
     failed: Option<Stop>,
 }
 
@@ -147,7 +147,7 @@ impl RaftThread {
             resync: false,
             has_gap: false,
             discard,
-            keys: Arc::clone(self.replica.machine().keys()),
+            credentials: CredentialWatch::new(),
             failed: None,
         };
         let slot = TurnSlot::new();
@@ -281,10 +281,11 @@ impl RaftThread {
             return false;
         }
         let again = output.again;
-        let keys = self.replica.machine().keys();
-        if !Arc::ptr_eq(&state.keys, keys) {
-            state.keys = Arc::clone(keys);
-            self.shared.auth.publish(keys);
+        if let Some(view) = &output.view {
+            self.shared.auth.publish_members(&view.configuration);
+        }
+        if let Some((keys, freshness)) = state.credentials.poll(&self.replica) {
+            self.shared.auth.publish_with(keys, freshness);
         }
         self.carry_out(state, output);
         let took = clock::monotonic().saturating_sub(began);
@@ -342,7 +343,8 @@ impl RaftThread {
                 log::debug!("the offer of node {from} is gone already");
             }
         }
-        for notice in notices {
+        for mut notice in notices {
+            command_credentials::attach(&mut notice, &self.shared.auth, self.net.local_addr());
             state.has_gap &= !matches!(notice, Notice::Held { .. });
             if let Some(notices) = self.notices.as_ref().filter(|_| !state.has_gap)
                 && notices.try_send(notice).is_err()
@@ -553,10 +555,11 @@ fn weight(ask: &Ask) -> usize {
     let job = |job: &NewJob| job.body.memory() + JOB_OVERHEAD_BYTES;
     match ask {
         Ask::Submits { jobs, .. } => jobs.iter().map(|(new, _)| job(new)).sum(),
-        Ask::Request {
-            request: Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs), ..
-        } => jobs.iter().map(job).sum(),
-        Ask::Request { request: Request::SubmitJob(new), .. } => job(new),
+        Ask::Request { request, .. } => match request.plain() {
+            Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => jobs.iter().map(job).sum(),
+            Request::SubmitJob(new) => job(new),
+            _ => JOB_OVERHEAD_BYTES,
+        },
         _ => JOB_OVERHEAD_BYTES,
     }
 }

@@ -1,6 +1,7 @@
 //! The pages and the API of a node: each request is guarded, finds its route, and is answered.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -10,8 +11,11 @@ use hyper::header::{
 };
 use hyper::{Method, StatusCode};
 
-use crate::client::client::Client;
+use crate::client::client::{CallOptions, Client};
 use crate::dial::tls::Connector;
+use crate::jobs::access::Pass;
+use crate::net::job_token::Attempt;
+use crate::net::login;
 use crate::net::page::{Admitted, Request, Response};
 use crate::net::places::Places;
 use crate::net::shared::{Ctx, Site};
@@ -23,7 +27,7 @@ use crate::web::guard::{self, Hosts};
 use crate::web::join;
 use crate::web::query::Query;
 use crate::web::{answer, api, pages};
-use crate::wire::message::{Code, Refusal};
+use crate::wire::message::{Code, Refusal, Reply, Request as Message};
 
 /// Where the API begins.
 const API: &str = "/api/v1/";
@@ -33,6 +37,9 @@ const STREAMS_MAX: usize = 200;
 
 /// Backups sent at once, each of which holds an old image in memory; one more is told to ask again later.
 const BACKUPS_MAX: usize = 2;
+
+/// Timeout of a forwarded request: just below the 5 s in which a client must get a response.
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(4800);
 
 /// What a site is made of.
 #[derive(Clone, Debug)]
@@ -70,6 +77,7 @@ impl Pages {
             .seeds(peers)
             .name(concat!("raftq http/", env!("CARGO_PKG_VERSION")))
             .encryption(tls)
+            .local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
         Ok(Self(Arc::new(Inner {
@@ -92,6 +100,15 @@ impl Site for Pages {
             answer
         }
         .boxed()
+    }
+
+    fn forward(&self, pass: &Arc<Pass>, request: Message) -> Option<BoxFuture<'static, Reply>> {
+        let client = self.0.client.with_pass(pass);
+        let forwarded = async move {
+            let reply = client.call(request, CallOptions::timeout(FORWARD_TIMEOUT)).await;
+            reply.unwrap_or_else(|error| Reply::Refused(Refusal::from(&error)))
+        };
+        Some(forwarded.boxed())
     }
 }
 
@@ -131,6 +148,15 @@ async fn serve(ctx: Arc<Ctx>, site: Arc<Inner>, request: Request, is_api: bool) 
         Some(Admitted(Err(refusal))) => return stranger(refusal, is_api),
         None => return answer::refused(&Refusal::internal("nobody looked who asks")),
     };
+    let pass = match Attempt::of(&pass) {
+        None => pass,
+        Some(attempt) => {
+            match check_job_route(&ctx, attempt, &head.method, head.uri.path()).await {
+                Ok(()) => Arc::new(Pass::full("")),
+                Err(refusal) => return stranger(&refusal, is_api),
+            }
+        }
+    };
     let call = Call {
         ctx,
         client: site.client.with_pass(&pass),
@@ -153,6 +179,27 @@ async fn serve(ctx: Arc<Ctx>, site: Arc<Inner>, request: Request, is_api: bool) 
         }
         None => pages::route::answer(call).await,
     }
+}
+
+/// Checks that a request with a job token is for one of the routes that such a token allows. Each
+/// of them concerns only the job in its path.
+async fn check_job_route(
+    ctx: &Ctx,
+    attempt: Attempt,
+    method: &Method,
+    path: &str,
+) -> Result<(), Refusal> {
+    let prerequisites = login::prerequisites(ctx, attempt).await?;
+    let own = attempt.job;
+    let is_allowed = path.strip_prefix(API).is_some_and(|path| match *method {
+        Method::POST => path == format!("jobs/{own}:progress"),
+        Method::GET | Method::HEAD => {
+            path == format!("jobs/{own}")
+                || prerequisites.iter().any(|id| path == format!("jobs/{id}/result"))
+        }
+        _ => false,
+    });
+    if is_allowed { Ok(()) } else { Err(login::beyond_job_token()) }
 }
 
 /// Turns away somebody without a token. Browsers ask people for it where a page was wanted: it is the password.

@@ -11,12 +11,12 @@ use crate::dial::stream::Stream;
 use crate::jobs::access::{Right, Secret};
 use crate::net::auth::Caller;
 use crate::net::conn::{linger, within};
-use crate::net::http;
 use crate::net::shared::Ctx;
 use crate::net::sniff;
 use crate::net::text::answers;
 use crate::net::text::command::{self, Command};
 use crate::net::text::lines::{self, LINE_BYTES_MAX, Next};
+use crate::net::{http, login};
 use crate::wire::message::{Refusal, Request};
 use crate::wire::rights;
 
@@ -98,7 +98,7 @@ fn log_end(ended: io::Result<Spoken>) -> Option<Vec<u8>> {
 
 impl<'a> Dialogue<'a> {
     fn new(ctx: &'a Arc<Ctx>, stream: Stream) -> Self {
-        let (caller, received) = (Caller::of(&stream), Vec::new());
+        let (caller, received) = (ctx.shared.auth.identify(&stream), Vec::new());
         let (is_eof, is_shell, lines, token) = (false, false, 0, None);
         Self { ctx, stream, received, is_eof, is_shell, lines, caller, token }
     }
@@ -157,7 +157,7 @@ impl<'a> Dialogue<'a> {
         }
         let command = command::parse(&text);
         if let Ok(command) = &command
-            && let Err(refusal) = self.check(command)
+            && let Err(refusal) = self.check(command).await
         {
             self.say(&format!("ERR {} {}\n", refusal.code.as_str(), refusal.message)).await?;
             self.prompt().await?;
@@ -179,13 +179,13 @@ impl<'a> Dialogue<'a> {
     }
 
     /// Checks whether a command may be typed here. Most of them show all queues.
-    fn check(&mut self, command: &Command) -> Result<(), Refusal> {
+    async fn check(&mut self, command: &Command) -> Result<(), Refusal> {
         let token =
             if let Command::Auth(token) = command { Some(token) } else { self.token.as_ref() };
         if command.needs() == Right::Any && !matches!(command, Command::Auth(_)) {
             return Ok(());
         }
-        let pass = self.ctx.shared.admit(&self.caller, token)?;
+        let pass = login::authenticate(self.ctx, &self.caller, token).await?;
         if let Command::Auth(token) = command {
             self.token = Some(token.clone());
             return Ok(());

@@ -1,0 +1,80 @@
+//! Identifies the other end of a connection by its certificate, or by asking the kernel.
+
+use std::net::IpAddr;
+
+use crate::dial::local_auth;
+use crate::dial::stream::Stream;
+use crate::dial::tls::{client_in, node_in};
+use crate::net::peer_user;
+use crate::types::NodeId;
+
+/// Who is at the other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// A node, by its certificate.
+    Node(NodeId),
+    /// A person or a program, by a client certificate.
+    Certified(String),
+    /// An unidentified caller that may present a token, because the connection is encrypted or
+    /// comes from this host's own network address.
+    Encrypted(IpAddr),
+    /// A user of this host.
+    User(u32),
+    /// An unidentified caller on loopback.
+    Somebody,
+    /// An unidentified caller on another host, without TLS.
+    Remote(IpAddr),
+}
+
+impl Caller {
+    /// Identifies the other end. On loopback that is the owner of its TCP socket.
+    #[must_use]
+    pub fn of(stream: &Stream) -> Self {
+        Self::identify(stream, true)
+    }
+
+    /// Identifies the other end. Without `trusts_socket_owner`, only a certificate or local
+    /// authentication identifies anybody.
+    pub(super) fn identify(stream: &Stream, trusts_socket_owner: bool) -> Self {
+        let proven = stream.proven().unwrap_or_default();
+        if let Some(node) = proven.iter().find_map(|name| node_in(name)) {
+            return Self::Node(node);
+        }
+        if let Some(name) = proven.iter().find_map(|name| client_in(name)) {
+            return Self::Certified(name.into());
+        }
+        let socket = stream.socket();
+        let (Ok(other), Ok(own)) = (socket.peer_addr(), socket.local_addr()) else {
+            return Self::Remote(IpAddr::from([0; 4]));
+        };
+        let ip = other.ip().to_canonical();
+        if !ip.is_loopback() && ip != own.ip().to_canonical() {
+            return if stream.plain().is_some() { Self::Remote(ip) } else { Self::Encrypted(ip) };
+        }
+        // Container port forwarders connect from the node's own address, so the socket's owner
+        // counts on loopback only.
+        let is_loopback = ip.is_loopback() && own.ip().to_canonical().is_loopback();
+        let owner = || (trusts_socket_owner && is_loopback).then(|| peer_user::user_of(other, own));
+        let user = owner().flatten().or_else(|| local_auth::prover(other, own));
+        match user.filter(|user| !peer_user::is_anybody(*user)) {
+            Some(user) => Self::User(user),
+            None if is_loopback => Self::Somebody,
+            None => Self::Encrypted(ip),
+        }
+    }
+
+    /// Returns the caller of a request that a proxy has forwarded: the uid is the proxy's.
+    pub(in crate::net) fn behind_proxy(self) -> Self {
+        if let Self::User(_) = self { Self::Somebody } else { self }
+    }
+
+    pub(super) fn name(&self) -> String {
+        match self {
+            Self::Node(node) => format!("node {node}"),
+            Self::Certified(name) => name.clone(),
+            Self::User(user) => peer_user::name_of(*user),
+            Self::Somebody => "a local caller".into(),
+            Self::Remote(ip) | Self::Encrypted(ip) => ip.to_string(),
+        }
+    }
+}

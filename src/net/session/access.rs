@@ -1,0 +1,55 @@
+//! What a session checks of a request before the Raft thread sees it.
+
+use crate::jobs::access::{KeyChange, Pass, TokenId};
+use crate::replica::view::Answer;
+use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::rights;
+
+/// A request that its caller's role allows.
+pub(super) struct Authorized {
+    /// The request as the leader must see it.
+    pub(super) request: Request,
+    /// The credential that the leader checks again.
+    pub(super) credential: Option<TokenId>,
+    /// It is made for the connection's own caller, and so can be relayed under that name.
+    pub(super) is_own: bool,
+}
+
+/// Checks a request against the caller's rights.
+pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Refusal> {
+    rights::check(pass, &request)?;
+    let credential = pass.token;
+    if credential == Some(TokenId::ANONYMOUS)
+        && let Request::ChangeKeys(KeyChange::Required(true)) = request.plain()
+    {
+        let text =
+            "you would lock yourself out: do this as the node's user, or with an admin token";
+        return Err(Refusal::failed_precondition(text));
+    }
+    if matches!(request, Request::SubmitJob(_)) {
+        return Ok(Authorized { request, credential, is_own: true });
+    }
+    let request = rights::attributed(pass, request);
+    let Request::By { by, request } = request else {
+        return Ok(Authorized { request, credential, is_own: true });
+    };
+    let is_own = by.token == credential;
+    // A submit that a node forwards shares its entry with others, as a direct one does.
+    let is_node = |id: TokenId| id.node().is_some();
+    if matches!(*request, Request::SubmitJob(_))
+        && credential.is_none_or(is_node)
+        && !by.token.is_some_and(is_node)
+    {
+        return Ok(Authorized { request: *request, credential: by.token, is_own });
+    }
+    Ok(Authorized { request: Request::By { by, request }, credential, is_own })
+}
+
+/// Returns whether an answer only reports the outcome of a write, and reveals no stored data.
+pub(super) fn is_confirmation(answer: &Answer) -> bool {
+    let Answer::Reply(reply) = answer else { return false };
+    matches!(
+        reply,
+        Reply::Submitted(_) | Reply::SubmittedBatch(_) | Reply::KeysChanged | Reply::Refused(_)
+    )
+}

@@ -1,0 +1,55 @@
+//! What a request costs a session: jobs, memory and time.
+
+use std::time::Duration;
+
+use crate::jobs::job::NewJob;
+use crate::net::output;
+use crate::net::shared::{Ctx, Hold};
+use crate::wire::message::{LIST_JOBS_MAX, Request};
+
+/// Approximate memory of one job in a list.
+const LISTED_JOB_BYTES: usize = 256;
+
+/// Reserves the memory of a submit of `bytes` until it is answered. Other requests are small or
+/// bounded by their own lanes, and must pass when submits do not.
+pub(super) fn hold(ctx: &Ctx, request: &Request, bytes: usize) -> Option<Hold> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only these carry jobs or large answers")]
+    let counted = match request.plain() {
+        Request::SubmitJob(job) => bytes.max(job.memory()),
+        Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => {
+            bytes.max(jobs.iter().map(NewJob::memory).sum())
+        }
+        // Held until the response is sent, in case the client does not read.
+        Request::ReadOutput(_) => return ctx.bytes_listed.hold(output::PIECE_BYTES),
+        _ => 0,
+    };
+    ctx.bytes_in_flight.hold(counted)
+}
+
+pub(super) fn jobs_in(request: &Request) -> u64 {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only these carry jobs")]
+    match request.plain() {
+        Request::SubmitJob(_) => 1,
+        Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => {
+            u64::try_from(jobs.len()).unwrap_or(u64::MAX)
+        }
+        _ => 0,
+    }
+}
+
+/// Returns about how much memory the answer to a request takes beside what it shares with the queue.
+pub(super) fn memory_of_answer(request: &Request) -> usize {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are answered with one thing")]
+    let items = match request.plain() {
+        Request::ListJobs(filter) => usize::try_from(filter.limit).unwrap_or(usize::MAX),
+        Request::WaitJobs { ids, .. } => ids.len(),
+        Request::ListWorkers | Request::ListQueues(_) | Request::ListCrons(_) => LIST_JOBS_MAX,
+        _ => 1,
+    };
+    items.saturating_mul(LISTED_JOB_BYTES)
+}
+
+/// How long a request may wait by its own wish.
+pub(super) fn wait(request: &Request) -> Duration {
+    Duration::from_millis(request.wait_ms().unwrap_or_default())
+}

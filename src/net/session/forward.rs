@@ -1,0 +1,46 @@
+//! Relays requests to the leader for clients that can reach only this node.
+
+use std::sync::Arc;
+
+use async_std::channel::{self, Sender};
+use async_std::task;
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, StreamExt};
+
+use crate::jobs::access::Pass;
+use crate::net::inbox::ReplyTo;
+use crate::net::shared::Ctx;
+use crate::wire::message::{Refusal, Reply, Request};
+
+/// Sends a request to the leader on behalf of `pass`.
+pub(super) fn to_leader(
+    ctx: &Ctx,
+    pass: &Arc<Pass>,
+    request: Request,
+) -> BoxFuture<'static, Reply> {
+    let forwarded = ctx.shared.site.as_ref().and_then(|site| site.forward(pass, request));
+    forwarded.unwrap_or_else(|| {
+        ready(Reply::Refused(Refusal::unavailable("this node does not forward requests"))).boxed()
+    })
+}
+
+/// Relays the requests of one session. A single task starts them, in the order of their arrival.
+/// The session's limit on requests in flight bounds its queue.
+#[derive(Debug, Default)]
+pub(super) struct Forwarder(Option<Sender<(Request, ReplyTo)>>);
+
+impl Forwarder {
+    pub(super) fn send(&mut self, ctx: &Arc<Ctx>, pass: &Arc<Pass>, request: Request, to: ReplyTo) {
+        let queue = self.0.get_or_insert_with(|| {
+            let (queue, requests) = channel::unbounded::<(Request, ReplyTo)>();
+            let (ctx, pass) = (Arc::clone(ctx), Arc::clone(pass));
+            task::spawn(requests.for_each_concurrent(None, move |(request, to)| {
+                to_leader(&ctx, &pass, request).map(|reply| to.answer(reply.into()))
+            }));
+            queue
+        });
+        if queue.try_send((request, to)).is_err() {
+            log::debug!("a request was not forwarded: its session's task has ended");
+        }
+    }
+}

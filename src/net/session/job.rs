@@ -1,0 +1,72 @@
+//! The session of a command that presented a job token. It is kept apart from ordinary sessions, so
+//! that it can reach nothing but what is listed here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+
+use crate::jobs::access::Pass;
+use crate::jobs::job::JobView;
+use crate::net::conn::{self, Frames};
+use crate::net::job_token::Attempt;
+use crate::net::session::forward;
+use crate::net::shared::Ctx;
+use crate::net::{asking, login};
+use crate::types::JobId;
+use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::reads::Consistency;
+
+/// Serves requests one at a time until the client disconnects.
+pub(super) async fn serve(ctx: &Ctx, mut frames: Frames, attempt: Attempt) {
+    while let Some(Ok(frame)) = frames.next().await {
+        let reply = match Request::from_frame(&frame) {
+            Ok(request) => respond(ctx, attempt, request).await.unwrap_or_else(Reply::Refused),
+            Err(error) if error.is_skippable() => continue,
+            Err(error) => Reply::Refused(error.into()),
+        };
+        let frame = [reply.to_frame(frame.corr)];
+        if conn::write(&mut frames, frame, ctx.config.patience.write).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn respond(ctx: &Ctx, attempt: Attempt, request: Request) -> Result<Reply, Refusal> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
+    let ids = match &request {
+        Request::Ping => return Ok(Reply::Pong),
+        Request::ReportProgress(it) if Attempt { job: it.job, fence: it.fence } == attempt => {
+            let pass = Arc::new(Pass::full(""));
+            return Ok(forward::to_leader(ctx, &pass, request).await);
+        }
+        Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,
+        request => matches!(request.plain(), Request::GetJob { .. } | Request::WaitJobs { .. })
+            .then(|| request.jobs()),
+    };
+    let prerequisites = login::prerequisites(ctx, attempt).await?;
+    let is_allowed = |id: &JobId| *id == attempt.job || prerequisites.contains(id);
+    if !ids.is_some_and(|ids| ids.iter().all(is_allowed)) {
+        return Err(login::beyond_job_token());
+    }
+    let wait = Duration::from_millis(request.wait_ms().unwrap_or_default());
+    let mut reply = asking::reply(ctx, request, wait).await?;
+    redact(&mut reply, attempt.job);
+    Ok(reply)
+}
+
+/// Removes the command, payload and options from every job but `own`: they may hold secrets.
+fn redact(reply: &mut Reply, own: JobId) {
+    let redact_job = |job: &mut JobView| {
+        if job.id != own {
+            (job.body, job.options, job.preview) = (None, None, None);
+        }
+    };
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other reply is requested here")]
+    match reply {
+        Reply::Job(job) => redact_job(job),
+        Reply::Waited(jobs) => jobs.iter_mut().flatten().for_each(redact_job),
+        Reply::ReadAt { reply, .. } => redact(reply, own),
+        _ => {}
+    }
+}

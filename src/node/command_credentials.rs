@@ -1,0 +1,34 @@
+//! The variables by which a node's commands authenticate themselves to the cluster.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::dial::local_auth;
+use crate::jobs::job::Assignment;
+use crate::net::auth::Auth;
+use crate::net::job_token::{ADDR_VARIABLE, Attempt, TOKEN_VARIABLE};
+use crate::net::local_socket::reachable;
+use crate::replica::view::Notice;
+
+/// Adds credentials to the commands that a notice starts, on a node that listens on `listen`.
+pub(super) fn attach(notice: &mut Notice, auth: &Auth, listen: SocketAddr) {
+    let assignments = match notice {
+        Notice::Begin { assignment, .. } => std::slice::from_mut(assignment),
+        Notice::Held { assignments, .. } => assignments,
+        Notice::End { .. } | Notice::Leader => &mut [],
+    };
+    for assignment in assignments {
+        if let Some(tokens) = auth.job_tokens() {
+            let token = tokens.issue(Attempt { job: assignment.id, fence: assignment.fence });
+            set(assignment, TOKEN_VARIABLE, token.expose());
+            set(assignment, ADDR_VARIABLE, &reachable(listen).to_string());
+        } else if auth.requires_token() {
+            set(assignment, local_auth::VARIABLE, "1");
+        }
+    }
+}
+
+fn set(assignment: &mut Assignment, name: &str, value: &str) {
+    let setup = Arc::make_mut(assignment.setup.get_or_insert_default());
+    setup.env.insert(name.into(), value.into());
+}
