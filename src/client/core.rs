@@ -218,6 +218,11 @@ impl Call {
         Reached::Send { until: now.after(patience).min(self.deadline) }
     }
 
+    /// Makes the next step the last one.
+    pub(crate) fn end(&mut self) {
+        self.is_over = true;
+    }
+
     /// Hears that the client was closed: the next step is the last.
     pub fn closed(&mut self) {
         self.heard = Heard::Unreached("the client was closed".into());

@@ -100,11 +100,11 @@ impl DialFaults {
         (sent.as_ref() == token).then_some(refusal)
     }
 
-    /// Returns the messages of recent TLS failures and rejected credentials, one for each reason.
-    pub(crate) fn credential_faults(&self, now: Moment) -> Vec<&str> {
+    /// Returns the messages of recent TLS failures and rejected handshakes, one for each reason.
+    pub(crate) fn causes(&self, now: Moment) -> Vec<&str> {
         let mut by_reason = BTreeMap::new();
         for (addr, error) in self.0.keys().filter_map(|addr| Some((addr, self.get(addr, now)?))) {
-            if matches!(error.kind, DialErrorKind::Tls | DialErrorKind::Unauthenticated { .. }) {
+            if error.kind != DialErrorKind::Unreachable {
                 by_reason.entry(error.why.strip_prefix(&**addr)).or_insert(&*error.why);
             }
         }
@@ -123,11 +123,11 @@ mod tests {
         let timeout = DialError::new(&addr, DialErrorKind::Unreachable, "timeout");
         assert!(faults.failed(&addr, &tls, Moment(0)));
         assert!(!faults.failed(&addr, &timeout, Moment(1)));
-        assert_eq!(faults.credential_faults(Moment(9_999)), ["n1:1: expired"]);
-        assert!(faults.credential_faults(Moment(10_000)).is_empty());
+        assert_eq!(faults.causes(Moment(9_999)), ["n1:1: expired"]);
+        assert!(faults.causes(Moment(10_000)).is_empty());
         assert!(!faults.failed(&addr, &tls, Moment(59_999)));
         assert!(faults.failed(&addr, &tls, Moment(60_000)));
         faults.connected(&addr);
-        assert!(faults.credential_faults(Moment(60_000)).is_empty());
+        assert!(faults.causes(Moment(60_000)).is_empty());
     }
 }

@@ -11,10 +11,12 @@ use crate::client::core::{Call, Reached, Step};
 use crate::client::describe::needs_leader;
 use crate::client::dial_faults::DialErrorKind;
 use crate::client::error::{Error, LEADER_UNREACHABLE};
+use crate::client::forwarding::Forwarding;
 use crate::client::in_flight::Lost;
 use crate::client::moment::Moment;
 use crate::client::pool::Pool;
 use crate::jobs::access::Right;
+use crate::jobs::job::Serves;
 use crate::wire::message::{Code, LeaderHint, Refusal, Reply, Request};
 
 /// How long a call retries a token that most nodes reject. A follower applies a new token shortly
@@ -24,6 +26,10 @@ const NEW_TOKEN_GRACE: Duration = Duration::from_millis(250);
 /// How long a call retries when only the leader, or only half of the nodes, reject its credentials.
 /// By then the followers have replaced a leader that came back empty.
 const ELECTION_GRACE: Duration = Duration::from_millis(1500);
+
+/// A call whose follower does not forward ends this long before its deadline. An attempt that the
+/// deadline cuts short would turn a definite failure into an unknown outcome.
+const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
 /// Makes a request with all its retries. With `only`, no other node is asked. `may_forward` is
 /// false for a request that a node is already relaying, which must not go around in circles.
@@ -35,14 +41,30 @@ pub(super) async fn call(
     deadline: Moment,
 ) -> Result<Reply, Error> {
     let began = clock::now();
+    if matches!(&request, Request::RegisterWorker(new) if new.serves == Serves::Commands) {
+        // A node's own worker takes its jobs from that node's log. If another follower relayed its
+        // heartbeats while the node is cut off from the leader, its jobs would never start.
+        *pool.forwarding() = Forwarding::Disabled;
+    }
     let may_forward = may_forward && only.is_none() && !matches!(request, Request::By { .. });
     let call = Call::new(Arc::new(request), only.clone(), &mut pool.cluster(), began, deadline);
-    let mut driver =
-        Driver { pool, call, only, may_forward, began, rejected_at: None, unreached_leader: None };
+    let mut driver = Driver {
+        pool,
+        call,
+        only,
+        may_forward,
+        began,
+        rejected_at: None,
+        unreached_leader: None,
+        is_not_forwarded: false,
+    };
     let mut now = began;
     loop {
         if pool.is_closed() {
             driver.call.closed();
+        }
+        if driver.is_not_forwarded && deadline.since(now) < LAST_ATTEMPT {
+            driver.call.end();
         }
         let step = driver.call.step(&mut pool.cluster(), now);
         match step {
@@ -68,6 +90,8 @@ struct Driver<'a> {
     rejected_at: Option<Moment>,
     /// The leader that the latest response named, if it is known to be unreachable.
     unreached_leader: Option<LeaderHint>,
+    /// That response was to a request with `forward`, so the follower runs an older release.
+    is_not_forwarded: bool,
 }
 
 impl Driver<'_> {
@@ -118,6 +142,7 @@ impl Driver<'_> {
                 self.call.unanswered(&mut pool.cluster(), addr, was_sent, now);
             }
         }
+        self.is_not_forwarded = forward && self.unreached_leader.is_some();
         if is_forwarding {
             // Open connections come first while forwarding, so nothing else would try the others.
             pool.dial_in_background(&addrs);
@@ -217,7 +242,7 @@ impl Driver<'_> {
             let why = fault.unwrap_or_else(|| format!("no connection to it at {addr}"));
             story.last = format!("node {id} {LEADER_UNREACHABLE}: {why}");
         }
-        for fault in faults.credential_faults(now) {
+        for fault in faults.causes(now) {
             if !story.last.contains(fault) {
                 story.last = format!("{fault}; {}", story.last);
             }

@@ -22,6 +22,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum Forwarding {
     #[default]
     Direct,
+    /// This client never forwards.
+    Disabled,
     /// A follower has named this leader, and the client has had no connection to it since.
     Suspected { leader: LeaderHint, since: Moment },
     /// Requests go through followers, preferably `via`.
@@ -32,7 +34,7 @@ impl Forwarding {
     /// Returns the leader to which the client has no connection.
     pub(crate) fn unreached_leader(&self) -> Option<&LeaderHint> {
         match self {
-            Self::Direct => None,
+            Self::Direct | Self::Disabled => None,
             Self::Suspected { leader, .. } | Self::Active { leader, .. } => Some(leader),
         }
     }
@@ -41,7 +43,7 @@ impl Forwarding {
     pub(crate) fn via(&self) -> Option<&Addr> {
         match self {
             Self::Active { via, .. } => Some(via),
-            Self::Direct | Self::Suspected { .. } => None,
+            Self::Direct | Self::Disabled | Self::Suspected { .. } => None,
         }
     }
 
@@ -55,6 +57,7 @@ impl Forwarding {
         now: Moment,
     ) {
         let is_confirmed = match self {
+            Self::Disabled => return,
             Self::Suspected { leader, .. } | Self::Active { leader, .. }
                 if leader.term > hint.term =>
             {
@@ -76,6 +79,13 @@ impl Forwarding {
         } else {
             Self::Suspected { leader, since: now }
         };
+    }
+
+    /// Records that the leader can be reached.
+    pub(crate) fn reached_leader(&mut self) {
+        if !matches!(self, Self::Disabled) {
+            *self = Self::Direct;
+        }
     }
 
     /// Returns whether the next request for the leader carries `forward`, and schedules the probes.
@@ -107,6 +117,13 @@ mod tests {
         assert!(!redirect(&mut state, 1, false, 999));
         assert!(redirect(&mut state, 1, false, 1000));
         assert!(redirect(&mut state, 2, false, 1001), "it continues with the next leader");
+    }
+
+    #[test]
+    fn disabled_forwarding_stays_disabled() {
+        let mut state = Forwarding::Disabled;
+        state.reached_leader();
+        assert!(!redirect(&mut state, 1, true, 0));
     }
 
     #[test]

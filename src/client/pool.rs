@@ -127,7 +127,7 @@ impl Pool {
         let responds =
             matches!(fault, Some(DialErrorKind::Busy | DialErrorKind::Unauthenticated { .. }));
         if responds || self.is_connected_to(leader) {
-            *self.forwarding() = Forwarding::Direct;
+            self.forwarding().reached_leader();
             return false;
         }
         // A forwarded port may even have the address that the leader advertises.
@@ -143,7 +143,7 @@ impl Pool {
     pub(crate) fn order_for_forwarding(&self, addrs: &mut [Addr]) -> bool {
         let mut forwarding = self.forwarding();
         if forwarding.unreached_leader().is_some_and(|leader| self.is_connected_to(leader)) {
-            *forwarding = Forwarding::Direct;
+            forwarding.reached_leader();
         }
         let Some(via) = forwarding.via() else { return false };
         addrs.sort_by_cached_key(|addr| self.up(addr).is_none().then_some(addr != via));
@@ -259,7 +259,7 @@ impl Pool {
                 let is_leader =
                     |leader: &LeaderHint| *leader.addr == **addr && leader.id == connection.node();
                 if forwarding.unreached_leader().is_some_and(is_leader) {
-                    *forwarding = Forwarding::Direct;
+                    forwarding.reached_leader();
                 }
                 drop(forwarding);
                 self.retire_other_tokens(connection.token());
