@@ -1,0 +1,199 @@
+//! Runs either client, as a command or as a worker, with settings of its own.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Instant;
+
+use crate::harness::{self, Cluster, PATIENCE, until};
+
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
+
+const PYTHON_WORKER: &str = "import os, raftq
+worker = raftq.Worker(os.environ['RAFTQ_ADDRS'], name='tested')
+worker.task('mail')(lambda job: job.payload)
+worker.run()";
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Language {
+    Rust,
+    Python,
+}
+
+/// Defines a test for each client from a function that takes a [`Program`].
+macro_rules! for_both_clients {
+    ($($name:ident),* $(,)?) => {$(
+        mod $name {
+            use crate::program::{Language, Program};
+
+            #[test]
+            fn rust() {
+                Program::new(Language::Rust).map(super::$name);
+            }
+
+            #[test]
+            fn python() {
+                Program::new(Language::Python).map(super::$name);
+            }
+        }
+    )*};
+}
+pub(crate) use for_both_clients;
+
+pub struct Program {
+    pub language: Language,
+    pub addrs: String,
+    pub env: Vec<(&'static str, String)>,
+    dir: PathBuf,
+}
+
+/// How a command ended.
+#[derive(Debug)]
+pub struct Ended {
+    pub code: Option<i32>,
+    pub stderr: String,
+}
+
+impl Ended {
+    #[track_caller]
+    pub fn expect(&self, code: i32, text: &str) {
+        assert!(self.code == Some(code) && self.stderr.contains(text), "{self:?}");
+    }
+}
+
+impl Program {
+    pub fn new(language: Language) -> Option<Self> {
+        if language == Language::Python && std::env::var_os("RAFTQ_PYTHON").is_none() {
+            harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
+            return None;
+        }
+        let dir = harness::scratch("client");
+        fs::create_dir(dir.join("raftq")).unwrap();
+        Some(Self { language, addrs: String::new(), env: Vec::new(), dir })
+    }
+
+    /// Returns the exit code for rejected credentials; `raftq.py` has no code of its own for them.
+    pub fn denied(&self) -> i32 {
+        if self.language == Language::Rust { 7 } else { 1 }
+    }
+
+    /// Returns the path of a file in the program's settings directory.
+    pub fn setting(&self, name: &str) -> PathBuf {
+        self.dir.join("raftq").join(name)
+    }
+
+    pub fn write_setting(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        let draft = self.setting("draft");
+        fs::write(&draft, bytes).unwrap();
+        set_mode(&draft, 0o600);
+        fs::rename(draft, self.setting(name)).unwrap();
+    }
+
+    fn command(&self) -> Command {
+        let mut command = match self.language {
+            Language::Rust => Command::new(env!("CARGO_BIN_EXE_raftq")),
+            Language::Python => Command::new(std::env::var_os("RAFTQ_PYTHON").unwrap()),
+        };
+        for name in ["RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE", "RAFTQ_CA", "RAFTQ_CERT", "RUST_LOG"] {
+            command.env_remove(name);
+        }
+        command.env("RAFTQ_ADDRS", &self.addrs).env("XDG_CONFIG_HOME", &self.dir);
+        command.env("PYTHONPATH", SCRIPTS).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.envs(self.env.iter().cloned()).stdin(Stdio::null());
+        command
+    }
+
+    /// Submits a payload to the queue `mail`, and gives up after `seconds`.
+    pub fn submit(&self, seconds: u32) -> Ended {
+        let mut command = self.command();
+        match self.language {
+            Language::Rust => command.args(["--timeout", &format!("{seconds}s")]),
+            Language::Python => command.args(["-m", "raftq", "--timeout", &seconds.to_string()]),
+        };
+        let output =
+            command.args(["submit", "--queue", "mail", "--payload", "x"]).output().unwrap();
+        Ended { code: output.status.code(), stderr: String::from_utf8(output.stderr).unwrap() }
+    }
+
+    /// Checks that a submit is rejected well before its timeout.
+    pub fn expect_prompt_rejection(&self, text: &str) {
+        let began = Instant::now();
+        self.submit(2 * u32::try_from(PATIENCE.as_secs()).unwrap()).expect(self.denied(), text);
+        assert!(began.elapsed() < PATIENCE);
+    }
+
+    /// Starts a worker for the queue `mail`.
+    pub fn worker(&self) -> Worker {
+        let mut command = self.command();
+        match self.language {
+            Language::Rust => {
+                command.args("worker --name tested --queue mail --exec cat".split(' '))
+            }
+            Language::Python => command.args(["-c", PYTHON_WORKER]),
+        };
+        let log = self.dir.join("worker.log");
+        Worker { child: command.stderr(File::create(&log).unwrap()).spawn().unwrap(), log }
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.dir).ok();
+    }
+}
+
+pub struct Worker {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Worker {
+    pub fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    /// Waits for a condition, and fails if the worker exits first.
+    pub fn run_until(&mut self, what: &str, mut is_done: impl FnMut(&Self) -> bool) {
+        until(what, || {
+            let status = self.child.try_wait().unwrap();
+            assert!(status.is_none(), "{what}: the worker exited with {status:?}");
+            is_done(self).then_some(())
+        });
+    }
+
+    /// Submits a job and waits until the worker has completed it.
+    pub fn completes_a_job(&mut self, cluster: &Cluster) {
+        let id = cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
+        self.run_until("the job completes", |_| {
+            cluster.json(&["get", id.trim()])["status"] == "completed"
+        });
+    }
+
+    pub fn exit_code(&mut self) -> Option<i32> {
+        until("the worker exits", || self.child.try_wait().unwrap()).code()
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+        if std::thread::panicking() {
+            eprintln!("the worker's log:\n{}", fs::read_to_string(&self.log).unwrap_or_default());
+        }
+    }
+}
+
+pub fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+/// Returns whether the test runs as root, and reports it as left out if not.
+pub fn is_root() -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root {
+        harness::left_out("only root can create files that belong to different users");
+    }
+    is_root
+}
