@@ -100,10 +100,10 @@ fn cluster_is_encrypted_node_by_node() {
     let good = fs::read(&own).unwrap();
     fs::write(&own, "no certificate").unwrap();
     cluster.signal(1, "HUP");
-    until("the mistake is told", || cluster.log(1).contains("stay as they were").then_some(()));
+    until("the mistake is told", || cluster.log(1).contains("reload failed").then_some(()));
     fs::write(&own, good).unwrap();
     cluster.signal(1, "HUP");
-    until("it is mended", || cluster.log(1).contains("were read again").then_some(()));
+    until("it is mended", || cluster.log(1).contains("reloaded the certificates").then_some(()));
     assert_eq!(cluster.ok(&["submit", "--wait", "--", "echo", "as before"]), "as before\n");
 }
 

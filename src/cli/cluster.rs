@@ -7,6 +7,7 @@ use serde::Serialize;
 
 #[cfg(feature = "tls")]
 use crate::cli::cert::{self, InviteArgs};
+use crate::cli::cluster_certificates::{self, CertificateShape, Certificates};
 use crate::cli::credentials;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
@@ -215,7 +216,8 @@ fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
             || seen.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable);
         if is_well || !args.wait || !retries || deadline.has_passed() {
             // The last of many looks may fail for want of time alone.
-            let seen = last.filter(|_| seen.is_err()).unwrap_or(seen)?;
+            let seen = last.filter(|_| seen.is_err()).unwrap_or(seen);
+            let seen = seen.map_err(|failure| with_certificate_hints(failure, session))?;
             let (seen, behind) = look_behind(seen, deadline, session);
             let shown = show(&seen, &behind, session, out);
             return match fault(&seen, wanted(&seen)) {
@@ -229,6 +231,21 @@ fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
         }
         std::thread::sleep(deadline.left_at_most(LOOK_PAUSE));
     }
+}
+
+/// Adds expired certificates to a failure, because they can be why no node responded.
+fn with_certificate_hints(mut failure: Failure, session: &Session) -> Failure {
+    failure.hints.extend(cluster_certificates::warnings_at(&session.target().addrs));
+    failure
+}
+
+/// The object of `cluster status`.
+#[derive(Serialize)]
+struct StatusShape {
+    #[serde(flatten)]
+    cluster: ClusterShape,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    certificates: Vec<CertificateShape>,
 }
 
 /// Looks once more, if a node may lack what was committed: what it lacks half a second later it is catching up with.
@@ -259,8 +276,10 @@ fn show(
     session: &Session,
     out: &mut Out,
 ) -> Result<(), Failure> {
+    let certificates = Certificates::inspect(status);
     if session.json() {
-        out.json(&ClusterShape::new(status, behind))?;
+        let cluster = ClusterShape::new(status, behind);
+        out.json(&StatusShape { cluster, certificates: certificates.shapes() })?;
         return out.flush();
     }
     let leader = match status.leader {
@@ -306,6 +325,7 @@ fn show(
         out.line(&level_in_words(status))?;
     }
     behind.iter().try_for_each(|behind| out.line(&behind.in_words(status.commit_index)))?;
+    certificates.warnings().iter().try_for_each(|warning| out.line(warning))?;
     out.flush()
 }
 

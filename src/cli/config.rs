@@ -14,7 +14,8 @@ use crate::cli::node::{self, NodeArgs};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::worker::{self, WorkerArgs};
 use crate::dial::plain::OrPlain;
-use crate::net::tls::Tls;
+use crate::net::tls::{CERTIFICATE, Tls, node_in_dir};
+use crate::types::NodeId;
 
 const EXAMPLES: &str = "\
 A config file is TOML. Its keys are the long flags of `raftq node` or `raftq worker`:
@@ -111,8 +112,9 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
             let is_filled_in = |flag: &Arg| has_ticket && IN_A_TICKET.contains(&key_of(flag));
             let grammar = if has_ticket { with_tickets(grammar) } else { grammar };
             let whole = parse(&line, grammar, name, is_filled_in).map_err(wrong)?;
-            // The rest needs the certificate, and to fetch that would spend the ticket.
-            if !has_ticket {
+            if has_ticket {
+                check_fetched_certificates(&whole).map_err(wrong)?;
+            } else {
                 check(name, &whole).map_err(wrong)?;
             }
             let file = path.display().to_string();
@@ -156,9 +158,27 @@ fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
     }
     let config = node::config(NodeArgs::from_arg_matches(found).map_err(in_short)?);
     config.check()?;
-    // A certificate is checked against the id of its node.
-    let tls = config.tls.as_ref().filter(|_| found.contains_id("id"));
-    tls.map_or(Ok(()), |dir| Tls::load(dir, config.id, OrPlain::Here).map(drop))
+    let id = found.contains_id("id").then_some(config.id);
+    config.tls.as_ref().map_or(Ok(()), |dir| check_certificates(dir, id))
+}
+
+/// Loads the certificates as a start would. Without an id, the certificate names the node.
+fn check_certificates(dir: &Path, id: Option<NodeId>) -> Result<(), String> {
+    Tls::load(dir, id.or_else(|| node_in_dir(dir)).unwrap_or_default(), OrPlain::Here).map(drop)
+}
+
+/// Checks the certificates of a node with a ticket, if an earlier start fetched them. Fetching
+/// them here would spend the ticket.
+fn check_fetched_certificates(found: &ArgMatches) -> Result<(), String> {
+    let beside_data = |data: String| {
+        let mut dir = Path::new(&data).components().collect::<PathBuf>().into_os_string();
+        dir.push("-tls");
+        PathBuf::from(dir)
+    };
+    let named = values(found, "tls").pop().map(PathBuf::from);
+    let dir = named.or_else(|| values(found, "data").pop().map(beside_data));
+    let dir = dir.filter(|dir| dir.join(CERTIFICATE).exists());
+    dir.map_or(Ok(()), |dir| check_certificates(&dir, None))
 }
 
 #[cfg(feature = "tls")]

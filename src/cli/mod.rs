@@ -34,6 +34,7 @@ pub mod bench_say;
 #[cfg(feature = "tls")]
 pub mod cert;
 pub mod cluster;
+mod cluster_certificates;
 pub mod config;
 mod config_file;
 mod config_flags;

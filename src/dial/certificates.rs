@@ -3,8 +3,11 @@
 use jiff::{Timestamp, ToSpan, Zoned, tz::TimeZone};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    date_time_ymd,
 };
+use sha2::{Digest, Sha256};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::dial::tls::{client_name, end_of, first_certificate, node_name};
 use crate::types::{Millis, NodeId};
@@ -35,6 +38,11 @@ fn told(error: &rcgen::Error) -> String {
     error.to_string()
 }
 
+/// Generates a P-256 key. The default of rcgen is P-384, which doubles the cost of a handshake.
+fn new_key() -> Result<KeyPair, String> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| told(&error))
+}
+
 /// Begins a certificate that is good from yesterday on, for clocks differ, and no longer than until a second since 1970.
 fn begin(
     names: Vec<String>,
@@ -58,6 +66,11 @@ fn begin(
     let end = now.checked_add(years.years()).map_err(|error| error.to_string())?;
     let until = Timestamp::from_second(until).map(|until| until.to_zoned(TimeZone::UTC));
     params.not_after = day(Ok(until.map_or(end.clone(), |until| until.min(end))))?;
+    if params.not_after.unix_timestamp() <= now.timestamp().as_second() {
+        return Err(
+            "the CA has expired, or expires today: replace it with raftq cert rotate".into()
+        );
+    }
     Ok(params)
 }
 
@@ -66,11 +79,14 @@ fn begin(
 /// # Errors
 /// Why there is none.
 pub fn new_authority(now: Millis) -> Result<Pair, String> {
-    let mut params =
-        begin(Vec::new(), "the authority of a raftq cluster", now, AUTHORITY_YEARS, i64::MAX)?;
+    let key = new_key()?;
+    // A unique name lets a verifier tell the two CAs of a rotation apart.
+    let digest = Sha256::digest(key.public_key_raw());
+    let suffix: String = digest.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
+    let name = format!("raftq cluster CA {suffix}");
+    let mut params = begin(Vec::new(), &name, now, AUTHORITY_YEARS, i64::MAX)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate().map_err(|error| told(&error))?;
     let certificate = params.self_signed(&key).map_err(|error| told(&error))?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
@@ -88,22 +104,29 @@ fn node(id: NodeId, host: &str, now: Millis, until: i64) -> Result<CertificatePa
 }
 
 impl Authority {
-    /// Takes one that was made before.
+    /// Loads an existing CA. If `pair.certificate` is a bundle, its first certificate signs.
     ///
     /// # Errors
-    /// It is none.
+    /// The certificate or the key is malformed, or the key does not belong to that certificate.
     pub fn new(pair: &Pair) -> Result<Self, String> {
-        let key = KeyPair::from_pem(&pair.key).map_err(|error| told(&error))?;
-        let issuer = Issuer::from_ca_cert_pem(&pair.certificate, key);
-        // Others may stand behind it: those of the past.
+        let key = KeyPair::from_pem(&pair.key)
+            .map_err(|error| format!("the CA key is not a supported PKCS#8 key: {error}"))?;
         let first =
             first_certificate(pair.certificate.as_bytes()).ok_or("there is no certificate")?;
+        let (_, parsed) = X509Certificate::from_der(&first).map_err(|error| error.to_string())?;
+        if *parsed.public_key().subject_public_key.data != *key.public_key_raw() {
+            return Err("ca.key does not match the first certificate in ca.crt, so nothing was \
+                        signed; copy the matching ca.key here, or replace the CA with raftq cert \
+                        rotate"
+                .into());
+        }
+        let issuer = Issuer::from_ca_cert_pem(&pair.certificate, key);
         let until = end_of(&first)?;
         Ok(Self { issuer: issuer.map_err(|error| told(&error))?, until })
     }
 
     fn sign(&self, params: &CertificateParams) -> Result<Pair, String> {
-        let key = KeyPair::generate().map_err(|error| told(&error))?;
+        let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| told(&error))?;
         Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
     }
@@ -151,7 +174,7 @@ impl Authority {
 /// # Errors
 /// Why there is none.
 pub fn request() -> Result<(String, String), String> {
-    let key = KeyPair::generate().map_err(|error| told(&error))?;
+    let key = new_key()?;
     let params = CertificateParams::new(Vec::<String>::new()).map_err(|error| told(&error))?;
     let request = params.serialize_request(&key).and_then(|request| request.pem());
     Ok((request.map_err(|error| told(&error))?, key.serialize_pem()))

@@ -89,6 +89,18 @@ impl Session {
         &self.proven
     }
 
+    /// Returns the certificates that the other end presented, its own first.
+    #[cfg(feature = "server")]
+    pub(in crate::dial) fn peer_chain(&self) -> Vec<CertificateDer<'static>> {
+        self.state().stream.get_ref().1.peer_certificates().map(<[_]>::to_vec).unwrap_or_default()
+    }
+
+    /// Tells whether this end opened the connection.
+    #[cfg(feature = "server")]
+    pub(in crate::dial) fn is_client(&self) -> bool {
+        matches!(self.state().stream, TlsStream::Client(_))
+    }
+
     pub(in crate::dial) fn put_back(&self, byte: Option<u8>) {
         self.state().ahead = byte;
     }
@@ -125,7 +137,7 @@ impl Session {
 }
 
 /// Returns the names of hosts in a certificate.
-fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub(in crate::dial) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Vec::new() };
     let Ok(Some(names)) = parsed.subject_alternative_name() else { return Vec::new() };
     #[expect(clippy::wildcard_enum_match_arm, reason = "there are nine kinds of other names")]
@@ -171,11 +183,11 @@ pub fn end_of(certificate: &[u8]) -> Result<i64, String> {
 
 /// Returns the cryptography. The one that has algorithms against quantum computers needs a build of C many times as large.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange; what it has is sound")]
-fn provider() -> Arc<CryptoProvider> {
+pub(in crate::dial) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn authority(pem: &[u8]) -> Result<Arc<RootCertStore>, String> {
+pub(in crate::dial) fn authority(pem: &[u8]) -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem) {
         let certificate = certificate.map_err(|error| error.to_string())?;
@@ -242,6 +254,12 @@ impl Connector {
     pub fn pinned(authority: &[u8]) -> Result<Self, String> {
         let config = believing(Believed::Hash(authority.to_vec()))?;
         Ok(Self::of(config.with_no_client_auth(), OrPlain::Never))
+    }
+
+    /// Accepts any certificate. Only for reading a certificate's dates; never send data with it.
+    #[cfg(feature = "server")]
+    pub(in crate::dial) fn unverified() -> Result<Self, String> {
+        Ok(Self::of(believing(Believed::Anybody)?.with_no_client_auth(), OrPlain::Never))
     }
 
     fn of(config: ClientConfig, or_plain: OrPlain) -> Self {
@@ -335,27 +353,50 @@ impl Acceptor {
     }
 }
 
-/// Says in plain words what people can mend: dates, and whom they trust.
+/// A TLS error with advice in place of the text of rustls.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Explained(&'static str);
+
+/// Describes a failure of TLS on a link to a peer. Returns `None` for a failure of the network.
+#[cfg(feature = "server")]
+pub(crate) fn tls_failure(error: &io::Error) -> Option<String> {
+    use rustls::AlertDescription::{BadCertificate, CertificateExpired, DecryptError, UnknownCA};
+    use rustls::Error::AlertReceived;
+    let inner = error.get_ref()?;
+    match inner.downcast_ref() {
+        Some(AlertReceived(CertificateExpired)) => {
+            Some("it rejected our certificate as expired: renew it, or check both clocks".into())
+        }
+        Some(AlertReceived(UnknownCA | DecryptError | BadCertificate)) => {
+            Some("it rejected our certificate: compare ca.crt on both nodes".into())
+        }
+        Some(other) => Some(other.to_string()),
+        None => inner.is::<Explained>().then(|| inner.to_string()),
+    }
+}
+
+/// Rewords the errors that an operator can fix: dates and trust.
 fn explained(error: io::Error) -> io::Error {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidYet, NotValidYetContext, UnknownIssuer,
+        UnsupportedSignatureAlgorithmForPublicKeyContext as OtherKeyType,
     };
-    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    let Some(rustls::Error::InvalidCertificate(fault)) = inner else { return error };
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are said well enough")]
-    let text = match fault {
-        Expired | ExpiredContext { .. } => {
-            "its certificate has expired, or the clock of this machine is ahead: raftq cert init makes a new one"
+    use rustls::Error::InvalidCertificate;
+    let text = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(InvalidCertificate(Expired | ExpiredContext { .. })) => {
+            "its certificate has expired, or this host's clock is ahead: see raftq cert --help"
         }
-        NotValidYet | NotValidYetContext { .. } => {
-            "its certificate is not good yet: the clock of one of the two machines is wrong"
+        Some(InvalidCertificate(NotValidYet | NotValidYetContext { .. })) => {
+            "its certificate is not valid yet: check the clocks of both hosts"
         }
-        BadSignature | UnknownIssuer => {
-            "its certificate is that of another cluster, or RAFTQ_CA is"
+        Some(InvalidCertificate(BadSignature | UnknownIssuer | OtherKeyType { .. })) => {
+            "no CA in our ca.crt (RAFTQ_CA) signed its certificate: it belongs to another \
+             cluster, or the CA was rotated"
         }
         _ => return error,
     };
-    io::Error::new(error.kind(), text)
+    io::Error::new(error.kind(), Explained(text))
 }
 
 fn server_name(host: &str) -> io::Result<ServerName<'static>> {
@@ -370,6 +411,9 @@ enum Believed {
     Authority(Arc<WebPkiServerVerifier>),
     /// Whom the authority names whose certificate has this SHA-256; the other end shows it.
     Hash(Vec<u8>),
+    /// See [`Connector::unverified`].
+    #[cfg(feature = "server")]
+    Anybody,
 }
 
 /// Takes the certificate of a node for good at whatever address it is reached; any other must name the host.
@@ -390,6 +434,8 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let (verifier, between) = match &self.believed {
             Believed::Authority(verifier) => (Arc::clone(verifier), between),
+            #[cfg(feature = "server")]
+            Believed::Anybody => return Ok(ServerCertVerified::assertion()),
             Believed::Hash(hash) => {
                 let is_it = |shown: &&CertificateDer<'_>| Sha256::digest(shown).as_slice() == hash;
                 let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
@@ -441,7 +487,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-fn verifier_of(
+pub(in crate::dial) fn verifier_of(
     roots: Arc<RootCertStore>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<WebPkiServerVerifier>, String> {

@@ -6,6 +6,8 @@ use std::task::{Context, Poll};
 
 use async_std::net::TcpStream;
 
+#[cfg(feature = "server")]
+use crate::dial::expiry::Expiry;
 use crate::dial::plain::{Duplex, OrPlain};
 use crate::types::NodeId;
 
@@ -148,5 +150,39 @@ pub fn node_name(node: NodeId) -> String {
 /// Returns no node, for the same reason.
 #[must_use]
 pub fn node_of(_pem: &[u8]) -> Option<NodeId> {
+    None
+}
+
+/// Stands in for the CAs of a `ca.crt`. No value of it exists.
+#[cfg(feature = "server")]
+#[derive(Debug)]
+pub(crate) enum CaBundle {}
+
+#[cfg(feature = "server")]
+impl CaBundle {
+    pub(crate) fn new(_pem: &[u8]) -> Result<Self, String> {
+        Err(MISSING.into())
+    }
+
+    pub(crate) fn verify_node(&self, _pem: &[u8]) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(crate) fn verify_peer(&self, _session: &Session) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(crate) fn complete(&self, _pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
+        match *self {}
+    }
+}
+
+#[cfg(feature = "server")]
+pub(crate) async fn inspect(_socket: TcpStream) -> io::Result<Expiry> {
+    Err(io::Error::other(MISSING))
+}
+
+#[cfg(feature = "server")]
+pub(crate) fn tls_failure(_error: &io::Error) -> Option<String> {
     None
 }

@@ -82,6 +82,12 @@ impl Stream {
         self.tls.as_ref().map(|tls| tls.proven())
     }
 
+    /// Returns the TLS session, or `None` if the connection is plain text.
+    #[cfg(feature = "server")]
+    pub(crate) fn session(&self) -> Option<&Arc<Session>> {
+        self.tls.as_ref()
+    }
+
     /// Waits for the first byte, and leaves it where it is; `None`: there is none.
     ///
     /// # Errors

@@ -9,3 +9,10 @@ pub use crate::dial::encryption::{
 pub use crate::dial::no_encryption::{
     Acceptor, Connector, Session, client_in, good_until, node_in, node_name, node_of,
 };
+
+#[cfg(all(feature = "server", feature = "tls"))]
+pub(crate) use crate::dial::encryption::tls_failure;
+#[cfg(all(feature = "server", not(feature = "tls")))]
+pub(crate) use crate::dial::no_encryption::{CaBundle, inspect, tls_failure};
+#[cfg(all(feature = "server", feature = "tls"))]
+pub(crate) use crate::dial::verification::{CaBundle, inspect, split_certificates};

@@ -1,6 +1,8 @@
 //! The accept loop, and the first moments of a connection, until it is known what it speaks.
 
 use std::io;
+use std::net::Shutdown;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use crate::net::places::Place;
 use crate::net::shared::{Ctx, FULL, RESERVED_FIRST_BYTE};
 use crate::net::sniff::{self, Opening};
 use crate::net::text::dialogue;
+use crate::net::tls::Tls;
 use crate::net::{link, session};
 
 /// The pause after a failure to accept: for want of descriptors nothing else helps, and connections
@@ -78,25 +81,58 @@ async fn serve(ctx: &Arc<Ctx>, stream: TcpStream, place: &Place) {
     } else {
         patience.first_byte
     };
-    let mut stream = Stream::from(stream);
-    let first = match first_byte(ctx, &stream, silence).await {
-        Some(first) if sniff::opening(first) == Opening::Tls => {
-            let Some(tls) = &ctx.shared.tls else { return noise(ctx, first) };
-            stream = match tls.accept(stream.socket().clone(), patience.handshake).await {
-                Ok(opened) => opened,
-                Err(error) => {
-                    let line = format!("a caller did not come in by TLS: {error}");
-                    if ctx.turned_away.may_say(&line, (ctx.shared.clock)()) {
-                        log::warn!("{line}");
-                    }
-                    return;
-                }
-            };
-            first_byte(ctx, &stream, silence).await
+    let stream = Stream::from(stream);
+    let Some(first) = first_byte(ctx, &stream, silence).await else { return };
+    match &ctx.shared.tls {
+        Some(tls) if sniff::opening(first) == Opening::Tls => {
+            Box::pin(serve_encrypted(ctx, tls, stream, silence, is_reserved)).await;
         }
-        first => first,
+        Some(_) | None => dispatch(ctx, stream, first, is_reserved).await,
+    }
+}
+
+/// Serves a TLS connection until it ends or a new `ca.crt` rejects the caller's certificate.
+async fn serve_encrypted(
+    ctx: &Arc<Ctx>,
+    tls: &Tls,
+    plain: Stream,
+    silence: Duration,
+    is_reserved: bool,
+) {
+    let version = tls.ca_version();
+    let stream = match tls.accept(plain.socket().clone(), ctx.config.patience.handshake).await {
+        Ok(stream) => stream,
+        Err(error) => {
+            let line = format!("TLS handshake with a caller failed: {error}");
+            if ctx.turned_away.may_say(&line, (ctx.shared.clock)()) {
+                log::warn!("{line}");
+            }
+            return;
+        }
     };
-    let Some(first) = first else { return };
+    let serving = async {
+        if let Some(first) = first_byte(ctx, &stream, silence).await {
+            dispatch(ctx, stream.clone(), first, is_reserved).await;
+        }
+    };
+    let mut serving = pin!(serving.fuse());
+    let why = futures::select_biased! {
+        why = tls.distrusted(&stream, version).fuse() => why,
+        () = serving => return,
+    };
+    let name = stream.proven().and_then(<[_]>::first).map_or("a caller", String::as_str);
+    // Not rate-limited: this happens once per connection, and only when an operator changes the CA.
+    log::warn!("closing a connection from {name}: {why}");
+    // Other tasks hold clones of the socket, so dropping this one would not close it.
+    if let Err(error) = stream.socket().shutdown(Shutdown::Both) {
+        log::trace!("the connection was already closed: {error}");
+    }
+    // The session sees the end of the stream and releases what it holds, as after any disconnect.
+    serving.await;
+}
+
+/// Serves the protocol that the first byte announces.
+async fn dispatch(ctx: &Arc<Ctx>, stream: Stream, first: u8, is_reserved: bool) {
     match sniff::opening(first) {
         // Boxed, so that a silent connection costs no more than what it takes to wait for it.
         Opening::Frames => Box::pin(frames(ctx, stream, is_reserved)).await,

@@ -544,12 +544,12 @@ impl Metrics {
         page.gauge("memory_free_bytes", "What is left of that limit.", &self.memory_free_bytes);
         page.gauge(
             "certificate_expires_seconds",
-            "Until when the certificate of this node is good, in seconds since 1970; 0 if it has none.",
+            "When this node's certificate or, if earlier, its CA expires, in seconds since 1970; 0 without TLS.",
             &self.certificate_expires,
         );
         page.counter(
             "certificate_faults_total",
-            "Times that the certificates were to be read again and were wrong; the former ones stayed.",
+            "Certificate reloads that failed; the previous certificates stayed in use.",
             &self.certificate_faults,
         );
         page.gauge(
@@ -609,8 +609,12 @@ impl Page {
     }
 
     fn gauge(&mut self, name: &str, help: &str, number: &Number) {
+        self.value(name, help, number.value());
+    }
+
+    pub(super) fn value(&mut self, name: &str, help: &str, value: u64) {
         self.head(name, help, "gauge");
-        self.line(format_args!("raftq_{name} {}", number.value()));
+        self.line(format_args!("raftq_{name} {value}"));
     }
 
     pub(super) fn flag(&mut self, name: &str, help: &str, is_set: bool) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_std::future::timeout;
 
+use crate::dial::expiry::{Expiry, Validity};
 use crate::net::asking;
 use crate::net::metrics::Page;
 use crate::net::shared::Ctx;
@@ -37,6 +38,7 @@ pub(super) async fn render(ctx: &Ctx) -> String {
     let known = &view.configuration;
     page.count("voters", "Members that vote.", known.voters.len());
     page.count("learners", "Members that do not: learners and observers.", known.learners.len());
+    certificates(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
     // Only the leader hears all members, and a queue that every node told of would be counted several times.
     if !view.leads {
         return page.text;
@@ -52,6 +54,25 @@ pub(super) async fn render(ctx: &Ctx) -> String {
     });
     let more = timeout(PATIENCE, looked).await.ok().and_then(Result::ok);
     page.text + &more.unwrap_or_default()
+}
+
+/// Complements `raftq_certificate_expires_seconds`. All values are 0 without TLS.
+fn certificates(expiry: Option<Expiry>, page: &mut Page) {
+    let ca = expiry.and_then(|expiry| expiry.ca);
+    let mut gauge = |name, help, seconds: Option<i64>| {
+        page.value(name, help, seconds.and_then(|it| u64::try_from(it).ok()).unwrap_or(0));
+    };
+    gauge(
+        "certificate_lifetime_seconds",
+        "Total lifetime of the certificate that raftq_certificate_expires_seconds refers to.",
+        expiry.map(|expiry| expiry.earliest().lifetime_seconds()),
+    );
+    gauge(
+        "ca_expires_seconds",
+        "When the CA of this node's certificate expires, in seconds since 1970.",
+        ca.map(|ca| ca.not_after),
+    );
+    gauge("ca_lifetime_seconds", "Total lifetime of that CA.", ca.map(Validity::lifetime_seconds));
 }
 
 fn members(status: &ClusterStatus, page: &mut Page) {

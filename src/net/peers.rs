@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,10 +13,12 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use socket2::SockRef;
 
+use crate::dial::tls::tls_failure;
 use crate::net::conn::{self, CallError, Called, Frames};
 use crate::net::inbox::PeerEvent;
 use crate::net::shared::Ctx;
 use crate::net::target::Target;
+use crate::net::tls::CaVersion;
 use crate::raft::message::Message;
 use crate::types::NodeId;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec, FrameError};
@@ -252,6 +255,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
     while !outbox.queue.is_closed() {
         let addrs = target.addrs();
         for (place, addr) in addrs.iter().enumerate() {
+            let version = ctx.shared.tls.as_ref().map(|tls| tls.ca_version());
             match dial(&ctx, to, addr, &target).await {
                 _ if outbox.queue.is_closed() => return,
                 Ok(Called { frames, socket, .. }) => {
@@ -265,7 +269,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                     last_said.clear();
                     pause = Pause(PAUSE_MIN);
                     outbox.open(socket);
-                    let ended = use_link(&ctx, to, frames, &outbox).await;
+                    let ended = use_link(&ctx, to, frames, &outbox, version).await;
                     target.lose();
                     log::info!("the link to node {to} ended: {ended}");
                     break;
@@ -304,17 +308,36 @@ fn say_once(last_said: &mut String, to: NodeId, addr: &str, error: &CallError) {
         return;
     }
     match error {
-        CallError::Unreachable(_) => log::info!("node {to} at {addr} is {said}"),
+        CallError::Unreachable(cause) => match tls_failure(cause) {
+            Some(why) => log::error!("TLS handshake with node {to} at {addr} failed: {why}"),
+            None => log::info!("node {to} at {addr} is {said}"),
+        },
         CallError::Refused(_) => log::error!("no link to node {to} at {addr}: {said}"),
     }
     *last_said = said;
 }
 
 /// Sends what is queued until the link breaks; returns why it did.
-async fn use_link(ctx: &Ctx, to: NodeId, mut frames: Frames, outbox: &Outbox) -> io::Error {
+async fn use_link(
+    ctx: &Ctx,
+    to: NodeId,
+    mut frames: Frames,
+    outbox: &Outbox,
+    version: Option<CaVersion>,
+) -> io::Error {
     ctx.metrics().peer_links_up.raise();
+    // A node whose certificate is no longer trusted must not keep receiving the log.
+    let stream = frames.get_ref().get_ref().clone();
+    let distrusted = async {
+        match ctx.shared.tls.as_ref().zip(version) {
+            Some((tls, version)) => tls.distrusted(&stream, version).await,
+            None => std::future::pending().await,
+        }
+    };
+    let mut distrusted = pin!(distrusted.fuse());
     let ended = loop {
         let sent = futures::select_biased! {
+            why = distrusted => Err(why),
             said = conn::next(&mut frames).fuse() => Err(unexpected(said)),
             batch = outbox.batch().fuse() => match batch {
                 Some(Batch { items, bytes }) => {

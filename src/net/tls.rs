@@ -1,8 +1,8 @@
-//! The certificates of a node: read at its start and again when it is told to, so that they are renewed while it runs.
+//! A node's certificates: verified against its CA when loaded, and replaceable while it runs.
 
-use std::os::unix::fs::MetadataExt;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
@@ -13,9 +13,14 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use crate::clock;
+use crate::dial::expiry::Expiry;
+use crate::dial::inspection::expiry_at;
+use crate::dial::names::Names;
 use crate::dial::plain::OrPlain;
+use crate::dial::secret_file;
 use crate::dial::stream::Stream;
-use crate::dial::tls::{Acceptor, Connector, good_until, node_name, node_of};
+use crate::dial::tls::{Acceptor, CaBundle, Connector, node_name, node_of};
 use crate::net::metrics::Metrics;
 use crate::types::NodeId;
 
@@ -35,15 +40,63 @@ pub const JOINED: &str = "joined";
 /// See [`CA_KEY`].
 pub const INVITATIONS: &str = "invitations";
 
-/// Bits of a file's mode by which others than its owner read it.
-const OTHERS: u32 = 0o077;
+/// How long the result of inspecting another node's certificate is reused.
+const INSPECTION_TTL: Duration = Duration::from_secs(10);
 
-/// What is made of the files.
+/// Maximum time that a page waits for such an inspection.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The contents of `ca.crt`, `node.crt` and `node.key`, not yet verified.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Files {
+    pub(crate) ca: Vec<u8>,
+    pub(crate) certificate: Vec<u8>,
+    pub(crate) key: Vec<u8>,
+}
+
+impl std::fmt::Debug for Files {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Files")
+    }
+}
+
+impl Files {
+    pub(crate) fn read(dir: &Path) -> Result<Self, String> {
+        let public =
+            |name| std::fs::read(dir.join(name)).map_err(|error| in_file(dir, name, error));
+        let (ca, certificate) = (public(CA)?, public(CERTIFICATE)?);
+        let key = secret_file::read(&dir.join(KEY)).map_err(|error| in_file(dir, KEY, error))?;
+        Ok(Self { ca, certificate, key })
+    }
+
+    /// Checks that `node` could start with these files. `dir` appears in the error.
+    #[cfg(feature = "tls")]
+    pub(crate) fn verify(self, dir: &Path, node: NodeId) -> Result<(), String> {
+        build(self, dir, node).map(drop)
+    }
+}
+
+fn in_file(dir: &Path, name: &str, why: impl std::fmt::Display) -> String {
+    format!("{}: {why}", dir.join(name).display())
+}
+
+/// Returns the node that `node.crt` in `dir` names.
+pub(crate) fn node_in_dir(dir: &Path) -> Option<NodeId> {
+    node_of(&std::fs::read(dir.join(CERTIFICATE)).ok()?)
+}
+
+/// A verified set of files, and what is derived from it.
 #[derive(Debug)]
 struct Held {
+    files: Files,
     acceptor: Acceptor,
-    good_until: i64,
+    ca: CaBundle,
+    expiry: Expiry,
 }
+
+/// Identifies the `ca.crt` in use at one moment. The channel closes when that file is replaced.
+#[derive(Debug)]
+pub(crate) struct CaVersion(channel::Receiver<()>);
 
 /// Handshakes that wait for their thread, at most; beyond it, callers wait where they are.
 const WAITING_MAX: usize = 1024;
@@ -96,40 +149,39 @@ pub struct Tls {
     held: RwLock<Arc<Held>>,
     /// For all connections that this node makes.
     connector: Connector,
+    /// The channel behind the current [`CaVersion`]. Nothing is ever sent on it.
+    ca_version: Mutex<(channel::Sender<()>, channel::Receiver<()>)>,
+    /// Recent inspections of other members by address, with their monotonic time.
+    inspected: Mutex<BTreeMap<String, (Duration, Option<Expiry>)>>,
 }
 
-fn read(dir: &Path, node: NodeId) -> Result<(Held, Connector), String> {
-    let file = |name: &str| {
-        let path = dir.join(name);
-        std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))
-    };
-    let (ca, certificate, key) = (file(CA)?, file(CERTIFICATE)?, file(KEY)?);
-    let path = dir.join(KEY);
-    let mode = std::fs::metadata(&path).map_err(|error| error.to_string())?.mode();
-    if mode & OTHERS != 0 {
-        return Err(format!("others can read {}: chmod 600 it", path.display()));
-    }
-    let wrong = |why: String| format!("{}: {why}", dir.display());
-    let connector = Connector::new(&ca, Some((&certificate, &key))).map_err(wrong)?;
-    let acceptor = Acceptor::new(&ca, &certificate, &key).map_err(wrong)?;
-    if node_of(&certificate) != Some(node) {
+fn build(files: Files, dir: &Path, node: NodeId) -> Result<(Held, Connector), String> {
+    let ca = CaBundle::new(&files.ca).map_err(|why| in_file(dir, CA, why))?;
+    let invalid = |why: String| in_file(dir, CERTIFICATE, why);
+    let (chain, expiry) = ca.complete(&files.certificate).map_err(invalid)?;
+    if node_of(&chain) != Some(node) {
         let name = node_name(node);
-        return Err(wrong(format!(
-            "{CERTIFICATE} is not that of node {node}, which has the name {name}. If this machine was another node before, delete that directory too"
+        return Err(invalid(format!(
+            "the certificate is not that of node {node}, which needs the name {name}. If this \
+             host was another node before, delete this directory too"
         )));
     }
-    // With that of its authority, which `raftq cert` puts behind it.
-    let good_until = good_until(&certificate).map_err(wrong)?;
-    Ok((Held { acceptor, good_until }, connector))
+    // rustls compares only the key with the certificate. Peers check the rest, so check it here.
+    ca.verify_node(&chain).map_err(|why| invalid(format!("invalid certificate: {why}")))?;
+    let bad_key = |why| in_file(dir, KEY, format!("cannot be used with {CERTIFICATE}: {why}"));
+    let connector = Connector::new(&files.ca, Some((&chain, &files.key))).map_err(bad_key)?;
+    let acceptor = Acceptor::new(&files.ca, &chain, &files.key).map_err(bad_key)?;
+    Ok((Held { files, acceptor, ca, expiry }, connector))
 }
 
 impl Tls {
-    /// Reads `ca.crt`, `node.crt` and `node.key` of a node in a directory.
+    /// Reads `ca.crt`, `node.crt` and `node.key` from `dir`, and verifies the certificate against
+    /// the CA as a server and as a client.
     ///
     /// # Errors
-    /// Which of them is wrong, and why.
+    /// Names the file that is missing or invalid, and the reason.
     pub fn load(dir: &Path, node: NodeId, or_plain: OrPlain) -> Result<Self, String> {
-        let (held, mut connector) = read(dir, node)?;
+        let (held, mut connector) = build(Files::read(dir)?, dir, node)?;
         connector.allow_plain(or_plain);
         let handshakes =
             Handshakes::new().map_err(|error| format!("cannot start a thread: {error}"))?;
@@ -139,19 +191,75 @@ impl Tls {
             dir: dir.to_owned(),
             held: RwLock::new(Arc::new(held)),
             connector,
+            ca_version: Mutex::new(channel::bounded(1)),
+            inspected: Mutex::default(),
         })
     }
 
-    /// Reads the files again. If one of them is wrong, all stay as they were; nobody's connection ends in either case.
+    /// Reads and verifies the files again. If `ca.crt` has changed, open connections whose
+    /// certificate no longer verifies are closed.
     ///
     /// # Errors
-    /// Which of them is wrong, and why.
+    /// As [`Self::load`]. The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), String> {
-        let (held, connector) = read(&self.dir, self.node)?;
+        self.install(Files::read(&self.dir)?)
+    }
+
+    /// Does what [`Self::reload`] does, with files that were already read.
+    pub(crate) fn install(&self, files: Files) -> Result<(), String> {
+        let (next, connector) = build(files, &self.dir, self.node)?;
+        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
+        let is_new_ca = held.files.ca != next.files.ca;
         self.connector.renew(&connector);
-        let held = Arc::new(held);
-        *self.held.write().unwrap_or_else(PoisonError::into_inner) = held;
+        *held = Arc::new(next);
+        // Last, so that a handshake that starts under the new version also uses the new CA.
+        if is_new_ca {
+            *self.ca_version.lock().unwrap_or_else(PoisonError::into_inner) = channel::bounded(1);
+        }
         Ok(())
+    }
+
+    pub(crate) fn is_using(&self, files: &Files) -> bool {
+        self.held().files == *files
+    }
+
+    /// Take the version before a handshake, so that a reload during the handshake is not missed.
+    pub(crate) fn ca_version(&self) -> CaVersion {
+        CaVersion(self.ca_version.lock().unwrap_or_else(PoisonError::into_inner).1.clone())
+    }
+
+    /// Completes, with the reason, once a CA newer than `version` rejects the certificate of the
+    /// other end. Never completes if the other end presented none.
+    pub(crate) async fn distrusted(&self, stream: &Stream, mut version: CaVersion) -> io::Error {
+        let Some(session) = stream.session() else { return std::future::pending().await };
+        loop {
+            let _closed = version.0.recv().await;
+            version = self.ca_version();
+            let (held, session) = (self.held(), Arc::clone(session));
+            // All connections wake at once, and each costs a signature check.
+            let verify = async move { held.ca.verify_peer(&session).map_err(io::Error::other) };
+            if let Err(why) = self.handshakes.run(verify).await {
+                let text = format!("ca.crt changed and no longer accepts its certificate: {why}");
+                return io::Error::new(io::ErrorKind::PermissionDenied, text);
+            }
+        }
+    }
+
+    pub(crate) fn expiry(&self) -> Expiry {
+        self.held().expiry
+    }
+
+    /// Returns the expiry of the certificates that the member at `addr` presents, if it responds.
+    pub(crate) async fn peer_expiry(&self, names: &Names, addr: &str) -> Option<Expiry> {
+        let cache = || self.inspected.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = clock::monotonic();
+        cache().retain(|_, (at, _)| now.saturating_sub(*at) < INSPECTION_TTL);
+        if let Some((_, expiry)) = cache().get(addr) {
+            return *expiry;
+        }
+        let expiry = expiry_at(names, addr, INSPECTION_TIMEOUT).await;
+        cache().insert(addr.to_owned(), (now, expiry));
+        expiry
     }
 
     /// Returns the directory that the files are in.
@@ -173,7 +281,7 @@ impl Tls {
     /// Returns until when the certificate is good, in seconds since 1970.
     #[must_use]
     pub fn good_until(&self) -> i64 {
-        self.held().good_until
+        self.expiry().earliest().not_after
     }
 
     /// Counts until when the certificate is good.

@@ -1,4 +1,4 @@
-//! Loads a node's certificates, reloads them, and reports when they expire.
+//! Loads a node's certificates, reloads them when their files change, and logs their expiry.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,42 +6,57 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, never, tick};
 
 use crate::clock;
+use crate::dial::expiry::State;
 use crate::dial::plain::OrPlain;
-use crate::dial::tls::node_of;
 use crate::net::shared::Shared;
-use crate::net::tls::{CERTIFICATE, Tls};
+use crate::net::tls::{Files, Tls, node_in_dir};
 use crate::node::config::Config;
 use crate::storage::identity::UNNAMED;
 
 /// Interval between two calls of [`Monitor::poll`].
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between two reloads that nobody requested.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(86_400);
+/// Polls for which invalid files must stay unchanged before the error is logged. Until then they
+/// are probably being replaced one by one.
+const POLLS_BEFORE_ERROR: u32 = 5;
 
-/// Days before its expiry from which the log warns about a certificate.
-const WARNING_DAYS: i64 = 30;
+/// Interval at which the log repeats that a certificate is expiring.
+const EXPIRING_REMINDER: Duration = Duration::from_secs(86_400);
+
+/// Interval at which the log repeats that a certificate has expired.
+const EXPIRED_REMINDER: Duration = Duration::from_secs(3600);
 
 /// Loads the certificates in `--tls`. Without `--id`, the certificate determines the node's id.
 pub(super) fn load(config: &mut Config) -> Result<Option<Arc<Tls>>, String> {
     let Some(dir) = &config.tls else { return Ok(None) };
     if config.id == UNNAMED {
-        let certificate = std::fs::read(dir.join(CERTIFICATE)).unwrap_or_default();
-        config.id = node_of(&certificate).unwrap_or(UNNAMED);
+        config.id = node_in_dir(dir).unwrap_or(UNNAMED);
     }
     let or_plain = if config.insecure { OrPlain::Anywhere } else { OrPlain::Here };
     Tls::load(dir, config.id, or_plain).map(|tls| Some(Arc::new(tls)))
 }
 
 /// Keeps the certificates of a running node current. Does nothing on a node without TLS.
+///
+/// It compares contents instead of watching inodes or times, so a rewrite in place, a rename and
+/// a swapped symbolic link (as in a Kubernetes secret) all look the same.
 pub(super) struct Monitor {
     shared: Arc<Shared>,
-    reloaded_at: Duration,
+    pending: Option<Pending>,
+    /// The states of the certificate and the CA that were last logged, and when.
+    logged: Option<((State, State), Duration)>,
+}
+
+/// Files on disk that differ from those in use.
+struct Pending {
+    files: Result<Files, String>,
+    unchanged_polls: u32,
+    is_reported: bool,
 }
 
 impl Monitor {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        let monitor = Self { shared: Arc::clone(shared), reloaded_at: clock::monotonic() };
+        let mut monitor = Self { shared: Arc::clone(shared), pending: None, logged: None };
         monitor.report_expiry();
         monitor
     }
@@ -51,36 +66,64 @@ impl Monitor {
         if self.shared.tls.is_some() { tick(POLL_INTERVAL) } else { never() }
     }
 
+    /// Installs changed files once two polls have seen the same contents. The delay matters: a
+    /// half-written `ca.crt` can be valid and yet lack a CA that open connections depend on.
     pub(super) fn poll(&mut self) {
-        if clock::monotonic().saturating_sub(self.reloaded_at) >= RELOAD_INTERVAL {
-            self.reload();
-        }
-    }
-
-    /// Reloads the certificates now, as SIGHUP requests. On an error the old ones stay in use.
-    pub(super) fn reload(&mut self) {
-        let Some(tls) = &self.shared.tls else { return };
-        self.reloaded_at = clock::monotonic();
-        match tls.reload() {
-            Ok(()) => log::info!("the certificates were read again"),
-            Err(why) => {
-                self.shared.metrics.certificate_faults.raise();
-                log::error!("the certificates stay as they were: {why}");
+        let Some(tls) = self.shared.tls.clone() else { return };
+        let files = Files::read(tls.dir());
+        match &mut self.pending {
+            _ if files.as_ref().is_ok_and(|files| tls.is_using(files)) => self.pending = None,
+            Some(pending) if pending.files == files => {
+                pending.unchanged_polls = pending.unchanged_polls.saturating_add(1);
+                let is_due = pending.unchanged_polls >= POLLS_BEFORE_ERROR && !pending.is_reported;
+                // Rejected files are tried on every poll, because a start date may have passed.
+                self.install(&tls, files, is_due);
+            }
+            Some(_) | None => {
+                self.pending = Some(Pending { files, unchanged_polls: 0, is_reported: false });
             }
         }
         self.report_expiry();
     }
 
-    fn report_expiry(&self) {
+    /// Reloads the certificates now, as SIGHUP requests. On an error the old ones stay in use.
+    pub(super) fn reload(&mut self) {
+        let Some(tls) = self.shared.tls.clone() else { return };
+        self.install(&tls, Files::read(tls.dir()), true);
+        self.report_expiry();
+    }
+
+    fn install(&mut self, tls: &Tls, files: Result<Files, String>, reports_error: bool) {
+        match files.clone().and_then(|files| tls.install(files)) {
+            Ok(()) => {
+                log::info!("reloaded the certificates in {}", tls.dir().display());
+                (self.pending, self.logged) = (None, None);
+            }
+            Err(why) if reports_error => {
+                self.shared.metrics.certificate_faults.raise();
+                log::error!("certificate reload failed, keeping the previous certificates: {why}");
+                self.pending = Some(Pending { files, unchanged_polls: 0, is_reported: true });
+            }
+            Err(_) => {}
+        }
+    }
+
+    fn report_expiry(&mut self) {
         let Some(tls) = &self.shared.tls else { return };
         tls.measure(&self.shared.metrics);
-        let left = tls.good_until().saturating_sub_unsigned(clock::wall().0 / 1000);
-        if left < WARNING_DAYS * 86_400 {
-            log::warn!(
-                "the certificate in {} is good for {} days more: see raftq cert renew --help",
-                tls.dir().display(),
-                (left / 86_400).max(0)
-            );
+        let (expiry, wall, now) = (tls.expiry(), clock::wall(), clock::monotonic());
+        let states = expiry.states(wall);
+        let is_expired = states.0.max(states.1) == State::Expired;
+        let interval = if is_expired { EXPIRED_REMINDER } else { EXPIRING_REMINDER };
+        if self.logged.is_some_and(|(last, at)| last == states && now.saturating_sub(at) < interval)
+        {
+            return;
+        }
+        self.logged = Some((states, now));
+        for warning in expiry.warnings(wall) {
+            let is_error = warning.state == State::Expired;
+            let level = if is_error { log::Level::Error } else { log::Level::Warn };
+            log::log!(level, "{}: {}", tls.dir().display(), warning.text);
         }
     }
 }

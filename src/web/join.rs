@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 
 use crate::dial::certificates::{Authority, Pair};
+use crate::dial::tls::{CaBundle, split_certificates};
 use crate::forms::ticket::{Asked, Given, Invitation, file_name, from_digits};
 use crate::net::page::{Request, Response, text};
 use crate::net::shared::Ctx;
@@ -41,7 +42,7 @@ pub(super) async fn answer(ctx: &Ctx, request: Request) -> Response {
     match spawn_blocking(move || give(&dir, &asked, now)).await {
         Ok(given) => answer::json(StatusCode::OK, &given),
         Err(why) => {
-            log::warn!("nobody joined: {}", why.trim());
+            log::warn!("rejected a certificate request: {}", why.trim());
             text(StatusCode::FORBIDDEN, why)
         }
     }
@@ -60,15 +61,19 @@ fn give(dir: &Path, asked: &Asked, now: Millis) -> Result<Given, String> {
     if now.0 > invitation.until_ms {
         return Err(NO_TICKET.into());
     }
-    let told = |error: io::Error| format!("the authority cannot be read: {error}\n");
+    let told = |error: io::Error| format!("cannot read ca.crt or ca.key: {error}\n");
     let pair = Pair {
         certificate: fs::read_to_string(dir.join(CA)).map_err(told)?,
         key: fs::read_to_string(dir.join(CA_KEY)).map_err(told)?,
     };
     let node = NodeId(invitation.node);
     let made = Authority::new(&pair)?.node_for(&asked.request, node, &invitation.host, now)?;
+    let bundle = pair.certificate.as_bytes();
+    let certificate = made + split_certificates(bundle)?.first().map_or("", String::as_str);
+    let verified = CaBundle::new(bundle)?.verify_node(certificate.as_bytes());
+    verified.map_err(|why| format!("the new certificate would be invalid: {why}\n"))?;
     // Whoever takes it away has it: of two who come with one ticket, one gets a certificate.
     fs::remove_file(&path).map_err(|_taken| NO_TICKET)?;
     log::info!("node {node} was given its certificate");
-    Ok(Given { certificate: made + &pair.certificate, authority: pair.certificate })
+    Ok(Given { certificate, authority: pair.certificate })
 }

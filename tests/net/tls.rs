@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raftq::dial::certificates::{Authority, Pair, new_authority};
 use raftq::dial::plain::OrPlain;
-use raftq::dial::tls::Connector;
+use raftq::dial::tls::{Acceptor, Connector};
 use raftq::net::auth::{Auth, Trust};
 use raftq::net::shared::Patience;
 use raftq::net::tls::Tls;
@@ -172,15 +172,14 @@ fn certificates_are_renewed_while_connections_stand() {
     assert_eq!(good_until(), first);
     Client::connect(files.way(&node, None)).ping();
 
-    let later = Millis(now().0 + 30 * 86_400_000);
-    // Good from its yesterday on: a month from now.
-    files.write(&files.authority.node(NodeId(1), "127.0.0.1", later).unwrap());
+    let earlier = Millis(now().0 - 30 * 86_400_000);
+    files.write(&files.authority.node(NodeId(1), "127.0.0.1", earlier).unwrap());
     tls.reload().unwrap();
     // Not to the day: a year has 365 or 366.
-    assert!(good_until() > first + 25 * 86_400);
+    assert!(good_until() < first - 25 * 86_400);
     client.ping();
 
-    fs::set_permissions(files.dir.join("node.key"), Permissions::from_mode(0o640)).unwrap();
+    fs::set_permissions(files.dir.join("node.key"), Permissions::from_mode(0o644)).unwrap();
     assert!(tls.reload().unwrap_err().contains("chmod 600"), "S8");
 }
 
@@ -188,12 +187,19 @@ fn certificates_are_renewed_while_connections_stand() {
 fn expired_certificate_and_wrong_clock_say_what_they_are() {
     let files = Files::new("expired");
     let error = |at: Millis| {
-        files.write(&files.authority.node(NodeId(1), "127.0.0.1", at).unwrap());
-        let node = files.start(Patience::default());
-        let connector = Connector::new(files.pair.certificate.as_bytes(), None).unwrap();
-        let connected = async_std::task::block_on(async {
-            let socket = async_std::net::TcpStream::connect(node.addr).await.unwrap();
-            connector.connect("127.0.0.1", socket).await
+        let own = files.authority.node(NodeId(1), "127.0.0.1", at).unwrap();
+        files.write(&own);
+        Tls::load(&files.dir, NodeId(1), OrPlain::Here).unwrap_err();
+        // A node rejects these files, so a bare acceptor presents them.
+        let ca = files.pair.certificate.as_bytes();
+        let acceptor = Acceptor::new(ca, own.certificate.as_bytes(), own.key.as_bytes()).unwrap();
+        let connector = Connector::new(ca, None).unwrap();
+        let (connected, _) = async_std::task::block_on(async {
+            let listener = async_std::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addr = listener.local_addr().unwrap();
+            let near = async_std::net::TcpStream::connect(addr).await.unwrap();
+            let (far, _) = listener.accept().await.unwrap();
+            futures::future::join(connector.connect("127.0.0.1", near), acceptor.accept(far)).await
         });
         connected.unwrap_err().to_string()
     };
@@ -201,5 +207,5 @@ fn expired_certificate_and_wrong_clock_say_what_they_are() {
     let old = error(Millis(now().0 - 2 * year));
     assert!(old.contains("expired") && old.contains("clock"), "{old}");
     let early = error(Millis(now().0 + year));
-    assert!(early.contains("not good yet") && early.contains("clock"), "{early}");
+    assert!(early.contains("not valid yet") && early.contains("clock"), "{early}");
 }

@@ -10,9 +10,10 @@ use crate::net::shared::Led;
 use crate::types::{Millis, NodeId};
 use crate::web::call::Call;
 use crate::web::elsewhere;
+use crate::web::pages::certificates;
 use crate::web::pages::copying::{Said, copy_as};
 use crate::web::pages::frame::{Frame, Tab, draw};
-use crate::web::pages::health;
+use crate::web::pages::health::{self, Finding};
 use crate::web::pages::parts::act;
 use crate::web::pages::words::{clock_time, number, size};
 use crate::wire::message::{ClusterStatus, NodeStatus, Refusal};
@@ -56,10 +57,11 @@ pub(super) async fn page(call: Call) -> Result<Response, Refusal> {
         }
     });
     let metrics = join_all(metrics).await;
+    let expiring = certificates::findings(&call.ctx, &status).await;
     let served_by = call.ctx.config.node;
     let leaders = call.ctx.shared.leaders.all();
     draw(call, Tab::Cluster, "", "Cluster", move |_, frame| {
-        Ok(body(frame, &status, &metrics, served_by, &leaders))
+        Ok(body(frame, &status, expiring, &metrics, served_by, &leaders))
     })
     .await
 }
@@ -67,11 +69,13 @@ pub(super) async fn page(call: Call) -> Result<Response, Refusal> {
 fn body(
     frame: &Frame,
     status: &ClusterStatus,
+    expiring: Vec<Finding>,
     metrics: &[Own],
     served_by: NodeId,
     leaders: &[Led],
 ) -> Markup {
-    let findings = health::nodes(status, frame);
+    let mut findings = health::nodes(status, frame);
+    findings.extend(expiring);
     html! {
         h1 { "Cluster" }
         @if !frame.is_live() { p .empty { "Of the nodes nothing is kept: this is how they are now." } }

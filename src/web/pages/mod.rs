@@ -4,6 +4,7 @@
 
 mod act;
 mod assets;
+mod certificates;
 mod changes;
 mod cluster;
 mod copying;

@@ -12,6 +12,7 @@ use crate::replica::rates::{Counts, Step};
 use crate::replica::reading::queue_view;
 use crate::types::QueueName;
 use crate::web::call::Call;
+use crate::web::pages::certificates;
 use crate::web::pages::frame::{Frame, Seen, Tab, draw};
 use crate::web::pages::health::{self, Finding};
 use crate::web::pages::parts::to_queue;
@@ -37,17 +38,24 @@ const CHARTS: [Count; 3] = [
 
 pub(super) async fn page(call: Call) -> Result<Response, Refusal> {
     let status = call.site.status(&call.ctx).await?;
+    let expiring = certificates::findings(&call.ctx, &status).await;
     let address = call.ctx.config.listen.clone();
     draw(call, Tab::Overview, "", "Overview", move |seen, frame| {
-        Ok(body(seen, frame, &status, &address))
+        Ok(body(seen, frame, &status, expiring, &address))
     })
     .await
 }
 
-fn body(seen: &Seen<'_>, frame: &Frame, status: &ClusterStatus, address: &str) -> Markup {
+fn body(
+    seen: &Seen<'_>,
+    frame: &Frame,
+    status: &ClusterStatus,
+    expiring: Vec<Finding>,
+    address: &str,
+) -> Markup {
     let mut found = health::queue(seen, frame);
     if frame.is_live() {
-        found.splice(0..0, health::nodes(status, frame));
+        found.splice(0..0, health::nodes(status, frame).into_iter().chain(expiring));
     }
     let is_new = seen.machine.counts().workers == 0 || seen.machine.queues().next().is_none();
     html! {

@@ -1,0 +1,112 @@
+//! When a node's certificate and its CA expire, and when that deserves a warning.
+
+use crate::types::Millis;
+
+/// A certificate is expiring once less than its lifetime divided by this number is left. A share
+/// suits both a CA that lasts for years and a certificate that lasts for a day.
+const WARNING_DIVISOR: i64 = 5;
+
+/// The validity period of one certificate, in seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Validity {
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+}
+
+/// How close a certificate is to its expiry, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum State {
+    Valid,
+    Expiring,
+    Expired,
+}
+
+impl Validity {
+    pub(crate) fn lifetime_seconds(self) -> i64 {
+        self.not_after.saturating_sub(self.not_before)
+    }
+
+    pub(crate) fn state(self, now: Millis) -> State {
+        match self.seconds_left(now) {
+            ..0 => State::Expired,
+            left if left < self.lifetime_seconds() / WARNING_DIVISOR => State::Expiring,
+            _ => State::Valid,
+        }
+    }
+
+    fn seconds_left(self, now: Millis) -> i64 {
+        self.not_after.saturating_sub_unsigned(now.0 / 1000)
+    }
+}
+
+/// Formats seconds since 1970 as in RFC 3339.
+pub(crate) fn timestamp(seconds: i64) -> String {
+    jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |at| at.to_string())
+}
+
+/// The validity of a node's certificate and of its issuers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Expiry {
+    pub(crate) node: Validity,
+    /// The issuer that expires first, root or intermediate. `None` if the chain has no issuer.
+    pub(crate) ca: Option<Validity>,
+}
+
+/// An expired or expiring certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Warning {
+    pub(crate) state: State,
+    /// What expires, when, and what to do.
+    pub(crate) text: String,
+}
+
+impl Expiry {
+    /// Returns the certificate that ends the chain's validity.
+    pub(crate) fn earliest(&self) -> Validity {
+        self.ca.filter(|ca| ca.not_after <= self.node.not_after).unwrap_or(self.node)
+    }
+
+    /// Returns the state of the node's certificate and that of its CA.
+    pub(crate) fn states(&self, now: Millis) -> (State, State) {
+        (self.node.state(now), self.ca.map_or(State::Valid, |ca| ca.state(now)))
+    }
+
+    pub(crate) fn warnings(&self, now: Millis) -> Vec<Warning> {
+        let node = warning(self.node, now, "certificate", "renew it");
+        let ca = self.ca.and_then(|ca| warning(ca, now, "CA certificate", "rotate the CA"));
+        node.into_iter().chain(ca).collect()
+    }
+}
+
+fn warning(validity: Validity, now: Millis, what: &str, remedy: &str) -> Option<Warning> {
+    let (state, at) = (validity.state(now), timestamp(validity.not_after));
+    let when = match state {
+        State::Valid => return None,
+        State::Expiring => format!("expires in {}, at {at}", span(validity.seconds_left(now))),
+        State::Expired => format!("has expired, at {at}"),
+    };
+    Some(Warning { state, text: format!("the {what} {when}: {remedy} (see raftq cert --help)") })
+}
+
+/// Uses the largest unit of which there are at least two.
+fn span(seconds: i64) -> String {
+    let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
+    match units.into_iter().find(|(unit, _)| seconds >= 2 * unit) {
+        Some((unit, name)) => format!("{} {name}", seconds / unit),
+        None => format!("{seconds} s"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_starts_below_one_fifth_of_the_lifetime() {
+        let validity = Validity { not_before: 1000, not_after: 2000 };
+        let states =
+            [1800, 1801, 2000, 2001].map(|seconds: u64| validity.state(Millis(seconds * 1000)));
+        assert_eq!(states, [State::Valid, State::Expiring, State::Expiring, State::Expired]);
+    }
+}
