@@ -1,4 +1,4 @@
-//! The verb `cert`, and invitations: certificates for nodes, and tickets for those to come.
+//! The `cert` subcommand and `cluster invite`: issue certificates, and tickets for new nodes.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -7,33 +7,40 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use sha2::{Digest, Sha256};
 
+use crate::cli::ca_directory::{self, CaDirectory, certificates_in, host_of, parse_name, read};
+use crate::cli::cert_install::{self, InstallArgs};
+use crate::cli::cert_rotate::{self, RotateStep};
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::join;
 use crate::cli::out::Out;
-use crate::cli::own_settings::settle;
 use crate::cli::owned_files::{Readers, failed, make_dir, write};
 use crate::clock;
-use crate::dial::certificates::{Authority, Pair, new_authority};
-use crate::dial::tls::{first_certificate, node_of};
+use crate::dial::certificates::new_authority;
+use crate::dial::tls::{CaBundle, first_certificate};
 use crate::forms::ticket::{GOOD_MS, Invitation, Ticket, file_name};
 use crate::forms::values::{self, Peers};
-use crate::net::peer_user;
-use crate::net::tls::{CA, CA_KEY, CERTIFICATE, INVITATIONS, JOINED, KEY, PEERS};
+use crate::net::tls::{CA, CA_KEY, CERTIFICATE, INVITATIONS, JOINED, PEERS, node_in_dir};
 use crate::node::config::peers_text;
 use crate::types::NodeId;
 
 const EXAMPLES: &str = "\
-Three machines, each node with a certificate. On the first one:
+Set up three hosts. On the first one, which keeps the CA:
   PEERS=1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101
   raftq cert init --peers $PEERS tls
   raftq node --id 1 --listen 10.0.0.1:7101 --peers $PEERS --data data --tls tls
-  raftq cluster invite 2 --tls tls         prints a ticket for the second one
-
-On the others, with the ticket of each:
+  raftq cluster invite 2 --tls tls           prints a ticket for node 2
+On each other host, with its own ticket:
   raftq node --join TICKET --data data
 
-`init` gives you a certificate as well, so that your own commands need nothing more. Others need a token and tls/ca.crt \
-(which is no secret) in ~/.config/raftq, or RAFTQ_CA=ca.crt.";
+Renew certificates, also after they have expired. Nodes reload them within 2 s:
+  raftq cert reissue tls                     on the first host; start its node if it is down
+  raftq cluster invite 2 --tls tls           on the first host, for each other node
+  raftq cert renew TICKET data-tls           on the host of that node
+
+Replace the CA: raftq cert rotate --help
+
+`init` also writes a client certificate for your own commands. Other users need a token and \
+tls/ca.crt, which is not secret, in ~/.config/raftq. All procedures are in docs/security.md.";
 
 /// Options of `cert`.
 #[derive(Clone, Debug, Args)]
@@ -47,27 +54,41 @@ pub struct CertArgs {
 /// What can be done with certificates.
 #[derive(Clone, Debug, Subcommand)]
 pub enum CertVerb {
-    /// Make an authority for a cluster, and the certificate of its first node. Where there is an authority already, the
-    /// certificate is made anew: send the node SIGHUP then.
+    /// Create a CA and the certificate of the first node. An existing CA is kept.
     Init(InitArgs),
-    /// Fetch a new certificate for a node that has one, with a ticket of `raftq cluster invite`; send the node SIGHUP then.
+    /// Renew the node certificates in the CA directory, and your own client certificate.
+    Reissue {
+        /// The CA directory, which contains ca.key.
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+    },
+    /// Renew the certificate of a node on another host than the CA, with a ticket from
+    /// `raftq cluster invite`.
     Renew {
-        /// The ticket; @FILE: it is in that file.
+        /// The ticket. @FILE reads it from a file, and - from standard input.
         #[arg(value_name = "TICKET")]
         ticket: String,
-        /// Where the certificate of the node is.
+        /// The node's --tls directory.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Make a certificate for a person or a program, who may do everything with it: RAFTQ_CERT=NAME.pem.
+    /// Write NAME.pem, a client certificate with admin rights: RAFTQ_CERT=NAME.pem.
     Client {
-        /// Whose it is; the log says so of what is done with it.
-        #[arg(value_name = "NAME", value_parser = client_name)]
+        /// The holder's name, which the log records.
+        #[arg(value_name = "NAME", value_parser = parse_name)]
         name: String,
-        /// Where the authority is.
+        /// The CA directory, which contains ca.key.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
+    /// Replace the CA of a running cluster, in three steps.
+    #[command(subcommand)]
+    Rotate(RotateStep),
+    /// Replace ca.crt atomically, unless that would invalidate node.crt or client.pem beside it.
+    /// Also updates ~/.config/raftq if it is for the same cluster.
+    InstallCa(InstallArgs),
+    /// Replace client.pem atomically, if it verifies against the ca.crt beside it.
+    InstallClient(InstallArgs),
 }
 
 /// Options of `cert init`.
@@ -77,7 +98,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "1=HOST:PORT,...", value_parser = values::peers)]
     pub peers: Peers,
 
-    /// The node whose certificate it is [default: the first one].
+    /// The node whose certificate it is [default: the node of DIR/node.crt, else the first one].
     #[arg(long, value_name = "N", value_parser = values::number)]
     pub id: Option<u64>,
 
@@ -106,25 +127,6 @@ pub struct InviteArgs {
     pub tls: PathBuf,
 }
 
-fn client_name(text: &str) -> Result<String, String> {
-    let is_plain = (1..=63).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-        && !text.starts_with('-')
-        && !text.ends_with('-');
-    if is_plain { Ok(text.into()) } else { Err("1 to 63 letters, digits and dashes".into()) }
-}
-
-fn read(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).map_err(|error| failed(path, &error))
-}
-
-/// Reads the authority of a directory.
-fn authority(dir: &Path) -> Result<(Authority, Pair), Failure> {
-    let pair = Pair { certificate: read(&dir.join(CA))?, key: read(&dir.join(CA_KEY))? };
-    let authority = Authority::new(&pair).map_err(|why| failed(&dir.join(CA_KEY), &why))?;
-    Ok((authority, pair))
-}
-
 /// Runs `cert`.
 ///
 /// # Errors
@@ -132,82 +134,65 @@ fn authority(dir: &Path) -> Result<(Authority, Pair), Failure> {
 pub fn run(args: &CertArgs, out: &mut Out) -> Outcome {
     match &args.verb {
         CertVerb::Init(args) => init(args),
-        CertVerb::Renew { ticket, dir } => {
-            let ticket = join::read(ticket)?;
-            let known = fs::read(dir.join(CERTIFICATE)).map_err(|error| failed(dir, &error))?;
-            if node_of(&known) != Some(NodeId(ticket.node)) {
-                let text = format!(
-                    "the ticket is for node {}, and {} is another one's",
-                    ticket.node,
-                    dir.display()
-                );
-                return Err(Failure::usage(text));
-            }
-            join::fetch(&ticket, dir)?;
-            Ok(Exit::Ok)
-        }
+        CertVerb::Reissue { dir } => CaDirectory::open(dir)?.reissue().map(|()| Exit::Ok),
+        CertVerb::Renew { ticket, dir } => renew(ticket, dir),
         CertVerb::Client { name, dir } => {
-            let (authority, _) = authority(dir)?;
-            let made = authority.client(name, clock::wall()).map_err(|why| failed(dir, &why))?;
+            let pem = CaDirectory::open(dir)?.issue_client(name)?;
             let file = format!("{name}.pem");
-            let text = format!("{}{}", made.certificate, made.key);
-            write(Path::new("."), &[(&file, &text, Readers::Owner)])?;
+            write(Path::new("."), &[(&file, &pem, Readers::Owner)])?;
             out.line(&file)?;
             out.flush().map(|()| Exit::Ok)
         }
+        CertVerb::Rotate(step) => cert_rotate::run(step),
+        CertVerb::InstallCa(args) => cert_install::ca(args),
+        CertVerb::InstallClient(args) => cert_install::client(args),
     }
 }
 
 fn init(args: &InitArgs) -> Outcome {
     let InitArgs { peers: Peers(peers), id, all, dir } = args;
+    let first = peers.first().map(|(id, _)| *id).unwrap_or_default();
+    let existing = node_in_dir(dir).filter(|_| !all);
+    let own = id.map(NodeId).or(existing).unwrap_or(first);
+    if !peers.iter().any(|(id, _)| *id == own) {
+        return Err(Failure::usage(format!("--id {own}: no such node in --peers"))
+            .hint("To renew the certificate of a node that joined later: raftq cert reissue DIR"));
+    }
     make_dir(dir)?;
     if !dir.join(CA_KEY).exists() {
         if dir.join(CA).exists() {
-            let text = "there is an authority without its key: use the directory in which it was made, or an empty one";
+            let text = "there is a ca.crt but no ca.key: use the CA directory, or an empty one";
             return Err(failed(dir, &text));
         }
         let new = new_authority(clock::wall()).map_err(|why| failed(dir, &why))?;
         let files = [(CA_KEY, &*new.key, Readers::Owner), (CA, &new.certificate, Readers::All)];
         write(dir, &files)?;
     }
-    let (authority, pair) = authority(dir)?;
+    let ca = CaDirectory::open(dir)?;
     let list: Vec<String> = peers.iter().map(|(id, addr)| format!("{id}={addr}")).collect();
     write(dir, &[(PEERS, &list.join(","), Readers::All)])?;
-    let first = peers.first().map(|(id, _)| id.0).unwrap_or_default();
-    let own = NodeId(id.unwrap_or(first));
-    if !peers.iter().any(|(id, _)| *id == own) {
-        return Err(Failure::usage(format!("--id {own}: no such node in --peers")));
-    }
     for (id, addr) in peers.iter().filter(|(id, _)| *all || *id == own) {
-        let host = addr.rsplit_once(':').map_or(addr.as_str(), |(host, _)| host);
         let folder = if *all { dir.join(format!("node-{id}")) } else { dir.clone() };
-        make_dir(&folder)?;
-        let made = authority.node(*id, host, clock::wall()).map_err(|why| failed(&folder, &why))?;
-        // Whoever has a ticket knows the authority by its hash, and takes it from here.
-        let certificate = made.certificate + &pair.certificate;
-        let files = [
-            (CA, &*pair.certificate, Readers::All),
-            (KEY, &made.key, Readers::Owner),
-            (CERTIFICATE, &certificate, Readers::All),
-        ];
-        write(&folder, &files)?;
-        narrate(&format!(
-            "raftq: node {id} has a certificate for a year: --tls {}",
-            folder.display()
-        ));
+        ca.issue_node(*id, addr, &folder)?;
     }
-    let own = authority.client(&user_name(), clock::wall()).map_err(|why| failed(dir, &why))?;
-    let dir = dir.display();
-    let otherwise =
-        format!("raftq cert client NAME {dir}, and RAFTQ_CA={dir}/{CA} RAFTQ_CERT=NAME.pem");
-    settle(&pair.certificate, &(own.certificate + &own.key), &otherwise);
-    Ok(Exit::Ok)
+    ca.issue_own().map(|()| Exit::Ok)
 }
 
-/// Returns the name of this user, as far as a certificate can have it.
-fn user_name() -> String {
-    let name = peer_user::name_of(rustix::process::geteuid().as_raw());
-    client_name(&name).unwrap_or_else(|_other_letters| "operator".into())
+fn renew(ticket: &str, dir: &Path) -> Outcome {
+    let text = if ticket == "-" { cert_install::read_stdin()? } else { ticket.to_owned() };
+    let ticket = join::read(&text)?;
+    read(&dir.join(CERTIFICATE))?;
+    if node_in_dir(dir).is_some_and(|node| node != NodeId(ticket.node)) {
+        let (node, dir) = (ticket.node, dir.display());
+        let text = format!("the ticket is for node {node}, but {dir} belongs to another node");
+        return Err(Failure::usage(text));
+    }
+    if !certificates_in(&dir.join(CA))?.iter().any(|ca| fingerprint(ca) == ticket.authority) {
+        let text = format!("the ticket is from a CA that is not in {}", dir.join(CA).display());
+        return Err(Failure::usage(text)
+            .hint("If this cluster has a new CA, install it first: raftq cert install-ca --help"));
+    }
+    join::fetch(&ticket, dir).map(|()| Exit::Ok)
 }
 
 /// Runs `cluster invite`: writes down what the secret of a ticket is good for, and prints the ticket.
@@ -216,8 +201,16 @@ fn user_name() -> String {
 /// A [`Failure`]: the directory has no authority, or the node is not in its list.
 pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let dir = &args.tls;
-    let (_, pair) = authority(dir).map_err(|failure| {
-        failure.hint("Tickets are made where the authority is: raftq cert init --help")
+    if !dir.join(CA_KEY).exists() || !dir.join(CERTIFICATE).exists() {
+        return Err(cannot_invite(dir));
+    }
+    let ca = CaDirectory::open(dir)?;
+    // The new node trusts only the signing CA when it connects to the node of this directory.
+    let chain = read(&dir.join(CERTIFICATE))?;
+    let signer = CaBundle::new(ca.signer().as_bytes());
+    signer.and_then(|signer| signer.verify_node(chain.as_bytes())).map_err(|why| {
+        failed(&dir.join(CERTIFICATE), &format!("a ticket holder would reject it: {why}"))
+            .hint(format!("Renew it first: raftq cert reissue {}", dir.display()))
     })?;
     let list = read(&dir.join(PEERS))?;
     let Peers(peers) = values::peers(&list).map_err(|why| failed(&dir.join(PEERS), &why))?;
@@ -236,14 +229,13 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     let mut secret = vec![0; 16];
     let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut secret));
     drawn.map_err(|error| Failure::new(Exit::Failure, format!("no random numbers: {error}")))?;
-    let host = addr.rsplit_once(':').map_or(addr.as_str(), |(host, _)| host);
-    let invitation = Invitation::new(*node, host, clock::wall());
+    let invitation = Invitation::new(*node, host_of(addr), clock::wall());
     let text = serde_json::to_string(&invitation).map_err(|error| failed(dir, &error))?;
     let invitations = dir.join(INVITATIONS);
     make_dir(&invitations)?;
     forget_expired(&invitations);
     write(&invitations, &[(&file_name(&secret), &text, Readers::Owner)])?;
-    let authority = Sha256::digest(certificate_bytes(&pair.certificate)).to_vec();
+    let authority = fingerprint(ca.signer());
     let ticket = Ticket { node: args.node, peers: list, at, authority, secret, joins_at };
     let text = ticket.to_text().map_err(|why| failed(dir, &why))?;
     narrate(&format!(
@@ -254,13 +246,24 @@ pub fn invite(args: &InviteArgs, out: &mut Out) -> Outcome {
     out.flush().map(|()| Exit::Ok)
 }
 
+/// Explains how to get a directory that can issue tickets, for example after `cert init --all`.
+fn cannot_invite(dir: &Path) -> Failure {
+    let missing = if dir.join(CA_KEY).exists() { CERTIFICATE } else { CA_KEY };
+    let text = format!(
+        "cannot issue a ticket: there is no {missing}. Tickets are redeemed by a running node \
+         whose --tls directory also holds the CA"
+    );
+    failed(dir, &text)
+        .hint(format!(
+            "After raftq cert init --all: copy {CA_KEY} and {PEERS} from its directory into the \
+             --tls directory of one node, and run this command on that host with that directory"
+        ))
+        .hint("If there is no CA yet: raftq cert init --help")
+}
+
 /// Returns the nodes that came or moved after the founding, and writes down the one that is invited to.
 fn joined(args: &InviteArgs) -> Result<Vec<(NodeId, String)>, Failure> {
-    let path = args.tls.join(JOINED);
-    let mut joined = match path.exists() {
-        true => values::peers(&read(&path)?).map_err(|why| failed(&path, &why))?.0,
-        false => Vec::new(),
-    };
+    let mut joined = ca_directory::joined(&args.tls)?;
     if let Some(at) = &args.at {
         joined.retain(|(id, _)| id.0 != args.node);
         joined.push((NodeId(args.node), at.clone()));
@@ -282,13 +285,13 @@ fn forget_expired(invitations: &Path) {
 
 /// Returns the address of the node whose certificate is in a directory.
 fn own_address(dir: &Path, peers: &[(NodeId, String)]) -> Result<String, Failure> {
-    let certificate = read(&dir.join(CERTIFICATE))?;
-    let own = node_of(certificate.as_bytes());
+    let own = node_in_dir(dir);
     let found = own.and_then(|own| peers.iter().find(|(id, _)| *id == own));
     let missing = || failed(&dir.join(CERTIFICATE), &"it is that of no node in the list");
     found.map(|(_, addr)| addr.clone()).ok_or_else(missing)
 }
 
-fn certificate_bytes(pem: &str) -> Vec<u8> {
-    first_certificate(pem.as_bytes()).unwrap_or_default()
+/// Returns the hash by which a ticket identifies a CA.
+fn fingerprint(pem: &str) -> Vec<u8> {
+    Sha256::digest(first_certificate(pem.as_bytes()).unwrap_or_default()).to_vec()
 }

@@ -8,18 +8,28 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+use crate::cli::ca_directory::install_node;
+use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, narrate};
 use crate::cli::own_settings::settle;
-use crate::cli::owned_files::{Readers, make_dir, write};
+use crate::cli::owned_files::make_dir;
 use crate::cli::ticket_address;
 use crate::client::one_request;
 use crate::dial::certificates;
+use crate::dial::inspection::expiries_at;
 use crate::dial::tls::{Connector, first_certificate};
 use crate::forms::ticket::{Asked, BEGINNING, Given, Ticket, digits};
-use crate::net::tls::{CA, CERTIFICATE, KEY};
+use crate::net::tls::{CA, CERTIFICATE};
+use crate::types::NodeId;
 
 /// How long the answer may take.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long the inviting node may take to load a certificate that was just reissued.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Pause between two handshakes while waiting for that.
+const RELOAD_PAUSE: Duration = Duration::from_millis(250);
 
 /// Puts what a ticket says into a command line that has one; any other comes back as it was.
 ///
@@ -145,6 +155,7 @@ pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> 
     let asked = Asked { secret: digits(&ticket.secret), request };
     let body = serde_json::to_string(&asked).map_err(|error| failed(error.to_string()))?;
     let tls = Connector::pinned(&ticket.authority).map_err(failed)?;
+    await_reload(&ticket.at, &tls);
     let answered = one_request::ask(&ticket.at, "/join", Some(&body), Some(&tls), PATIENCE);
     let answer = match answered {
         Ok((200, answer)) => answer,
@@ -157,8 +168,7 @@ pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> 
         }
         Ok((_, why)) => {
             let text = format!("{} gives no certificate: {}", ticket.at, why.trim());
-            let hint =
-                "A ticket is good once, and for an hour: raftq cluster invite makes another one";
+            let hint = "A ticket is valid once, for an hour. For a new one: raftq cluster invite";
             return Err(Failure::new(Exit::Unreachable, text).hint(hint));
         }
     };
@@ -168,18 +178,22 @@ pub(in crate::cli) fn fetch(ticket: &Ticket, dir: &Path) -> Result<(), Failure> 
     if Sha256::digest(shown).as_slice() != ticket.authority {
         return Err(failed(format!("{} answers with another authority", ticket.at)));
     }
-    let files = [
-        (CA, &*given.authority, Readers::All),
-        (KEY, &key, Readers::Owner),
-        // Last, for by this it is known that all are there.
-        (CERTIFICATE, &given.certificate, Readers::All),
-    ];
-    write(dir, &files)?;
+    install_node(dir, NodeId(ticket.node), &given.authority, &given.certificate, &key)?;
     let folder = dir.display();
     let otherwise = format!("RAFTQ_CA={folder}/{CA} RAFTQ_CERT={folder}/{CERTIFICATE}");
     settle(&given.authority, &(given.certificate + &key), &otherwise);
     narrate(&format!("raftq: node {} has its certificate, in {}", ticket.node, dir.display()));
     Ok(())
+}
+
+/// Waits while the node at `addr` is up but presents a certificate that `tls` rejects.
+fn await_reload(addr: &str, tls: &Connector) {
+    let deadline = Deadline::after(Some(RELOAD_TIMEOUT));
+    let is_up = || expiries_at(&[addr], RELOAD_TIMEOUT).iter().any(Option::is_some);
+    let is_rejected = || one_request::ask(addr, "/healthz", None, Some(tls), PATIENCE).is_err();
+    while !deadline.has_passed() && is_up() && is_rejected() {
+        std::thread::sleep(RELOAD_PAUSE);
+    }
 }
 
 #[cfg(test)]

@@ -32,7 +32,13 @@ pub mod bench_end;
 pub mod bench_jobs;
 pub mod bench_say;
 #[cfg(feature = "tls")]
+mod ca_directory;
+#[cfg(feature = "tls")]
 pub mod cert;
+#[cfg(feature = "tls")]
+mod cert_install;
+#[cfg(feature = "tls")]
+mod cert_rotate;
 pub mod cluster;
 mod cluster_certificates;
 pub mod config;

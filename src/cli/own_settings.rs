@@ -1,36 +1,43 @@
-//! What the program puts among the settings of its user, so that their commands need nothing more.
+//! Writes the CA and a client certificate to `~/.config/raftq`, so that commands need no options.
 
 use std::fs;
+use std::path::PathBuf;
 
 use crate::cli::credentials::{KNOWN, OWN, setting};
 use crate::cli::exit::narrate;
 use crate::cli::owned_files::{Readers, make_dir, write};
+use crate::dial::tls::split_certificates;
 
-/// Puts an authority there, and a certificate with its key. What is of another cluster stays as it is, and `otherwise` says how
-/// this one is reached then.
+/// Returns the settings directory if its `ca.crt` shares a CA with `bundle`. The two files differ
+/// during a rotation.
+pub(in crate::cli) fn settings_of_cluster(bundle: &str) -> Option<PathBuf> {
+    let path = setting(KNOWN)?;
+    let known = split_certificates(&fs::read(&path).ok()?).ok()?;
+    let is_shared = split_certificates(bundle.as_bytes()).ok()?.iter().any(|ca| known.contains(ca));
+    path.parent().filter(|_| is_shared).map(ToOwned::to_owned)
+}
+
+/// Writes the CA bundle and a certificate with its key. The settings of another cluster are kept;
+/// `otherwise` then tells the user how to reach this one.
 pub(in crate::cli) fn settle(authority: &str, own: &str, otherwise: &str) {
     let Some(ca) = setting(KNOWN) else { return };
     let Some(folder) = ca.parent() else { return };
-    if fs::read_to_string(&ca).is_ok_and(|known| known != authority) {
+    if ca.exists() && settings_of_cluster(authority).is_none() {
         let ca = ca.display();
         narrate(&format!(
-            "raftq: {ca} is of another cluster, and stays as it is. For this one: {otherwise}"
+            "raftq: {ca} belongs to another cluster and was kept. For this cluster: {otherwise}"
         ));
         return;
     }
-    let files = [(OWN, own, Readers::Owner), (KNOWN, authority, Readers::All)];
+    let files = [(KNOWN, authority, Readers::All), (OWN, own, Readers::Owner)];
     match make_dir(folder).and_then(|()| write(folder, &files)) {
-        Ok(()) => {
-            let folder = folder.display();
-            narrate(&format!(
-                "raftq: your own commands have one in {folder}, and need nothing more"
-            ));
-        }
-        Err(failure) => {
-            narrate(&format!(
-                "raftq: your own commands have none: {}. For them: {otherwise}",
-                failure.message
-            ));
-        }
+        Ok(()) => narrate(&format!(
+            "raftq: wrote {KNOWN} and {OWN} to {}, where your commands find them",
+            folder.display()
+        )),
+        Err(failure) => narrate(&format!(
+            "raftq: cannot write a certificate for your commands: {}. Instead: {otherwise}",
+            failure.message
+        )),
     }
 }
