@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::cli::ca_directory::{self, CaDirectory, certificates_in, host_of, parse_name, read};
 use crate::cli::cert_install::{self, InstallArgs};
+use crate::cli::cert_revoke::{self, RevokeArgs};
 use crate::cli::cert_rotate::{self, RotateStep};
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::join;
@@ -81,6 +82,9 @@ pub enum CertVerb {
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
+    /// Permanently revoke every client certificate with a name, including future ones. Needs
+    /// cluster level 7.
+    Revoke(RevokeArgs),
     /// Replace the CA of a running cluster, in three steps.
     #[command(subcommand)]
     Rotate(RotateStep),
@@ -143,6 +147,7 @@ pub fn run(args: &CertArgs, out: &mut Out) -> Outcome {
             out.line(&file)?;
             out.flush().map(|()| Exit::Ok)
         }
+        CertVerb::Revoke(args) => cert_revoke::run(args),
         CertVerb::Rotate(step) => cert_rotate::run(step),
         CertVerb::InstallCa(args) => cert_install::ca(args),
         CertVerb::InstallClient(args) => cert_install::client(args),

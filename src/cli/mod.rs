@@ -38,6 +38,8 @@ pub mod cert;
 #[cfg(feature = "tls")]
 mod cert_install;
 #[cfg(feature = "tls")]
+mod cert_revoke;
+#[cfg(feature = "tls")]
 mod cert_rotate;
 pub mod cluster;
 mod cluster_certificates;

@@ -15,4 +15,4 @@ pub(crate) use crate::dial::encryption::tls_failure;
 #[cfg(all(feature = "server", not(feature = "tls")))]
 pub(crate) use crate::dial::no_encryption::{CaBundle, inspect, tls_failure};
 #[cfg(all(feature = "server", feature = "tls"))]
-pub(crate) use crate::dial::verification::{CaBundle, inspect, split_certificates};
+pub(crate) use crate::dial::verification::{CaBundle, client_of, inspect, split_certificates};

@@ -15,7 +15,7 @@ use rustls::{CertificateError, Error};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use crate::dial::encryption::{
-    Connector, Session, authority, names, node_in, provider, verifier_of,
+    Connector, Session, authority, client_in, names, node_in, provider, verifier_of,
 };
 use crate::dial::expiry::{Expiry, Validity, timestamp};
 
@@ -101,6 +101,11 @@ fn parse(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
 /// Splits a file into its certificates, each in canonical PEM so that copies compare equal.
 pub(crate) fn split_certificates(pem: &[u8]) -> Result<Vec<String>, String> {
     Ok(parse(pem)?.iter().map(|der| to_pem(der)).collect())
+}
+
+/// Returns the client that the first certificate of a file names.
+pub(crate) fn client_of(pem: &[u8]) -> Option<String> {
+    names(parse(pem).ok()?.first()?).iter().find_map(|name| client_in(name).map(str::to_owned))
 }
 
 fn to_pem(der: &[u8]) -> String {
