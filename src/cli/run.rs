@@ -20,6 +20,7 @@ use crate::cli::{
 #[cfg(feature = "tls")]
 use crate::cli::{cert, join};
 use crate::cli::{config_flags, service};
+use crate::forms::named::Named;
 use crate::worker::surroundings::Surroundings;
 use crate::worker::{guard, launch};
 
@@ -205,7 +206,7 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
     if let Verb::Recover(args) = &cli.verb {
         return recover::run(args, cli.global.json, &mut Out::stdout());
     }
-    let session = open(cli)?;
+    let session = open_in_job(cli).map_or_else(|| open(cli), Ok)?;
     let mut out = Out::stdout();
     match &cli.verb {
         Verb::Submit(args) => match args.source() {
@@ -250,6 +251,24 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
 /// Finds the nodes to ask; nothing is connected before the first request.
 fn open(cli: &Cli) -> Result<Session, Failure> {
     Session::open(target(cli)?, cli.global.timeout, cli.global.json)
+}
+
+/// Opens a session with the job token, if this runs inside a command that has one and the
+/// subcommand needs nothing more. Other credentials win where they show more of a job.
+fn open_in_job(cli: &Cli) -> Option<Session> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows nothing else")]
+    let (named, shows_details) = match &cli.verb {
+        Verb::Progress(_) => (&[][..], false),
+        Verb::Result(args) => (std::slice::from_ref(&args.id), false),
+        Verb::Wait(args) => (&args.ids[..], false),
+        Verb::Get(args) => (std::slice::from_ref(&args.id), true),
+        Verb::Show(args) => (std::slice::from_ref(&args.id), true),
+        _ => return None,
+    };
+    let ids = named.iter().map(Named::whole).collect::<Result<Vec<_>, _>>().ok()?.concat();
+    let session = Session::of_job(&ids, cli.global.timeout, cli.global.json)?;
+    let has_other = shows_details && open(cli).is_ok_and(|other| !other.is_denied(&ids));
+    (!has_other).then_some(session)
 }
 
 fn target(cli: &Cli) -> Result<Target, Failure> {

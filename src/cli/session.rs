@@ -1,5 +1,7 @@
 //! One run of the program against a cluster: the client library, and what its answers mean for a user.
 
+mod job;
+
 use std::cell::Cell;
 use std::time::Duration;
 
