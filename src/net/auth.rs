@@ -339,6 +339,17 @@ impl Auth {
         unauthenticated(text)
     }
 
+    /// Waits until this node is no longer behind.
+    pub(super) async fn caught_up(&self) {
+        loop {
+            let State { freshness, changed, .. } = self.state();
+            if freshness != Freshness::Behind {
+                return;
+            }
+            let _closed = changed.1.recv().await;
+        }
+    }
+
     /// Returns why a connection whose [`Self::ended`] has completed is closed.
     pub(super) fn why_ended(&self) -> Refusal {
         if self.state().freshness == Freshness::Behind {

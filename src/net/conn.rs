@@ -339,7 +339,11 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
         Some(Err(FrameError::Io(error))) => return Err(error),
         Some(Err(error)) => Err(Reject::new(Code::InvalidArgument, error.to_string())),
         Some(Ok(frame)) => {
-            judge(ctx, &frame, &caller, reserved).await.map(|judged| (judged, frame.corr))
+            let judged = judge(ctx, &frame, &caller, reserved).await;
+            if judged.as_ref().is_err_and(|reject| must_hang_up(ctx, reject, &frame)) {
+                return Err(io::Error::other("this node has not caught up yet"));
+            }
+            judged.map(|judged| (judged, frame.corr))
         }
     };
     frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
@@ -368,7 +372,11 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
             ctx.metrics().handshakes_refused.raise();
             write(&mut frames, [reject.to_frame(0)], patience.write).await?;
             linger_frames(frames, patience.linger).await;
-            Err(io::Error::new(io::ErrorKind::PermissionDenied, reject.message))
+            // A node that is catching up defers callers, which is no reason for a warning.
+            let is_deferred = reject.code == Code::Unavailable;
+            let kind =
+                if is_deferred { io::ErrorKind::Other } else { io::ErrorKind::PermissionDenied };
+            Err(io::Error::new(kind, reject.message))
         }
     }
 }
@@ -380,6 +388,14 @@ struct Judged {
     claim: Option<Arc<str>>,
     pass: Arc<Pass>,
     token: Option<Secret>,
+}
+
+/// Returns whether a temporary rejection must be delivered as a closed connection. Released
+/// versions of `raftq.py` retry after that, but treat `UNAVAILABLE` from every node as final.
+fn must_hang_up(ctx: &Ctx, reject: &Reject, hello: &Frame) -> bool {
+    reject.code == Code::Unavailable
+        && login::has_own_log(ctx)
+        && Hello::from_frame(hello).is_ok_and(|hello| hello.agent == "raftq.py/1")
 }
 
 fn is_built_in_worker(pass: &Pass) -> bool {
@@ -398,7 +414,7 @@ async fn judge(
         None => {
             match Auth::admit_worker(caller).filter(|_| hello.agent.starts_with(WORKER_AGENT)) {
                 Some(pass) => Ok(pass),
-                None => login::authenticate(ctx, caller, token.as_ref()).await,
+                None => login::authenticate_hello(ctx, caller, token.as_ref()).await,
             }
         }
         Some(peer) => {

@@ -20,6 +20,9 @@ use crate::wire::reads::{Consistency, told_index};
 /// How long a caller waits for the Raft thread: less than a client's timeout for the handshake.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long a handshake waits for a restarted node to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(700);
+
 /// Authenticates a client.
 pub(super) async fn authenticate(
     ctx: &Ctx,
@@ -39,6 +42,28 @@ pub(super) async fn authenticate(
         limited(shared.auth.pending(), catch_up(ctx)).await?;
     }
     shared.admit(caller, Some(token))
+}
+
+/// Authenticates a client in its handshake. A restarted node usually catches up within an election,
+/// so it waits for that briefly: older clients give up once every node has rejected them.
+pub(super) async fn authenticate_hello(
+    ctx: &Ctx,
+    caller: &Caller,
+    token: Option<&Secret>,
+) -> Result<Arc<Pass>, Refusal> {
+    match authenticate(ctx, caller, token).await {
+        Err(refusal) if refusal.code == Code::Unavailable && has_own_log(ctx) => {
+            let _still_behind = timeout(CATCH_UP_TIMEOUT, ctx.shared.auth.caught_up()).await;
+            authenticate(ctx, caller, token).await
+        }
+        decided => decided,
+    }
+}
+
+/// Returns whether this node is a member with an intact log, and so is not behind for long.
+pub(super) fn has_own_log(ctx: &Ctx) -> bool {
+    let view = ctx.shared.view.load();
+    !view.configuration.cluster.is_unknown() && !view.healing
 }
 
 async fn limited<T>(

@@ -182,6 +182,7 @@ impl Finding<'_> {
             .name(concat!("raftq-node/", env!("CARGO_PKG_VERSION")))
             .request_timeout(ASK_TIME)
             .encryption(self.tls.clone())
+            .local_auth(true)
             .build()
             .map_err(|error| error.to_string())
     }
