@@ -294,3 +294,38 @@ impl Machine {
         &self.keys
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(number: usize) -> TokenId {
+        format!("t{number:07}").parse().unwrap()
+    }
+
+    #[test]
+    fn an_unknown_token_is_foreign_only_if_every_revocation_is_known() {
+        let founded = |level| Keys::default().at_level(Level::FIRST, level);
+        assert!(founded(Level::ACCESS).is_foreign(id(1)));
+        let upgraded = founded(Level::MEMBERS).at_level(Level::MEMBERS, Level::ACCESS);
+        assert!(!upgraded.is_foreign(id(1)), "it may have been revoked before the upgrade");
+        let never_closed = Keys::default().at_level(Level::MEMBERS, Level::ACCESS);
+        let closed = never_closed.changed(&KeyChange::Required(true), Level::ACCESS, Millis(0));
+        assert!(closed.unwrap().is_foreign(id(1)));
+    }
+
+    #[test]
+    fn revocations_are_bounded_and_fail_closed_beyond_the_bound() {
+        let mut revocations = Revocations { is_complete: true, ..Revocations::default() };
+        revocations.add_tokens((0..REVOKED_MAX).map(id).collect());
+        assert!(revocations.is_complete);
+        revocations.add_tokens(vec![id(REVOKED_MAX)]);
+        assert_eq!((revocations.ids.len(), revocations.is_complete), (REVOKED_MAX, false));
+        let certificate = |number: usize| TokenId::for_certificate(&number.to_string());
+        revocations.ids.extend((1..REVOKED_MAX).map(certificate));
+        assert!(revocations.add_certificate(certificate(0)));
+        assert!(revocations.add_certificate(certificate(1)), "it is revoked already");
+        assert!(!revocations.add_certificate(certificate(REVOKED_MAX)));
+        assert!(!Keys::new(true, BTreeMap::new(), revocations).is_foreign(id(REVOKED_MAX)));
+    }
+}

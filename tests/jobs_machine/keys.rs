@@ -3,14 +3,18 @@
 use std::sync::Arc;
 
 use raftq::jobs::access::{By, KeyChange, NewToken, Role, TOKENS_MAX, TokenId};
+use raftq::jobs::after::JobIds;
 use raftq::jobs::change::What;
-use raftq::jobs::command::{Command, KeyOutcome, Outcome};
-use raftq::jobs::job::Serves;
+use raftq::jobs::command::{
+    CancelOutcome, CloseOutcome, Command, KeyOutcome, Outcome, RetryOutcome, SubmitOutcome, Untied,
+};
+use raftq::jobs::job::{NewJob, Serves};
+use raftq::jobs::options::Options;
 use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
 use raftq::types::{Level, Millis};
 
-use crate::support::{Rig, command, id, queue, registration, worker};
+use crate::support::{Rig, command, id, payload, queue, registration, worker};
 
 pub(crate) fn token(text: &str) -> NewToken {
     NewToken {
@@ -125,4 +129,74 @@ fn the_log_says_who_did_it_and_a_worker_belongs_to_its_token() {
     rig.register_commands("v", 1);
     assert_eq!(rig.machine.worker(&worker("v")).unwrap().owner, None);
     assert_eq!(restored(&rig.machine), rig.machine);
+}
+
+fn at_level(level: Level) -> Rig {
+    let mut rig = Rig::new();
+    raise(&mut rig.machine, level);
+    rig
+}
+
+#[test]
+fn revocations_are_remembered_from_their_level_on_and_survive_an_image() {
+    for (level, added_again) in
+        [(Level::MEMBERS, KeyOutcome::Changed), (Level::ACCESS, KeyOutcome::Taken)]
+    {
+        let mut rig = at_level(level);
+        let before = rig.machine.digest();
+        assert_eq!(add(&mut rig, numbered(1)), KeyOutcome::Changed);
+        assert_eq!(change(&mut rig, KeyChange::Revoke(numbered(1).id)), KeyOutcome::Changed);
+        assert_eq!(rig.machine.digest() == before, level == Level::MEMBERS);
+        rig.machine = restored(&rig.machine);
+        assert_eq!(add(&mut rig, numbered(1)), added_again);
+    }
+}
+
+#[test]
+fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
+    let mut rig = at_level(Level::ACCESS);
+    let revoke = KeyChange::Revoke(TokenId::for_certificate("laptop"));
+    assert_eq!(Command::ChangeKeys(revoke.clone()).level(), Level::ACCESS);
+    let mut keys = vec![Arc::clone(rig.machine.keys())];
+    for _ in 0..2 {
+        assert_eq!(change(&mut rig, revoke.clone()), KeyOutcome::Changed);
+        keys.push(Arc::clone(restored(&rig.machine).keys()));
+    }
+    assert!(keys[0] != keys[1] && keys[1] == keys[2]);
+    let disguised = NewToken { id: TokenId::for_certificate("other"), ..numbered(1) };
+    assert!(matches!(add(&mut rig, disguised), KeyOutcome::Invalid(_)));
+}
+
+/// The leader cannot check a job that is in its log but not applied, so the state machine does.
+#[test]
+fn jobs_of_other_queues_do_not_exist_for_a_token() {
+    let mut rig = at_level(Level::ACCESS);
+    add(&mut rig, numbered(1));
+    let with = |job, options| NewJob { options: Options::shared(options), ..job };
+    for (number, name) in [(1, "mail.high"), (2, "pay")] {
+        rig.submit(with(payload(number, name, b"x"), Options { hold: true, ..Options::default() }));
+    }
+    let mut apply = |command| {
+        let by = By { name: "alice".into(), token: Some(numbered(1).id) };
+        rig.apply(Command::By(by, Box::new(command)))
+    };
+    let mut submit = |number, options| {
+        apply(Command::SubmitJob(vec![with(payload(number, "mail.low", b"x"), options)]))
+    };
+    let after = |other| Options { after: JobIds::new([id(other)]), ..Options::default() };
+    let member = |other| Options { batch: Some(id(other)), ..Options::default() };
+    let untied = |why| Outcome::Submitted(vec![SubmitOutcome::Untied(why)]);
+    assert_eq!(submit(3, after(1)), Outcome::Submitted(vec![SubmitOutcome::Created]));
+    assert_eq!(submit(4, member(1)), Outcome::Submitted(vec![SubmitOutcome::Created]));
+    assert_eq!(submit(5, after(2)), untied(Untied::NoPrerequisite(id(2))));
+    assert_eq!(submit(6, member(2)), untied(Untied::NoBatch(id(2))));
+    assert_eq!(apply(Command::CloseBatch(id(2))), Outcome::BatchClosed(CloseOutcome::NotFound));
+    assert_eq!(
+        apply(Command::CancelJob(vec![id(2), id(3)])),
+        Outcome::Cancelled(vec![CancelOutcome::NotFound, CancelOutcome::Cancelled])
+    );
+    assert_eq!(
+        apply(Command::RetryJob(vec![id(2), id(3)])),
+        Outcome::Retried(vec![RetryOutcome::NotFound, RetryOutcome::Retried])
+    );
 }

@@ -1,0 +1,102 @@
+//! What a command can do under `--run-as`, where it has only its job token.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use crate::harness::{self, Cluster, until};
+use crate::probe::{Caller, Outcome, Probe, is_root};
+
+/// Prints the exit code of each subcommand, then the job token, and waits for a file.
+const SCRIPT: &str = r#"
+    raftq=$0 before=$1 other=$2 dir=$3
+    try() { "$raftq" "$@" >/dev/null 2>&1; printf '%s=%s ' "$1" $?; }
+    try progress 40 halfway
+    try get "$RAFTQ_JOB_ID"
+    try show "$RAFTQ_JOB_ID"
+    "$raftq" result "$before" | tr '\n' ' '
+    "$raftq" get --json "$before" | grep -c hunter2 | tr '\n' ' '
+    try result "$other"
+    try list
+    try submit -- true
+    export RAFTQ_TOKEN=$RAFTQ_JOB_TOKEN RAFTQ_ADDRS=$RAFTQ_JOB_ADDR
+    try get "$other"
+    try cancel "$RAFTQ_JOB_ID"
+    try submit -- true
+    try token list
+    echo "$RAFTQ_JOB_TOKEN $RAFTQ_JOB_ADDR" >"$dir/token.tmp" && mv "$dir/token.tmp" "$dir/token"
+    until [ -e "$dir/go" ]; do sleep 0.05; done
+"#;
+
+fn check(mut cluster: Cluster) {
+    // The command runs on a follower, which has to pass its progress on.
+    let follower = cluster.leader() % 3 + 1;
+    cluster.kill(follower);
+    cluster.spawn_with(follower, &["--tag", "here"]);
+    let dir = cluster.dir().join("shared");
+    fs::create_dir(&dir).unwrap();
+    for (path, mode) in [(cluster.dir(), 0o755), (&dir, 0o777)] {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    // Copied by another process: a child forked meanwhile would hold the file open for writing.
+    let program = dir.join("raftq").display().to_string();
+    let copied = Command::new("cp").args([env!("CARGO_BIN_EXE_raftq"), &program]).status();
+    assert!(copied.unwrap().success());
+    let submit = |args: &[&str]| cluster.ok(&[&["submit"], args].concat()).trim().to_owned();
+    let before = submit(&["--env", "PASSWORD=hunter2", "--", "sh", "-c", "echo first # hunter2"]);
+    let other = submit(&["--", "echo", "private"]);
+    let command = ["sh", "-c", SCRIPT, &program, &before, &other, dir.to_str().unwrap()];
+    let job = submit(&[&["--tag", "here", "--after", &before, "--"], &command[..]].concat());
+
+    let line = until("the command has run", || fs::read_to_string(dir.join("token")).ok());
+    let (token, addr) = line.trim().split_once(' ').unwrap();
+    assert_eq!(addr, cluster.addr(follower));
+    let running = cluster.json(&["get", &job]);
+    assert!(running.to_string().contains("halfway") && !running.to_string().contains(token));
+    let caller = Caller { is_stranger: true, ..Caller::with("job", token) };
+    let status = |line: &str, body: &str| {
+        until("a response", || caller.http(addr, line, "", body).ok().filter(|it| it.0 != 503)).0
+    };
+    let progress = format!(r#"{{"fence":{},"percent":60}}"#, running["fence"]);
+    assert_eq!(status(&format!("POST /api/v1/jobs/{job}:progress"), &progress), 200);
+    assert_eq!(status(&format!("POST /api/v1/jobs/{other}:progress"), &progress), 403);
+    assert_eq!(status(&format!("GET /api/v1/jobs/{job}"), ""), 200);
+    assert_eq!(status(&format!("GET /api/v1/jobs/{before}/result"), ""), 200);
+    assert_eq!(status(&format!("GET /api/v1/jobs/{before}"), ""), 403);
+    assert_eq!(status(&format!("GET /api/v1/jobs/{other}/result"), ""), 403);
+    let verdict = |addr: &str, probe| {
+        until("a verdict", || {
+            Some(caller.probe(addr, probe)).filter(|it| *it != Outcome::Unavailable)
+        })
+    };
+    for probe in Probe::ALL {
+        assert_eq!(verdict(addr, probe), Outcome::Denied, "{probe:?}");
+        assert_eq!(verdict(cluster.addr(follower % 3 + 1), probe), Outcome::Unauthenticated);
+    }
+
+    fs::write(dir.join("go"), "").unwrap();
+    cluster.ok(&["wait", &job]);
+    assert_eq!(
+        cluster.ok(&["result", &job]),
+        "progress=0 get=0 show=0 first 0 result=7 list=7 submit=7 get=7 cancel=7 submit=7 token=7 "
+    );
+    until("the token has ended with its attempt", || {
+        (status(&format!("GET /api/v1/jobs/{job}"), "") == 401).then_some(())
+    });
+}
+
+#[test]
+fn a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else() {
+    if !is_root() {
+        return harness::left_out("only root can run commands as another user");
+    }
+    check(Cluster::start("job token", 3, &["--run-as", "nobody"]));
+}
+
+#[test]
+fn a_job_token_needs_no_certificate_in_an_encrypted_cluster() {
+    if !is_root() {
+        return harness::left_out("only root can run commands as another user");
+    }
+    check(Cluster::start_encrypted("job token tls", 3, &["--run-as", "nobody"]));
+}

@@ -1,0 +1,336 @@
+//! The role table along a second axis: the state of the node that is asked.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use raftq::jobs::access::Secret;
+use raftq::types::{DirId, Level, NodeId};
+use raftq::wire::hello::{Hello, PeerHello, Role};
+use raftq::wire::message::Code;
+
+use crate::harness::{self, Cluster, until};
+use crate::probe::{Caller, Connection, Outcome, Probe, add_token, is_root, revoke};
+
+/// Entries between a token's creation and its revocation: they make a replay take a while.
+const FILLER_JOBS: usize = 3000;
+
+/// What a node can do in some state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Serves {
+    Everything,
+    /// Reads of its own state.
+    StaleReads,
+    /// Nothing to a caller that needs a token.
+    Nothing,
+}
+
+/// The callers of one cluster.
+struct Table(Vec<Caller>);
+
+impl Table {
+    /// Creates the tokens. The revocation is the last entry in the log.
+    fn of(cluster: &Cluster) -> Self {
+        let token = |name, flags: &[&str]| Caller::with(name, &add_token(cluster, name, flags));
+        let revoked = token("revoked", &["--role", "admin"]);
+        let mut callers = vec![token("expired", &["--role", "admin", "--expires", "1s"])];
+        let filler = "{\"queue\":\"filler\",\"payload\":\"x\"}\n".repeat(FILLER_JOBS);
+        assert!(cluster.raftq_in(&["submit", "--batch", "-"], filler.as_bytes()).status.success());
+        callers.extend(
+            ["reader", "submitter", "worker", "admin"].map(|role| token(role, &["--role", role])),
+        );
+        until("the token has expired", || {
+            let outcome = callers[0].probe(cluster.addr(1), Probe::Metrics);
+            (outcome == Outcome::Unauthenticated).then_some(())
+        });
+        revoke(cluster, revoked.token.as_ref().unwrap());
+        callers.push(revoked);
+        callers.extend(is_root().then(Caller::stranger));
+        for id in cluster.ids() {
+            until("every node knows the revocation", || {
+                let outcome = callers[5].probe(cluster.addr(id), Probe::Metrics);
+                (outcome == Outcome::Unauthenticated).then_some(())
+            });
+        }
+        Self(callers)
+    }
+
+    /// Returns the only outcome other than `Unavailable` that a caller may ever get.
+    fn verdict(caller: &Caller, probe: Probe) -> Outcome {
+        match (caller.name, probe) {
+            ("revoked" | "expired" | "stranger", _) => Outcome::Unauthenticated,
+            ("admin", _) => Outcome::Allowed,
+            ("worker", _) | (_, Probe::Backup) => Outcome::Denied,
+            ("reader", _) if probe.is_write() => Outcome::Denied,
+            _ => Outcome::Allowed,
+        }
+    }
+
+    /// Makes a request and checks that the outcome is the verdict, or retryable.
+    fn sample(caller: &Caller, addr: &str, probe: Probe) -> Outcome {
+        let outcome = match caller.probe(addr, probe) {
+            Outcome::Redirected => Outcome::Allowed,
+            other @ (Outcome::Allowed
+            | Outcome::Unauthenticated
+            | Outcome::Denied
+            | Outcome::Unavailable) => other,
+        };
+        let verdict = Self::verdict(caller, probe);
+        let is_right = outcome == verdict || outcome == Outcome::Unavailable;
+        assert!(is_right, "{} got {outcome:?} for {probe:?}, not {verdict:?}", caller.name);
+        outcome
+    }
+
+    /// Checks every caller with every probe against a node that stays in one state.
+    fn check(&self, addr: &str, serves: Serves) {
+        let check_one = |caller: &Caller, probe: Probe| {
+            let verdict = Self::verdict(caller, probe);
+            let needs_quorum = probe.is_write() && verdict == Outcome::Allowed;
+            let what = format!("{} with {probe:?} at a node that serves {serves:?}", caller.name);
+            if serves == Serves::Nothing || serves == Serves::StaleReads && needs_quorum {
+                assert_eq!(Self::sample(caller, addr, probe), Outcome::Unavailable, "{what}");
+            } else {
+                until(&what, || (Self::sample(caller, addr, probe) == verdict).then_some(()));
+            }
+        };
+        // Reads first: once they pass, the node has settled in its state.
+        for is_write in [false, true] {
+            std::thread::scope(|scope| {
+                for caller in &self.0 {
+                    let probes = Probe::ALL.into_iter().filter(move |it| it.is_write() == is_write);
+                    scope.spawn(move || probes.for_each(|probe| check_one(caller, probe)));
+                }
+            });
+        }
+    }
+
+    /// Has callers probe an address continuously while `change` runs. Returns the requests made.
+    fn during(callers: &[&Caller], addr: &str, change: impl FnOnce()) -> u64 {
+        struct StopOnDrop<'a>(&'a AtomicBool);
+        impl Drop for StopOnDrop<'_> {
+            fn drop(&mut self) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+        let (is_done, requests) = (AtomicBool::new(false), AtomicU64::new(0));
+        std::thread::scope(|scope| {
+            let _stop = StopOnDrop(&is_done);
+            for caller in callers {
+                scope.spawn(|| {
+                    let probes = Probe::ALL.into_iter().cycle();
+                    for probe in probes.take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                        Self::sample(caller, addr, probe);
+                        requests.fetch_add(1, Ordering::Relaxed);
+                        std::thread::park_timeout(std::time::Duration::from_millis(1));
+                    }
+                });
+            }
+            change();
+        });
+        requests.into_inner()
+    }
+
+    /// Returns the callers that must never get in, and one that must never be rejected.
+    fn intruders_and_reader(&self) -> Vec<&Caller> {
+        self.0.iter().filter(|it| matches!(it.name, "revoked" | "stranger" | "reader")).collect()
+    }
+}
+
+fn start(name: &str, nodes: usize) -> (Cluster, Table) {
+    let cluster = Cluster::start(name, nodes, &["--slots", "0"]);
+    let table = Table::of(&cluster);
+    (cluster, table)
+}
+
+/// Waits until a node responds to its own user, which needs no replicated state.
+fn wait_listening(cluster: &Cluster, id: usize) {
+    until("the owner gets in", || {
+        (Caller::owner().probe(cluster.addr(id), Probe::Metrics) == Outcome::Allowed).then_some(())
+    });
+}
+
+fn wait_ready(cluster: &Cluster, id: usize) {
+    until("the node is ready", || {
+        let response = Caller::owner().http(cluster.addr(id), "GET /readyz", "", "");
+        response.is_ok_and(|(status, _)| status == 200).then_some(())
+    });
+}
+
+fn assert_no_intruder_wrote(cluster: &Cluster) {
+    for queue in ["revoked", "expired", "stranger", "reader", "worker"] {
+        assert_eq!(cluster.ok(&["list", "--queue", queue, "--json"]), "", "{queue}");
+    }
+}
+
+/// Returns a count from the environment, for longer runs.
+fn count(variable: &str, default: usize) -> usize {
+    std::env::var(variable).map_or(default, |count| count.parse().unwrap())
+}
+
+#[test]
+fn steady_and_partitioned_nodes_follow_the_role_table() {
+    let (mut cluster, table) = start("steady", 3);
+    cluster.ids().into_iter().for_each(|id| table.check(cluster.addr(id), Serves::Everything));
+    assert_no_intruder_wrote(&cluster);
+    let leader = cluster.leader();
+    cluster.ids().into_iter().filter(|id| *id != leader).for_each(|id| cluster.kill(id));
+    until("the leader has stepped down", || {
+        (cluster.text_value(leader, "status", "role")? != "leader").then_some(())
+    });
+    table.check(cluster.addr(leader), Serves::StaleReads);
+}
+
+/// The node does not know that the revocation, its last entry, was committed.
+#[test]
+fn a_node_that_restarts_without_a_quorum_goes_by_its_whole_log() {
+    let (mut cluster, table) = start("alone", 3);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    let addr = cluster.addr(2).to_owned();
+    Table::during(&table.intruders_and_reader(), &addr, || {
+        cluster.spawn(2);
+        table.check(&addr, Serves::StaleReads);
+    });
+}
+
+/// That client fails at once if every node rejects it, even with `UNAVAILABLE`.
+#[test]
+fn a_released_python_client_is_not_rejected_by_a_restarting_node() {
+    let mut cluster = Cluster::start("python agent", 3, &["--slots", "0"]);
+    let token = Some(Secret::new(&add_token(&cluster, "app", &[])));
+    until("the node has the token in its log", || {
+        cluster.raftq(&["--addrs", cluster.addr(1), "token", "list"]).status.success().then_some(())
+    });
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.spawn(1);
+    let hello = Hello { token, ..Hello::client("raftq.py/1") };
+    let greeting = until("a greeting", || {
+        Connection::new(Caller::owner().connect(cluster.addr(1)).ok()?).greet(&hello).ok()
+    });
+    assert_eq!(greeting, Ok(()));
+}
+
+#[test]
+fn a_node_that_was_down_during_a_revocation_catches_up_first() {
+    let (mut cluster, table) = start("missed", 3);
+    let missed = Caller::with("revoked", &add_token(&cluster, "missed", &["--role", "admin"]));
+    let addr = cluster.addr(3).to_owned();
+    until("the node knows the token", || {
+        (missed.probe(&addr, Probe::Metrics) == Outcome::Allowed).then_some(())
+    });
+    cluster.kill(3);
+    revoke(&cluster, missed.token.as_ref().unwrap());
+    Table::during(&[&missed], &addr, || {
+        cluster.spawn(3);
+        wait_ready(&cluster, 3);
+    });
+    table.check(&addr, Serves::Everything);
+    assert_no_intruder_wrote(&cluster);
+}
+
+/// `RAFTQ_TEST_RESTARTS` and `RAFTQ_TEST_JOINS` make it longer.
+#[test]
+fn replaying_joining_and_removed_nodes_admit_no_intruder() {
+    let (mut cluster, table) = start("restarts", 3);
+    let (callers, mut requests) = (table.intruders_and_reader(), 0);
+    let (restarts, joins) = (count("RAFTQ_TEST_RESTARTS", 6), count("RAFTQ_TEST_JOINS", 2));
+    for id in (1..=3).cycle().take(restarts) {
+        let addr = cluster.addr(id).to_owned();
+        requests += Table::during(&callers, &addr, || {
+            cluster.kill(id);
+            cluster.spawn(id);
+            wait_ready(&cluster, id);
+        });
+    }
+    for _ in 0..joins {
+        let (seeds, id) = (cluster.addrs(), cluster.add_node());
+        let addr = cluster.addr(id).to_owned();
+        requests += Table::during(&callers, &addr, || {
+            cluster.spawn_bare(id, &["--join", &seeds, "--id", &id.to_string()]);
+            wait_ready(&cluster, id);
+            table.check(&addr, Serves::Everything);
+            cluster.ok(&["cluster", "remove", &id.to_string()]);
+            assert_eq!(cluster.wait_end(id), Some(10));
+        });
+        table.check(&addr, Serves::Nothing);
+    }
+    assert_no_intruder_wrote(&cluster);
+    println!("{restarts} restarts, {joins} joins, {requests} requests");
+}
+
+#[test]
+fn an_empty_node_calls_no_token_revoked() {
+    let (mut cluster, table) = start("empty", 3);
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.data(3)).unwrap();
+    cluster.spawn(3);
+    wait_listening(&cluster, 3);
+    table.check(cluster.addr(3), Serves::Nothing);
+}
+
+#[test]
+fn an_empty_node_accepts_no_other_user_as_a_peer() {
+    if !is_root() {
+        return harness::left_out("only root can connect as another user");
+    }
+    let mut cluster = Cluster::start("peer", 3, &["--slots", "0"]);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.spawn(1);
+    wait_listening(&cluster, 1);
+    let peer = PeerHello {
+        node: NodeId(2),
+        dir: DirId([2; 16]),
+        expects: NodeId(1),
+        peers_crc: crc32fast::hash(cluster.peers().as_bytes()),
+        short_of_memory: false,
+        short_of_disk: false,
+        level_max: Level::NEWEST,
+        addr: None,
+        dialled: None,
+    };
+    let hello = Hello { role: Role::Raft, peer: Some(peer), ..Hello::client("a test") };
+    let greet = |caller: Caller| {
+        Connection::new(caller.connect(cluster.addr(1)).unwrap()).greet(&hello).unwrap()
+    };
+    assert_eq!(greet(Caller::stranger()), Err(Code::Unauthenticated));
+    assert_eq!(greet(Caller::owner()), Ok(()));
+}
+
+#[test]
+fn a_healing_node_admits_nobody_until_it_is_whole() {
+    let (mut cluster, table) = start("healing", 3);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    let files = fs::read_dir(cluster.data(3)).unwrap().map(|entry| entry.unwrap().path());
+    let is_log =
+        |path: &std::path::PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("log-");
+    let log = files.filter(is_log).min().unwrap();
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[200] ^= 0x40;
+    fs::write(&log, bytes).unwrap();
+    cluster.spawn_with(3, &["--heal"]);
+    wait_listening(&cluster, 3);
+    assert!(cluster.log(3).contains("this node heals"), "{}", cluster.log(3));
+    let addr = cluster.addr(3).to_owned();
+    table.check(&addr, Serves::Nothing);
+    Table::during(&table.intruders_and_reader(), &addr, || {
+        [1, 2].into_iter().for_each(|id| cluster.spawn(id));
+        wait_ready(&cluster, 3);
+    });
+    table.check(&addr, Serves::Everything);
+}
+
+#[test]
+fn a_restored_node_keeps_the_revocations() {
+    let (mut cluster, table) = start("restored", 1);
+    let (file, addr) = (cluster.dir().join("backup"), cluster.addr(1).to_owned());
+    let [file, data] = [file, cluster.data(1)].map(|path| path.display().to_string());
+    cluster.ok(&["backup", "save", &file]);
+    cluster.kill(1);
+    fs::remove_dir_all(&data).unwrap();
+    cluster.ok(&["backup", "restore", &file, "--data", &data, "--id", "1", "--advertise", &addr]);
+    Table::during(&table.intruders_and_reader(), &addr, || {
+        cluster.spawn(1);
+        wait_ready(&cluster, 1);
+    });
+    table.check(&addr, Serves::Everything);
+    assert_no_intruder_wrote(&cluster);
+}

@@ -1,0 +1,146 @@
+//! Proxies, relays and `--require-token`: when a uid identifies a caller.
+
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::process::{Command, Output};
+
+use crate::harness::{self, Cluster, until};
+use crate::probe::{Caller, Outcome, Probe, add_token, is_root};
+
+const JOBS: &str = "GET /api/v1/jobs";
+
+/// Starts a TCP relay that this process's user runs, and returns its address.
+fn relay(to: &str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (addr, to) = (listener.local_addr().unwrap().to_string(), to.to_owned());
+    std::thread::spawn(move || {
+        for near in listener.incoming().map_while(Result::ok) {
+            let Ok(far) = TcpStream::connect(&to) else { continue };
+            let back = (far.try_clone().unwrap(), near.try_clone().unwrap());
+            for (mut from, mut to) in [(near, far), back] {
+                std::thread::spawn(move || {
+                    io::copy(&mut from, &mut to).ok();
+                    to.shutdown(Shutdown::Write).ok();
+                });
+            }
+        }
+    });
+    addr
+}
+
+/// Runs the command line with local authentication.
+fn locally(cluster: &Cluster, addrs: &str, args: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    command.args(["--addrs", addrs, "--timeout", "20s"]).args(args);
+    command.env("XDG_CONFIG_HOME", cluster.settings()).env("RAFTQ_LOCAL_AUTH", "1");
+    command.output().unwrap()
+}
+
+fn by_socket(cluster: &Cluster, id: usize, headers: &str) -> Option<u16> {
+    let mut stream = UnixStream::connect(cluster.data(id).join("raftq.sock")).ok()?;
+    write!(stream, "{JOBS} HTTP/1.1\r\n{headers}\r\n").ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    response.get(9..12)?.parse().ok()
+}
+
+fn wait_for(caller: &Caller, addr: &str, expected: Outcome) {
+    for probe in [Probe::FrameRead, Probe::Text, Probe::HttpRead, Probe::HttpWrite] {
+        let outcome = until("a verdict", || {
+            Some(caller.probe(addr, probe)).filter(|outcome| *outcome != Outcome::Unavailable)
+        });
+        assert_eq!(outcome, expected, "{} with {probe:?}", caller.name);
+    }
+}
+
+#[test]
+fn a_forwarding_header_turns_uid_trust_off() {
+    let cluster = Cluster::start("headers", 1, &["--slots", "0"]);
+    let reader = Caller::with("reader", &add_token(&cluster, "reader", &["--role", "reader"]));
+    let status =
+        |caller: &Caller, headers: &str| caller.http(cluster.addr(1), JOBS, headers, "").unwrap().0;
+    assert_eq!(status(&Caller::owner(), ""), 200);
+    assert_eq!(until("the socket is open", || by_socket(&cluster, 1, "")), 200);
+    let names = "Forwarded X-Forwarded-For x-real-ip VIA X-Forwarded-Host X-Forwarded-Proto";
+    for header in names.split(' ').map(|name| format!("{name}: 192.0.2.7\r\n")) {
+        assert_eq!(status(&Caller::owner(), &header), 401, "{header}");
+        assert_eq!(by_socket(&cluster, 1, &header), Some(401), "{header}");
+        assert_eq!(status(&reader, &header), 200, "{header}");
+    }
+}
+
+#[test]
+fn require_token_closes_a_relay_and_keeps_the_cluster_working() {
+    let mut cluster = Cluster::start("relay", 3, &[]);
+    let admin = Caller::with("admin", &add_token(&cluster, "admin", &["--role", "admin"]));
+    let relayed = relay(cluster.addr(2));
+    // Without the flag, a plain relay lends its user's rights to everybody, as the manual warns.
+    wait_for(&Caller::owner(), &relayed, Outcome::Allowed);
+    for id in cluster.ids() {
+        cluster.kill(id);
+        cluster.spawn_with(id, &["--require-token"]);
+    }
+    for addr in [&relayed, cluster.addr(2)] {
+        wait_for(&Caller::owner(), addr, Outcome::Unauthenticated);
+        wait_for(&admin, addr, Outcome::Allowed);
+    }
+    assert_eq!(cluster.raftq(&["list"]).status.code(), Some(7));
+    assert_eq!(locally(&cluster, &relayed, &["list"]).status.code(), Some(7));
+    assert_eq!(until("the socket is open", || by_socket(&cluster, 2, "")), 200);
+
+    // The nodes' workers run commands, and these can call raftq.
+    let script = "raftq progress 50 && raftq submit --queue inner --payload x";
+    let ran = locally(&cluster, &cluster.addrs(), &["submit", "--wait", "--", "sh", "-c", script]);
+    assert!(ran.status.success(), "{ran:?}");
+
+    // `auth off` does not undo the flag.
+    assert!(locally(&cluster, &cluster.addrs(), &["auth", "off"]).status.success());
+    assert!(locally(&cluster, cluster.addr(2), &["list"]).status.success());
+    wait_for(&Caller::owner(), &relayed, Outcome::Unauthenticated);
+
+    let (seeds, id) = (cluster.addrs(), cluster.add_node());
+    cluster.spawn_bare(id, &["--join", &seeds, "--require-token"]);
+    wait_for(&admin, cluster.addr(id), Outcome::Allowed);
+}
+
+#[test]
+fn require_token_and_trust_local_contradict_each_other() {
+    let dir = harness::scratch("contradiction");
+    let mut node = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    node.args("node --id 1 --listen 127.0.0.1:1 --peers 1=127.0.0.1:1 --trust-local".split(' '));
+    let ended = node.arg("--data").arg(&dir).env("RAFTQ_REQUIRE_TOKEN", "true").output().unwrap();
+    std::fs::remove_dir_all(dir).unwrap();
+    assert_eq!(ended.status.code(), Some(2), "{ended:?}");
+}
+
+/// Runs in a network namespace of its own, in which the host has the address 192.0.2.1.
+#[test]
+fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
+    let has = |tool: &str| Command::new(tool).arg("-V").output().is_ok();
+    if !is_root() || !["unshare", "ip", "curl"].into_iter().all(has) {
+        return harness::left_out("a network namespace needs root, unshare, ip and curl");
+    }
+    let script = r#"
+        set -eu
+        ip link set lo up && ip address add 192.0.2.1/32 dev lo
+        "$0" cert init --peers 1=192.0.2.1:7101 tls
+        "$0" node --id 1 --listen 192.0.2.1:7101 --peers 1=192.0.2.1:7101 --data data --tls tls &
+        trap 'kill $!; wait' EXIT
+        export RAFTQ_ADDRS=192.0.2.1:7101
+        "$0" cluster ready --wait --timeout 30s >&2
+        token=$("$0" token add reader --role reader)
+        status() { curl --noproxy '*' -s -o /dev/null -w '%{http_code} ' "$@"; }
+        status http://127.0.0.1:7101/api/v1/jobs
+        status --unix-socket data/raftq.sock http://localhost/api/v1/jobs
+        status http://192.0.2.1:7101/api/v1/jobs
+        status --cacert tls/ca.crt https://192.0.2.1:7101/api/v1/jobs
+        status -H "Authorization: Bearer $token" http://192.0.2.1:7101/api/v1/jobs
+    "#;
+    let dir = harness::scratch("own address");
+    let mut shell = Command::new("unshare");
+    shell.args(["--net", "sh", "-c", script, env!("CARGO_BIN_EXE_raftq")]).current_dir(&dir);
+    let ended = shell.env("XDG_CONFIG_HOME", dir.join("settings")).output().unwrap();
+    std::fs::remove_dir_all(dir).unwrap();
+    assert_eq!(String::from_utf8_lossy(&ended.stdout), "200 200 401 401 200 ", "{ended:?}");
+}

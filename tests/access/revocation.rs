@@ -1,0 +1,131 @@
+//! What a credential can still do once it is revoked, and what a token for some queues can refer to.
+
+use std::process::{Command, Output};
+
+use raftq::client::job::new_id;
+use raftq::jobs::access::{By, KeyChange, TokenId};
+use raftq::jobs::secret;
+use raftq::wire::hello::Hello;
+use raftq::wire::message::Request;
+
+use crate::harness::{Cluster, until};
+use crate::probe::{Caller, Connection, Outcome, Probe, add_token};
+
+fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    command.args(["--addrs", &cluster.addrs()]).args(args).envs(variables.iter().copied());
+    command.env("XDG_CONFIG_HOME", cluster.settings()).output().unwrap()
+}
+
+#[test]
+fn the_owner_keeps_its_rights_with_a_foreign_token_but_not_with_a_wrong_secret() {
+    let cluster = Cluster::start("fallback", 1, &["--slots", "0"]);
+    let outcome = |token: &str| Caller::with("owner", token).probe(cluster.addr(1), Probe::Backup);
+    let mut rng = fastrand::Rng::with_seed(1);
+    assert_eq!(outcome(secret::make(|| rng.u8(..)).expose()), Outcome::Allowed);
+    let reader = add_token(&cluster, "reader", &["--role", "reader"]);
+    assert_eq!(outcome(&reader), Outcome::Denied);
+    assert_eq!(outcome(&format!("{}x", &reader[..40])), Outcome::Unauthenticated);
+}
+
+/// A follower applies the new token up to a heartbeat later than the leader.
+#[test]
+fn a_new_token_counts_on_every_node_immediately() {
+    let cluster = Cluster::start("new token", 3, &["--slots", "0"]);
+    for id in (1..=3).cycle().take(15) {
+        let reader = Caller::with("reader", &add_token(&cluster, "reader", &["--role", "reader"]));
+        let outcome = reader.probe(cluster.addr(id), Probe::Backup);
+        assert!(matches!(outcome, Outcome::Denied | Outcome::Unavailable), "{outcome:?}");
+    }
+}
+
+/// The owner's connection stands for a node that forwards with an old token set.
+#[test]
+fn the_leader_checks_the_caller_of_a_forwarded_write() {
+    let cluster = Cluster::start("forwarded", 1, &["--slots", "0"]);
+    let (owner, addr) = (Caller::owner(), cluster.addr(1));
+    let id: TokenId = add_token(&cluster, "web", &[])[3..11].parse().unwrap();
+    let forwarded = |token| {
+        let by = By { name: "web".into(), token: Some(token) };
+        Request::By { by, request: Box::new(owner.submit()) }
+    };
+    for id in [id, TokenId::for_certificate("web")] {
+        assert_eq!(owner.frame(addr, &forwarded(id)).unwrap(), Outcome::Allowed);
+        // The submit follows the revocation so closely that this is proposed, and not applied.
+        let mut connection = Connection::new(owner.connect(addr).unwrap());
+        connection.greet(&Hello::client("a test")).unwrap().unwrap();
+        connection.send(&Request::ChangeKeys(KeyChange::Revoke(id)).to_frame(1)).unwrap();
+        connection.send(&forwarded(id).to_frame(2)).unwrap();
+        let outcomes = [connection.outcome().unwrap(), connection.outcome().unwrap()];
+        assert_eq!(outcomes.iter().filter(|it| **it == Outcome::Allowed).count(), 1);
+        assert_eq!(owner.frame(addr, &forwarded(id)).unwrap(), Outcome::Unauthenticated);
+    }
+    assert_eq!(cluster.ok(&["list", "--json"]).lines().count(), 2);
+}
+
+#[test]
+fn a_token_for_some_queues_cannot_refer_to_jobs_of_others() {
+    let cluster = Cluster::start("references", 3, &["--slots", "0"]);
+    let token = add_token(&cluster, "mail", &["--queue", "mail*"]);
+    let submit = |queue: &str| {
+        let batch = cluster.ok(&["batch", "open", "--queue", queue, "--payload", "x"]);
+        batch.trim().to_owned()
+    };
+    let (own, foreign) = (submit("mail.high"), submit("pay"));
+    let caller = Caller::with("mail", &token);
+    for (option, key) in [("--after", r#""after":["ID"]"#), ("--in-batch", r#""in-batch":"ID""#)] {
+        for (other, code, status) in [(&own, 0, 201), (&foreign, 3, 404)] {
+            let args = ["submit", "--queue", "mail", "--payload", "x", option, other];
+            let ended = raftq_with(&cluster, &[("RAFTQ_TOKEN", &token)], &args);
+            assert_eq!(ended.status.code(), Some(code), "{option}: {ended:?}");
+            let job = format!(r#"{{"queue":"mail","payload":"x",{}}}"#, key.replace("ID", other));
+            for id in cluster.ids() {
+                let post = |path: &str, body: &str| {
+                    let line = format!("POST /api/v1/{path}");
+                    until("a response", || caller.http(cluster.addr(id), &line, "", body).ok())
+                };
+                assert_eq!(post("jobs", &job).0, status, "{job}");
+                for atomic in [false, true] {
+                    let body = format!(r#"{{"atomic":{atomic},"jobs":[{job}]}}"#);
+                    let (_, response) = post("jobs:batch", &body);
+                    assert_eq!(response.contains("NOT_FOUND"), code != 0, "{response}");
+                }
+            }
+        }
+    }
+    // A job that does not exist gets the same response.
+    let error = |other: &str| {
+        let args = ["submit", "--queue", "mail", "--payload", "x", "--after", other];
+        let ended = raftq_with(&cluster, &[("RAFTQ_TOKEN", &token)], &args);
+        String::from_utf8(ended.stderr).unwrap().contains(&format!("no job {other} (any more)"))
+    };
+    assert!(error(&foreign) && error(&new_id().to_string()));
+}
+
+#[test]
+fn a_removed_nodes_certificate_is_rejected_after_its_commands_have_finished() {
+    let mut cluster = Cluster::start_encrypted("removed", 3, &["--grace", "30s"]);
+    cluster.kill(3);
+    cluster.spawn_with(3, &["--tag", "leaving"]);
+    let file = |name: &str| cluster.tls().join("node-3").join(name).display().to_string();
+    let (ca, certificate) = (file("ca.crt"), file("node.crt"));
+    let as_node_3 = |cluster: &Cluster| {
+        let variables = [("RAFTQ_CA", &*ca), ("RAFTQ_CERT", &*certificate)];
+        raftq_with(cluster, &variables, &["token", "add", "back door", "--role", "admin"])
+    };
+    assert!(as_node_3(&cluster).status.success());
+    let go = cluster.dir().join("go");
+    let script = r#"until [ -e "$0" ]; do sleep 0.05; done"#;
+    let command = ["submit", "--tag", "leaving", "--", "sh", "-c", script, go.to_str().unwrap()];
+    let job = cluster.ok(&command).trim().to_owned();
+    until("the job runs", || (cluster.json(&["get", &job])["status"] == "running").then_some(()));
+    cluster.wait_whole();
+    cluster.ok(&["cluster", "remove", "3"]);
+    until("the certificate is rejected", || {
+        (as_node_3(&cluster).status.code() == Some(7)).then_some(())
+    });
+    std::fs::write(go, "").unwrap();
+    assert_eq!(cluster.wait_end(3), Some(10));
+    let job = cluster.json(&["get", &job]);
+    assert_eq!((&job["status"], &job["attempt"]), (&"completed".into(), &1.into()), "{job}");
+}
