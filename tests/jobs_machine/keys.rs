@@ -143,10 +143,10 @@ fn revocations_are_remembered_from_their_level_on_and_survive_an_image() {
         [(Level::MEMBERS, KeyOutcome::Changed), (Level::ACCESS, KeyOutcome::Taken)]
     {
         let mut rig = at_level(level);
-        let before = rig.machine.digest();
+        let before = Arc::clone(rig.machine.keys());
         assert_eq!(add(&mut rig, numbered(1)), KeyOutcome::Changed);
         assert_eq!(change(&mut rig, KeyChange::Revoke(numbered(1).id)), KeyOutcome::Changed);
-        assert_eq!(rig.machine.digest() == before, level == Level::MEMBERS);
+        assert_eq!(*rig.machine.keys() == before, level == Level::MEMBERS);
         rig.machine = restored(&rig.machine);
         assert_eq!(add(&mut rig, numbered(1)), added_again);
     }
