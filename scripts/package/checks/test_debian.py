@@ -1,9 +1,10 @@
 """The package and its units, unpacked. trial.sh installs and runs them."""
 
 import configparser
+import re
 from pathlib import Path
 
-from common import PACKAGE, RAFTQ, Case, run, stop_seconds
+from common import PACKAGE, RAFTQ, REPO, Case, run, stop_seconds
 
 
 class Debian(Case):
@@ -57,6 +58,16 @@ class Debian(Case):
         # The limit is reached even if each start reads for a minute before it finds the damage.
         loop_seconds = int(unit["Unit"]["StartLimitBurst"]) * (60 + int(unit["Service"]["RestartSec"]))
         self.assertLess(loop_seconds, 60 * int(unit["Unit"]["StartLimitIntervalSec"].removesuffix("min")))
+
+    def test_a_node_that_waits_at_boot_is_restarted_for_ever(self) -> None:
+        unit = self.unit("raftq")
+        wait = re.search(r"WAIT_MAX: Duration = Duration::from_secs\((\d+)\)", (REPO / "src/node/prerequisites.rs").read_text())
+        assert wait
+        self.assertNotIn("1", unit["Service"]["RestartPreventExitStatus"].split())
+        loop_seconds = int(unit["Unit"]["StartLimitBurst"]) * int(wait[1])
+        self.assertGreater(loop_seconds, 60 * int(unit["Unit"]["StartLimitIntervalSec"].removesuffix("min")))
+        for name in ["raftq", "raftq-worker"]:
+            self.assertLessEqual({"nss-lookup.target", "remote-fs.target"}, set(self.unit(name)["Unit"]["After"].split()))
 
     def test_p5_only_a_removal_touches_the_services(self) -> None:
         # The scripts find no programs but these, which print how they were called.
