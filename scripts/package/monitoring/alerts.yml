@@ -88,6 +88,29 @@ groups:
           summary: "The jobs of {{ $labels.job }} take over 80% of --resident-max."
           description: At 100% submits are refused. Add workers, or cancel jobs.
 
+      # Submits are rejected when less than an eighth of the limit is free, or 128 MiB if that is less.
+      - alert: RaftqMemoryLow
+        expr: >
+          raftq_memory_free_bytes < raftq_memory_limit_bytes / 10
+          or raftq_memory_free_bytes < clamp_max(raftq_memory_limit_bytes / 4, 256 * 1024 ^ 2)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is running out of memory."
+          description: Raise its memory limit or drain the queue before submits are rejected.
+
+      # Submits are rejected without room for a snapshot and a reserve of up to four times its size,
+      # 1 GiB at most. The threshold is twice that, plus 256 MiB.
+      - alert: RaftqDiskLow
+        expr: >
+          raftq_disk_free_bytes
+          < 2 * (raftq_machine_bytes + clamp_max(4 * raftq_machine_bytes, 1024 ^ 3)) + 256 * 1024 ^ 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is running out of disk space."
+          description: Free or add space before submits are rejected. Delete nothing in its data directory.
+
       - alert: RaftqMemoryShort
         expr: raftq_memory_is_short == 1
         for: 1m
@@ -104,12 +127,22 @@ groups:
           summary: "Submits are refused because {{ $labels.instance }} is short of disk."
           description: Make room, but delete nothing in its data directory.
 
+      # Older nodes do not report the lifetime. For them the threshold is 21 days.
       - alert: RaftqCertificateExpires
-        expr: (raftq_certificate_expires_seconds > 0) - time() < 21 * 86400
+        expr: >
+          (raftq_certificate_expires_seconds > 0) - time()
+          < (raftq_certificate_lifetime_seconds / 5 or raftq_certificate_expires_seconds * 0 + 21 * 86400)
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends within 21 days."
-          description: See raftq cert renew --help.
+          summary: "The certificate of {{ $labels.instance }} expires soon or has expired."
+          description: Renew it. See raftq cert renew --help.
+
+      - alert: RaftqCertificateRejected
+        expr: increase(raftq_certificate_faults_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejected new certificate files and still uses the old ones."
+          description: Its log has the reason. Fix the files before the node restarts, or it will not start.
 
       - alert: RaftqBackupOld
         expr: time() - (raftq_backup_last_success_seconds > 0) > 3 * (raftq_backup_period_seconds > 0)

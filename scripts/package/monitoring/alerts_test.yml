@@ -137,6 +137,44 @@ tests:
         eval_time: 6m
         exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
 
+  - name: RaftqMemoryLow
+    interval: 1m
+    input_series:
+      # A limit of 1 GiB, with 255 and 256 MiB free.
+      - {series: 'raftq_memory_limit_bytes{job="raftq-bad",instance="pod"}', values: 1073741824x9}
+      - {series: 'raftq_memory_free_bytes{job="raftq-bad",instance="pod"}', values: 267386880x9}
+      - {series: 'raftq_memory_limit_bytes{job="raftq-good",instance="pod"}', values: 1073741824x9}
+      - {series: 'raftq_memory_free_bytes{job="raftq-good",instance="pod"}', values: 268435456x9}
+      # 16 GiB, with 1 and 2 GiB free.
+      - {series: 'raftq_memory_limit_bytes{job="raftq-bad",instance="host"}', values: 17179869184x9}
+      - {series: 'raftq_memory_free_bytes{job="raftq-bad",instance="host"}', values: 1073741824x9}
+      - {series: 'raftq_memory_limit_bytes{job="raftq-good",instance="host"}', values: 17179869184x9}
+      - {series: 'raftq_memory_free_bytes{job="raftq-good",instance="host"}', values: 2147483648x9}
+      - {series: 'raftq_memory_limit_bytes{job="raftq-good",instance="unknown"}', values: 0x9}
+      - {series: 'raftq_memory_free_bytes{job="raftq-good",instance="unknown"}', values: 0x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqMemoryLow",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 2}]
+
+  - name: RaftqDiskLow
+    interval: 1m
+    input_series:
+      # An empty queue, with 255 and 256 MiB free.
+      - {series: 'raftq_machine_bytes{job="raftq-bad",instance="empty"}', values: 0x9}
+      - {series: 'raftq_disk_free_bytes{job="raftq-bad",instance="empty"}', values: 267386880x9}
+      - {series: 'raftq_machine_bytes{job="raftq-good",instance="empty"}', values: 0x9}
+      - {series: 'raftq_disk_free_bytes{job="raftq-good",instance="empty"}', values: 268435456x9}
+      # A queue of 1 GiB, with 4 and 5 GiB free.
+      - {series: 'raftq_machine_bytes{job="raftq-bad",instance="full"}', values: 1073741824x9}
+      - {series: 'raftq_disk_free_bytes{job="raftq-bad",instance="full"}', values: 4294967296x9}
+      - {series: 'raftq_machine_bytes{job="raftq-good",instance="full"}', values: 1073741824x9}
+      - {series: 'raftq_disk_free_bytes{job="raftq-good",instance="full"}', values: 5368709120x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqDiskLow",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 2}]
+
   - name: RaftqMemoryShort
     interval: 1m
     input_series:
@@ -160,13 +198,36 @@ tests:
   - name: RaftqCertificateExpires
     interval: 1m
     input_series:
-      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad"}', values: 1728000x1}
-      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="b"}', values: 0x1}
-      - {series: 'raftq_certificate_expires_seconds{job="raftq-good"}', values: 1900800x1}
-      - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="b"}', values: 0x1}
+      # A lifetime of one day, with 4 and 8 hours left.
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="day"}', values: 14400x1}
+      - {series: 'raftq_certificate_lifetime_seconds{job="raftq-bad",instance="day"}', values: 86400x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="day"}', values: 28800x1}
+      - {series: 'raftq_certificate_lifetime_seconds{job="raftq-good",instance="day"}', values: 86400x1}
+      # A lifetime of 365 days, with 72 and 74 days left.
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="year"}', values: 6220800x1}
+      - {series: 'raftq_certificate_lifetime_seconds{job="raftq-bad",instance="year"}', values: 31536000x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="year"}', values: 6393600x1}
+      - {series: 'raftq_certificate_lifetime_seconds{job="raftq-good",instance="year"}', values: 31536000x1}
+      # An older node, with 20 and 22 days left.
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="old"}', values: 1728000x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="old"}', values: 1900800x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-bad",instance="expired"}', values: 1x1}
+      - {series: 'raftq_certificate_lifetime_seconds{job="raftq-bad",instance="expired"}', values: 86400x1}
+      - {series: 'raftq_certificate_expires_seconds{job="raftq-good",instance="plain"}', values: 0x1}
+      - {series: 'raftq_certificate_lifetime_seconds{job="raftq-good",instance="plain"}', values: 0x1}
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="RaftqCertificateExpires",alertstate="firing"})
         eval_time: 1m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 4}]
+
+  - name: RaftqCertificateRejected
+    interval: 1m
+    input_series:
+      - {series: 'raftq_certificate_faults_total{job="raftq-bad"}', values: 0x60 1x10}
+      - {series: 'raftq_certificate_faults_total{job="raftq-good"}', values: 0 1x70}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqCertificateRejected",alertstate="firing"})
+        eval_time: 70m
         exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
 
   - name: RaftqBackupOld
