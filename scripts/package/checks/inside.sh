@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What trial.sh runs inside its container. P1 to P11 are the rules in docs/service.md.
+# What trial.sh runs inside its container. P1 to P11 are the rules in scripts/package/README.md.
 set -Eeuo pipefail
 [ -e /trial/new.deb ] || { echo "this deletes /var/lib/raftq, and is for the container of trial.sh only" >&2; exit 2; }
 trap 'echo "line $LINENO failed: $BASH_COMMAND"; journalctl --no-pager -n 25 -u "raftq*"' ERR
@@ -91,6 +91,19 @@ fails raftq config check
 fails systemctl restart raftq 2>/dev/null
 same "$(unit ActiveState) $(unit ExecMainStatus)" "failed 2"
 sed -i '$d' /etc/raftq/raftq.toml
+
+step "a missing command directory is waited for, past the start timeout and across a restart"
+sed -i 's|^command-dir = .*|command-dir = "/srv/late"|' /etc/raftq/raftq.toml
+fails systemctl start raftq 2>/dev/null
+same "$(unit Result) $(unit ExecMainStatus)" "exit-code 1"
+eventually unit_has SubState start
+eventually fails unit_has StatusText ""
+unit StatusText | grep /srv/late
+mkdir /srv/late
+eventually unit_has ActiveState active
+hello
+systemctl stop raftq
+sed -i 's|/srv/late|/var/lib/raftq/work|' /etc/raftq/raftq.toml
 
 step "P4: a damaged directory is given up, and the reason stays in sight"
 cp -a /var/lib/raftq/data whole
