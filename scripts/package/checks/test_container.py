@@ -1,51 +1,135 @@
 """The image's settings and the manifests, without an engine: the scripts of the pod run in a directory."""
 
+import contextlib
+import json
+import os
 import re
+import socket
+import ssl
+import subprocess
+import time
+from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
+from unittest import mock
 
 import yaml
 from common import PACKAGE, RAFTQ, Case, run, stop_seconds
 
 MANIFESTS = PACKAGE / "container/kubernetes.yaml"
-OBJECTS = {each["kind"]: each for each in yaml.safe_load_all(MANIFESTS.read_text())}
+DOCUMENTS = list(yaml.safe_load_all(MANIFESTS.read_text()))
+OBJECTS = {each["kind"]: each for each in DOCUMENTS if each["metadata"]["name"] == "raftq"}
+RUNNERS = {each["kind"]: each for each in DOCUMENTS if each["metadata"]["name"] == "raftq-runner"}
 SETTINGS = OBJECTS["ConfigMap"]["data"]
 POD = OBJECTS["StatefulSet"]["spec"]["template"]["spec"]
+RUNNER_POD = RUNNERS["StatefulSet"]["spec"]["template"]["spec"]
+RUNNER = RUNNERS["StatefulSet"]["spec"]["ordinals"]["start"]
 NAMES = [f"raftq-{id}.{OBJECTS['Service']['metadata']['name']}:7101" for id in (1, 2, 3, 4)]
+RUNNER_NAME = f"raftq-runner-{RUNNER}.{RUNNERS['Service']['metadata']['name']}:7101"
+IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(\S+)$", (PACKAGE / "Containerfile").read_text(), re.MULTILINE))
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return f"127.0.0.1:{server.getsockname()[1]}"
+
+
+def http_status(address: str, path: str, headers: dict[str, str] | None = None) -> int:
+    connection = HTTPConnection(address, timeout=30)
+    try:
+        connection.request("GET", path, headers=headers or {})
+        return connection.getresponse().status
+    finally:
+        connection.close()
 
 
 class Container(Case):
-    @classmethod
-    def setUpClass(cls) -> None:
-        super().setUpClass()
-        for name in ["secret", "tls", "work", "etc/raftq"]:
-            (cls.dir / name).mkdir(parents=True)
-        (cls.dir / "etc/raftq/raftq.toml").write_text(cls.moved(SETTINGS["raftq.toml"]))
-        run(RAFTQ, "cert", "init", "--all", "--peers", f"{SETTINGS['PEERS']},4={NAMES[3]}", cls.dir / "secret",
-            env={"XDG_CONFIG_HOME": str(cls.dir)})
-        for file in (cls.dir / "secret").glob("node-*/node.*"):
-            file.rename(cls.dir / "secret" / (file.parent.name.removeprefix("node-") + file.suffix)).chmod(0o644)
+    def setUp(self) -> None:
+        self.root = self.dir / self.id()
+        self.root.mkdir()
+        self.enterContext(mock.patch.dict(os.environ, XDG_CONFIG_HOME=str(self.root / "home")))
+        self.certify()
 
-    @classmethod
-    def moved(cls, text: str) -> str:
-        return re.sub(r'(?<=[ "])(?=/(secret|tls|work|data|etc)\b)', str(cls.dir), text)
+    def certify(self) -> None:
+        """Issues certificates and publishes them as the kubelet does: by replacing the link `..data`."""
+        run(RAFTQ, "cert", "init", "--all", "--peers", f"{SETTINGS['PEERS']},4={NAMES[3]},{RUNNER}={RUNNER_NAME}",
+            self.root / "ca", env={"XDG_CONFIG_HOME": str(self.root / "operator")})
+        secret = self.root / "secret"
+        version = secret / f"..{time.monotonic_ns()}"
+        version.mkdir(parents=True)
+        files = {file.parent.name.removeprefix("node-") + file.suffix: file for file in self.root.glob("ca/node-*/node.*")}
+        mode = next(volume["secret"]["defaultMode"] for volume in POD["volumes"] if "secret" in volume)
+        for name, file in (files | {"ca.crt": self.root / "ca/ca.crt"}).items():
+            (version / name).write_bytes(file.read_bytes())
+            # Only a key that root owns may be readable by its group.
+            (version / name).chmod(mode if os.geteuid() == 0 else mode & 0o700)
+            if not (secret / name).is_symlink():
+                (secret / name).symlink_to(f"..data/{name}")
+        (secret / "..new").symlink_to(version.name)
+        (secret / "..new").replace(secret / "..data")
+
+    def pod(self, id: int, edits: dict[str, str]) -> tuple[list[str], dict[str, str]]:
+        """Lays out the files of a pod, with `edits` in its script. Returns its command and its environment."""
+        home = self.root / str(id)
+
+        def moved(text: str) -> str:
+            text = re.sub(r'(?<![^ "])(?=/secret\b)', str(self.root), text)
+            return re.sub(r'(?<![^ "])(?=/(tls|work|data|etc)\b)', str(home), text)
+
+        for name in ["tls", "work", "data", "etc/raftq"]:
+            (home / name).mkdir(parents=True, exist_ok=True)
+        script = moved(SETTINGS["start.sh"])
+        for old, new in edits.items():
+            script = script.replace(old, new)
+        (home / "etc/raftq/start.sh").write_text(script)
+        (home / "etc/raftq/raftq.toml").write_text(moved(SETTINGS["raftq.toml"]))
+        [container] = (RUNNER_POD if id >= RUNNER else POD)["containers"]
+        fields = {"metadata.name": f"raftq-runner-{id}" if id >= RUNNER else f"raftq-{id}", "metadata.namespace": "jobs"}
+
+        def value(variable: Any) -> str:
+            match variable.get("valueFrom"):
+                case {"fieldRef": field}:
+                    return fields[field["fieldPath"]]
+                case {"configMapKeyRef": key}:
+                    return str(SETTINGS[key["key"]])
+            return moved(variable["value"])
+
+        return [moved(word) for word in container["command"]], {each["name"]: value(each) for each in container["env"]}
 
     def flags(self, id: int, replace: str = "") -> list[str]:
-        """Runs the scripts of a pod, and returns the flags that its node gets beside the config file."""
-        env = {"POD": f"raftq-{id}", "PEERS": SETTINGS["PEERS"], "REPLACE": replace}
-        printed = ""
-        for container in POD["initContainers"] + POD["containers"]:
-            *shell, script = container["command"]
-            printed += run(*shell, self.moved(script).replace("exec raftq node", "echo"), env=env)
-        return printed.split()[2:]
+        """Runs the script of a pod, and returns the flags that its node gets, from `--id` on and without host names."""
+        command, env = self.pod(id, {"exec raftq node": "echo"})
+        return re.sub(r"--ui-host \S+", "", run(*command, env=env | {"REPLACE": replace})).split()[3:]
 
     def assert_valid(self, flags: list[str]) -> None:
-        run(RAFTQ, "config", "check", self.dir / "etc/raftq/raftq.toml", "--", *flags)
+        run(RAFTQ, "config", "check", self.root / flags[1] / "etc/raftq/raftq.toml", "--", *flags)
+
+    def start(self, command: list[str], env: dict[str, str], address: str) -> subprocess.Popen[bytes]:
+        """Starts a node that is stopped after the test, and waits until it is ready."""
+        log = self.root / f"{address}.log"
+        with log.open("w") as file:
+            node = subprocess.Popen(command, env=os.environ | env, stdin=subprocess.DEVNULL, stderr=file)
+        self.addCleanup(node.wait)
+        self.addCleanup(node.terminate)
+        deadline = time.monotonic() + 90
+        while node.poll() is None and time.monotonic() < deadline:
+            with contextlib.suppress(OSError):
+                if http_status(address, "/readyz") == 200:
+                    return node
+            time.sleep(0.05)
+        self.fail(log.read_text())
+
+    def start_pod(self, id: int, address: str, voter: str) -> tuple[subprocess.Popen[bytes], dict[str, str]]:
+        """Starts a pod on loopback, in a cluster with one voter. Returns the environment of `kubectl exec` too."""
+        command, env = self.pod(id, {"exec raftq node": f"exec '{RAFTQ}' node --listen {address}", "$POD.$service:7101": address})
+        env |= {"PEERS": f"1={voter}", "RAFTQ_ADDRS": address}
+        return self.start(command, env, address), env
 
     def test_schema(self) -> None:
         def validate(path: Path, code: int) -> str:
             return run("kubernetes-validate", "--strict", "-k", "1.31", path, code=code)
 
-        self.assertEqual(validate(MANIFESTS, 0).count("passed for resource"), len(OBJECTS))
+        self.assertEqual(validate(MANIFESTS, 0).count("passed for resource"), len(DOCUMENTS))
         misspelt = self.dir / "misspelt.yaml"
         misspelt.write_text(MANIFESTS.read_text().replace("livenessProbe", "lifenessProbe"))
         self.assertIn("lifenessProbe", validate(misspelt, 1))
@@ -60,13 +144,14 @@ class Container(Case):
 
     def test_p8_founders_know_each_other_by_name(self) -> None:
         flags = self.flags(2, replace="3")
-        self.assertEqual(flags, ["--id", "2", "--peers", f"1={NAMES[0]},2={NAMES[1]},3={NAMES[2]}"])
+        self.assertEqual(flags, ["--id", "2", "--peers", f"1={NAMES[0]},2={NAMES[1]},3={NAMES[2]}", "--slots", "0"])
         self.assert_valid(flags)
 
     def test_p9_a_lost_volume_replaces_and_a_new_pod_joins(self) -> None:
         for id, more in [(3, ["--replace"]), (4, [])]:
             flags = self.flags(id, replace="3")
-            self.assertEqual(flags, ["--id", str(id), "--join", ",".join(NAMES[:3]), "--advertise", NAMES[id - 1], *more])
+            self.assertEqual(flags, ["--id", str(id), "--join", ",".join(NAMES[:3]), "--advertise", NAMES[id - 1], *more,
+                                     "--slots", "0"])
             self.assert_valid(flags)
 
     def test_p10_nothing_loosens_a_default(self) -> None:
@@ -76,3 +161,69 @@ class Container(Case):
         check = [RAFTQ, "config", "check", str(config), "--", "--command-dir", str(self.dir)]
         run(*check)
         self.assertIn("--tls", run(*check, "--listen", "0.0.0.0:7101", code=2))
+
+    def test_runners_are_observers_with_their_own_service_and_secret(self) -> None:
+        flags = self.flags(RUNNER)
+        self.assertEqual(flags, ["--id", str(RUNNER), "--join", ",".join(NAMES[:3]), "--advertise", RUNNER_NAME,
+                                 "--observer", "--slots", "4"])
+        self.assert_valid(flags)
+        for objects, secret in [(OBJECTS, "raftq-tls"), (RUNNERS, "raftq-runner-tls")]:
+            spec, name = objects["StatefulSet"]["spec"], objects["Service"]["metadata"]["name"]
+            self.assertEqual(spec["serviceName"], name)
+            self.assertEqual(spec["template"]["metadata"]["labels"], {"app.kubernetes.io/name": name})
+            self.assertEqual(objects["Service"]["spec"]["selector"], {"app.kubernetes.io/name": name})
+            self.assertIs(objects["Service"]["spec"]["publishNotReadyAddresses"], True)
+            self.assertIn({"name": "secret", "secret": {"secretName": secret, "defaultMode": 0o440}},
+                          spec["template"]["spec"]["volumes"])
+        for key in ["image", "env", "startupProbe", "livenessProbe", "readinessProbe", "securityContext", "volumeMounts"]:
+            self.assertEqual(RUNNER_POD["containers"][0][key], POD["containers"][0][key])
+        for key in ["securityContext", "terminationGracePeriodSeconds", "automountServiceAccountToken"]:
+            self.assertEqual(RUNNER_POD[key], POD[key])
+
+    def test_commands_run_on_a_runner_and_its_death_stops_no_submit(self) -> None:
+        voter, address = free_address(), free_address()
+        _, env = self.start_pod(1, voter, voter)
+        runner, _ = self.start_pod(RUNNER, address, voter)
+        printed = run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "sh", "-ec", "raftq progress 50; pwd", env=env)
+        self.assertIn(str(self.root / str(RUNNER) / "work"), printed)
+        workers = [json.loads(line)["id"] for line in run(RAFTQ, "workers", "--json", env=env).splitlines()]
+        self.assertEqual(workers, [f"node-{RUNNER}"])
+        runner.kill()
+        runner.wait()
+        job = run(RAFTQ, "submit", "--", "true", env=env).split()[0]
+        self.start_pod(RUNNER, address, voter)
+        run(RAFTQ, "--timeout", "60s", "wait", job, env=env)
+
+    def test_a_pod_requires_a_token_and_knows_the_names_of_its_service(self) -> None:
+        address = free_address()
+        _, env = self.start_pod(1, address, address)
+        self.assertEqual(http_status(address, "/api/v1/jobs"), 401)
+        run(RAFTQ, "list", env=env | {"RAFTQ_CA": "", "RAFTQ_CERT": ""})
+        token = re.search(r"^\S+$", run(RAFTQ, "token", "add", "web", "--role", "reader", env=env), re.MULTILINE)
+        assert token
+        for host, status in [("raftq", 200), ("raftq.jobs.svc", 200), ("raftq-1.raftq.jobs.svc.cluster.local", 200),
+                             ("example.org", 421)]:
+            headers = {"Host": f"{host}:7101", "Authorization": f"Bearer {token[0]}"}
+            self.assertEqual(http_status(address, "/api/v1/jobs", headers), status, host)
+
+    def test_a_pod_serves_a_renewed_secret_without_a_restart(self) -> None:
+        address = free_address()
+        self.start_pod(1, address, address)
+        self.certify()
+        renewed = (self.root / "secret/1.crt").read_text()
+        deadline = time.monotonic() + 60
+        while ssl.get_server_certificate(("127.0.0.1", int(address.split(":")[1]))).strip() not in renewed:
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.1)
+
+    def test_the_image_requires_a_token_with_any_command_and_admits_exec(self) -> None:
+        packaged = ["--config", str(PACKAGE / "container/raftq.toml")]
+        for config, more_env, status in [(packaged, {}, 401), ([], {}, 401), (packaged, {"RAFTQ_REQUIRE_TOKEN": "false"}, 200)]:
+            address = free_address()
+            env = IMAGE_ENV | more_env | {"RAFTQ_ADDRS": address}
+            self.start([RAFTQ, "node", *config, "--id", "1", "--listen", address, "--peers", f"1={address}",
+                        "--data", str(self.root / address), "--command-dir", str(self.root)], env, address)
+            self.assertEqual(http_status(address, "/api/v1/jobs"), status)
+            run(RAFTQ, "health", env=env)
+            run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "raftq", "progress", "50", env=env)
+            run(RAFTQ, "list", env={"RAFTQ_ADDRS": address}, code=7 if status == 401 else 0)

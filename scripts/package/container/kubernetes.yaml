@@ -1,4 +1,5 @@
-# Three nodes, for Kubernetes 1.31 or later. Needs your image, and the secret raftq-tls: see docs/service.md.
+# Three voters that store the queue and two runners that run commands, for Kubernetes 1.31 or later.
+# Needs your image (in two places) and the secrets raftq-tls and raftq-runner-tls: see docs/service.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -14,6 +15,31 @@ data:
     tls = "/tls"
     command-dir = "/work"
     grace = "30s"
+  # Starts the node of the pod $POD. The arguments are further flags.
+  start.sh: |
+    id=${POD##*-}
+    service=${POD%-*}
+    # Links, not copies and not subPath mounts: only links follow updates of the secret.
+    ln -sf /secret/ca.crt /tls/ca.crt
+    ln -sf "/secret/$id.crt" /tls/node.crt
+    ln -sf "/secret/$id.key" /tls/node.key
+    # The HTTP API rejects host names that it does not know.
+    for name in "$service" "$POD.$service"; do
+      for suffix in "" ".$NAMESPACE" ".$NAMESPACE.svc" ".$NAMESPACE.svc.cluster.local"; do
+        set -- --ui-host "$name$suffix" "$@"
+      done
+    done
+    seeds=$(echo "$PEERS" | sed 's/[0-9]*=//g')
+    if [ "$REPLACE" = "$id" ]; then
+      set -- --join "$seeds" --advertise "$POD.$service:7101" --replace "$@"
+    else
+      case ",$PEERS" in
+        *",$id="*) set -- --peers "$PEERS" "$@" ;;
+        *) set -- --join "$seeds" --advertise "$POD.$service:7101" "$@" ;;
+      esac
+    fi
+    # Port forwarding and sidecars connect from inside the pod, often as root or as the node's user.
+    exec raftq node --config /etc/raftq/raftq.toml --require-token --id "$id" "$@"
 ---
 apiVersion: v1
 kind: Service
@@ -74,49 +100,20 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: raftq}
-      initContainers:
-        # A node refuses a key that its group can read, as those of a secret are; and its commands get to see no other's.
-        - name: certificates
-          image: &image raftq:0.1.0
-          command:
-            - sh
-            - -ec
-            - |
-              id=${POD##*-}
-              install -m 600 /secret/ca.crt /tls/ca.crt
-              install -m 600 "/secret/$id.crt" /tls/node.crt
-              install -m 600 "/secret/$id.key" /tls/node.key
-          env:
-            - &pod {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-          securityContext: &restricted
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: secret, mountPath: /secret, readOnly: true}
-            - {name: tls, mountPath: /tls}
       containers:
         - name: raftq
-          image: *image
-          command:
-            - sh
-            - -ec
-            - |
-              id=${POD##*-}
-              seeds=`echo "$PEERS" | sed 's/[0-9]*=//g'`
-              set -- --join "$seeds" --advertise "$POD.raftq:7101"
-              if [ "$REPLACE" = "$id" ]; then
-                set -- "$@" --replace
-              else
-                case ",$PEERS" in *",$id="*) set -- --peers "$PEERS" ;; esac
-              fi
-              exec raftq node --config /etc/raftq/raftq.toml --id "$id" "$@"
+          image: raftq:0.1.0
+          # No commands here: when one process of a container runs out of memory, Kubernetes kills them all.
+          command: [sh, -e, /etc/raftq/start.sh, --slots, "0"]
           env:
-            - *pod
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: PEERS, valueFrom: {configMapKeyRef: {name: raftq, key: PEERS}}}
             - {name: REPLACE, valueFrom: {configMapKeyRef: {name: raftq, key: REPLACE}}}
-            # For kubectl exec.
+            # For kubectl exec and hooks.
             - {name: RAFTQ_CA, value: /tls/ca.crt}
             - {name: RAFTQ_CERT, value: /tls/node.crt}
+            - {name: RAFTQ_LOCAL_AUTH, value: "1"}
           ports:
             - {name: raftq, containerPort: 7101}
           # The port opens when the disk is read: up to half an hour.
@@ -136,15 +133,113 @@ spec:
           resources:
             requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 1Gi}
-          securityContext: *restricted
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /etc/raftq, readOnly: true}
-            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: secret, mountPath: /secret, readOnly: true}
+            - {name: tls, mountPath: /tls}
       volumes:
         - {name: config, configMap: {name: raftq}}
-        - {name: secret, secret: {secretName: raftq-tls}}
+        # Root owns the files, and the node reads them through fsGroup. It rejects a key that everyone can read.
+        - {name: secret, secret: {secretName: raftq-tls, defaultMode: 0440}}
+        - {name: tls, emptyDir: {medium: Memory}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: raftq-runner
+  labels: {app.kubernetes.io/name: raftq-runner}
+spec:
+  clusterIP: None
+  # A runner is ready once it has caught up, and for that the leader must reach it.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: raftq-runner}
+  ports:
+    - {name: raftq, port: 7101}
+---
+# Runners are observers: nodes that do not vote. A command that runs out of memory kills one runner
+# and the other commands on it, but neither the quorum nor submits depend on runners.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: raftq-runner
+spec:
+  serviceName: raftq-runner
+  # At most 4. Before lowering it: raftq cluster remove ID.
+  replicas: 2
+  # Pod raftq-runner-N is node N.
+  ordinals: {start: 101}
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: raftq-runner}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: raftq-runner}
+    spec:
+      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: raftq
+          image: raftq:0.1.0
+          command: [sh, -e, /etc/raftq/start.sh, --observer, --slots, "4"]
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: PEERS, valueFrom: {configMapKeyRef: {name: raftq, key: PEERS}}}
+            - {name: REPLACE, valueFrom: {configMapKeyRef: {name: raftq, key: REPLACE}}}
+            - {name: RAFTQ_CA, value: /tls/ca.crt}
+            - {name: RAFTQ_CERT, value: /tls/node.crt}
+            - {name: RAFTQ_LOCAL_AUTH, value: "1"}
+          ports:
+            - {name: raftq, containerPort: 7101}
+          startupProbe:
+            httpGet: {path: /healthz, port: raftq}
+            periodSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {path: /healthz, port: raftq}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 4
+          readinessProbe:
+            httpGet: {path: /readyz, port: raftq}
+            periodSeconds: 2
+          resources:
+            # As much as a voter, plus what the commands need.
+            requests: {cpu: 500m, memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: config, mountPath: /etc/raftq, readOnly: true}
+            - {name: secret, mountPath: /secret, readOnly: true}
+            - {name: tls, mountPath: /tls}
+      volumes:
+        - {name: config, configMap: {name: raftq}}
+        - {name: secret, secret: {secretName: raftq-runner-tls, defaultMode: 0440}}
         - {name: tls, emptyDir: {medium: Memory}}
   volumeClaimTemplates:
     - metadata:
