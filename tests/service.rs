@@ -1,5 +1,5 @@
 //! The program as a service: config files, notifications, signals, manual pages, metrics. P1 to P11 are the rules in
-//! docs/service.md; those about units and manifests are tested in scripts/package/checks.
+//! scripts/package/README.md; those about units and manifests are tested in scripts/package/checks.
 
 #![expect(
     clippy::unwrap_used,
