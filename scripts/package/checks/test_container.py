@@ -184,7 +184,7 @@ class Container(Case):
         voter, address = free_address(), free_address()
         _, env = self.start_pod(1, voter, voter)
         runner, _ = self.start_pod(RUNNER, address, voter)
-        printed = run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "sh", "-ec", "raftq progress 50; pwd", env=env)
+        printed = run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "sh", "-ec", '"$0" progress 50; pwd', RAFTQ, env=env)
         self.assertIn(str(self.root / str(RUNNER) / "work"), printed)
         workers = [json.loads(line)["id"] for line in run(RAFTQ, "workers", "--json", env=env).splitlines()]
         self.assertEqual(workers, [f"node-{RUNNER}"])
@@ -225,5 +225,5 @@ class Container(Case):
                         "--data", str(self.root / address), "--command-dir", str(self.root)], env, address)
             self.assertEqual(http_status(address, "/api/v1/jobs"), status)
             run(RAFTQ, "health", env=env)
-            run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "raftq", "progress", "50", env=env)
+            run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", RAFTQ, "progress", "50", env=env)
             run(RAFTQ, "list", env={"RAFTQ_ADDRS": address}, code=7 if status == 401 else 0)
