@@ -12,7 +12,7 @@
     reason = "a test fails where it meets the unexpected, and it watches real processes"
 )]
 
-#[expect(dead_code, reason = "shared with the tests of the client library")]
+#[expect(dead_code, clippy::wildcard_enum_match_arm, reason = "shared with the library's tests")]
 mod client_node;
 #[expect(dead_code, reason = "shared with the tests of whole clusters")]
 mod harness;

@@ -152,6 +152,11 @@ fn a_worker_forwards_until_the_leader_responds(mut program: Program) {
     program.submit(10).expect(0, "");
     let mut worker = program.worker();
     worker.completes_a_job(&cluster);
+    // The proxy leads to the node after the leader, so this one is unreachable too.
+    let next = (cluster.leader() + 1) % 3 + 1;
+    cluster.ok(&["cluster", "transfer", "--to", &next.to_string()]);
+    worker.completes_a_job(&cluster);
+
     gates.iter().for_each(|gate| gate.is_black_hole.store(false, SeqCst));
     worker.run_until("heartbeats go to the leader", |_| {
         gates[cluster.leader() - 1].direct_heartbeats.load(SeqCst) > 0
