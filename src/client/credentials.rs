@@ -242,7 +242,8 @@ struct TlsFiles {
 struct Loaded {
     ca: Vec<u8>,
     identity: Option<Identity>,
-    connector: Connector,
+    /// Always `Some`. Without the feature `tls`, cloning a bare `Connector` is unreachable code.
+    connector: Option<Connector>,
 }
 
 impl std::fmt::Debug for Loaded {
@@ -297,10 +298,10 @@ impl Source<Connector> for TlsFiles {
         if let Some(loaded) =
             self.loaded.as_ref().filter(|it| it.ca == ca && it.identity == identity)
         {
-            return Ok(Some(loaded.connector.clone()));
+            return Ok(loaded.connector.clone());
         }
         let pems = identity.as_ref().map(|it| (it.certificate.as_slice(), it.key.as_slice()));
-        let connector = Connector::new(&ca, pems).map_err(|why| {
+        let connector = Connector::new(&ca, pems).map(Some).map_err(|why| {
             let certificate = self.certificate.as_ref().filter(|_| identity.is_some());
             let second = certificate.map(|it| format!(", {}", it.path.display()));
             let message = format!("{}{}: {why}", file.path.display(), second.unwrap_or_default());
@@ -311,7 +312,7 @@ impl Source<Connector> for TlsFiles {
             file.is_required = true;
         }
         self.loaded = Some(Loaded { ca, identity, connector: connector.clone() });
-        Ok(Some(connector))
+        Ok(connector)
     }
 
     fn is_rereadable(&self) -> bool {
