@@ -16,6 +16,7 @@ use crate::sim::linear::STEPS_MAX;
 use crate::sim::recorder::Recorder;
 use crate::sim::reference::Reference;
 use crate::sim::rules::{self, End};
+use crate::sim::tokens::is_token_queue;
 use crate::sim::violation::Violation;
 use crate::sim::watcher::Told;
 use crate::types::{Fence, JobId, NodeId};
@@ -102,15 +103,16 @@ impl Checks {
         Ok(report)
     }
 
-    /// Adds the jobs of this round that nobody thought of: those of an id after the first. What crons submit is looked
-    /// at entry by entry.
+    /// Adds the jobs of this round that nobody thought of: those of an id after the first. The jobs of crons and
+    /// of the token user are checked entry by entry.
     fn find_invented(&self, machine: &Machine, end: &mut BTreeMap<JobId, Seen>) {
         let mut after = self.recorder.jobs().iter().min().copied();
         while after.is_some() {
             let filter = Filter { after, limit: PAGE, ..Filter::default() };
             let (jobs, more) = machine.list(&filter);
             after = jobs.last().map(|job| job.id).filter(|_| more);
-            let asked = jobs.iter().filter(|job| !is_of_cron(&job.queue));
+            let asked =
+                jobs.iter().filter(|job| !is_of_cron(&job.queue) && !is_token_queue(&job.queue));
             end.extend(asked.map(|job| (job.id, seen(job))));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BinaryHeap;
 
+use crate::jobs::access::TokenId;
 use crate::raft::effects::ReadLog;
 use crate::sim::actors::Actor;
 use crate::types::{DirId, Index, NodeId};
@@ -11,8 +12,27 @@ use crate::wire::peer::PeerMessage;
 /// Who waits for an answer, and to what.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Asker {
-    pub(super) actor: Actor,
+    pub(super) caller: Caller,
     pub(super) corr: u64,
+}
+
+/// The sender of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Caller {
+    /// An actor that needs no credential.
+    Actor(Actor),
+    /// The token user, with the credential of the connection that carries the request.
+    TokenUser(Option<TokenId>),
+}
+
+impl Asker {
+    /// Returns the credential of the connection.
+    pub(super) fn credential(&self) -> Option<TokenId> {
+        match self.caller {
+            Caller::Actor(_) => None,
+            Caller::TokenUser(credential) => credential,
+        }
+    }
 }
 
 /// Something that happens at a time. What a node does itself is void once it has begun another life.

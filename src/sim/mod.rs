@@ -10,6 +10,8 @@
 //! - `oracle`: what must hold of every node at every step; `healing`: and of one that heals, its disk damaged;
 //! - `actors`: everybody outside: each `client`, `newcomer` and `worker`, with the production's own decisions
 //!   (`calling`, `process`); `guard`: the commands of a worker; `habits`: how its jobs go; `conduct`: what it owes them;
+//! - `tokens`: a user whose tokens are revoked; `revocations`: the checks on those tokens;
+//!   `access`: connects both to a world;
 //! - `watcher`, `rereads`: who watches the changes, and reads the past again;
 //! - `recorder`, `holders`: what they were told, and who runs what;
 //! - `checks`: what must hold for them at every step and at the end of a round; `reference`: what each entry came to, `crons`: and each slot of a cron;
@@ -19,6 +21,7 @@
 //! - `restores`: the clusters that are restored or recovered from a world after its end;
 //! - `runner`: many worlds, one after the other, and what came of them; `shrink`: fewer faults that do the same.
 
+mod access;
 pub mod actors;
 pub mod calling;
 pub mod checks;
@@ -51,12 +54,14 @@ pub mod recorder;
 pub mod reference;
 pub mod rereads;
 mod restores;
+mod revocations;
 pub mod rules;
 pub mod runner;
 mod settings;
 pub mod shrink;
 mod starting;
 mod store;
+mod tokens;
 mod transfers;
 mod trouble;
 mod turning;

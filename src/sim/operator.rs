@@ -11,7 +11,7 @@ use fastrand::Rng;
 use crate::raft::configuration::Member;
 use crate::replica::input::Input;
 use crate::sim::actors::Actor;
-use crate::sim::event::{Asker, Happening};
+use crate::sim::event::{Asker, Caller, Happening};
 use crate::sim::faults::{Chore, Nodes};
 use crate::sim::node::Node;
 use crate::sim::store::Durable;
@@ -228,7 +228,7 @@ impl World {
             let Some(node) = self.nodes.get_mut(place(id)).filter(leads) else { continue };
             self.rng.shuffle(&mut changes);
             for request in changes.iter().cloned().map(Request::ChangeMembers) {
-                let waiter = Asker { actor: Actor::Operator, corr: 0 };
+                let waiter = Asker { caller: Caller::Actor(Actor::Operator), corr: 0 };
                 node.wait(Input::Request { request, waiter, arrived: node.ticks(now) });
             }
             self.turns(id)?;

@@ -76,6 +76,11 @@ impl<'a> Together<'a> {
     }
 }
 
+/// Returns the command inside of a [`Command::By`], or else the command itself.
+fn without_author(command: &Command) -> &Command {
+    if let Command::By(_, inner) = command { inner } else { command }
+}
+
 /// The reference: what any replica has that applied the same entries.
 ///
 /// - `line` has exactly the jobs that are pending in `machine` and not held, by their place in line.
@@ -184,24 +189,24 @@ impl Reference {
                         format!("entry {} cannot be read: {error}", entry.index)
                     })?;
                     let crons = self.machine.crons().clone();
-                    let together = Together::before(&self.machine, &stamped.command);
+                    let command = without_author(&stamped.command);
+                    let together = Together::before(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.told.push(entry.index, self.machine.now(), applied.changes);
                     self.release_held(entry.index);
                     self.look_at_waits()?;
-                    if let Command::AssignJob(pairs) = &stamped.command {
+                    if let Command::AssignJob(pairs) = command {
                         self.named.extend(pairs.iter().map(|pair| (pair.job, entry.index)));
                         self.assigned(entry.index, entry.term, &applied.events)?;
                     }
                     together.after(&self.machine, &applied.outcome)?;
-                    if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) = &stamped.command
-                    {
+                    if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) = command {
                         jobs.iter().for_each(|job| self.place(job.id, entry.index));
                         jobs.iter().try_for_each(|job| self.look_at_key(job.id))?;
                         jobs.iter().for_each(|job| self.note_member(job.id));
                     }
                     if let (Command::FireCron(fires), Outcome::CronsFired(fired)) =
-                        (&stamped.command, &applied.outcome)
+                        (command, &applied.outcome)
                     {
                         let now = self.machine.now();
                         for (fire, fired) in fires.iter().zip(fired) {
@@ -212,7 +217,7 @@ impl Reference {
                             }
                         }
                     }
-                    if let Command::ChangeCron(_, CronChange::Trigger(job), _) = &stamped.command {
+                    if let Command::ChangeCron(_, CronChange::Trigger(job), _) = command {
                         self.place(*job, entry.index);
                     }
                     for event in applied.events {

@@ -3,7 +3,7 @@
 use crate::node::place::{boot, first_view};
 use crate::replica::core::{Config, Replica};
 use crate::replica::input::Turn;
-use crate::sim::event::Happening;
+use crate::sim::event::{Asker, Happening};
 use crate::sim::settings::Settings;
 use crate::sim::store::{Opened, Refused, Store};
 use crate::sim::violation::Violation;
@@ -112,7 +112,9 @@ impl World {
         node.paused_until = 0;
         node.store = Some(store);
         let turn = Turn { now: Ticks(0), wall: node.wall(now) };
-        node.replica = Some(Replica::new(config, boot, machine, turn));
+        let mut replica = Replica::new(config, boot, machine, turn);
+        replica.identify_callers(Asker::credential);
+        node.replica = Some(replica);
         let life = node.life;
         if heals && node.rng.u32(0..3) == 0 {
             let magnitude = node.rng.u32(0..11);
@@ -122,6 +124,9 @@ impl World {
         self.report.starts += 1;
         self.oracle.restarted(id);
         self.questions.restarted(id);
+        if let Some(access) = &mut self.access {
+            access.restarted(id);
+        }
         self.actors.started(id, now);
         self.wake_actors();
         self.later(1, Happening::Tick { node: id, life });

@@ -74,6 +74,9 @@ impl World {
         // The connections of a process that ends are closed; those of a machine without power just fall silent.
         if !ending.power {
             self.actors.broke(id, now);
+            if let Some(access) = &mut self.access {
+                access.user.broke(id, now);
+            }
             self.wake_actors();
             for peer in (1..=self.plan.nodes).map(NodeId).filter(|peer| *peer != id) {
                 if self.network.reaches(now, id, peer) {

@@ -92,6 +92,9 @@ impl World {
                     self.report.trace = mix(self.report.trace, value);
                 }
             }
+            if let Some(access) = &mut self.access {
+                access.after_turn(id, replica, output.persist.as_ref())?;
+            }
             let again = output.again;
             self.look_at_level(id)?;
             self.carry_out(id, life, output)?;

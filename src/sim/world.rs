@@ -7,10 +7,11 @@ use fastrand::Rng;
 
 use crate::jobs::command::Limits;
 use crate::replica::input::Input;
+use crate::sim::access::Access;
 use crate::sim::actors::Actors;
 use crate::sim::checks::Checks;
 use crate::sim::crons::CronPatience;
-use crate::sim::event::{Asker, Event, Happening, Queue};
+use crate::sim::event::{Asker, Caller, Event, Happening, Queue};
 use crate::sim::faults::{Fault, Groups, draw, with_chores};
 use crate::sim::healing::Questions;
 use crate::sim::network::Network;
@@ -22,6 +23,7 @@ use crate::sim::store::Durable;
 use crate::sim::transfers::Transfers;
 use crate::sim::violation::Violation;
 use crate::types::{Level, NodeId};
+use crate::wire::message::Reply;
 
 /// When each world begins, in ms of its clocks.
 pub(super) const BEGIN_MS: u64 = 100_000_000;
@@ -173,6 +175,8 @@ pub struct World {
     round_began: u64,
     pub(super) healed_at: Option<u64>,
     pub(super) actors: Actors,
+    /// Present in a third of the worlds.
+    pub(super) access: Option<Access>,
     /// When clients and workers look around next.
     actors_at: u64,
     pub(super) checks: Checks,
@@ -211,6 +215,7 @@ impl World {
         if let Some(only) = &plan.only {
             faults.retain(|fault| only.contains(&fault.id));
         }
+        let access_seed = mix(0x7265_766f_6b65, plan.seed);
         let mut world = Self {
             founders,
             operator: Operator::default(),
@@ -229,6 +234,7 @@ impl World {
             round_began: 0,
             healed_at: None,
             actors: Actors::new(&mut rng.fork(), &mut own, nodes),
+            access: access_seed.is_multiple_of(3).then(|| Access::new(access_seed, nodes)),
             actors_at: 0,
             checks: Checks::default(),
             cron_patience: CronPatience::default(),
@@ -378,8 +384,7 @@ impl World {
                 self.turn(to, Input::Request { request: *request, waiter: asker, arrived })
             }
             Happening::Answered { asker, reply } => {
-                self.actors.answered(asker.actor, asker.corr, *reply, self.now);
-                self.wake_actors();
+                self.deliver(asker, *reply);
                 Ok(())
             }
             Happening::Actors => self.act(),
@@ -420,6 +425,15 @@ impl World {
         }
     }
 
+    fn deliver(&mut self, Asker { caller, corr }: Asker, reply: Reply) {
+        match (caller, &mut self.access) {
+            (Caller::Actor(actor), _) => self.actors.answered(actor, corr, reply, self.now),
+            (Caller::TokenUser(_), Some(access)) => access.user.answered(corr, reply, self.now),
+            (Caller::TokenUser(_), None) => unreachable!("this world has no token user"),
+        }
+        self.wake_actors();
+    }
+
     /// When the node that is to hear of its own disk wakes, if it sleeps.
     fn wakes(&self, what: &Happening) -> Option<u64> {
         let node = match what {
@@ -453,7 +467,9 @@ impl World {
 
     /// Lets clients and workers look around when they want to, at the latest.
     pub(super) fn wake_actors(&mut self) {
-        let at = self.actors.wake_at(self.now, self.healed_at.is_none());
+        let more = self.healed_at.is_none();
+        let user_at = self.access.as_ref().map_or(u64::MAX, |access| access.user.wake_at(more));
+        let at = self.actors.wake_at(self.now, more).min(user_at.max(self.now + 1));
         if at < self.actors_at || self.actors_at <= self.now {
             self.actors_at = at;
             self.queue.at(at, Happening::Actors);
@@ -468,17 +484,25 @@ impl World {
         let more = self.healed_at.is_none();
         let nodes = &self.nodes;
         let up = |id: NodeId| nodes.get(place(id)).is_some_and(|node| node.replica.is_some());
-        let sendings = self.actors.step(now, more, &up, &mut self.checks)?;
+        let sendings = self.actors.step(now, more, &up, &mut self.checks)?.into_iter();
+        let mut sendings: Vec<_> =
+            sendings.map(|(by, sending)| (Caller::Actor(by), sending)).collect();
+        if let Some(Access { user, checker, .. }) = &mut self.access {
+            let level = self.oracle.members().level;
+            for (sending, credential) in user.step(now, more, &up, level, checker)? {
+                sendings.push((Caller::TokenUser(credential), sending));
+            }
+        }
         for (node, worker, incarnation) in self.actors.announcements() {
             self.turn(node, Input::LocalWorker { worker, incarnation })?;
         }
         for node in self.actors.stopped() {
             self.hand_over(node)?;
         }
-        for (actor, sending) in sendings {
+        for (caller, sending) in sendings {
             if !self.network.loses(now) {
                 let after = self.network.takes(now);
-                let asker = Asker { actor, corr: sending.corr };
+                let asker = Asker { caller, corr: sending.corr };
                 let request = Box::new(sending.request);
                 self.later(after, Happening::Ask { to: sending.to, request, asker });
             }
@@ -527,7 +551,7 @@ impl World {
 
     /// Says what a healed world still waits for.
     fn unsettled(&self) -> Option<String> {
-        if !self.actors.is_idle() {
+        if !self.actors.is_idle() || self.access.as_ref().is_some_and(|it| !it.user.is_idle()) {
             return Some("a client still waits for an answer".into());
         }
         let commit = self.oracle.commit_index();
@@ -597,4 +621,36 @@ impl World {
 /// Returns the place of a node among the nodes.
 pub(super) fn place(id: NodeId) -> usize {
     usize::try_from(id.0).unwrap_or_default().wrapping_sub(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_token_workload_reaches_every_case() {
+        let plan = |seed| Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
+        let mut reached = [false; 7];
+        for mut world in (0..60).map(|seed| World::new(plan(seed))) {
+            while let Some(Access { user, checker, .. }) = &world.access {
+                let counts = [
+                    user.coverage.direct_writes,
+                    user.coverage.forwarded_writes,
+                    user.coverage.revocations,
+                    user.coverage.rejected_as_revoked,
+                    user.coverage.rejected_out_of_scope,
+                    checker.signed_submits,
+                    checker.isolated_checks,
+                ];
+                reached.iter_mut().zip(counts).for_each(|(case, count)| *case |= count > 0);
+                if !reached.contains(&false) {
+                    return;
+                }
+                if !world.step().unwrap() {
+                    break;
+                }
+            }
+        }
+        panic!("some cases were never reached: {reached:?}");
+    }
 }
