@@ -1,4 +1,4 @@
-//! What release 43d448b has stored opens whole, and what was written against it keeps working (see `README.md`).
+//! Data stored by earlier releases opens intact, and programs written against them keep working.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,7 +1,8 @@
-//! A data directory that a node of 43d448b has filled with one of everything: today's node finds it whole, and leaves it so.
+//! Data directories and backups of earlier releases, each with one of everything, open intact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -9,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use crate::harness::{scratch, until};
-use crate::lines::path;
+use crate::lines::release_dir;
 
 /// The lists that a reader gets, and the key that tells their rows apart.
 const LISTS: [(&str, &[&str], &str); 4] = [
@@ -36,10 +37,10 @@ struct World {
 }
 
 impl World {
-    fn new(name: &str) -> Self {
+    fn new(release: &str, name: &str) -> Self {
         let dir = scratch(name);
         let mut tar = Command::new("tar");
-        tar.arg("xzf").arg(path("directory.tar.gz")).arg("-C").arg(&dir);
+        tar.arg("xzf").arg(release_dir(release).join("directory.tar.gz")).arg("-C").arg(&dir);
         assert!(tar.status().expect("tar runs").success());
         Self { dir, node: None }
     }
@@ -137,6 +138,48 @@ impl World {
             assert!(found.is_empty(), "{name}: {found:?} were not there");
         }
     }
+
+    /// Compares the tokens, and the payloads that stay on disk. 43d448b has neither.
+    fn check_tokens_and_large_payloads(&self) {
+        let expected = |name: &str| {
+            rows(&fs::read(self.dir.join(format!("expected/{name}.jsonl"))).unwrap(), "id")
+        };
+        let (tokens, jobs) = (expected("tokens"), expected("large"));
+        assert_eq!((tokens.len(), jobs.len()), (2, 2));
+        let found = rows(&self.stdout(&["token", "list", "--json"]), "id");
+        assert!(found.keys().eq(tokens.keys()), "{found:?}");
+        for (id, token) in &tokens {
+            assert!(holds(&found[id], token), "{}\nwas {token}", found[id]);
+        }
+        for (id, job) in &jobs {
+            let found = rows(&self.stdout(&["get", "--json", id]), "id");
+            assert!(holds(&found[id], job), "job {id} has changed");
+        }
+    }
+
+    /// Runs a subcommand that must succeed.
+    fn stdout(&self, args: &[&str]) -> Vec<u8> {
+        let output = self.raftq(args);
+        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        output.stdout
+    }
+
+    /// Replaces the data directory by one that is restored from the backup, on a free port.
+    fn restore(&self) {
+        let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let mut args = self.args();
+        let peers = args.iter().position(|arg| arg == "--peers").unwrap();
+        args.drain(peers..peers + 2);
+        let listen = args.iter().position(|arg| arg == "--listen").unwrap();
+        args[listen + 1].clone_from(&addr);
+        fs::write(self.dir.join("node.args"), args.join("\n")).unwrap();
+        let (backup, data) = (self.dir.join("backup"), self.dir.join("data"));
+        fs::remove_dir_all(&data).unwrap();
+        let restore = ["backup", "restore", backup.to_str().unwrap(), "--advertise", &addr];
+        // With a fence given, the restore does not depend on this machine's clock.
+        let options = ["--data", data.to_str().unwrap(), "--fences-above", "10000000"];
+        self.stdout(&[&restore[..], &options].concat());
+    }
 }
 
 impl Drop for World {
@@ -184,7 +227,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[test]
 fn directory_opens_whole_and_stays_so() {
-    let mut world = World::new("released directory");
+    let mut world = World::new("43d448b", "released directory");
     for _ in 0..2 {
         world.start();
         world.check();
@@ -193,14 +236,51 @@ fn directory_opens_whole_and_stays_so() {
 }
 
 #[test]
+fn directory_of_04e96b8_opens_intact_across_restarts() {
+    let mut world = World::new("04e96b8", "released directory");
+    for _ in 0..2 {
+        world.start();
+        world.check();
+        world.check_tokens_and_large_payloads();
+        world.stop();
+    }
+}
+
+#[test]
+fn backup_of_04e96b8_is_restored_intact() {
+    let mut world = World::new("04e96b8", "released backup");
+    let backup = world.dir.join("backup");
+    let summary = world.stdout(&["backup", "inspect", "--json", backup.to_str().unwrap()]);
+    let summary: Value = serde_json::from_slice(&summary).unwrap();
+    let expected =
+        serde_json::json!({"index": 91, "level": 6, "jobs": 4021, "crons": 3, "tokens": 2});
+    assert!(holds(&summary, &expected), "{summary}");
+    world.restore();
+    world.start();
+    world.check();
+    world.check_tokens_and_large_payloads();
+    world.stop();
+}
+
+#[test]
 fn directory_is_healthy_to_the_doctor() {
-    let world = World::new("released and healthy");
+    check_with_doctor("43d448b", (61, 81));
+}
+
+#[test]
+fn directory_of_04e96b8_is_healthy_to_the_doctor() {
+    check_with_doctor("04e96b8", (71, 92));
+}
+
+/// Checks that `doctor` finds a healthy log with these first and last indexes, and changes nothing.
+fn check_with_doctor(release: &str, (first, last): (u64, u64)) {
+    let world = World::new(release, "released and healthy");
     let data = world.dir.join("data");
     let before = files(&data);
     let output = world.raftq(&["doctor", "--json", "--data", data.to_str().unwrap()]);
     let found: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(output.status.success() && found["healthy"] == true, "{found}");
-    assert_eq!((&found["first_index"], &found["last_index"]), (&61.into(), &81.into()));
+    assert_eq!((&found["first_index"], &found["last_index"]), (&first.into(), &last.into()));
     assert!(files(&data) == before, "it has changed something");
 }
 

@@ -1,4 +1,4 @@
-//! The files of `43d448b/`: lines of a name and of bytes in hexadecimal digits.
+//! Locates and reads the frozen files of each release.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,9 +7,14 @@ use std::process::Command;
 
 use crate::text::unhex;
 
-/// Returns where a file of 43d448b lies.
+/// Returns the directory that holds the files of a release.
+pub(crate) fn release_dir(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(release)
+}
+
+/// Returns the path of a file of 43d448b.
 pub(crate) fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/43d448b").join(name)
+    release_dir("43d448b").join(name)
 }
 
 /// Reads a text.

@@ -1,11 +1,11 @@
-//! The Python client that somebody copied at 43d448b, and a program written against it, at today's node.
+//! The Python file of each release, and a program written against the first, run against this node.
 //!
 //! They need a Python with msgpack, which `RAFTQ_PYTHON` names; without one they are left out, and say so.
 
 use std::process::{Command, Output};
 
 use crate::harness::Cluster;
-use crate::lines::{path, text};
+use crate::lines::{release_dir, text};
 
 /// Returns the Python that these tests need, if there is one.
 fn python() -> Option<Command> {
@@ -41,7 +41,12 @@ fn run_program(name: &str, module: &str) {
 
 #[test]
 fn python_file_of_43d448b_works_at_this_node() {
-    run_program("released python", path("").to_str().unwrap());
+    run_program("released python", release_dir("43d448b").to_str().unwrap());
+}
+
+#[test]
+fn python_file_of_04e96b8_works_at_this_node() {
+    run_program("released python", release_dir("04e96b8").to_str().unwrap());
 }
 
 #[test]
@@ -51,13 +56,26 @@ fn python_program_of_43d448b_works_with_the_file_of_today() {
 
 #[test]
 fn python_command_line_of_43d448b_works_at_this_node() {
+    run_subcommands("43d448b");
+}
+
+#[test]
+fn python_command_line_of_04e96b8_works_at_this_node() {
+    run_subcommands("04e96b8");
+}
+
+/// Runs the subcommands of a release's `raftq.py`.
+fn run_subcommands(release: &str) {
     if python().is_none() {
         return;
     }
     let cluster = started("released verbs");
     let run = |args: &[&str]| {
         let mut command = python().unwrap();
-        command.arg(path("raftq.py")).args(args).env("RAFTQ_ADDRS", cluster.addrs());
+        command
+            .arg(release_dir(release).join("raftq.py"))
+            .args(args)
+            .env("RAFTQ_ADDRS", cluster.addrs());
         said(&command.output().unwrap())
     };
     let submit = |args: &[&str]| run(&[&["submit"], args].concat());
