@@ -2,6 +2,7 @@
 
 import json
 import os
+import random
 import re
 import shutil
 import signal
@@ -10,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 
 PATIENCE_S = 40
@@ -20,6 +22,9 @@ HERE = Path(__file__).resolve().parent.parent
 
 # Bytes of a large payload.
 LARGE = 5_000
+
+# Below the ephemeral range, in which another process could be given the port of a node that is down.
+PORTS = range(20_000, 21_900)
 
 
 class Lost(Exception):
@@ -69,11 +74,13 @@ def until(what, done, patience=PATIENCE_S):
 
 
 def free_ports(count):
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [one.getsockname()[1] for one in held]
-    for one in held:
-        one.close()
-    return ports
+    ports = []
+    for port in random.SystemRandom().sample(PORTS, len(PORTS)):
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            ports.append(port)
+        if len(ports) == count:
+            return ports
+    raise CannotLook(f"fewer than {count} ports are free in {PORTS}")
 
 
 class Cluster:

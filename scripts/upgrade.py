@@ -24,7 +24,7 @@ from typing import Any, Dict, Iterator, List, Optional, Sequence, Tuple
 from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, free_ports, held_by, program, say, until
 
 # What counts as released when nothing else is said.
-RELEASED = "43d448b"
+RELEASED = "04e96b8"
 
 NODES = 3
 ORDERS = list(itertools.permutations(range(1, NODES + 1)))
@@ -58,12 +58,20 @@ STEP_FIRST_S, STEP_LAST_S = 0.2, 0.02
 # The exit code of a node that meets what a newer release wrote.
 TOO_NEW = 9
 
+# The exit code of a client whose token is rejected.
+DENIED = 7
+
 HELP = """
 Three real nodes run the older program under load, and are replaced by the newer one, in each of the six orders, and
 then go back. Everything that was acknowledged must be there and must have ended as it should, and the digests of all
 nodes must be equal at all times. Then the newer program stays, and the level of the cluster rises; the leader is killed
 in the middle of that, at another moment in each run. In the end the older program must refuse the data directories, and
 leave them as they are.
+
+Clients and workers of both versions run throughout, with tokens if the older version has tokens.
+
+The older binary is the one given with --old, or else the one in the environment variable RAFTQ_OLD_<COMMIT> (for example
+RAFTQ_OLD_04e96b8). Without either, it is built from its commit.
 """
 
 
@@ -92,6 +100,11 @@ class Figures:
         return f"{self.acked} jobs acknowledged, 0 lost, longest gap {self.gap_s * 1000:.0f} ms"
 
 
+def with_token(token: Optional[str]) -> Optional[Dict[str, str]]:
+    """Returns the environment of a client or worker that presents this token."""
+    return {**os.environ, "RAFTQ_TOKEN": token} if token else None
+
+
 class Nodes(Cluster):
     """Three nodes, each of which runs the program that it was given last."""
 
@@ -107,14 +120,17 @@ class Nodes(Cluster):
         with open(self.log_path(node), "ab") as log:
             self.running[node] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
-    def ask(self, client: str, *words: str, nodes: Optional[Sequence[int]] = None) -> subprocess.CompletedProcess[str]:
+    def ask(
+        self, client: str, *words: str, nodes: Optional[Sequence[int]] = None, token: Optional[str] = None
+    ) -> subprocess.CompletedProcess[str]:
         """Runs a verb of one of the two programs: each must be a client of any node."""
         addrs = ",".join(self.addrs[n] for n in nodes or self.ids())
-        return subprocess.run([client, "--addrs", addrs, *words], capture_output=True, text=True, timeout=READY_S + 30)
+        command = [client, "--addrs", addrs, *words]
+        return subprocess.run(command, capture_output=True, text=True, timeout=READY_S + 30, env=with_token(token))
 
-    def done(self, client: str, *words: str, nodes: Optional[Sequence[int]] = None) -> str:
+    def done(self, client: str, *words: str, nodes: Optional[Sequence[int]] = None, token: Optional[str] = None) -> str:
         """Does the same, and returns what it prints; it must succeed."""
-        answer = self.ask(client, *words, nodes=nodes)
+        answer = self.ask(client, *words, nodes=nodes, token=token)
         if answer.returncode != 0:
             raise Lost(f"raftq {' '.join(words)} ends with {answer.returncode}: {answer.stderr.strip()[-400:]}{self.last_words()}")
         return answer.stdout
@@ -132,11 +148,18 @@ class Nodes(Cluster):
         answer = self.ask(self.newer, "--timeout", "2s", "cluster", "level", "--json")
         return json.loads(answer.stdout) if answer.returncode == 0 else None
 
-    def start_worker(self, client: str, name: str) -> subprocess.Popen[bytes]:
+    def start_worker(self, client: str, name: str, token: Optional[str]) -> subprocess.Popen[bytes]:
         """Starts a worker that gives back each payload of the queue `mail`."""
         command = [client, "--addrs", ",".join(self.addrs.values()), "worker", "--queue", "mail", "--name", name]
         with open(self.folder / f"worker-{name}.log", "ab") as log:
-            return subprocess.Popen([*command, "--exec", "cat"], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            command += ["--tag", name, "--exec", "cat"]
+            return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=with_token(token))
+
+    def add_token(self, name: str, *options: str) -> Optional[str]:
+        """Creates a token with the older client. Returns None if that version has no tokens."""
+        if not has_subcommand(self.older, "token"):
+            return None
+        return self.done(self.older, "token", "add", name, *options).strip()
 
     def stop(self, node: int) -> None:
         """Ends a node as a service manager does."""
@@ -189,6 +212,8 @@ class Load:
 
     cluster: Nodes
     seed: str
+    # Half of the threads submit with this token.
+    token: Optional[str]
     ends: Dict[str, End] = field(default_factory=dict)
     unsure: Dict[str, End] = field(default_factory=dict)
     acks: List[float] = field(default_factory=list)
@@ -203,6 +228,7 @@ class Load:
     def _lane(self, lane: int) -> None:
         dice = random.Random(f"{self.seed} {lane}")
         client = (self.cluster.older, self.cluster.newer)[lane % 2]
+        token = self.token if lane >= LANES // 2 else None
         former: Optional[str] = None
         for number in itertools.count():
             if self.stopping.wait(PAUSE_S) or self.fault:
@@ -211,7 +237,7 @@ class Load:
             options, command, end = kind(number, job, former)
             words = ["submit", "--id", job, *options, *command]
             try:
-                answer = self.cluster.ask(client, *words)
+                answer = self.cluster.ask(client, *words, token=token)
             except subprocess.TimeoutExpired:
                 self.fault = f"a submit of {READY_S} s: raftq {' '.join(words)}"
                 return
@@ -219,7 +245,7 @@ class Load:
             if answer.returncode == 0 and end.status == "completed":
                 former = job
             if answer.returncode == 0 and end.status == "cancelled":
-                self._cancel(client, job, end)
+                self._cancel(client, job, end, token)
 
     def _note(self, job: str, end: End, answer: subprocess.CompletedProcess[str], words: List[str]) -> None:
         with self.lock:
@@ -231,11 +257,11 @@ class Load:
             elif answer.returncode != 4:
                 self.fault = f"raftq {' '.join(words)} ends with {answer.returncode}: {answer.stdout}{answer.stderr[-400:]}"
 
-    def _cancel(self, client: str, job: str, end: End) -> None:
+    def _cancel(self, client: str, job: str, end: End, token: Optional[str]) -> None:
         """Cancels a job. Until that is acknowledged nobody knows how it ends."""
         with self.lock:
             self.ends[job] = ANY
-        if self.cluster.ask(client, "cancel", job).returncode == 0:
+        if self.cluster.ask(client, "cancel", job, token=token).returncode == 0:
             with self.lock:
                 self.ends[job] = end
 
@@ -308,16 +334,56 @@ class Run:
         self.workers: Dict[str, subprocess.Popen[bytes]] = {}
         self.replaced = 0
         self.seed = seed
+        self.first_level = 1
+        self.token: Optional[str] = None
+        self.revoked_token: Optional[str] = None
 
     def begin(self) -> None:
         for node in self.cluster.ids():
             self.cluster.start(node)
         self.cluster.wait_leader()
+        if knows_levels(self.older):
+            self.first_level = until("the older version's highest level", self.highest_level)
+        self.token = self.cluster.add_token("load", "--commands", "--queue", "default", "--queue", "kept", "--queue", "mail")
+        self.revoked_token = self.add_revoked_token("revoked-before")
         self.cluster.done(self.older, "cron", "add", "tick", "@every 1s", "--queue", "ticks", "--", "true")
         self.holder = self.submit_unique(self.older)
         for client, name in ((self.older, "older"), (self.newer, "newer")):
-            self.workers[name] = self.cluster.start_worker(client, name)
-        self.load, self.witness = Load(self.cluster, self.seed), Witness(self.cluster)
+            token = self.cluster.add_token(name, "--role", "worker", "--queue", "mail")
+            self.workers[name] = self.cluster.start_worker(client, name, token)
+        self.load, self.witness = Load(self.cluster, self.seed, self.token), Witness(self.cluster)
+
+    def highest_level(self) -> Optional[int]:
+        """Returns the cluster's level if it is the highest one that the older version knows."""
+        answer = self.cluster.ask(self.older, "--timeout", "2s", "cluster", "level", "--json")
+        level = json.loads(answer.stdout) if answer.returncode == 0 else None
+        return int(level["level"]) if level and level["level"] == level["level_max"] else None
+
+    def add_revoked_token(self, name: str) -> Optional[str]:
+        """Returns a token that the older client has created and revoked."""
+        token = self.cluster.add_token(name)
+        if token:
+            tokens = map(json.loads, self.cluster.done(self.older, "token", "list", "--json").splitlines())
+            self.cluster.done(self.older, "token", "revoke", *(each["id"] for each in tokens if each["name"] == name))
+        return token
+
+    def check_clients(self) -> None:
+        """Checks clients and workers of both versions against a cluster whose level has risen."""
+        cluster = self.cluster
+        # Tokens are revoked in a different way from level 7 on, so try one of each kind.
+        revoked = [self.revoked_token, self.add_revoked_token("revoked-after")]
+        for client, worker in itertools.product((self.older, self.newer), self.workers):
+            submit = ["submit", "--wait", "--queue", "mail", "--tag", worker, "--payload", worker]
+            output = cluster.done(client, "--timeout", f"{READY_S}s", *submit, token=self.token)
+            if output.strip() != worker:
+                raise Lost(f"the {worker} worker returned {output!r} instead of its payload")
+        if not self.token:
+            return
+        attempts = [("a token for other queues", self.token), *(("a revoked token", token) for token in revoked)]
+        for client, (what, token) in itertools.product((self.older, self.newer), attempts):
+            answer = cluster.ask(client, "submit", "--queue", "forbidden", "--payload", "x", token=token)
+            if answer.returncode != DENIED:
+                raise Lost(f"{client} with {what} exits with {answer.returncode}, not {DENIED}: {answer.stderr[-400:]}")
 
     def submit_unique(self, client: str) -> str:
         """Returns the job that has the key, for an hour: the first one that was submitted with it."""
@@ -390,7 +456,7 @@ class Run:
         self.cluster.done(self.newer, "cluster", "transfer")
         while True:
             level = until("a leader that tells the level", self.cluster.level)
-            if level["level"] != 1 or not level["held"]:
+            if level["level"] != self.first_level or not level["held"]:
                 raise Lost(f"the level was held, and now cluster level says {level}")
             self.tend()
             if time.monotonic() > end:
@@ -400,7 +466,7 @@ class Run:
     def has_risen(self) -> bool:
         self.tend()
         answer = self.cluster.ask(self.newer, "--timeout", "2s", "cluster", "status", "--json")
-        return answer.returncode == 0 and json.loads(answer.stdout).get("level") == 2
+        return answer.returncode == 0 and json.loads(answer.stdout).get("level", 1) > self.first_level
 
     def finish(self) -> Figures:
         """Ends the load and checks everything: all is there, all has ended as it should, all nodes are alike."""
@@ -489,6 +555,7 @@ def release_level(run: Run, order: Sequence[int]) -> Figures:
     run.check_held()
     run.cluster.done(run.newer, "cluster", "level", "--release")
     until("the level rises once it is released", run.has_risen, READY_S)
+    run.check_clients()
     return run.finish()
 
 
@@ -518,8 +585,9 @@ def raise_level(run: Run, order: Sequence[int], moment: Optional[Moment], is_fro
         kill_leader(run, began, moment, is_frozen)
     until("the level rises", run.has_risen, READY_S)
     risen_s = time.monotonic() - began
-    say(f"  level 2 after {risen_s:.1f} s")
+    say(f"  level {run.first_level + 1} after {risen_s:.1f} s")
     run.wait_served(order[-1])
+    run.check_clients()
     return run.finish(), risen_s
 
 
@@ -540,7 +608,7 @@ def kill_leader(run: Run, began: float, moment: Moment, is_frozen: bool) -> None
     level = until("a leader that tells the level", cluster.level)["level"]
     how = ", when the others had stood still" if is_frozen else ""
     say(f"  leader {leader} killed after {killed_s:.2f} s{how}: the next one finds level {level}")
-    moment.learn(level == 2)
+    moment.learn(level > run.first_level)
     cluster.start(leader)
     run.wait_served(leader)
 
@@ -558,18 +626,18 @@ def check_refused(run: Run, node: int) -> str:
     try:
         ended = subprocess.run(command, capture_output=True, text=True, timeout=20)
     except subprocess.TimeoutExpired:
-        raise Lost("the older program runs on a directory of level 2") from None
+        raise Lost("the older program runs on a directory of a higher level") from None
     after = hashes(copy)
     changed = sorted(name for name in {*before, *after} if before.get(name) != after.get(name))
     said = ended.stderr.strip().replace("\n", " | ")
     if changed:
-        raise Lost(f"the older program has changed {changed} in a directory of level 2, and says: {said}")
+        raise Lost(f"the older program has changed {changed} in a directory of a higher level, and says: {said}")
     # One that knows no levels says it in words of its own. A panic is no refusal.
     is_refused = 0 < ended.returncode < 100
     if knows_levels(run.older):
         is_refused = ended.returncode == TOO_NEW and "written by a newer raftq" in said
     if not is_refused:
-        raise Lost(f"the older program ends with {ended.returncode} on a directory of level 2, and says: {said}")
+        raise Lost(f"the older program ends with {ended.returncode} on a directory of a higher level, and says: {said}")
     shutil.rmtree(copy)
     return f"exit code {ended.returncode}: {said}"
 
@@ -580,8 +648,12 @@ def hashes(folder: Path) -> Dict[str, str]:
     return {str(path.relative_to(folder)): hashlib.sha256(path.read_bytes()).hexdigest() for path in files}
 
 
+def has_subcommand(raftq: str, *words: str) -> bool:
+    return subprocess.run([raftq, *words, "--help"], capture_output=True).returncode == 0
+
+
 def knows_levels(raftq: str) -> bool:
-    return subprocess.run([raftq, "cluster", "level", "--help"], capture_output=True).returncode == 0
+    return has_subcommand(raftq, "cluster", "level")
 
 
 def released(commit: str) -> str:
@@ -641,7 +713,7 @@ def number(text: str) -> int:
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="upgrade.sh", description=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--from", dest="commit", metavar="COMMIT", default=RELEASED, help=f"build the older program of this commit, once (default {RELEASED})")
+    add("--from", dest="commit", metavar="COMMIT", default=RELEASED, help=f"the commit of the older version (default {RELEASED})")
     add("--old", metavar="FILE", help="the older program itself, instead of --from")
     add("--new", metavar="FILE", help="the newer program (default: built now, as target/release/raftq)")
     add("--orders", metavar="N", type=number, default=6, help="runs there and back, by turns in each of the six orders (default 6)")
@@ -705,7 +777,8 @@ def play(options: argparse.Namespace, older: str, newer: str, folder: Path) -> s
 def main() -> None:
     options = parse()
     end_on_signals()
-    older = raftq_at(options.old) if options.old else released(options.commit)
+    given = options.old or os.environ.get(f"RAFTQ_OLD_{options.commit}")
+    older = raftq_at(given) if given else released(options.commit)
     newer = raftq_at(options.new or program())
     folder = Path(tempfile.mkdtemp(prefix="raftq-upgrade-", dir=options.dir))
     try:
