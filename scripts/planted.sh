@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
-# Breaks one rule of raftq at a time and says which check goes red: planted.sh [BUG...]
+# Breaks one rule of raftq at a time and says which check goes red: planted.sh [--update] [BUG...]
 #
 # A check that was never seen to fail proves nothing. The bugs are listed in src/planted.rs, and only builds with debug
 # assertions can have them. Each one must be caught by the simulator (`raftq sim --bug NAME`); where that sees
 # only that the rule is broken, the exhaustive model (tests/model) must see the harm that comes of it, and a row says so too.
-# Then the same seeds must be green without a bug. Exit code 1 if a bug was not caught or the clean program was.
+# Then the same worlds must pass without a bug. Exit code 1 if a bug was not caught or the clean program was.
+#
+# Each bug is first tried in the world that planted_seeds.txt lists for it. A change to the simulator or to the code that it
+# runs can make that world miss the bug; the search then starts at seed 1. --update writes the worlds found to that file.
 #
 #   SEEDS=40     seeds the simulator may take for a bug
 #   MINUTES=2    simulated minutes a seed
@@ -14,6 +17,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 seeds_max=${SEEDS:-40} minutes=${MINUTES:-2}
 target=${CARGO_TARGET_DIR:-target} profile=${PROFILE:-dev}
 logs=$target/planted
+known=scripts/planted_seeds.txt update=
+if [ "${1:-}" = --update ]; then update=1 && shift; fi
 mkdir -p "$logs"
 
 say() { printf '%s\n' "$*" >&2; }
@@ -52,11 +57,24 @@ row() {
     printf '%-26s %-10s %6s %6s  %s\n' "$bug" "$by" "${seed:-?}" "$((took / 1000)).$((took % 1000 / 100))" "$check"
 }
 
+# Runs the simulator with a bug: in its known world, and after a miss in seed after seed. Succeeds if nothing catches it.
+simulate() {
+    local bug=$1 seed='' world=''
+    read -r _ seed world < <(grep "^$bug " "$known") || true
+    if [ -n "$seed" ]; then
+        "$raftq" sim --bug "$bug" --seed "$seed" --world "$world" --no-shrink || return
+    fi
+    touch "$logs/$bug.searched"
+    "$raftq" sim --bug "$bug" --seed 1 --seeds "$seeds_max" --minutes "$minutes" --no-shrink
+}
+
 # Searches for one bug and writes its rows. Ends with 1 if it was not caught, and with 3 if the simulator is at fault.
 search() {
     local bug=$1 log=$logs/$1.log by=- seed=- check='NOT CAUGHT' missed=0 began
     began=$(date +%s%N)
-    if "$raftq" sim --bug "$bug" --seed 1 --seeds "$seeds_max" --minutes "$minutes" --no-shrink >"$log" 2>&1; then
+    rm -f "$logs/$bug.searched"
+    : >"$logs/$bug.world"
+    if simulate "$bug" >"$log" 2>&1; then
         case $model_bugs in
         *" $bug "*) check=$(in_model "$bug") && by=model || check='NOT CAUGHT' ;;
         esac
@@ -66,9 +84,9 @@ search() {
         return 3
     else
         by=simulator
-        seed=$(grep -oE '^seed=[0-9]+' "$log" | tail -n 1 | cut -d= -f2)
+        sed -nE "s/^seed=([0-9]+) broken world=([0-9]+).*/$bug \1 \2/p" "$log" >"$logs/$bug.world"
+        seed=$(awk '{ print $2 "/" $3 }' "$logs/$bug.world")
         check=$(grep -m1 -oE 'BROKEN.*' "$log" | sed -E 's/^BROKEN(: | in world [0-9]+ of seed [0-9]+: )//' | cut -c1-110)
-        [ -z "$seed" ] && seed=$(grep -oE -- '--seed [0-9]+' "$log" | tail -n 1 | cut -d' ' -f2)
     fi
     [ "$by" != - ] || missed=1
     row
@@ -83,8 +101,8 @@ search() {
 }
 
 # The simulator has one thread: there is one search for each core. Rows are written in the order of the bugs.
-printf '%-26s %-10s %6s %6s  %s\n' BUG 'CAUGHT BY' SEED WALL-S CHECK
-failed=0 last_seed=1 cores=$(nproc)
+printf '%-26s %-10s %6s %6s  %s\n' BUG 'CAUGHT BY' WORLD WALL-S CHECK
+failed=0 searched=() cores=$(nproc)
 # What runs in the background does not hear Ctrl-C.
 trap 'trap - INT && kill 0' INT
 for bug in "${bugs[@]}"; do
@@ -99,15 +117,24 @@ for bug in "${bugs[@]}"; do
     3) exit 1 ;;
     *) failed=1 ;;
     esac
-    seed=$(awk '$2 == "simulator" { print $3 }' "$logs/$bug.rows")
-    [ "${seed:-0}" -le "$last_seed" ] || last_seed=$seed
+    [ ! -e "$logs/$bug.searched" ] || searched+=("$bug")
 done
 
-say "the same program without a bug, seeds 1 to $last_seed ..."
-if seq "$last_seed" | xargs -P "$cores" -I{} "$raftq" sim --seed {} --seeds 1 --minutes "$minutes" >"$logs/clean.log" 2>&1; then
-    printf '%-26s %-10s %6s\n' 'none' 'nothing' "1-$last_seed"
-else
-    printf '%-26s %-10s  see %s\n' 'none' 'A CHECK' "$logs/clean.log"
+caught=$(for bug in "${bugs[@]}"; do cat "$logs/$bug.world"; done)
+if [ -n "$update" ]; then
+    # The first line for each bug wins.
+    { grep '^#' "$known"; { echo "$caught"; cat "$known"; } | grep '^[a-z]' | sort -s -u -k1,1; } >"$logs/seeds"
+    cp "$logs/seeds" "$known"
+elif [ ${#searched[@]} -gt 0 ]; then
+    echo "To skip the search next time, run: scripts/planted.sh --update ${searched[*]}"
+fi
+
+worlds=$(awk 'NF { print "--seed", $2, "--world", $3 }' <<<"$caught" | sort -u)
+say "the same worlds without a bug ..."
+if ! xargs -r -P "$cores" -L 1 "$raftq" sim <<<"$worlds" >"$logs/clean.log" 2>&1; then
+    echo "a check fails without any bug: see $logs/clean.log"
     failed=1
+elif [ $failed = 0 ]; then
+    echo "${#bugs[@]} bugs caught, ${#searched[@]} of them after a search; their $(grep -c . <<<"$worlds") worlds pass without a bug"
 fi
 exit $failed
