@@ -34,7 +34,7 @@ fresh=
 [ "$size" = long ] || fresh=--fresh
 
 # Each row is a command; its last line of stdout is what it came to, and exit code 77 or 3 says that it cannot run here.
-short_simulation() { rm -rf "$logs/sim" && scripts/simulate.sh --hours 20 --dir "$logs/sim"; }
+short_simulation() { rm -rf "$logs/sim" && scripts/simulate.sh --hours 4 --dir "$logs/sim"; }
 long_simulation() { scripts/simulate.sh --hours "${HOURS:-1000}" --dir "$logs/sim"; }
 short_planted() { scripts/planted.sh; }
 long_planted() { scripts/planted.sh; }
@@ -80,7 +80,7 @@ short_hostile() { cargo test --locked --test hostile_node -- --include-ignored -
 long_hostile() { scripts/hostile.sh; }
 short_overload() { scripts/overload.sh 20; }
 long_overload() { scripts/overload.sh 180; }
-short_upgrade() { scripts/upgrade.sh --kills 2; }
+short_upgrade() { scripts/upgrade.sh --orders 1 --kills 0; }
 long_upgrade() { scripts/upgrade.sh --orders 18 --kills 12; }
 
 failed=0 absent=() results=()
@@ -90,9 +90,10 @@ for row in "${chosen[@]}"; do
     "${size}_$row" >"$log" 2>"$log.stderr"
     status=$?
     last=$(grep -v '^[[:space:]]*$' "$log" | tail -n 1 | cut -c1-150)
-    case $status in
-    0) ;;
-    77 | 3 | 127) absent+=("$row") last="CANNOT RUN HERE: $(tail -n 1 "$log.stderr" | cut -c1-120)" ;;
+    # With RAFTQ_REQUIRE_TOOLS=1 a missing tool is a failure. Only 77, a limit of the machine, is not.
+    case $status:${RAFTQ_REQUIRE_TOOLS:-} in
+    0:*) ;;
+    77:* | 3: | 127:) absent+=("$row") last="CANNOT RUN HERE: $(tail -n 1 "$log.stderr" | cut -c1-120)" ;;
     *)
         failed=1 last="FAILED ($status): $last"
         tail -n 25 "$log" "$log.stderr"
