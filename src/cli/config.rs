@@ -156,7 +156,9 @@ fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
         let args = WorkerArgs::from_arg_matches(found).map_err(in_short)?;
         return worker::check(&args).map_err(|failure| failure.message);
     }
-    let config = node::config(NodeArgs::from_arg_matches(found).map_err(in_short)?);
+    let args = NodeArgs::from_arg_matches(found).map_err(in_short)?;
+    node::check_access(&args)?;
+    let config = node::config(args);
     config.check()?;
     let id = found.contains_id("id").then_some(config.id);
     config.tls.as_ref().map_or(Ok(()), |dir| check_certificates(dir, id))

@@ -105,7 +105,7 @@ pub struct NodeArgs {
     pub insecure: bool,
 
     /// Encrypt connections with other machines, by the certificates in this directory: ca.crt, node.crt and node.key, as
-    /// `raftq cert init` makes them. SIGHUP has them read again. Together with --insecure, plain text is taken as well: for
+    /// `raftq cert init` makes them. They are reloaded when they change. Together with --insecure, plain text is taken as well: for
     /// the time in which not all nodes have certificates.
     #[arg(long, value_name = "DIR")]
     pub tls: Option<PathBuf>,

@@ -23,6 +23,7 @@ use crate::forms::values;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
+use crate::node::memory::warn_of_group_oom_kill;
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::WorkerView;
 use crate::worker::live::Live;
@@ -281,6 +282,7 @@ pub(super) fn check(args: &WorkerArgs) -> Result<(), Failure> {
 /// Runs a worker until it is told to end.
 fn work(args: &WorkerArgs, session: &Session) -> Outcome {
     check(args)?;
+    warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
     let cannot =
         |why: String| Failure::new(Exit::Failure, format!("the worker cannot start: {why}"));
     let _lock = args.data.as_deref().map(claim).transpose().map_err(cannot)?;

@@ -628,8 +628,18 @@ impl Client {
             |refusal| Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         rights::check(pass, &request).map_err(refused)?;
         let reply =
-            driver::call(&self.pool, rights::signed(pass, request), only, false, deadline).await?;
-        let reply = rights::shown(pass, reply);
+            match driver::call(&self.pool, rights::signed(pass, request), only, false, deadline)
+                .await
+            {
+                // No request was sent: the other nodes rejected this node, not its caller.
+                Err(Error::Refused { refusal, story })
+                    if story.attempts == 0 && refusal.code == Code::Unauthenticated =>
+                {
+                    let text = format!("this node cannot reach the leader: {}", refusal.message);
+                    return Err(refused(Refusal::unavailable(text)));
+                }
+                reply => rights::shown(pass, reply?),
+            };
         if let Reply::Refused(refusal) = reply { Err(refused(refusal)) } else { Ok(reply) }
     }
 }

@@ -212,7 +212,7 @@ impl Call {
         self.asked.push(addr.clone());
         let patience = match wait_ms(&self.request) {
             Some(wait_ms) => ANSWER_TIME.saturating_add(Duration::from_millis(wait_ms)),
-            None if matches!(*self.request, Request::Heartbeat { .. }) => HEARTBEAT_TIME,
+            None if matches!(self.request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIME,
             None => ANSWER_TIME,
         };
         Reached::Send { until: now.after(patience).min(self.deadline) }
@@ -357,7 +357,7 @@ impl Call {
         }
         self.is_unknown = true;
         if matches!(
-            *self.request,
+            self.request.plain(),
             Request::SubmitJob(_) | Request::SubmitBatch(_) | Request::SubmitAtomic(_)
         ) {
             self.deadline = self.deadline.min(self.tried.after(SUBMIT_REPEATED_MAX));
@@ -438,5 +438,5 @@ impl Call {
 /// or this incarnation of the worker is over whatever became of the former tries.
 fn settles(request: &Request, code: Code) -> bool {
     code == Code::AlreadyExists
-        || code == Code::FailedPrecondition && matches!(request, Request::RegisterWorker(_))
+        || code == Code::FailedPrecondition && matches!(request.plain(), Request::RegisterWorker(_))
 }

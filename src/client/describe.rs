@@ -19,6 +19,7 @@ pub(crate) fn wait_ms(request: &Request) -> Option<u64> {
 pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
     match (request, reply) {
         (_, Reply::Refused(_)) => true,
+        (Request::By { request, .. }, reply) => expects(request, reply),
         (Request::ReadAt { read, .. }, Reply::ReadAt { reply, .. }) => expects(read, reply),
         (Request::ReadAt { read, .. }, reply @ Reply::Explained(_)) => expects(read, reply),
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
