@@ -441,8 +441,12 @@ impl WorkerId {
     /// Tells whether it is the name of a worker built into some node.
     #[must_use]
     pub fn is_built_in(&self) -> bool {
-        let node = self.as_str().strip_prefix("node-").and_then(|number| number.parse().ok());
-        node.is_some_and(|number| *self == Self::built_in(NodeId(number)))
+        self.node().is_some_and(|node| *self == Self::built_in(node))
+    }
+
+    /// Returns the node that a name of the form `node-N` refers to.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        self.as_str().strip_prefix("node-")?.parse().ok().map(NodeId)
     }
 }
 

@@ -21,3 +21,5 @@ mod probe;
 mod proxies;
 #[path = "access/revocation.rs"]
 mod revocation;
+#[path = "harness/tunnel.rs"]
+mod tunnel;

@@ -63,6 +63,8 @@ struct State {
     freshness: Freshness,
     /// The node has been current or isolated since it started.
     has_replayed: bool,
+    /// The node has been current since it started.
+    was_current: bool,
     members: Arc<Configuration>,
     /// Closed when this state is replaced.
     changed: (channel::Sender<()>, channel::Receiver<()>),
@@ -93,7 +95,13 @@ pub(super) fn not_yet(text: &str) -> Refusal {
     Refusal { retry_after_ms: Some(RETRY_MS), ..Refusal::unavailable(text) }
 }
 
-fn behind() -> Refusal {
+fn behind(state: &State) -> Refusal {
+    if state.members.cluster.is_unknown() {
+        return not_yet(
+            "this node is not part of a cluster yet, so it cannot check credentials: start a \
+             majority of the nodes, or use another node",
+        );
+    }
     not_yet(
         "this node cannot check credentials until it has caught up with its cluster: retry, or \
          use another node",
@@ -108,6 +116,7 @@ impl Auth {
             keys,
             freshness: Freshness::Current,
             has_replayed: true,
+            was_current: false,
             members: Arc::default(),
             changed: channel::bounded(1),
         };
@@ -150,6 +159,7 @@ impl Auth {
     pub(crate) fn publish_with(&self, keys: Arc<Keys>, freshness: Freshness) {
         self.update(|state| {
             state.has_replayed |= freshness != Freshness::Behind;
+            state.was_current |= freshness == Freshness::Current;
             (state.keys, state.freshness) = (keys, freshness);
         });
     }
@@ -198,7 +208,12 @@ impl Auth {
 
     /// Identifies the caller of an accepted connection, after its first byte has arrived.
     pub(super) fn identify(&self, stream: &Stream) -> Caller {
-        Caller::identify(stream, !self.requires_token)
+        let caller = Caller::identify(stream, !self.requires_token);
+        if !self.trust.remote || !matches!(caller, Caller::Encrypted(_)) {
+            return caller;
+        }
+        // `--insecure` trusts other hosts, not other users who connect to this host's own address.
+        Caller::socket_owner(stream).filter(|user| !self.is_trusted(user)).unwrap_or(caller)
     }
 
     /// Returns whether a caller needs no token, whatever the cluster requires.
@@ -242,6 +257,22 @@ impl Auth {
         }))
     }
 
+    /// Returns a future that completes once the cluster requires tokens, if the peer was admitted
+    /// only because it required none.
+    pub(super) fn peer_ended(self: &Arc<Self>, caller: &Caller) -> Option<BoxFuture<'static, ()>> {
+        let auth = Arc::clone(self);
+        let closed = async move {
+            loop {
+                let State { keys, changed, .. } = auth.state();
+                if keys.are_required() {
+                    return;
+                }
+                let _closed = changed.1.recv().await;
+            }
+        };
+        (!self.is_trusted(caller)).then(|| closed.boxed())
+    }
+
     /// Returns the pass of a node's built-in worker, if `caller` is a node. It has a worker's rights
     /// only, and so may outlast the node's removal: running commands are allowed to finish.
     pub(super) fn admit_worker(caller: &Caller) -> Option<Arc<Pass>> {
@@ -269,6 +300,18 @@ impl Auth {
         self.decide(&state, caller, token, now).map(Arc::new)
     }
 
+    /// Authenticates a request for the metrics by the last known keys, if the node has been current
+    /// and has fallen behind. Its metrics then tell the operator why.
+    pub(super) fn admit_monitor(
+        &self,
+        caller: &Caller,
+        token: Option<&Secret>,
+        now: Millis,
+    ) -> Option<Arc<Pass>> {
+        let state = State { freshness: Freshness::Isolated, ..self.state() };
+        state.was_current.then(|| self.decide(&state, caller, token, now).ok().map(Arc::new))?
+    }
+
     fn decide(
         &self,
         state: &State,
@@ -291,13 +334,13 @@ impl Auth {
         let issued = token.filter(|token| !JobTokens::is_job_token(token));
         let Some((token, id)) = issued.and_then(|token| Some((token, secret::id(token)?))) else {
             return without_token.ok_or_else(|| match token {
-                _ if is_behind => behind(),
+                _ if is_behind => behind(state),
                 Some(_) => unknown_token(),
                 None => self.stranger(caller),
             });
         };
         if is_behind {
-            return Err(behind());
+            return Err(behind(state));
         }
         let is_isolated = state.freshness == Freshness::Isolated;
         let is_unknown = state.keys.get(&id).is_none() && !state.keys.is_revoked(id);
@@ -352,8 +395,9 @@ impl Auth {
 
     /// Returns why a connection whose [`Self::ended`] has completed is closed.
     pub(super) fn why_ended(&self) -> Refusal {
-        if self.state().freshness == Freshness::Behind {
-            return behind();
+        let state = self.state();
+        if state.freshness == Freshness::Behind {
+            return behind(&state);
         }
         unauthenticated("the credential of this connection has expired or was revoked")
     }
@@ -413,8 +457,7 @@ fn check_connection(
             )))
         }
         // The revocation may be in the part of the log that this node has yet to apply.
-        Caller::Certified(_) if is_behind => Err(behind()),
-        Caller::Node(node) if is_behind && state.members.member(*node).is_none() => Err(behind()),
+        Caller::Certified(_) | Caller::Node(_) if is_behind => Err(behind(state)),
         Caller::Node(node) => Ok(TokenId::for_node(*node)),
         Caller::Certified(name) => Ok(Some(TokenId::for_certificate(name))),
         Caller::Remote(_) | Caller::Encrypted(_) | Caller::User(_) | Caller::Somebody => Ok(None),
@@ -446,4 +489,36 @@ fn by_token(keys: &Keys, token: &Secret, id: TokenId, now: Millis) -> Result<Pas
         return Err(unauthenticated(text));
     }
     Ok(known.pass())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::access::{KeyChange, NewToken};
+    use crate::types::Level;
+
+    #[test]
+    fn a_node_that_falls_behind_still_serves_metrics_to_a_token_that_it_knows() {
+        let token = secret::make(|| 7);
+        let add = KeyChange::Add(Box::new(NewToken {
+            id: secret::id(&token).unwrap(),
+            digest: secret::digest(&token).into(),
+            name: "prometheus".into(),
+            role: Role::Reader,
+            queues: Vec::new(),
+            commands: false,
+            expires_ms: None,
+        }));
+        let keys = Keys::default().at_level(Level::FIRST, Level::NEWEST);
+        let keys = Arc::new(keys.changed(&add, Level::NEWEST, Millis(0)).unwrap());
+        let auth = Auth::starting(Trust::default(), false, None);
+        let monitors = |token| auth.admit_monitor(&Caller::Somebody, token, Millis(0)).is_some();
+        auth.publish_with(Arc::clone(&keys), Freshness::Behind);
+        assert!(!monitors(Some(&token)), "it is still replaying");
+        auth.publish(&keys);
+        auth.publish_with(keys, Freshness::Behind);
+        assert!(monitors(Some(&token)) && !monitors(None));
+        let admitted = auth.admit(&Caller::Somebody, Some(&token), true, Millis(0));
+        assert_eq!(admitted.unwrap_err().code, Code::Unavailable);
+    }
 }

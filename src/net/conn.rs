@@ -364,7 +364,9 @@ pub async fn greet(ctx: &Ctx, mut stream: Stream, reserved: bool) -> io::Result<
             let ended = match guest.entry {
                 Entry::Client if is_job || is_built_in_worker(&pass) => None,
                 Entry::Client => ctx.shared.auth.ended(&caller, token, &pass, ctx.shared.wall),
-                Entry::Raft { .. } | Entry::Bulk { .. } | Entry::Short { .. } => None,
+                Entry::Raft { .. } | Entry::Bulk { .. } | Entry::Short { .. } => {
+                    ctx.shared.auth.peer_ended(&caller)
+                }
             };
             Ok(Greeted { frames, guest, place, claim, pass, ended })
         }

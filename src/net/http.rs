@@ -155,6 +155,13 @@ async fn answer(
     let admitted = Admitted(match request.uri().path() {
         // Probes must never wait for the Raft thread.
         "/healthz" | "/readyz" => ctx.shared.admit(&caller, None),
+        "/metrics" => {
+            let admitted = login::authenticate(&ctx, &caller, token.as_ref()).await;
+            let auth = &ctx.shared.auth;
+            admitted.or_else(|no| {
+                auth.admit_monitor(&caller, token.as_ref(), (ctx.shared.wall)()).ok_or(no)
+            })
+        }
         _ => login::authenticate(&ctx, &caller, token.as_ref()).await,
     });
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);

@@ -10,6 +10,7 @@ use async_std::channel::Sender;
 use async_std::net::{TcpListener, TcpStream};
 use async_std::task;
 use futures::FutureExt;
+use futures::future::{BoxFuture, select};
 
 use crate::dial::stream::Stream;
 use crate::net::bulk::receiving;
@@ -177,12 +178,18 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
     let Greeted { frames, guest, place: _place, claim: _claim, pass, ended } = greeted;
     match guest.entry {
         Entry::Client => session::serve(Arc::clone(ctx), frames, &guest, pass, ended).await,
-        Entry::Raft { node, dir } => link::serve(ctx, frames, node, dir).await,
+        Entry::Raft { node, dir } => until(ended, link::serve(ctx, frames, node, dir)).await,
         Entry::Short { node, of } => {
             if !ctx.shared.inbox.peer_event(PeerEvent::Short(node, of)) {
                 log::debug!("the Raft thread does not hear what node {node} is short of");
             }
         }
-        Entry::Bulk { node, dir } => receiving::serve(ctx, frames, node, dir).await,
+        Entry::Bulk { node, dir } => until(ended, receiving::serve(ctx, frames, node, dir)).await,
     }
+}
+
+/// Serves a peer until it is no longer admitted.
+async fn until(ended: Option<BoxFuture<'static, ()>>, serving: impl Future<Output = ()>) {
+    let ended = ended.unwrap_or_else(|| std::future::pending().boxed());
+    select(ended, pin!(serving)).await;
 }

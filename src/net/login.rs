@@ -33,6 +33,7 @@ pub(super) async fn authenticate(
     let Some(token) = token else { return shared.admit(caller, None) };
     let takes_token = !matches!(caller, Caller::Remote(_)) || shared.auth.trusts_others();
     if takes_token && JobTokens::is_job_token(token) {
+        // A command whose user needs no token anyway keeps its rights.
         return match shared.admit(caller, None) {
             Ok(pass) => Ok(pass),
             Err(_) => limited(shared.auth.pending(), by_job_token(ctx, token)).await,

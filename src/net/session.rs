@@ -197,7 +197,15 @@ impl Reader {
         if !had_ended {
             self.poll_frames(cx, turn);
         }
-        let has_ended = !had_ended && self.end.is_some();
+        // Also after the client has closed its side: it may still be waiting for responses.
+        let is_denied = self.ended.as_mut().is_some_and(|ended| ended.poll_unpin(cx).is_ready());
+        if is_denied {
+            (self.ended, self.end) = (None, Some(End::Denied));
+            // These may have arrived after the revocation, and the responses may show later data.
+            turn.frames.clear();
+            turn.answers.retain(|(_, answer)| is_confirmation(answer));
+        }
+        let has_ended = is_denied || !had_ended && self.end.is_some();
         let fired = match &mut self.timer {
             Some(timer) => timer.sleep.as_mut().poll(cx).is_ready(),
             None => false,
@@ -233,12 +241,6 @@ impl Reader {
         turn.is_full |= turn.frames.len() == FRAMES_PER_TURN || bytes >= BYTES_PER_TURN;
         if self.draining.poll_unpin(cx).is_ready() {
             self.end = Some(End::Closed);
-        }
-        if self.ended.as_mut().is_some_and(|ended| ended.poll_unpin(cx).is_ready()) {
-            (self.ended, self.end) = (None, Some(End::Denied));
-            // These may have arrived after the revocation, and the responses may show later data.
-            turn.frames.clear();
-            turn.answers.retain(|(_, answer)| is_confirmation(answer));
         }
     }
 

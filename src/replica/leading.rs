@@ -11,7 +11,9 @@ use crate::raft::message::{Configuration, EntryKind};
 use crate::replica::core::Replica;
 use crate::replica::members::Looks;
 use crate::replica::waiters::Waits;
-use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Index, NodeId, TICK_MS, Ticks};
+use crate::types::{
+    ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, Index, NodeId, TICK_MS, Ticks, WorkerId,
+};
 
 /// Assignments in one entry; what remains goes into the next turn's. Few, so that no turn is long.
 const ASSIGNMENTS_MAX: usize = 256;
@@ -100,10 +102,9 @@ impl<W> Replica<W> {
         let now = self.now;
         self.has_heard = false;
         let lease_now = self.lease_clock();
-        let liveness = &self.liveness;
         let pairs = schedule(
             &self.machine,
-            &|worker, incarnation| liveness.takes_jobs(worker, incarnation, lease_now),
+            &|worker, incarnation| self.takes_jobs(worker, incarnation, lease_now),
             &self.proposed,
             ASSIGNMENTS_MAX,
         );
@@ -132,9 +133,15 @@ impl<W> Replica<W> {
         if is_due || jobs.len() > ASSIGNMENTS_MAX {
             return Vec::new();
         }
-        let (now, liveness) = (self.lease_clock(), &self.liveness);
-        let alive = |worker: &_, incarnation| liveness.takes_jobs(worker, incarnation, now);
+        let now = self.lease_clock();
+        let alive = |worker: &_, incarnation| self.takes_jobs(worker, incarnation, now);
         place(&self.machine, &alive, &self.proposed, jobs).unwrap_or_default()
+    }
+
+    /// Returns whether a worker may be assigned jobs. That of a removed node may not, whatever it says.
+    fn takes_jobs(&self, worker: &WorkerId, incarnation: Incarnation, now: Ticks) -> bool {
+        let is_removed = |node| self.raft.configuration().was_removed(node) && worker.is_built_in();
+        self.liveness.takes_jobs(worker, incarnation, now) && !worker.node().is_some_and(is_removed)
     }
 
     /// Gives out jobs that were proposed just before.

@@ -195,13 +195,11 @@ impl<W> Replica<W> {
         if self.raft.role() == RaftRole::Leader && (call.is_change() || call.needs == Right::Work) {
             connection.into_iter().chain(caller).try_for_each(|id| self.check_writer(id))?;
         }
-        let Some(id) = caller else { return Ok(request) };
-        if let Some(node) = id.node().filter(|node| self.raft.configuration().was_removed(*node)) {
-            if call.needs != Right::Work || matches!(request, Request::RegisterWorker(_)) {
-                return Err(unauthenticated(&format!("node {node} was removed from the cluster")));
-            }
-            return self.limit_to_own(Owner::RemovedNode(node), request);
+        let nodes = connection.into_iter().chain(caller).filter_map(TokenId::node);
+        if let Some(node) = { nodes }.find(|node| self.raft.configuration().was_removed(*node)) {
+            return self.limit_to_finishing(node, request);
         }
+        let Some(id) = caller else { return Ok(request) };
         if !id.is_token() {
             return Ok(request);
         }
@@ -223,6 +221,19 @@ impl<W> Replica<W> {
             )));
         }
         self.limit_to_own(Owner::Token(id), request)
+    }
+
+    /// Lets a removed node finish the commands that it runs, and nothing else.
+    fn limit_to_finishing(&self, node: NodeId, mut request: Request) -> Result<Request, Refusal> {
+        let gets_jobs = matches!(request, Request::RegisterWorker(_) | Request::Reserve { .. });
+        if gets_jobs || request.call().needs != Right::Work {
+            // Retryable: the node may be forwarding for a caller that another node would serve.
+            return Err(retry(&format!("node {node} was removed from the cluster")));
+        }
+        if let Request::Heartbeat { draining, .. } = &mut request {
+            *draining = true;
+        }
+        self.limit_to_own(Owner::RemovedNode(node), request)
     }
 
     /// Checks, as leader, that a credential is valid at the end of the log.

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raftq::jobs::access::Secret;
-use raftq::types::{DirId, Level, NodeId};
+use raftq::types::{ClusterId, DirId, Level, NodeId};
 use raftq::wire::hello::{Hello, PeerHello, Role};
 use raftq::wire::message::Code;
 
@@ -266,6 +266,37 @@ fn an_empty_node_calls_no_token_revoked() {
     table.check(cluster.addr(3), Serves::Nothing);
 }
 
+fn hello_of_node_2(cluster: &Cluster, dir: DirId) -> Hello {
+    let peer = PeerHello {
+        node: NodeId(2),
+        dir,
+        expects: NodeId(1),
+        peers_crc: crc32fast::hash(cluster.peers().as_bytes()),
+        short_of_memory: false,
+        short_of_disk: false,
+        level_max: Level::NEWEST,
+        addr: None,
+        dialled: None,
+    };
+    Hello { role: Role::Raft, peer: Some(peer), ..Hello::client("a test") }
+}
+
+#[test]
+fn a_peer_link_of_another_user_ends_when_tokens_become_required() {
+    if !is_root() {
+        return harness::left_out("only root can connect as another user");
+    }
+    let cluster = Cluster::start("open peer", 1, &["--slots", "0"]);
+    cluster.ok(&["auth", "off"]);
+    let id = cluster.status().unwrap()["cluster_id"].as_str().unwrap().to_owned();
+    let id = ClusterId(u128::from_str_radix(&id, 16).unwrap().to_be_bytes());
+    let hello = Hello { cluster: id, ..hello_of_node_2(&cluster, DirId([2; 16])) };
+    let mut link = Connection::new(Caller::stranger().connect(cluster.addr(1)).unwrap());
+    assert_eq!(link.greet(&hello).unwrap(), Ok(()));
+    cluster.ok(&["auth", "on"]);
+    until("the link is closed", || link.is_closed().then_some(()));
+}
+
 #[test]
 fn an_empty_node_accepts_no_other_user_as_a_peer() {
     if !is_root() {
@@ -276,18 +307,7 @@ fn an_empty_node_accepts_no_other_user_as_a_peer() {
     fs::remove_dir_all(cluster.data(1)).unwrap();
     cluster.spawn(1);
     wait_listening(&cluster, 1);
-    let peer = PeerHello {
-        node: NodeId(2),
-        dir: DirId([2; 16]),
-        expects: NodeId(1),
-        peers_crc: crc32fast::hash(cluster.peers().as_bytes()),
-        short_of_memory: false,
-        short_of_disk: false,
-        level_max: Level::NEWEST,
-        addr: None,
-        dialled: None,
-    };
-    let hello = Hello { role: Role::Raft, peer: Some(peer), ..Hello::client("a test") };
+    let hello = hello_of_node_2(&cluster, DirId([2; 16]));
     let greet = |caller: Caller| {
         Connection::new(caller.connect(cluster.addr(1)).unwrap()).greet(&hello).unwrap()
     };

@@ -221,6 +221,16 @@ impl Connection {
         })
     }
 
+    /// Closes the sending side, as `nc -N` does.
+    pub fn half_close(&self) {
+        self.stream.shutdown(std::net::Shutdown::Write).unwrap();
+    }
+
+    /// Returns whether the node has closed the connection within the timeout.
+    pub fn is_closed(&mut self) -> bool {
+        self.receive().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
+    }
+
     pub fn send(&mut self, frame: &Frame) -> io::Result<()> {
         let mut bytes = BytesMut::new();
         FrameCodec::new(BODY_BYTES_MAX).encode(frame, &mut bytes).unwrap();

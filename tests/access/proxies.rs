@@ -118,7 +118,7 @@ fn require_token_and_trust_local_contradict_each_other() {
 #[test]
 fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
     let has = |tool: &str| Command::new(tool).arg("-V").output().is_ok();
-    if !is_root() || !["unshare", "ip", "curl"].into_iter().all(has) {
+    if !is_root() || !["unshare", "setpriv", "ip", "curl"].into_iter().all(has) {
         return harness::left_out("a network namespace needs root, unshare, ip and curl");
     }
     let script = r#"
@@ -136,11 +136,18 @@ fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
         status http://192.0.2.1:7101/api/v1/jobs
         status --cacert tls/ca.crt https://192.0.2.1:7101/api/v1/jobs
         status -H "Authorization: Bearer $token" http://192.0.2.1:7101/api/v1/jobs
+
+        kill $! && wait
+        "$0" node --listen 192.0.2.1:7101 --data data --insecure &
+        RAFTQ_CA= "$0" cluster ready --wait --timeout 30s >&2
+        status http://192.0.2.1:7101/api/v1/jobs
+        setpriv --reuid 64124 curl -q --noproxy '*' -s -o /dev/null -w '%{http_code}' \
+            http://192.0.2.1:7101/api/v1/jobs
     "#;
     let dir = harness::scratch("own address");
     let mut shell = Command::new("unshare");
     shell.args(["--net", "sh", "-c", script, env!("CARGO_BIN_EXE_raftq")]).current_dir(&dir);
     let ended = shell.env("XDG_CONFIG_HOME", dir.join("settings")).output().unwrap();
     std::fs::remove_dir_all(dir).unwrap();
-    assert_eq!(String::from_utf8_lossy(&ended.stdout), "200 200 401 401 200 ", "{ended:?}");
+    assert_eq!(String::from_utf8_lossy(&ended.stdout), "200 200 401 401 200 200 401", "{ended:?}");
 }

@@ -3,13 +3,19 @@
 use std::process::{Command, Output};
 
 use raftq::client::job::new_id;
-use raftq::jobs::access::{By, KeyChange, TokenId};
+use raftq::dial::tls::Connector;
+use raftq::jobs::access::{By, KeyChange, Secret, TokenId};
+use raftq::jobs::command::Registration;
+use raftq::jobs::job::Serves;
+use raftq::jobs::options::Tags;
 use raftq::jobs::secret;
+use raftq::types::{Fence, Incarnation, NodeId, WorkerId};
 use raftq::wire::hello::Hello;
 use raftq::wire::message::Request;
 
 use crate::harness::{Cluster, until};
-use crate::probe::{Caller, Connection, Outcome, Probe, add_token};
+use crate::probe::{Caller, Connection, Outcome, Probe, add_token, revoke};
+use crate::tunnel;
 
 fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
@@ -37,6 +43,69 @@ fn a_new_token_counts_on_every_node_immediately() {
         let outcome = reader.probe(cluster.addr(id), Probe::Backup);
         assert!(matches!(outcome, Outcome::Denied | Outcome::Unavailable), "{outcome:?}");
     }
+}
+
+#[test]
+fn a_half_closed_connection_ends_with_its_token() {
+    let cluster = Cluster::start("half closed", 1, &["--slots", "0"]);
+    let token = add_token(&cluster, "reader", &["--role", "reader"]);
+    let job = cluster.ok(&["submit", "--payload", "x"]).trim().to_owned();
+    let mut connection = Connection::new(Caller::owner().connect(cluster.addr(1)).unwrap());
+    let hello = Hello { token: Some(Secret::new(&token)), ..Hello::client("a test") };
+    connection.greet(&hello).unwrap().unwrap();
+    let wait = Request::WaitJobs { ids: vec![job.parse().unwrap()], wait_ms: 30_000 };
+    connection.send(&wait.to_frame(1)).unwrap();
+    connection.half_close();
+    revoke(&cluster, &token);
+    cluster.ok(&["cancel", &job]);
+    assert_eq!(until("a response", || connection.outcome().ok()), Outcome::Unauthenticated);
+}
+
+/// Stands for a stolen host: it uses its node's certificate and keeps sending heartbeats.
+#[test]
+fn the_worker_of_a_removed_node_gets_no_more_jobs() {
+    let mut cluster = Cluster::start_encrypted("stolen", 3, &["--slots", "0"]);
+    cluster.kill(3);
+    let read = |name: &str| std::fs::read(cluster.tls().join("node-3").join(name)).unwrap();
+    let tls =
+        Connector::new(&read("ca.crt"), Some((&read("node.crt"), &read("node.key")))).unwrap();
+    let tunnels = [1, 2].map(|id| tunnel::to(cluster.addr(id).parse().unwrap(), tls.clone()));
+    let (worker, incarnation) = (WorkerId::built_in(NodeId(3)), Incarnation(1 << 60));
+    // The outcome at the leader; the follower only redirects.
+    let ask = |request: &Request| {
+        let at = |addr: &std::net::SocketAddr| {
+            let mut connection = Connection::new(Caller::owner().connect(&addr.to_string()).ok()?);
+            connection.greet(&Hello::client("raftq worker/0")).ok()?.ok()?;
+            connection.send(&request.to_frame(1)).ok()?;
+            connection.outcome().ok().filter(|outcome| *outcome != Outcome::Redirected)
+        };
+        tunnels.iter().filter_map(at).any(|outcome| outcome == Outcome::Allowed)
+    };
+    let register = Request::RegisterWorker(Registration {
+        worker: worker.clone(),
+        incarnation,
+        slots: 4,
+        serves: Serves::Commands,
+        tags: Tags::default(),
+        gave_up: None,
+    });
+    let heartbeat = Request::Heartbeat {
+        worker: worker.clone(),
+        incarnation,
+        draining: false,
+        held: Vec::new(),
+    };
+    let reserve = Request::Reserve { worker, incarnation, after: Fence(0), max: 1, wait_ms: 0 };
+    until("the worker is registered", || (ask(&register) && ask(&reserve)).then_some(()));
+    cluster.ok(&["cluster", "remove", "3"]);
+    until("it cannot poll for jobs", || (!ask(&reserve)).then_some(()));
+    assert!(!ask(&register));
+    ask(&heartbeat);
+    let job = cluster.ok(&["submit", "--", "true"]).trim().to_owned();
+    ask(&heartbeat);
+    // The scheduler has had its turn once a later entry is committed.
+    cluster.ok(&["submit", "--payload", "x"]);
+    assert_eq!(cluster.json(&["get", &job])["status"], "pending");
 }
 
 /// The owner's connection stands for a node that forwards with an old token set.

@@ -63,6 +63,13 @@ impl Caller {
         }
     }
 
+    /// Returns the owner of the other end's socket, if that is on this host's own address.
+    pub(super) fn socket_owner(stream: &Stream) -> Option<Self> {
+        let (other, own) = (stream.socket().peer_addr().ok()?, stream.socket().local_addr().ok()?);
+        let is_here = other.ip().to_canonical() == own.ip().to_canonical();
+        is_here.then(|| peer_user::user_of(other, own).map_or(Self::Somebody, Self::User))
+    }
+
     /// Returns the caller of a request that a proxy has forwarded: the uid is the proxy's.
     pub(in crate::net) fn behind_proxy(self) -> Self {
         if let Self::User(_) = self { Self::Somebody } else { self }
