@@ -279,7 +279,11 @@ impl TokenUser {
             }
             Purpose::Write | Purpose::WriteOutOfScope if code == Some(Code::Unauthenticated) => {
                 if matches!(self.phase, Phase::Valid { .. }) {
-                    return Err(format!("token {} was rejected before its revocation", self.token));
+                    return Err(format!(
+                        "node {} rejected token {} before its revocation",
+                        NodeId::list(done.answered_by),
+                        self.token
+                    ));
                 }
                 coverage.rejected_as_revoked += 1;
             }

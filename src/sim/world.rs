@@ -489,7 +489,10 @@ impl World {
             sendings.map(|(by, sending)| (Caller::Actor(by), sending)).collect();
         if let Some(Access { user, checker, .. }) = &mut self.access {
             let level = self.oracle.members().level;
-            for (sending, credential) in user.step(now, more, &up, level, checker)? {
+            let sent = user.step(now, more, &up, level, checker);
+            for (sending, credential) in
+                sent.map_err(|why| format!("{why}\n{}", self.describe()))?
+            {
                 sendings.push((Caller::TokenUser(credential), sending));
             }
         }
