@@ -298,7 +298,8 @@ fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
     assert_ne!(left(&cluster), "");
     assert!(said.contains("Left behind"), "{said}");
     let advice = said.lines().find(|line| line.contains("xargs")).unwrap();
-    let program = format!("raftq() {{ '{}' \"$@\"; }}; ", env!("CARGO_BIN_EXE_raftq"));
+    let program =
+        format!("raftq() {{ {} \"$@\"; }}; ", harness::quoted(env!("CARGO_BIN_EXE_raftq")));
     // What the node had received before it stood still, it takes only now.
     until("nothing is left", || {
         let done = Command::new("sh").args(["-c", &format!("{program}{advice}")]).status().unwrap();

@@ -61,11 +61,12 @@ fn by_library(cluster: &Cluster, job: Job) -> JobView {
     job
 }
 
-/// Runs a line as a user would, in the cluster's directory; `$0` is the program.
+/// Runs a shell command in the cluster's directory, with `raftq` on the `PATH`.
 fn shell(cluster: &Cluster, line: &str) -> Said {
     let mut shell = Command::new("timeout");
     shell
-        .args([&PATIENCE.as_secs().to_string(), "sh", "-c", line, RAFTQ])
+        .args([&PATIENCE.as_secs().to_string(), "sh", "-c", line])
+        .env("PATH", harness::path_with_raftq())
         .current_dir(cluster.dir());
     shell.env("RAFTQ_ADDRS", cluster.addrs()).env("XDG_CONFIG_HOME", cluster.settings());
     said(shell.output().unwrap())
@@ -120,7 +121,7 @@ fn streams_are_apart_for_results_and_together_for_readers() {
         "a\nc\n"
     );
     assert_eq!(
-        shell(&cluster, &format!(r#""$0" submit --wait -- sh -c '{script}' 2>&1"#)),
+        shell(&cluster, &format!(r#"raftq submit --wait -- sh -c '{script}' 2>&1"#)),
         ok("a\nb\nc\n", "")
     );
     let lines = format!("{}\n", json!({"command": ["sh", "-c", script]})).repeat(2);
@@ -229,10 +230,10 @@ fn options_work_by_every_way_to_submit() {
     let expected = "a b=c in\n";
     let flags = "--chdir . --env A --env B=b=c --ok-codes 0,1 --kill-after 1m";
     for line in [
-        format!(r#"echo in | A=a "$0" submit --wait {flags} --stdin - -- ./job"#),
-        format!(r#"echo '{{"command":["./job"],"env":{{"A":"a"}}}}' | A=x "$0" submit --wait {flags} --stdin input --batch -"#),
+        format!(r#"echo in | A=a raftq submit --wait {flags} --stdin - -- ./job"#),
+        format!(r#"echo '{{"command":["./job"],"env":{{"A":"a"}}}}' | A=x raftq submit --wait {flags} --stdin input --batch -"#),
         r#"echo '{"command":["job"],"chdir":".","env":["A","B=b=c","PATH=/bin:."],"ok-codes":[1],"stdin-file":"input"}' |
-            A=a "$0" submit --wait --batch -"#.into(),
+            A=a raftq submit --wait --batch -"#.into(),
     ] {
         assert_eq!(shell(&cluster, &line), ok(expected, ""), "{line}");
     }
@@ -240,7 +241,7 @@ fn options_work_by_every_way_to_submit() {
     assert_eq!(by_library(&cluster, job.ok_codes([1]).stdin("in")).output, expected);
 
     assert_eq!(
-        shell(&cluster, &format!(r#"A=a "$0" cron add c @yearly {flags} --stdin input -- ./job"#))
+        shell(&cluster, &format!(r#"A=a raftq cron add c @yearly {flags} --stdin input -- ./job"#))
             .0,
         0
     );
@@ -274,7 +275,7 @@ fn options_out_of_bounds_are_refused_with_a_remedy() {
         ("--stdin - --batch -", "name a file"),
         ("--env A=1 --payload x", "are for commands"),
     ] {
-        let (code, _, stderr) = shell(&cluster, &format!(r#""$0" submit {flags}"#));
+        let (code, _, stderr) = shell(&cluster, &format!(r#"raftq submit {flags}"#));
         assert!(code == 2 && stderr.contains(remedy), "{flags}: {code} {stderr}");
     }
     // A node reads neither its own variables nor its files for a caller.
@@ -353,7 +354,7 @@ fn start_that_fails_says_what_is_wrong() {
         ("--chdir /no/such/place -- true", "in the directory /no/such/place"),
         ("--env PATH=/no/bin -- true", "PATH: /no/bin"),
     ] {
-        let (code, _, stderr) = shell(&cluster, &format!(r#""$0" submit --wait {flags}"#));
+        let (code, _, stderr) = shell(&cluster, &format!(r#"raftq submit --wait {flags}"#));
         assert!(code == 8 && stderr.contains(why), "{flags}: {code} {stderr}");
     }
 }
@@ -405,17 +406,16 @@ fn python_has_streams_options_and_whole_exceptions() {
         return harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
     };
     let cluster = Cluster::start("python commands", 1, &[]);
-    let root = env!("CARGO_MANIFEST_DIR");
-    let line = format!(
-        "PYTHONPATH='{root}/scripts' '{python}' -B '{root}/tests/python_worker/commands.py'"
-    );
+    let (python, root) = (harness::quoted(&python), harness::quoted(env!("CARGO_MANIFEST_DIR")));
+    let line =
+        format!("PYTHONPATH={root}/scripts {python} -B {root}/tests/python_worker/commands.py");
     let (code, _, stderr) = shell(&cluster, &line);
     assert_eq!(code, 0, "{stderr}");
     let job = "submit --wait -- sh -c 'echo a; echo b >&2; echo c'";
     assert_eq!(
-        shell(&cluster, &format!("'{python}' '{root}/scripts/raftq.py' {job}")),
+        shell(&cluster, &format!("{python} {root}/scripts/raftq.py {job}")),
         ok("a\nc\n", "b\n")
     );
-    let released = format!("'{python}' '{root}/tests/released/43d448b/raftq.py' {job}");
+    let released = format!("{python} {root}/tests/released/43d448b/raftq.py {job}");
     assert_eq!(shell(&cluster, &released), ok("a\nb\nc\n", ""));
 }

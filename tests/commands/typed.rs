@@ -28,12 +28,12 @@ fn fails(cluster: &Cluster, line: &str, code: i32, why: &str) {
 #[test]
 fn corrected_job_replaces_the_waiting_one_by_every_way_in() {
     let cluster = two_waiting("replace");
-    assert!(shell(&cluster, "$0 submit --unique one -- echo right").2.contains("--replace"));
-    fails(&cluster, "$0 submit --replace -- true", 2, "`unique`");
+    assert!(shell(&cluster, "raftq submit --unique one -- echo right").2.contains("--replace"));
+    fails(&cluster, "raftq submit --replace -- true", 2, "`unique`");
     assert_eq!(run(&cluster, &["--unique", "one", "--replace"], "echo right"), ok("right\n", ""));
     let lines = r#"{"command":"a","unique":"two","in":"1h"} {"command":"true"}"#;
     assert_eq!(
-        shell(&cluster, &format!("echo '{lines}' | $0 submit --replace --batch - | wc -l")),
+        shell(&cluster, &format!("echo '{lines}' | raftq submit --replace --batch - | wc -l")),
         ok("2\n", "")
     );
     let asked = json!({ "command": ["b"], "unique": "two", "in": "1h", "replace": true });
@@ -49,10 +49,10 @@ fn part_of_an_id_finds_a_job_and_cancels_none_by_chance() {
     for typed in ["E5F6", "0192f3a0-7c6e", &format!("{ONE}\r")] {
         assert_eq!(cluster.json(&["get", typed])["id"], ONE);
     }
-    fails(&cluster, "$0 why 0192f3a0", 2, &format!("{TWO}  pending  echo two"));
-    fails(&cluster, "$0 cancel c3d4e5f6 0192f3a07c6f", 2, "last 8 digits");
-    fails(&cluster, "$0 cancel c3d4e5f6 abcdef01", 3, "no job");
-    fails(&cluster, &format!("printf '{ONE}\\noops\\n' | $0 cancel -"), 2, "line 2 of stdin");
+    fails(&cluster, "raftq why 0192f3a0", 2, &format!("{TWO}  pending  echo two"));
+    fails(&cluster, "raftq cancel c3d4e5f6 0192f3a07c6f", 2, "last 8 digits");
+    fails(&cluster, "raftq cancel c3d4e5f6 abcdef01", 3, "no job");
+    fails(&cluster, &format!("printf '{ONE}\\noops\\n' | raftq cancel -"), 2, "line 2 of stdin");
     assert_eq!(cluster.ok(&["list", "--status", "cancelled", "--json"]), "");
     assert_eq!(cluster.ok(&["cancel", "12345678"]), format!("{TWO}  cancelled\n"));
 }
@@ -61,13 +61,23 @@ fn part_of_an_id_finds_a_job_and_cancels_none_by_chance() {
 fn ids_come_from_files_and_pipes() {
     let cluster = two_waiting("files of ids");
     let both = format!("{ONE}  cancelled\n{TWO}  cancelled\n");
-    assert_eq!(shell(&cluster, "$0 list | tee ids | $0 cancel -"), ok(&both, ""));
-    assert_eq!(shell(&cluster, "$0 submit --after @ids -- true | tee failed | $0 wait -").0, 8);
-    assert!(shell(&cluster, "$0 dead list --json | $0 dead purge -").1.ends_with("  purged\n"));
-    fails(&cluster, "$0 submit --wait --after - -- true < failed", 8, "which it is after, failed");
-    fails(&cluster, "$0 wait - < /dev/null", 2, "no job");
-    fails(&cluster, "$0 submit --after @/dev/null -- true", 2, "no job");
-    fails(&cluster, "$0 submit --after - --payload - < ids", 2, "only once");
+    assert_eq!(shell(&cluster, "raftq list | tee ids | raftq cancel -"), ok(&both, ""));
+    assert_eq!(
+        shell(&cluster, "raftq submit --after @ids -- true | tee failed | raftq wait -").0,
+        8
+    );
+    assert!(
+        shell(&cluster, "raftq dead list --json | raftq dead purge -").1.ends_with("  purged\n")
+    );
+    fails(
+        &cluster,
+        "raftq submit --wait --after - -- true < failed",
+        8,
+        "which it is after, failed",
+    );
+    fails(&cluster, "raftq wait - < /dev/null", 2, "no job");
+    fails(&cluster, "raftq submit --after @/dev/null -- true", 2, "no job");
+    fails(&cluster, "raftq submit --after - --payload - < ids", 2, "only once");
     let asked =
         json!({ "command": ["true"], "after": format!("@{}/ids", cluster.dir().display()) });
     assert_eq!(
@@ -81,14 +91,14 @@ fn ids_come_from_files_and_pipes() {
 fn rows_and_lines_run_and_an_endless_batch_is_refused() {
     let cluster = Cluster::start("tables", 1, &[]);
     fs::write(cluster.dir().join("t.csv"), "name,dir\n$(echo x); 'a  b',/\n*,/usr\n").unwrap();
-    let line = r#"$0 submit --wait --csv t.csv --unique {name} --chdir {dir} --env D={dir} -- sh -c 'echo "$1" $PWD $D' sh {name}"#;
+    let line = r#"raftq submit --wait --csv t.csv --unique {name} --chdir {dir} --env D={dir} -- sh -c 'echo "$1" $PWD $D' sh {name}"#;
     assert_eq!(shell(&cluster, line), ok("$(echo x); 'a  b' / /\n* /usr /usr\n", ""));
     assert_eq!(
-        shell(&cluster, "printf 'echo a | wc -c\\r\\necho b' | $0 submit --wait --lines"),
+        shell(&cluster, "printf 'echo a | wc -c\\r\\necho b' | raftq submit --wait --lines"),
         ok("2\nb\n", "")
     );
-    fails(&cluster, "ulimit -f 2048; yes | $0 submit --batch -", 2, "line 1");
-    fails(&cluster, "ulimit -f 2048; $0 submit --batch /dev/zero", 2, "line 1");
+    fails(&cluster, "ulimit -f 2048; yes | raftq submit --batch -", 2, "line 1");
+    fails(&cluster, "ulimit -f 2048; raftq submit --batch /dev/zero", 2, "line 1");
 }
 
 #[test]
@@ -100,7 +110,7 @@ fn lists_say_what_each_job_is() {
     assert!(rows[1][7].ends_with('Z') && rows[1][8..] == ["echo", "one"], "{list}");
     assert_eq!(cluster.json(&["list", "--newest", "--limit", "1"])["preview"], "echo two");
     assert_eq!(cluster.json(&["list", "--newest", "--after", TWO])["id"], ONE);
-    let terminal = shell(&cluster, r#"script -qec "$0 list" /dev/null"#).1;
+    let terminal = shell(&cluster, r#"script -qec "raftq list" /dev/null"#).1;
     assert!(terminal.contains(" s ago  echo one"), "{terminal}");
     cluster.ok(&["submit", "--", "false", "alarm"]);
     cluster.ok(&["submit", "--", "sleep", "77"]);
@@ -114,7 +124,7 @@ fn lists_say_what_each_job_is() {
 fn letter_that_comes_in_two_pieces_is_whole_in_json() {
     let cluster = Cluster::start("half a letter", 1, &[]);
     // The second half is printed only when the reader has seen what came with the first.
-    let line = r#"mkfifo go; $0 submit --chdir . -- sh -c 'printf "x\303"; cat go; printf "\251"' | $0 logs -f --json - |
+    let line = r#"mkfifo go; raftq submit --chdir . -- sh -c 'printf "x\303"; cat go; printf "\251"' | raftq logs -f --json - |
         while read -r part; do printf '%s\n' "$part"; case $part in *'"output":"x'*) : > go; esac; done"#;
     let parts: Vec<Value> =
         shell(&cluster, line).1.lines().map(|line| line.parse().unwrap()).collect();

@@ -376,3 +376,14 @@ impl Drop for Cluster {
         }
     }
 }
+
+/// Quotes text as one word of a shell command.
+pub fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Returns a `PATH` in which `raftq` is the binary under test.
+pub fn path_with_raftq() -> String {
+    let dir = Path::new(env!("CARGO_BIN_EXE_raftq")).parent().expect("a directory");
+    format!("{}:{}", dir.display(), std::env::var("PATH").unwrap_or_default())
+}

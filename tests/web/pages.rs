@@ -25,9 +25,8 @@ pub fn write_everywhere(cluster: &Cluster) -> Vec<String> {
     submit(&["--", HOSTILE]);
     submit(&["--", "sh", "-c", "printf %s \"$1\"; raftq progress 5 \"$1\"; exit 9", "sh", HOSTILE]);
     submit(&["--queue", "texts", "--unique", HOSTILE, "--payload", HOSTILE]);
-    let path =
-        std::path::Path::new(env!("CARGO_BIN_EXE_raftq")).parent().unwrap().display().to_string();
-    let script = format!("PATH={path}:$PATH; raftq progress 5 \"$1\"; printf %s \"$1\"; sleep 600");
+    let path = crate::harness::quoted(&crate::harness::path_with_raftq());
+    let script = format!("PATH={path}; raftq progress 5 \"$1\"; printf %s \"$1\"; sleep 600");
     submit(&["--queue", "notes", "--", "sh", "-c", &script, "sh", HOSTILE]);
     cluster.ok(&["cron", "add", "hostile", "@hourly", "--", HOSTILE]);
     cluster.raftq(&["wait", &ids[0], &ids[1]]);

@@ -180,12 +180,10 @@ impl World {
 
     /// Its guards note when they were started, in nanoseconds, in the file `starts`.
     pub fn with_noted_guards(name: &str) -> Self {
-        let script = format!(
-            "date +%s%N >> '{}/starts'; exec '{}' guard",
-            Self::folder(name).display(),
-            env!("CARGO_BIN_EXE_raftq")
-        );
-        let guard = ("sh".into(), vec!["-c".into(), script]);
+        let script = r#"date +%s%N >> "$1/starts"; exec "$0" guard"#;
+        let folder = Self::folder(name).display().to_string();
+        let args = ["-c", script, env!("CARGO_BIN_EXE_raftq"), &folder];
+        let guard = ("sh".into(), args.map(String::from).to_vec());
         Self::guarded(name, 1, GRACE, State::default(), guard)
     }
 
