@@ -21,3 +21,6 @@ pub mod stop;
 pub mod submits;
 pub mod sweep;
 pub mod traces;
+
+#[cfg(test)]
+mod entry_cost;

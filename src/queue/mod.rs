@@ -55,6 +55,8 @@ pub mod restore;
 mod retention;
 mod saying;
 pub mod scheduler;
+#[cfg(test)]
+pub(crate) mod steps;
 pub mod stored;
 pub mod timers;
 mod together;

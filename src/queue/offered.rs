@@ -41,6 +41,8 @@ pub(in crate::queue) fn offered<'a, T>(
 }
 
 fn step(registry: &Registry, class: &Class) -> Step {
+    #[cfg(test)]
+    super::steps::count();
     let (offers, free_tags) = (registry.offers(), registry.free_tags());
     if offers.contains_key(&class.work) {
         let tags = class.tags.as_slice();

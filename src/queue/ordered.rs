@@ -154,6 +154,8 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
     /// Returns the lowest key with its value.
     #[must_use]
     pub fn get_min(&self) -> Option<(&K, &V)> {
+        #[cfg(test)]
+        super::steps::count();
         let mut node = &*self.root;
         loop {
             match node {
@@ -222,6 +224,8 @@ fn child_of<K: Borrow<Q>, Q: Ord + ?Sized, C>(children: &[(K, C)], key: &Q) -> u
 
 /// Finds the place of a key, or where it belongs.
 fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(pairs: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    #[cfg(test)]
+    super::steps::count();
     // What comes is mostly the highest so far.
     if pairs.last().is_some_and(|(last, _)| last.borrow() < key) {
         return Err(pairs.len());
@@ -413,6 +417,8 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Iter<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
+        #[cfg(test)]
+        super::steps::count();
         loop {
             if let Some((key, value)) = self.leaf.next() {
                 return Some((key, value));
@@ -465,6 +471,8 @@ impl<'a, K: Ord + Clone, V: Clone> Iterator for Down<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
+        #[cfg(test)]
+        super::steps::count();
         loop {
             if let Some((key, value)) = self.leaf.next_back() {
                 return Some((key, value));

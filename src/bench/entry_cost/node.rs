@@ -3,21 +3,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftq::jobs::after::JobIds;
-use raftq::jobs::command::{Command, Limits, Outcome, Pair, Registration, Stamped};
-use raftq::jobs::job::{Body, NewJob, Serves};
-use raftq::jobs::options::{Options, Tags};
-use raftq::queue::machine::Machine;
-use raftq::raft::core::{Boot, Config as RaftConfig};
-use raftq::raft::message::{Configuration, HardState, SnapshotMeta, Voter};
-use raftq::replica::core::{Config, Replica};
-use raftq::replica::input::{Input, Turn};
-use raftq::replica::view::Answer;
-use raftq::types::{
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::jobs::after::JobIds;
+use crate::jobs::command::{Command, Limits, Outcome, Pair, Registration, Stamped};
+use crate::jobs::job::{Body, NewJob, Serves};
+use crate::jobs::options::{Options, Tags};
+use crate::queue::machine::Machine;
+use crate::queue::steps;
+use crate::raft::core::{Boot, Config as RaftConfig};
+use crate::raft::message::{Configuration, HardState, SnapshotMeta, Voter};
+use crate::replica::core::{Config, Replica};
+use crate::replica::input::{Input, Turn};
+use crate::replica::view::Answer;
+use crate::types::{
     ClusterId, DirId, Incarnation, JobId, Millis, NodeId, QueueName, Tag, Term, Ticks, WorkerId,
 };
-use raftq::wire::message::{Reply, Request};
-use rustix::time::{ClockId, clock_gettime};
+use crate::wire::message::{Reply, Request};
 
 /// Jobs submitted by one entry of the log that makes a queue.
 const TOGETHER: usize = 1_000;
@@ -104,16 +106,34 @@ impl Made {
 }
 
 /// Returns the time for which this thread has had a processor: what others do meanwhile does not count.
-pub(crate) fn used() -> Duration {
+fn used() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.try_into().unwrap(), time.tv_nsec.try_into().unwrap())
+}
+
+/// The cost of the most expensive turn.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Cost {
+    pub(crate) steps: u64,
+    pub(crate) cpu: Duration,
+}
+
+impl Cost {
+    /// Runs one turn, and raises this cost to that of the turn.
+    pub(crate) fn measure<T>(&mut self, turn: impl FnOnce() -> T) -> T {
+        let (steps_before, cpu_before) = (steps::total(), used());
+        let result = turn();
+        self.steps = self.steps.max(steps::total() - steps_before);
+        self.cpu = self.cpu.max(used() - cpu_before);
+        result
+    }
 }
 
 /// One replica that leads.
 pub(crate) struct Node {
     replica: Replica<u64>,
     now: u64,
-    longest: Duration,
+    longest: Cost,
     replies: Vec<Reply>,
 }
 
@@ -144,14 +164,14 @@ impl Node {
             dir,
             limits: Limits::default(),
             snapshot_bytes_min: 1 << 40,
-            level_max: raftq::types::Level::FIRST,
+            level_max: crate::types::Level::FIRST,
             history_bytes_max: 32 << 20,
             snapshot_bytes: 0,
             seed: 1,
         };
         let turn = Turn { now: Ticks(0), wall: Millis(MADE_MS) };
         let replica = Replica::new(config, boot, machine, turn);
-        let (longest, replies) = (Duration::ZERO, Vec::new());
+        let (longest, replies) = (Cost::default(), Vec::new());
         let mut node = Self { replica, now: 0, longest, replies };
         for _ in 0..1_000 {
             node.pass(1);
@@ -170,9 +190,8 @@ impl Node {
     fn turns(&mut self, mut inputs: Vec<Input<u64>>) {
         loop {
             let wall = Millis(MADE_MS + self.now * 10);
-            let begun = used();
-            let out = self.replica.turn(Turn { now: Ticks(self.now), wall }, inputs);
-            self.longest = self.longest.max(used() - begun);
+            let turn = Turn { now: Ticks(self.now), wall };
+            let out = self.longest.measure(|| self.replica.turn(turn, inputs));
             for (_, answer) in out.answers {
                 if let Answer::Reply(reply) = answer {
                     self.replies.push(reply);
@@ -208,8 +227,8 @@ impl Node {
     }
 
     /// Returns the longest turn that something takes.
-    pub(crate) fn longest(&mut self, of: impl FnOnce(&mut Self)) -> Duration {
-        self.longest = Duration::ZERO;
+    pub(crate) fn longest(&mut self, of: impl FnOnce(&mut Self)) -> Cost {
+        self.longest = Cost::default();
         of(self);
         self.longest
     }

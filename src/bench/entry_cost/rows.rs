@@ -1,66 +1,73 @@
 //! The rows: for each command the entry that costs most, as far as is known.
 
-use std::time::Duration;
+use crate::jobs::after::AFTER_MAX;
+use crate::jobs::command::{Command, Outcome, Release, StatusUpdate};
+use crate::jobs::cron::{Missed, NewCron, Placing};
+use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::job::{Body, NewJob, Verdict, WORKER_SLOTS_MAX};
+use crate::jobs::layout::Layout;
+use crate::jobs::options::Options;
+use crate::jobs::rules::QueueChange;
+use crate::types::{CronName, Incarnation, QueueName, UniqueKey};
+use crate::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
 
-use raftq::jobs::after::AFTER_MAX;
-use raftq::jobs::command::{Command, Outcome, Release, StatusUpdate};
-use raftq::jobs::cron::{Missed, NewCron, Placing};
-use raftq::jobs::intake::{Intake, ProgressReport};
-use raftq::jobs::job::{Body, NewJob, Verdict, WORKER_SLOTS_MAX};
-use raftq::jobs::layout::Layout;
-use raftq::jobs::options::Options;
-use raftq::jobs::rules::QueueChange;
-use raftq::types::{CronName, Incarnation, QueueName, UniqueKey};
-use raftq::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
+use super::node::{Cost, Made, Node, after, id, ids, job, payload, registration, tags, worker};
 
-use crate::node::{Made, Node, after, id, ids, job, payload, registration, tags, used, worker};
-
-/// A row: the command, its worst entry in words, and the longest turn that this one takes with so many jobs.
-pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Duration);
+/// The command, a description of its worst entry, the function that measures it, and the limit on
+/// its steps: the measured count plus a quarter, rounded up, and at least 50.
+pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
 pub(crate) const ROWS: [Row; 30] = [
-    ("SubmitJob", "members after a job that waits, between jobs after their callback", members),
-    ("SubmitJob", "each after the 64 that come later", backwards),
-    ("SubmitJob", "one job, beside commands whose tags nobody has", absent_tags),
+    ("SubmitJob", "members after a job that waits, between jobs after their callback", members, 15_000),
+    ("SubmitJob", "each after the 64 that come later", backwards, 650),
+    ("SubmitJob", "one job, beside commands whose tags nobody has", absent_tags, 50),
     (
         "SubmitJob",
         "members of as many batches, for the end of each of which 4,000 jobs wait",
         crowded_one,
+        42_000,
     ),
-    ("SubmitAtomic", "members after a job that waits, between jobs after their callback", together),
-    ("SubmitAtomic", "members of as many batches, for whose ends all jobs wait", many_batches),
+    (
+        "SubmitAtomic",
+        "members after a job that waits, between jobs after their callback",
+        together,
+        25_000,
+    ),
+    ("SubmitAtomic", "members of as many batches, for whose ends all jobs wait", many_batches, 23_000),
     (
         "SubmitAtomic",
         "members of as many batches, for whose ends half the jobs wait, and the others for those",
         followed,
+        30_000,
     ),
     (
         "SubmitAtomic",
         "members of as many batches, for the end of each of which 4,000 jobs wait",
         crowded,
+        43_000,
     ),
-    ("SubmitAtomic", "2 MB of payloads", payloads),
-    ("AssignJob", "to the limits of queues full of other tags", to_limits),
-    ("AssignJob", "one job, and its end, in a queue at its limit, full of other tags", at_limit),
-    ("RegisterWorker", "a start after one that ran as much as one can", restarted),
-    ("RegisterWorker", "the first with a tag that each queue asks for", first_with_tag),
-    ("WorkerLost", "all workers at once, each full", lost),
-    ("BatchUpdateJobStatus", "in as many queues at their limits, full of other tags", reported),
-    ("CancelJob", "unique jobs, as many kept as may be", cancelled),
-    ("ReleaseJob", "a full worker leaves", released),
-    ("RetryJob", "members after a job that waits", retried),
-    ("PurgeJob", "unique jobs", purged),
-    ("ChangeQueue", "pause and resume, full of other tags", paused),
-    ("Tick", "jobs that were delayed", delayed),
-    ("Tick", "jobs whose time is over", expired),
-    ("Tick", "all wait for a job that ends", decided),
-    ("ChangeWorker", "drain a full worker", drained),
-    ("ReportProgress", "a job says something", progress),
-    ("AddCron", "one more", added_cron),
-    ("ChangeCron", "trigger", triggered),
-    ("FireCron", "as many as there may be, at once", fired),
-    ("CloseBatch", "of all jobs", closed),
-    ("SetLimits", "nothing is kept any more (applied alone)", limited),
+    ("SubmitAtomic", "2 MB of payloads", payloads, 6_500),
+    ("AssignJob", "to the limits of queues full of other tags", to_limits, 6_700),
+    ("AssignJob", "one job, and its end, in a queue at its limit, full of other tags", at_limit, 50),
+    ("RegisterWorker", "a start after one that ran as much as one can", restarted, 11_000),
+    ("RegisterWorker", "the first with a tag that each queue asks for", first_with_tag, 50),
+    ("WorkerLost", "all workers at once, each full", lost, 11_000),
+    ("BatchUpdateJobStatus", "in as many queues at their limits, full of other tags", reported, 6_000),
+    ("CancelJob", "unique jobs, as many kept as may be", cancelled, 18_000),
+    ("ReleaseJob", "a full worker leaves", released, 16_000),
+    ("RetryJob", "members after a job that waits", retried, 30_000),
+    ("PurgeJob", "unique jobs", purged, 7_700),
+    ("ChangeQueue", "pause and resume, full of other tags", paused, 50),
+    ("Tick", "jobs that were delayed", delayed, 2_000),
+    ("Tick", "jobs whose time is over", expired, 3_600),
+    ("Tick", "all wait for a job that ends", decided, 3_300),
+    ("ChangeWorker", "drain a full worker", drained, 50),
+    ("ReportProgress", "a job says something", progress, 50),
+    ("AddCron", "one more", added_cron, 50),
+    ("ChangeCron", "trigger", triggered, 50),
+    ("FireCron", "as many as there may be, at once", fired, 810),
+    ("CloseBatch", "of all jobs", closed, 50),
+    ("SetLimits", "nothing is kept any more (applied alone)", limited, 410),
 ];
 
 /// Jobs that wait for the end of the batch whose callback is 1, before others come; 3 is after 2, which is open.
@@ -102,19 +109,19 @@ fn all_taken(reply: &Reply) {
     assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
-fn members(jobs: u64) -> Duration {
+fn members(jobs: u64) -> Cost {
     let mut node = Node::new(waited_for(jobs));
     let new = woven(jobs, BATCH_JOBS_MAX);
     node.longest(|node| all_taken(&node.ask(Request::SubmitBatch(new))))
 }
 
-fn together(jobs: u64) -> Duration {
+fn together(jobs: u64) -> Cost {
     let mut node = Node::new(waited_for(jobs));
     let new = woven(jobs, ATOMIC_JOBS_MAX);
     node.longest(|node| all_taken(&node.ask(Request::SubmitAtomic(new))))
 }
 
-fn backwards(jobs: u64) -> Duration {
+fn backwards(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.submit((0..jobs).map(|number| job(number, "default", Options::default())));
     let mut node = Node::new(made);
@@ -130,7 +137,7 @@ fn backwards(jobs: u64) -> Duration {
 
 /// One member for each of as many batches as an entry can have, which have nothing to do with these jobs but that some
 /// wait for their ends. `others` says for a job, by its number, after which it is; the callbacks begin with [`CALLBACK`].
-fn members_of_many(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Duration {
+fn members_of_many(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Cost {
     let mut made = Made::new();
     made.submit([job(2, "default", Options::default()), job(3, "default", after([2]))]);
     made.submit((0..BATCHES).map(|at| callback(CALLBACK + at)));
@@ -158,25 +165,25 @@ const BATCHES: u64 = ATOMIC_JOBS_MAX as u64;
 const CALLBACK: u64 = 10;
 const WAITER: u64 = CALLBACK + BATCHES;
 
-fn many_batches(jobs: u64) -> Duration {
+fn many_batches(jobs: u64) -> Cost {
     members_of_many(jobs, |at| vec![CALLBACK + at % BATCHES])
 }
 
-fn followed(jobs: u64) -> Duration {
+fn followed(jobs: u64) -> Cost {
     members_of_many(jobs, |at| match at % 2 {
         0 => vec![CALLBACK + at / 2 % BATCHES],
         _ => vec![WAITER + at - 1],
     })
 }
 
-fn crowded(jobs: u64) -> Duration {
+fn crowded(jobs: u64) -> Cost {
     // Not more than may be looked at for one batch.
     let each = (4_000 * BATCHES / jobs).min(AFTER_MAX as u64);
     members_of_many(jobs, |at| (0..each).map(|nth| CALLBACK + (at + nth * 23) % BATCHES).collect())
 }
 
 /// The same by a request whose jobs are decided one by one: those for which there is no time are to be sent again.
-fn crowded_one(jobs: u64) -> Duration {
+fn crowded_one(jobs: u64) -> Cost {
     let each = (4_000 * BATCHES / jobs).min(AFTER_MAX as u64);
     let mut made = Made::new();
     made.submit([job(2, "default", Options::default()), job(3, "default", after([2]))]);
@@ -194,7 +201,7 @@ fn crowded_one(jobs: u64) -> Duration {
     })
 }
 
-fn payloads(jobs: u64) -> Duration {
+fn payloads(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.submit((0..jobs).map(|number| payload(number, 100)));
     let mut node = Node::new(made);
@@ -206,7 +213,7 @@ fn tagged(number: u64, queue: &str) -> NewJob {
     job(number, queue, Options { tags: tags(&format!("host=away{number}")), ..Options::default() })
 }
 
-fn absent_tags(jobs: u64) -> Duration {
+fn absent_tags(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.submit((0..jobs).map(|number| tagged(number, "default")));
     made.run(1, 4, []);
@@ -234,7 +241,7 @@ fn limited_queues(jobs: u64) -> (Made, u64) {
     (made, count)
 }
 
-fn to_limits(jobs: u64) -> Duration {
+fn to_limits(jobs: u64) -> Cost {
     let (mut made, count) = limited_queues(jobs);
     made.run(1, WORKER_SLOTS_MAX, []);
     let mut node = Node::new(made);
@@ -257,7 +264,7 @@ fn completed(node: &Node, number: u64) -> StatusUpdate {
     StatusUpdate { job: id(number), fence, verdict }
 }
 
-fn reported(jobs: u64) -> Duration {
+fn reported(jobs: u64) -> Cost {
     let (mut made, count) = limited_queues(jobs);
     made.run(1, WORKER_SLOTS_MAX, jobs..jobs + count);
     let mut node = Node::new(made);
@@ -270,7 +277,7 @@ fn reported(jobs: u64) -> Duration {
     })
 }
 
-fn at_limit(jobs: u64) -> Duration {
+fn at_limit(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.apply(Command::ChangeQueue(QueueName::default(), QueueChange::Limit(Some(1))));
     made.submit((0..jobs).map(|number| tagged(number, "default")));
@@ -298,7 +305,7 @@ fn full_workers(jobs: u64, workers: u64) -> Made {
     made
 }
 
-fn restarted(jobs: u64) -> Duration {
+fn restarted(jobs: u64) -> Cost {
     let mut node = Node::new(full_workers(jobs, 1));
     let request = Request::RegisterWorker(registration(0, 2, WORKER_SLOTS_MAX));
     node.longest(|node| {
@@ -307,7 +314,7 @@ fn restarted(jobs: u64) -> Duration {
     })
 }
 
-fn first_with_tag(jobs: u64) -> Duration {
+fn first_with_tag(jobs: u64) -> Cost {
     let mut made = Made::new();
     let gpu = || Options { tags: tags("gpu"), ..Options::default() };
     made.submit((0..jobs).map(|number| job(number, &format!("q{number}"), gpu())));
@@ -321,7 +328,7 @@ fn first_with_tag(jobs: u64) -> Duration {
     })
 }
 
-fn lost(jobs: u64) -> Duration {
+fn lost(jobs: u64) -> Cost {
     let mut node = Node::new(full_workers(jobs, u64::MAX));
     node.longest(|node| {
         // The first leader of all gives late workers some time.
@@ -335,7 +342,7 @@ fn lost(jobs: u64) -> Duration {
     })
 }
 
-fn released(jobs: u64) -> Duration {
+fn released(jobs: u64) -> Cost {
     let mut node = Node::new(full_workers(jobs, 1));
     let release =
         Release { worker: worker(0), incarnation: Incarnation(1), jobs: Vec::new(), leaving: true };
@@ -345,13 +352,13 @@ fn released(jobs: u64) -> Duration {
     })
 }
 
-fn drained(jobs: u64) -> Duration {
+fn drained(jobs: u64) -> Cost {
     let mut node = Node::new(full_workers(jobs, 1));
     let request = Request::ChangeWorker { worker: worker(0), intake: Intake::Drain };
     node.longest(|node| drop(node.ask(request)))
 }
 
-fn progress(jobs: u64) -> Duration {
+fn progress(jobs: u64) -> Cost {
     let mut node = Node::new(full_workers(jobs, 1));
     let fence = node.machine().job(id(0)).unwrap().fence().unwrap();
     let report = ProgressReport { job: id(0), fence, percent: 50, note: "half".into() };
@@ -368,7 +375,7 @@ fn unique(jobs: u64) -> Made {
     made
 }
 
-fn cancelled(jobs: u64) -> Duration {
+fn cancelled(jobs: u64) -> Cost {
     let mut made = unique(jobs);
     // So many have ended before that each one that ends has another one forgotten.
     made.submit((0..100_000).map(|number| job(jobs + number, "default", Options::default())));
@@ -378,7 +385,7 @@ fn cancelled(jobs: u64) -> Duration {
     node.longest(|node| drop(node.ask(Request::CancelJobs { ids })))
 }
 
-fn retried(jobs: u64) -> Duration {
+fn retried(jobs: u64) -> Cost {
     let mut made = waited_for(jobs);
     let count = WAIT_JOBS_MAX as u64;
     let first = 100 + jobs;
@@ -392,7 +399,7 @@ fn retried(jobs: u64) -> Duration {
     })
 }
 
-fn purged(jobs: u64) -> Duration {
+fn purged(jobs: u64) -> Cost {
     let mut made = unique(jobs);
     made.cancel(0..jobs);
     let mut node = Node::new(made);
@@ -400,7 +407,7 @@ fn purged(jobs: u64) -> Duration {
     node.longest(|node| drop(node.ask(Request::PurgeJobs { ids })))
 }
 
-fn paused(jobs: u64) -> Duration {
+fn paused(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.submit((0..jobs).map(|number| tagged(number, "default")));
     let mut node = Node::new(made);
@@ -415,7 +422,7 @@ fn paused(jobs: u64) -> Duration {
     })
 }
 
-fn delayed(jobs: u64) -> Duration {
+fn delayed(jobs: u64) -> Cost {
     let mut made = Made::new();
     let options = || Options { delay_ms: Some(5_000), ..Options::default() };
     made.submit((0..jobs).map(|number| job(number, "default", options())));
@@ -426,7 +433,7 @@ fn delayed(jobs: u64) -> Duration {
     })
 }
 
-fn expired(jobs: u64) -> Duration {
+fn expired(jobs: u64) -> Cost {
     let mut made = Made::new();
     let options = || Options { ttl_ms: Some(5_000), ..Options::default() };
     made.submit((0..jobs).map(|number| job(number, "default", options())));
@@ -437,7 +444,7 @@ fn expired(jobs: u64) -> Duration {
     })
 }
 
-fn decided(jobs: u64) -> Duration {
+fn decided(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.submit([job(1, "default", Options::default())]);
     made.submit((0..jobs).map(|at| job(2 + at, "default", after([1]))));
@@ -475,21 +482,21 @@ fn with_crons(jobs: u64, crons: u64) -> Node {
     node
 }
 
-fn added_cron(jobs: u64) -> Duration {
+fn added_cron(jobs: u64) -> Cost {
     let mut node = with_crons(jobs, jobs.min(9_999));
     node.longest(|node| {
         drop(node.ask(Request::AddCron(Box::new(cron(jobs.min(9_999))), Placing::default())))
     })
 }
 
-fn triggered(jobs: u64) -> Duration {
+fn triggered(jobs: u64) -> Cost {
     let mut node = with_crons(jobs, 1);
-    let change = raftq::jobs::cron::CronChange::Trigger(id(jobs));
+    let change = crate::jobs::cron::CronChange::Trigger(id(jobs));
     let name = CronName::new("c0").unwrap();
     node.longest(|node| drop(node.ask(Request::ChangeCron { name, change })))
 }
 
-fn fired(jobs: u64) -> Duration {
+fn fired(jobs: u64) -> Cost {
     let crons = jobs.min(10_000);
     let mut node = with_crons(jobs, crons);
     node.longest(|node| {
@@ -498,7 +505,7 @@ fn fired(jobs: u64) -> Duration {
     })
 }
 
-fn closed(jobs: u64) -> Duration {
+fn closed(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.submit([callback(1)]);
     made.submit((0..jobs).map(|at| member(2 + at, 1, [])));
@@ -507,16 +514,14 @@ fn closed(jobs: u64) -> Duration {
     node.longest(|node| drop(node.ask(Request::CloseBatch { id: id(1) })))
 }
 
-fn limited(jobs: u64) -> Duration {
+fn limited(jobs: u64) -> Cost {
     let mut made = Made::new();
     made.submit((0..jobs).map(|number| job(number, "default", Options::default())));
     made.cancel(0..jobs);
-    let limits = raftq::jobs::command::Limits { finished_count_max: 0, ..Default::default() };
-    let mut longest = Duration::ZERO;
+    let limits = crate::jobs::command::Limits { finished_count_max: 0, ..Default::default() };
+    let mut longest = Cost::default();
     for _ in 0..3 {
-        let begun = used();
-        assert_eq!(made.apply(Command::SetLimits(limits)), Outcome::LimitsSet);
-        longest = longest.max(used() - begun);
+        assert_eq!(longest.measure(|| made.apply(Command::SetLimits(limits))), Outcome::LimitsSet);
     }
     longest
 }

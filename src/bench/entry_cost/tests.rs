@@ -1,35 +1,26 @@
-//! The worst entry of each command, and the longest turn that it costs: one row each. As a test it holds that the
-//! leader takes all of them; to measure, say how many jobs there are, and build it optimised:
-//!
-//! ```text
-//! RAFTQ_ENTRY_JOBS=100000 cargo test --release --locked --test entries -- --nocapture
-//! ```
-//!
-//! One replica, without disk or socket, starts from a queue made for the row and is asked for the entry; what counts is
-//! the longest of its turns from there on until nothing is left to do, in time of the processor. `RAFTQ_ENTRY_ROWS` names those to take.
+//! Runs every row, prints its cost and checks its bound.
 
-#![expect(clippy::unwrap_used, reason = "a test that meets the unexpected fails there")]
+use super::rows::ROWS;
 
-#[path = "entries/node.rs"]
-mod node;
-#[path = "entries/rows.rs"]
-mod rows;
-
-use std::time::Duration;
-
-/// Jobs there are, unless told otherwise.
+/// The number of jobs in the queue, for which the bounds of the rows are given.
 const JOBS: u64 = 2_000;
 
 #[test]
 fn worst_entry_of_each_command_is_taken() {
     let jobs = std::env::var("RAFTQ_ENTRY_JOBS").map_or(JOBS, |it| it.parse().expect("a number"));
     let wanted = std::env::var("RAFTQ_ENTRY_ROWS").unwrap_or_default();
-    println!("{:<22} {:>12}  WORST ENTRY, WITH {jobs} JOBS", "COMMAND", "LONGEST TURN");
-    for (command, what, row) in rows::ROWS {
+    println!("{:<22} {:>12} {:>9}  WORST ENTRY, WITH {jobs} JOBS", "COMMAND", "CPU", "STEPS");
+    let mut excesses = Vec::new();
+    for (command, what, row, steps_max) in ROWS {
         if !command.contains(&wanted) && !what.contains(&wanted) {
             continue;
         }
-        let longest: Duration = row(jobs);
-        println!("{command:<22} {:>9.1} ms  {what}", longest.as_secs_f64() * 1000.0);
+        let cost = row(jobs);
+        let cpu_ms = cost.cpu.as_secs_f64() * 1000.0;
+        println!("{command:<22} {cpu_ms:>9.1} ms {:>9}  {what}", cost.steps);
+        if jobs == JOBS && cost.steps > steps_max {
+            excesses.push(format!("{command} ({what}): {} steps, limit {steps_max}", cost.steps));
+        }
     }
+    assert!(excesses.is_empty(), "{}", excesses.join("\n"));
 }
