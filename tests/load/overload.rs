@@ -5,26 +5,6 @@
 //! on few cores, so it judges no election. `scripts/overload.sh` does: it builds optimised nodes and sets
 //! `RAFTQ_OVERLOAD_SECS`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a helper that fails has to fail its test; figures are for whoever runs it"
-)]
-
-#[expect(dead_code, reason = "shared with the other tests of real clusters, which use all of it")]
-#[path = "harness/mod.rs"]
-mod harness;
-#[path = "hostile/limit.rs"]
-mod limit;
-#[path = "hostile/machine.rs"]
-mod machine;
-#[expect(dead_code, reason = "shared with the attacks on a node, which use all of it")]
-#[path = "hostile/raw.rs"]
-mod raw;
-
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -32,17 +12,18 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::support::harness::Cluster;
 use bytes::Bytes;
-use harness::Cluster;
 use raftq::client::blocking::Client;
 use raftq::client::job::{Job, new_id};
 use raftq::jobs::job::{Body, NewJob, Status};
 use raftq::types::{JobId, QueueName};
 use raftq::wire::message::{Reply, Request};
 
-use limit::Limited;
-use machine::Machine;
-use raw::{Guest, encoded, now};
+use crate::exclusive;
+use crate::limit::Limited;
+use crate::machine::Machine;
+use crate::support::raw::{Guest, encoded, now};
 
 /// Memory that each node may take.
 const NODE_BYTES_MAX: u64 = 512 << 20;
@@ -204,6 +185,7 @@ fn drain(addrs: &str, acks: &Receiver<JobId>) -> u64 {
 
 #[test]
 fn three_times_the_capacity_is_refused_and_kills_nobody() {
+    let _machine = exclusive::machine();
     let machine = match proof_secs() {
         Some(_) => Machine::watched(),
         None => Machine::too_slow("its nodes are not optimised; scripts/overload.sh proves it"),

@@ -1,8 +1,5 @@
 //! The decisions of one call, with a scripted clock and no socket.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(clippy::wildcard_enum_match_arm, reason = "whatever else it is fails the test")]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
 //! The house keeps its own rules: floors, purity, first lines, sizes (see the tour in `src/lib.rs`).
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -380,7 +378,7 @@ fn numbered_raft_tests_are_explained() {
     let rules = fs::read_to_string(root.join("docs/raft-rules.md")).unwrap();
     let mut faults = Vec::new();
     let mut count = 0;
-    for entry in fs::read_dir(root.join("tests/raft")).unwrap() {
+    for entry in fs::read_dir(root.join("tests/logic/raft")).unwrap() {
         let path = entry.unwrap().path();
         let text = if path.is_file() { fs::read_to_string(&path).unwrap() } else { String::new() };
         for name in text.split("fn r").skip(1) {

@@ -1,24 +1,9 @@
-//! Too little memory: what a process finds out about its limits, what a leader makes of it, and a real node whose machine
-//! has hardly any.
-
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    clippy::wildcard_enum_match_arm,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there, and no condition is waited for without end"
-)]
-
-#[expect(dead_code, reason = "shared with the other tests of real clusters, which use all of it")]
-#[path = "harness/mod.rs"]
-mod harness;
+//! Low memory: how a process finds its limits, and how a leader reacts to them.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::PathBuf;
 
-use harness::{Cluster, scratch, until};
+use crate::support::harness::scratch;
 use raftq::jobs::command::Limits;
 use raftq::jobs::job::{Body, NewJob};
 use raftq::node::memory::{Lookout, check_load};
@@ -276,74 +261,4 @@ fn peer_short_of_memory_keeps_the_leader_from_taking_jobs_for_a_while() {
     assert!(one.submit(job.clone()).is_err());
     one.pass(1);
     assert_eq!(one.submit(job.clone()), Ok(job.id));
-}
-
-// A real node.
-
-/// A node that sees other figures in `/proc/meminfo` than there are: those of a file that is mounted there, for it alone.
-struct Small {
-    child: Child,
-    meminfo: PathBuf,
-}
-
-impl Small {
-    fn start(cluster: &Cluster, id: usize, available_kib: u64) -> Self {
-        let meminfo = cluster.dir().join("meminfo");
-        play(&meminfo, available_kib);
-        let node = cluster.node_command(id);
-        let child = Command::new("unshare")
-            .args(["-m", "sh", "-c", "mount --bind \"$0\" /proc/meminfo && exec \"$@\""])
-            .arg(&meminfo)
-            .arg(node.get_program())
-            .args(node.get_args())
-            .stdin(Stdio::null())
-            .stderr(fs::File::create(cluster.dir().join(format!("node{id}.log"))).unwrap())
-            .spawn()
-            .unwrap();
-        Self { child, meminfo }
-    }
-}
-
-fn play(meminfo: &Path, available_kib: u64) {
-    // In place: the node sees this very file.
-    fs::write(meminfo, format!("MemTotal: 65536 kB\nMemAvailable: {available_kib} kB\n")).unwrap();
-}
-
-impl Drop for Small {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
-/// The first node to have too little is the follower or the leader, as it comes: submits are refused either way.
-#[test]
-fn real_node_on_a_small_machine_refuses_and_takes_jobs_again() {
-    let can_mount = "mount --bind /proc/version /proc/meminfo";
-    let tried = Command::new("unshare").args(["-m", "sh", "-c", can_mount]).output();
-    if !tried.is_ok_and(|tried| tried.status.success()) {
-        eprintln!("SKIPPED: nothing can be mounted here, so no machine can be made to look small");
-        return;
-    }
-    let mut cluster = Cluster::start("memory", 3, &["--slots", "0"]);
-    let payload = "x".repeat(1000);
-    let lines: String = (0..3000).map(|_| format!("{{\"payload\":\"{payload}\"}}\n")).collect();
-    assert!(cluster.raftq_in(&["submit", "--batch", "-"], lines.as_bytes()).status.success());
-    cluster.kill(3);
-    let small = Small::start(&cluster, 3, 60_000);
-    until("the small node", || cluster.log(3).contains("linked to node").then_some(()));
-    let try_one = || cluster.raftq(&["--timeout", "2s", "submit", "--payload", "one more"]);
-    until("a job taken", || try_one().status.success().then_some(()));
-    play(&small.meminfo, 4_000);
-    until("a refusal that says why", || {
-        let said = String::from_utf8(try_one().stderr).unwrap();
-        (said.contains("node 3 has too little") && said.contains("RESOURCE_EXHAUSTED"))
-            .then_some(())
-    });
-    // The queue can be read and emptied.
-    let first = cluster.json(&["list", "--limit", "1"]);
-    cluster.ok(&["cancel", first["id"].as_str().unwrap()]);
-    play(&small.meminfo, 60_000);
-    until("room for more", || try_one().status.success().then_some(()));
-    assert!(cluster.log(3).contains("less than --resident-max"), "{}", cluster.log(3));
 }

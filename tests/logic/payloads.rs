@@ -1,11 +1,5 @@
 //! Large payloads: memory lets go of them, and they are read again wherever the disk has them by then.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test that meets the unexpected fails there"
-)]
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -1,7 +1,5 @@
 //! Whole replicas in a virtual world: many seeds, faults of every kind, and promises kept.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftq::sim::faults::Groups;
@@ -108,61 +106,4 @@ fn the_same_seed_gives_the_same_history() {
         let other = run(setup(seed + 1, 5).plan(0)).unwrap();
         assert_ne!(first.trace, other.trace, "another seed is another history");
     }
-}
-
-/// Runs the program and returns its exit code and what it wrote to stdout and stderr.
-fn program(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output =
-        std::process::Command::new(env!("CARGO_BIN_EXE_raftq")).arg("sim").args(arguments).output();
-    let output = output.unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    (output.status.code(), text(output.stdout), text(output.stderr))
-}
-
-#[test]
-fn the_program_ends_with_seed_and_hash() {
-    let arguments = ["--seed", "1", "--nodes", "3", "--minutes", "1"];
-    let (code, first, told) = program(&arguments);
-    assert_eq!(code, Some(0), "{told}");
-    assert!(told.contains("simulated s per CPU s"), "{told}");
-    let last = first.lines().last().unwrap();
-    assert!(last.starts_with("seed=1 hash=") && last.len() == "seed=1 hash=".len() + 16, "{last}");
-    assert_eq!(program(&arguments).1, first, "the same seed, the same hash");
-    let other = program(&["--seed", "2", "--nodes", "3", "--minutes", "1"]).1;
-    assert_ne!(first.split_once("hash="), other.split_once("hash="));
-}
-
-#[test]
-fn a_state_file_goes_on_with_the_next_seed() {
-    let path = std::env::temp_dir().join(format!("raftq-sim-{}.json", std::process::id()));
-    let state = path.to_str().unwrap();
-    for seed in [5, 6] {
-        let arguments =
-            ["--seed", "5", "--nodes", "3", "--minutes", "1", "--faults", "net", "--state", state];
-        let (code, out, told) = program(&arguments);
-        assert_eq!(code, Some(0), "{told}");
-        assert!(out.starts_with(&format!("seed={seed} ")), "{out}");
-    }
-    let text = std::fs::read_to_string(&path).unwrap();
-    std::fs::remove_file(&path).unwrap();
-    let state: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert_eq!(state["seeds_done"], 2, "{text}");
-    assert_eq!(state["next_seed"], 7, "{text}");
-    assert!(state["simulated_ms"].as_u64().unwrap() >= 120_000, "{text}");
-}
-
-/// Only in a build that can break rules: one with debug assertions.
-#[cfg(debug_assertions)]
-#[test]
-fn a_broken_rule_is_told_and_shrunk_and_ends_with_1() {
-    let arguments =
-        ["--seed", "1", "--nodes", "3", "--minutes", "60", "--bug", "ack-before-sync", "--json"];
-    let (code, out, told) = program(&arguments);
-    assert_eq!(code, Some(1), "{out}{told}");
-    let object: serde_json::Value = serde_json::from_str(out.trim()).unwrap();
-    let again = object["again_shrunk"].as_str().unwrap();
-    assert!(told.contains(again), "{told}");
-    let words: Vec<&str> = again.split(' ').skip(2).collect();
-    let (code, out, told) = program(&words);
-    assert_eq!(code, Some(1), "{again}\n{out}{told}");
 }

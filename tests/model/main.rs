@@ -11,7 +11,7 @@
 )]
 
 mod check;
-#[path = "../raft/disk.rs"]
+#[path = "../logic/raft/disk.rs"]
 mod disk;
 mod names;
 mod scope;

@@ -2,11 +2,13 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
+
+use super::ports::free_addr;
 
 /// How long a condition may take before a test says that it never came.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -35,25 +37,6 @@ pub fn scratch(name: &str) -> PathBuf {
     dir
 }
 
-/// Says that a test is left out, and why. It writes past the capture of output, which would show a plain `ok`.
-pub fn left_out(why: &str) {
-    let test = std::thread::current().name().unwrap_or("a test").to_owned();
-    writeln!(std::io::stderr(), "LEFT OUT: {test}: {why}").expect("stderr");
-}
-
-/// Finds free ports below those that the kernel hands out: there any connection could take one before its node has, or
-/// while it is down. Each process goes through the range from a place of its own.
-fn free_ports(count: usize) -> Vec<u16> {
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 9_000;
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    let next =
-        |_| FIRST + (std::process::id() * 211 + TRIED.fetch_add(1, Ordering::Relaxed)) % COUNT;
-    let ports = (0..COUNT).map(next).map(|port| u16::try_from(port).unwrap());
-    let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    ports.filter(is_free).take(count).collect()
-}
-
 /// Polls until `done` gives something, or fails with `what` after [`PATIENCE`].
 pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
@@ -79,10 +62,7 @@ impl Cluster {
     }
 
     fn begin(name: &str, count: usize, flags: &[&str], is_encrypted: bool) -> Self {
-        let nodes = free_ports(count)
-            .into_iter()
-            .map(|port| Node { child: None, addr: format!("127.0.0.1:{port}") })
-            .collect();
+        let nodes = (0..count).map(|_| Node { child: None, addr: free_addr() }).collect();
         let has_workers = !flags.windows(2).any(|pair| pair == ["--slots", "0"]);
         let flags = flags.iter().map(ToString::to_string).collect();
         let mut cluster = Self { nodes, dir: scratch(name), flags };
@@ -166,7 +146,24 @@ impl Cluster {
 
     /// Gives a node another address from its next start on.
     pub fn move_node(&mut self, id: usize) {
-        self.nodes[id - 1].addr = format!("127.0.0.1:{}", free_ports(1)[0]);
+        self.nodes[id - 1].addr = free_addr();
+    }
+
+    /// Starts a node at another address, and waits until the log has that.
+    fn relocate(&mut self, id: usize) {
+        self.ok(&["cluster", "may-stop", &id.to_string(), "--wait"]);
+        self.kill(id);
+        self.move_node(id);
+        self.spawn_bare(id, &[]);
+        until("the new address", || {
+            (self.status()?["nodes"][id - 1]["addr"] == self.addr(id)).then_some(())
+        });
+    }
+
+    /// Moves the others, one after the other, and kills this one.
+    pub fn lose_every_address(&mut self, leader: usize) {
+        self.ids().into_iter().filter(|id| *id != leader).for_each(|id| self.relocate(id));
+        self.kill(leader);
     }
 
     /// Returns the command that starts a node as one of the founders.
@@ -386,4 +383,16 @@ pub fn quoted(text: &str) -> String {
 pub fn path_with_raftq() -> String {
     let dir = Path::new(env!("CARGO_BIN_EXE_raftq")).parent().expect("a directory");
     format!("{}:{}", dir.display(), std::env::var("PATH").unwrap_or_default())
+}
+
+/// Writes an executable script.
+///
+/// A child process writes the file. If this process opened it, a child that another thread forks
+/// at that moment would keep it open for writing, and running it would fail with `ETXTBSY`.
+pub fn write_executable(path: &Path, script: &str) {
+    let mut sh = Command::new("sh");
+    sh.args(["-c", r#"printf %s "$1" > "$0.new" && chmod 755 "$0.new" && mv "$0.new" "$0""#])
+        .arg(path)
+        .arg(script);
+    assert!(sh.status().expect("sh starts").success(), "cannot write {}", path.display());
 }

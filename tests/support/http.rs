@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use crate::harness::PATIENCE;
+use super::harness::PATIENCE;
 
 /// An answer.
 #[derive(Debug)]

@@ -18,20 +18,20 @@ const HEADS: [&[u8]; 9] = [
 ];
 
 /// Draws one change after the other.
-pub(crate) struct Mutator<'a> {
+pub struct Mutator<'a> {
     pool: &'a [&'a [u8]],
-    pub(crate) rng: fastrand::Rng,
+    pub rng: fastrand::Rng,
 }
 
 impl<'a> Mutator<'a> {
-    pub(crate) fn new(target: &str, pool: &'a [&'a [u8]]) -> Self {
+    pub fn new(target: &str, pool: &'a [&'a [u8]]) -> Self {
         let seed =
             target.bytes().fold(1, |seed: u64, byte| seed.wrapping_mul(31) + u64::from(byte));
         Self { pool, rng: fastrand::Rng::with_seed(seed) }
     }
 
     /// Draws the next input, and which one it was made of.
-    pub(crate) fn next(&mut self) -> (usize, Vec<u8>) {
+    pub fn next(&mut self) -> (usize, Vec<u8>) {
         let of = self.rng.usize(..self.pool.len());
         let mut bytes = self.pool[of].to_vec();
         for _ in 0..self.rng.usize(1..5) {

@@ -12,15 +12,15 @@ use raftq::wire::hello::{Hello, PeerHello, Role, Welcome};
 use raftq::wire::message::{Refusal, Reply, Request};
 use tokio_util::codec::{Decoder, Encoder};
 
-use crate::node::{LONG, PEERS_CRC, dir_of};
+use super::net_node::{LONG, PEERS_CRC, dir_of};
 
 /// One connection.
-pub(crate) struct Client {
-    pub(crate) stream: TcpStream,
+pub struct Client {
+    pub stream: TcpStream,
     received: BytesMut,
 }
 
-pub(crate) fn connect(addr: SocketAddr) -> TcpStream {
+pub fn connect(addr: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(addr).unwrap();
     stream.set_read_timeout(Some(LONG)).unwrap();
     stream.set_nodelay(true).unwrap();
@@ -29,7 +29,7 @@ pub(crate) fn connect(addr: SocketAddr) -> TcpStream {
 
 /// Sends some bytes and returns all that comes back before the end. A connection that is reset has
 /// ended as well.
-pub(crate) fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+pub fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(addr);
     // The other end may close before it has read everything.
     let _unread = stream.write_all(bytes).is_err();
@@ -37,7 +37,7 @@ pub(crate) fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Reads until the end.
-pub(crate) fn rest(stream: &mut TcpStream) -> Vec<u8> {
+pub fn rest(stream: &mut TcpStream) -> Vec<u8> {
     let mut all = Vec::new();
     match stream.read_to_end(&mut all) {
         Ok(_) => {}
@@ -47,7 +47,7 @@ pub(crate) fn rest(stream: &mut TcpStream) -> Vec<u8> {
     all
 }
 
-pub(crate) fn encoded(frame: &Frame) -> Vec<u8> {
+pub fn encoded(frame: &Frame) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     FrameCodec::new(BODY_BYTES_MAX).encode(frame, &mut bytes).unwrap();
     bytes.to_vec()
@@ -55,7 +55,7 @@ pub(crate) fn encoded(frame: &Frame) -> Vec<u8> {
 
 impl Client {
     /// Connects and says the preamble and a hello.
-    pub(crate) fn greeting(addr: SocketAddr, hello: &Hello) -> Self {
+    pub fn greeting(addr: SocketAddr, hello: &Hello) -> Self {
         let mut client = Self { stream: connect(addr), received: BytesMut::new() };
         let mut first = PREAMBLE.to_vec();
         first.extend(encoded(&hello.to_frame(1)));
@@ -64,21 +64,21 @@ impl Client {
     }
 
     /// Connects as a client and is welcome.
-    pub(crate) fn connect(addr: SocketAddr) -> Self {
+    pub fn connect(addr: SocketAddr) -> Self {
         let mut client = Self::greeting(addr, &Hello::client("a test"));
         assert!(matches!(client.greeted(), Greeting::Welcome(_)));
         client
     }
 
     /// Connects as a node and is welcome.
-    pub(crate) fn peer(addr: SocketAddr, from: u64, to: u64, role: Role) -> Self {
+    pub fn peer(addr: SocketAddr, from: u64, to: u64, role: Role) -> Self {
         let mut client = Self::greeting(addr, &peer_hello(from, to, role));
         assert!(matches!(client.greeted(), Greeting::Welcome(_)));
         client
     }
 
     /// Takes the next caller as node `id` would, and welcomes it; returns what it came for.
-    pub(crate) fn accept(listener: &TcpListener, id: u64) -> (Self, Role) {
+    pub fn accept(listener: &TcpListener, id: u64) -> (Self, Role) {
         let (stream, _) = listener.accept().unwrap();
         stream.set_read_timeout(Some(LONG)).unwrap();
         let mut client = Self { stream, received: BytesMut::new() };
@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Reads the preamble and the answer to the hello.
-    pub(crate) fn greeted(&mut self) -> Greeting {
+    pub fn greeted(&mut self) -> Greeting {
         let mut preamble = [0; PREAMBLE.len()];
         self.stream.read_exact(&mut preamble).unwrap();
         assert_eq!(preamble, PREAMBLE);
@@ -112,22 +112,22 @@ impl Client {
     }
 
     /// Reads why the hello was not welcome, and the end.
-    pub(crate) fn rejected(mut self) -> Reject {
+    pub fn rejected(mut self) -> Reject {
         let Greeting::Reject(reject) = self.greeted() else { panic!("it was welcome") };
         assert_eq!(self.frame(), None, "a rejection is the last word");
         reject
     }
 
-    pub(crate) fn send(&mut self, corr: u32, request: &Request) {
+    pub fn send(&mut self, corr: u32, request: &Request) {
         self.stream.write_all(&encoded(&request.to_frame(corr))).unwrap();
     }
 
-    pub(crate) fn send_frame(&mut self, frame: &Frame) {
+    pub fn send_frame(&mut self, frame: &Frame) {
         self.stream.write_all(&encoded(frame)).unwrap();
     }
 
     /// Reads the next frame; `None` at the end.
-    pub(crate) fn frame(&mut self) -> Option<Frame> {
+    pub fn frame(&mut self) -> Option<Frame> {
         let mut codec = FrameCodec::new(BODY_BYTES_MAX);
         loop {
             if let Some(frame) = codec.decode(&mut self.received).unwrap() {
@@ -143,12 +143,12 @@ impl Client {
         }
     }
 
-    pub(crate) fn reply(&mut self) -> (u32, Reply) {
+    pub fn reply(&mut self) -> (u32, Reply) {
         let frame = self.frame().expect("a reply");
         (frame.corr, Reply::from_frame(&frame).unwrap())
     }
 
-    pub(crate) fn refusal(&mut self) -> (u32, Refusal) {
+    pub fn refusal(&mut self) -> (u32, Refusal) {
         match self.reply() {
             (corr, Reply::Refused(refusal)) => (corr, refusal),
             (corr, reply) => panic!("{corr} was answered {reply:?}"),
@@ -156,17 +156,17 @@ impl Client {
     }
 
     /// Proves that the connection works, and that nothing else was on its way.
-    pub(crate) fn ping(&mut self) {
+    pub fn ping(&mut self) {
         self.send(u32::MAX, &Request::Ping);
         assert_eq!(self.reply(), (u32::MAX, Reply::Pong));
     }
 
-    pub(crate) fn close_sending(&self) {
+    pub fn close_sending(&self) {
         self.stream.shutdown(Shutdown::Write).unwrap();
     }
 }
 
-pub(crate) fn peer_hello(from: u64, to: u64, role: Role) -> Hello {
+pub fn peer_hello(from: u64, to: u64, role: Role) -> Hello {
     let peer = PeerHello {
         node: NodeId(from),
         dir: dir_of(from),
@@ -181,7 +181,7 @@ pub(crate) fn peer_hello(from: u64, to: u64, role: Role) -> Hello {
     Hello { role, peer: Some(peer), ..Hello::client("a test's node") }
 }
 
-pub(crate) fn job(number: u32) -> NewJob {
+pub fn job(number: u32) -> NewJob {
     NewJob {
         id: JobId::new(Millis(1_700_000_000_000), u128::from(number)),
         queue: QueueName::default(),
@@ -190,6 +190,6 @@ pub(crate) fn job(number: u32) -> NewJob {
     }
 }
 
-pub(crate) fn payload(number: u32, bytes: usize) -> NewJob {
+pub fn payload(number: u32, bytes: usize) -> NewJob {
     NewJob { body: Body::Payload(Bytes::from(vec![7; bytes])), ..job(number) }
 }

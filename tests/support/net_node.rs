@@ -1,8 +1,7 @@
 //! A node that is sockets only: the test reads its lanes and answers, as the Raft thread would.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -23,13 +22,13 @@ use raftq::types::{ClusterId, DirId, Index, Millis, NodeId, TICK_MS, Term, Ticks
 use raftq::wire::message::LeaderHint;
 
 /// Longer than anything here takes on a busy machine; only a failing test waits so long.
-pub(crate) const LONG: Duration = Duration::from_secs(20);
+pub const LONG: Duration = Duration::from_secs(20);
 
 /// The one checksum of peer lists in these tests.
-pub(crate) const PEERS_CRC: u32 = 0xABCD;
+pub const PEERS_CRC: u32 = 0xABCD;
 
 #[expect(clippy::disallowed_methods, reason = "the clock of the tests")]
-pub(crate) fn now() -> Instant {
+pub fn now() -> Instant {
     Instant::now()
 }
 
@@ -40,7 +39,7 @@ fn clock() -> Ticks {
 }
 
 /// Waits until something is so.
-pub(crate) fn until(what: &str, condition: impl Fn() -> bool) {
+pub fn until(what: &str, condition: impl Fn() -> bool) {
     let start = now();
     while !condition() {
         assert!(start.elapsed() < LONG, "{what} never came true");
@@ -48,38 +47,24 @@ pub(crate) fn until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// A free port that nobody is given by chance: below those that the kernel hands out, and another for
-/// each process and call.
-pub(crate) fn free_addr() -> String {
-    static CALLS: AtomicU32 = AtomicU32::new(0);
-    let start = std::process::id().wrapping_mul(37);
-    loop {
-        let number = start.wrapping_add(CALLS.fetch_add(1, Ordering::Relaxed));
-        let addr = format!("127.0.0.1:{}", 12_000 + number % 20_000);
-        if TcpListener::bind(&addr).is_ok() {
-            return addr;
-        }
-    }
-}
-
-pub(crate) fn dir_of(id: u64) -> DirId {
+pub fn dir_of(id: u64) -> DirId {
     DirId([u8::try_from(id).unwrap(); 16])
 }
 
 /// Settings of a test's node.
-pub(crate) struct Plan {
+pub struct Plan {
     /// It knows no cluster.
-    pub(crate) is_blank: bool,
-    pub(crate) id: u64,
-    pub(crate) listen: String,
-    pub(crate) peers: Vec<(NodeId, String)>,
-    pub(crate) connections_max: usize,
-    pub(crate) patience: Patience,
-    pub(crate) names: Names,
-    pub(crate) files: Arc<Files>,
+    pub is_blank: bool,
+    pub id: u64,
+    pub listen: String,
+    pub peers: Vec<(NodeId, String)>,
+    pub connections_max: usize,
+    pub patience: Patience,
+    pub names: Names,
+    pub files: Arc<Files>,
     /// Who is let in; `None`: everybody.
-    pub(crate) auth: Option<Arc<Auth>>,
-    pub(crate) tls: Option<Arc<Tls>>,
+    pub auth: Option<Arc<Auth>>,
+    pub tls: Option<Arc<Tls>>,
 }
 
 impl Default for Plan {
@@ -103,21 +88,21 @@ impl Default for Plan {
 }
 
 /// A running node.
-pub(crate) struct Node {
-    pub(crate) net: Option<Net>,
-    pub(crate) outlets: Outlets,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) addr: SocketAddr,
+pub struct Node {
+    pub net: Option<Net>,
+    pub outlets: Outlets,
+    pub shared: Arc<Shared>,
+    pub addr: SocketAddr,
 }
 
 impl Plan {
     /// A plan for a node of two, whose other one is not there.
-    pub(crate) fn of_two() -> Self {
+    pub fn of_two() -> Self {
         let peers = (1..=2).map(|id| (NodeId(id), "127.0.0.1:1".to_owned())).collect();
         Self { peers, ..Self::default() }
     }
 
-    pub(crate) fn start(self) -> Node {
+    pub fn start(self) -> Node {
         let (inbox, outlets) = lanes();
         let mut view = leader_view(self.id);
         if self.is_blank {
@@ -167,37 +152,37 @@ impl Plan {
 }
 
 impl Node {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Plan::default().start()
     }
 
-    pub(crate) fn net(&self) -> &Net {
+    pub fn net(&self) -> &Net {
         self.net.as_ref().unwrap()
     }
 
-    pub(crate) fn metrics(&self) -> &Metrics {
+    pub fn metrics(&self) -> &Metrics {
         &self.shared.metrics
     }
 
     /// Changes the published view.
-    pub(crate) fn publish(&self, change: impl FnOnce(&mut View)) {
+    pub fn publish(&self, change: impl FnOnce(&mut View)) {
         let mut view = (*self.shared.view.load()).clone();
         change(&mut view);
         self.shared.view.set(view);
     }
 
     /// Takes the next proposal.
-    pub(crate) fn proposal(&self) -> Ask {
+    pub fn proposal(&self) -> Ask {
         self.outlets.proposals.recv_timeout(LONG).expect("a proposal")
     }
 
     /// Takes the next cancel or hand-over.
-    pub(crate) fn control(&self) -> Ask {
+    pub fn control(&self) -> Ask {
         self.outlets.controls.recv_timeout(LONG).expect("a cancel or a hand-over")
     }
 
     /// Takes the next read.
-    pub(crate) fn read(&self) -> Ask {
+    pub fn read(&self) -> Ask {
         self.outlets.reads.recv_timeout(LONG).expect("a read")
     }
 }
@@ -211,7 +196,7 @@ impl Drop for Node {
 }
 
 /// The one who waits for the answer to a request.
-pub(crate) fn waiter(ask: Ask) -> ReplyTo {
+pub fn waiter(ask: Ask) -> ReplyTo {
     match ask {
         Ask::Request { reply, .. } | Ask::Look { reply } => reply,
         Ask::Submits { jobs, .. } => {
@@ -223,7 +208,7 @@ pub(crate) fn waiter(ask: Ask) -> ReplyTo {
 }
 
 /// The view of a node that leads.
-pub(crate) fn leader_view(id: u64) -> View {
+pub fn leader_view(id: u64) -> View {
     View {
         routes: Vec::new(),
         node: NodeId(id),
@@ -238,12 +223,12 @@ pub(crate) fn leader_view(id: u64) -> View {
     }
 }
 
-pub(crate) fn hint(id: u64) -> LeaderHint {
+pub fn hint(id: u64) -> LeaderHint {
     LeaderHint { id: NodeId(id), addr: format!("127.0.0.1:{}", 7100 + id), term: Term(4) }
 }
 
 /// Nodes 1 to 3, with the directory recorded for node 2.
-pub(crate) fn configuration(dir_of_2: Option<DirId>) -> Configuration {
+pub fn configuration(dir_of_2: Option<DirId>) -> Configuration {
     let voter = |id: u64| Voter {
         id: NodeId(id),
         addr: format!("127.0.0.1:{}", 7100 + id),
@@ -258,25 +243,25 @@ pub(crate) fn configuration(dir_of_2: Option<DirId>) -> Configuration {
 
 /// Snapshot files in memory.
 #[derive(Default)]
-pub(crate) struct Files(pub(crate) Mutex<FilesState>);
+pub struct Files(pub Mutex<FilesState>);
 
 #[derive(Default)]
-pub(crate) struct FilesState {
+pub struct FilesState {
     /// What can be sent, with its bytes.
-    pub(crate) newest: Option<(SnapshotFile, Vec<u8>)>,
+    pub newest: Option<(SnapshotFile, Vec<u8>)>,
     /// What is being received.
-    pub(crate) partial: Option<(SnapshotFile, Vec<u8>)>,
+    pub partial: Option<(SnapshotFile, Vec<u8>)>,
     /// The offsets at which receiving began or went on.
-    pub(crate) begun_at: Vec<u64>,
+    pub begun_at: Vec<u64>,
     /// Fails every `begin` with this.
-    pub(crate) refuse: Option<String>,
+    pub refuse: Option<String>,
     /// Keeps the next `finish` until the test says so.
-    pub(crate) hold: Option<Receiver<()>>,
+    pub hold: Option<Receiver<()>>,
 }
 
 impl Files {
     /// Makes files with one snapshot of so many bytes.
-    pub(crate) fn with_snapshot(index: u64, size: usize) -> Arc<Self> {
+    pub fn with_snapshot(index: u64, size: usize) -> Arc<Self> {
         let bytes: Vec<u8> = (0..size).map(|at| u8::try_from(at % 251).unwrap()).collect();
         let file = SnapshotFile {
             meta: SnapshotMeta {
@@ -340,6 +325,6 @@ impl SnapshotFiles for Files {
 }
 
 /// What the node's clock says.
-pub(crate) fn clock_now() -> Ticks {
+pub fn clock_now() -> Ticks {
     clock()
 }

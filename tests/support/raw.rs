@@ -12,14 +12,14 @@ use raftq::wire::message::Reply;
 use tokio_util::codec::{Decoder, Encoder};
 
 /// Longer than anything waits for here; only a failing test waits so long.
-pub(crate) const LONG: Duration = Duration::from_secs(60);
+pub const LONG: Duration = Duration::from_secs(60);
 
 #[expect(clippy::disallowed_methods, reason = "the clock of the tests")]
-pub(crate) fn now() -> Instant {
+pub fn now() -> Instant {
     Instant::now()
 }
 
-pub(crate) fn dial(addr: &str) -> TcpStream {
+pub fn dial(addr: &str) -> TcpStream {
     let stream = TcpStream::connect(addr).expect("the node listens");
     stream.set_read_timeout(Some(LONG)).expect("a timeout");
     stream.set_write_timeout(Some(LONG)).expect("a timeout");
@@ -27,26 +27,26 @@ pub(crate) fn dial(addr: &str) -> TcpStream {
     stream
 }
 
-pub(crate) fn encoded(frame: &Frame) -> Vec<u8> {
+pub fn encoded(frame: &Frame) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     FrameCodec::new(usize::MAX).encode(frame, &mut bytes).expect("it fits");
     bytes.to_vec()
 }
 
 /// Preamble and hello.
-pub(crate) fn opening(hello: &Hello) -> Vec<u8> {
+pub fn opening(hello: &Hello) -> Vec<u8> {
     [&PREAMBLE[..], &encoded(&hello.to_frame(1))].concat()
 }
 
 /// A connection after its handshake.
-pub(crate) struct Guest {
-    pub(crate) stream: TcpStream,
+pub struct Guest {
+    pub stream: TcpStream,
     received: BytesMut,
-    pub(crate) welcome: Welcome,
+    pub welcome: Welcome,
 }
 
 impl Guest {
-    pub(crate) fn new(addr: &str, hello: &Hello) -> Self {
+    pub fn new(addr: &str, hello: &Hello) -> Self {
         let mut stream = dial(addr);
         stream.write_all(&opening(hello)).expect("the node reads");
         let mut preamble = [0; PREAMBLE.len()];
@@ -59,12 +59,12 @@ impl Guest {
         }
     }
 
-    pub(crate) fn client(addr: &str) -> Self {
+    pub fn client(addr: &str) -> Self {
         Self::new(addr, &Hello::client("an attacker"))
     }
 
     /// Waits for the next reply; `None` at the end of the connection.
-    pub(crate) fn reply(&mut self) -> Option<(u32, Reply)> {
+    pub fn reply(&mut self) -> Option<(u32, Reply)> {
         let frame = next(&mut self.stream, &mut self.received)?;
         Some((frame.corr, Reply::from_frame(&frame).expect("a reply")))
     }
@@ -85,11 +85,11 @@ fn next(stream: &mut TcpStream, received: &mut BytesMut) -> Option<Frame> {
 }
 
 /// What a busy machine may add to a deadline of the node. The question here is whether a connection is closed at all;
-/// `tests/net` has the deadlines themselves.
+/// `tests/system/net` has the deadlines themselves.
 const SLACK: Duration = Duration::from_secs(10);
 
 /// Reads to the end of a connection, which must come within `patience` from `since` on.
-pub(crate) fn ends_within(stream: &mut TcpStream, what: &str, since: Instant, patience: Duration) {
+pub fn ends_within(stream: &mut TcpStream, what: &str, since: Instant, patience: Duration) {
     let patience = patience + SLACK;
     let mut dropped = [0; 64 << 10];
     loop {
@@ -109,6 +109,6 @@ pub(crate) fn ends_within(stream: &mut TcpStream, what: &str, since: Instant, pa
 }
 
 /// A frame with a body of any bytes and the right checksum.
-pub(crate) fn any_frame(kind: u8, flags: u8, group: u16, corr: u32, body: Vec<u8>) -> Frame {
+pub fn any_frame(kind: u8, flags: u8, group: u16, corr: u32, body: Vec<u8>) -> Frame {
     Frame { kind, flags, group, corr, body: Bytes::from(body) }
 }

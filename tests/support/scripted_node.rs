@@ -16,70 +16,70 @@ use raftq::wire::message::{LeaderHint, Refusal, Reply, Request, Submitted};
 use tokio_util::codec::{Decoder, Encoder};
 
 /// So long a test waits for what must come; never reached when all is well.
-pub(crate) const LONG: Duration = Duration::from_secs(20);
+pub const LONG: Duration = Duration::from_secs(20);
 
-pub(crate) const CLUSTER: ClusterId = ClusterId([0xc1; 16]);
+pub const CLUSTER: ClusterId = ClusterId([0xc1; 16]);
 
 /// One connection, as the node's script sees it. Clones are the same connection.
 #[derive(Clone)]
-pub(crate) struct Line {
+pub struct Line {
     stream: Arc<Mutex<TcpStream>>,
     /// Which connection to the node this is, from 0 on.
-    pub(crate) number: usize,
+    pub number: usize,
 }
 
 impl Line {
-    pub(crate) fn reply(&self, corr: u32, reply: Reply) {
+    pub fn reply(&self, corr: u32, reply: Reply) {
         self.write(&encoded(&reply.to_frame(corr)));
     }
 
-    pub(crate) fn write(&self, bytes: &[u8]) {
+    pub fn write(&self, bytes: &[u8]) {
         // The client may have gone away.
         let _gone = self.stream.lock().unwrap().write_all(bytes).is_err();
     }
 
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         let _closed = self.stream.lock().unwrap().shutdown(Shutdown::Both).is_err();
     }
 }
 
 /// What a node does with a request.
-pub(crate) type Script = Box<dyn FnMut(&Line, u32, Request) + Send>;
+pub type Script = Box<dyn FnMut(&Line, u32, Request) + Send>;
 
 /// A node whose address is known before it serves.
-pub(crate) struct Node {
+pub struct Node {
     listener: TcpListener,
-    pub(crate) addr: String,
-    pub(crate) welcome: Welcome,
+    pub addr: String,
+    pub welcome: Welcome,
     /// Said instead of the welcome.
-    pub(crate) reject: Option<Reject>,
+    pub reject: Option<Reject>,
 }
 
 /// What a test can see of a node that serves.
 #[derive(Clone, Default)]
-pub(crate) struct Seen {
+pub struct Seen {
     connections: Arc<AtomicUsize>,
     hellos: Arc<Mutex<Vec<Hello>>>,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
 impl Seen {
-    pub(crate) fn connections(&self) -> usize {
+    pub fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn hellos(&self) -> Vec<Hello> {
+    pub fn hellos(&self) -> Vec<Hello> {
         self.hellos.lock().unwrap().clone()
     }
 
     /// Returns the requests that came, pings left out.
-    pub(crate) fn requests(&self) -> Vec<Request> {
+    pub fn requests(&self) -> Vec<Request> {
         self.requests.lock().unwrap().clone()
     }
 }
 
 impl Node {
-    pub(crate) fn bind() -> Self {
+    pub fn bind() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let welcome = Welcome {
@@ -100,12 +100,12 @@ impl Node {
 
     /// Serves in the background; one script for all connections, in the order in which requests come. Pings
     /// are answered by themselves.
-    pub(crate) fn serve(self, script: impl FnMut(&Line, u32, Request) + Send + 'static) -> Seen {
+    pub fn serve(self, script: impl FnMut(&Line, u32, Request) + Send + 'static) -> Seen {
         self.serve_pings(true, script)
     }
 
     /// Serves as one that says nothing of its own accord, not even to pings.
-    pub(crate) fn serve_pings(
+    pub fn serve_pings(
         self,
         pongs: bool,
         script: impl FnMut(&Line, u32, Request) + Send + 'static,
@@ -176,18 +176,18 @@ fn frame(stream: &mut TcpStream, received: &mut BytesMut) -> Option<Frame> {
     }
 }
 
-pub(crate) fn encoded(frame: &Frame) -> Vec<u8> {
+pub fn encoded(frame: &Frame) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     FrameCodec::new(BODY_BYTES_MAX).encode(frame, &mut bytes).unwrap();
     bytes.to_vec()
 }
 
-pub(crate) fn hint(addr: &str, term: u64) -> LeaderHint {
+pub fn hint(addr: &str, term: u64) -> LeaderHint {
     LeaderHint { id: NodeId(9), addr: addr.into(), term: Term(term) }
 }
 
 /// Takes every submit.
-pub(crate) fn take(line: &Line, corr: u32, request: Request) {
+pub fn take(line: &Line, corr: u32, request: Request) {
     match request {
         Request::SubmitJob(job) => {
             line.reply(
@@ -205,13 +205,12 @@ pub(crate) fn take(line: &Line, corr: u32, request: Request) {
 }
 
 /// An address at which nobody listens.
-pub(crate) fn nobody() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().to_string()
+pub fn nobody() -> String {
+    super::ports::free_addr()
 }
 
 /// An address that takes connections and never says a word; it does as long as the listener lives.
-pub(crate) fn silent() -> (TcpListener, SocketAddr) {
+pub fn silent() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     (listener, addr)

@@ -18,7 +18,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 const BACKLOG: i32 = 4096;
 
 /// Opens a way to a node and returns where it begins. It ends with the process.
-pub(crate) fn to(node: SocketAddr, connector: Connector) -> SocketAddr {
+pub fn to(node: SocketAddr, connector: Connector) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     SockRef::from(&listener).listen(BACKLOG).expect("a longer backlog");
     let begins = listener.local_addr().expect("an address");

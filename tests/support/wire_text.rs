@@ -3,7 +3,7 @@
 use raftq::pack::{Reader, Token};
 
 /// Reads hexadecimal digits, whatever space or bar stands between them.
-pub(crate) fn unhex(text: &str) -> Vec<u8> {
+pub fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text
         .chars()
         .filter(|c| !c.is_whitespace() && *c != '|')
@@ -13,12 +13,12 @@ pub(crate) fn unhex(text: &str) -> Vec<u8> {
     digits.chunks(2).map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | digit)).collect()
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Writes MessagePack as JSON with `h'..'` for bytes; an empty body is `{}`.
-pub(crate) fn diagnostic(bytes: &[u8]) -> String {
+pub fn diagnostic(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "{}".into();
     }

@@ -2,11 +2,23 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, until};
+use crate::needs::{CURL, JQ, NODE_JS, Test, tests};
+use crate::support::harness::{Cluster, until};
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [NODE_JS] => {
+            worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill,
+        }
+        [CURL, JQ] => {
+            worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead,
+        }
+    }
+}
 
 const PAGE: &str = include_str!("../../docs/http.md");
 
@@ -34,17 +46,9 @@ impl Drop for Running {
     }
 }
 
-/// Starts a worker of the page; `None` where what it needs is not installed.
-fn start(cluster: &Cluster, program: &str, ending: &str, name: &str) -> Option<Running> {
+/// Starts a worker of the page.
+fn start(cluster: &Cluster, program: &str, ending: &str, name: &str) -> Running {
     use std::os::unix::process::CommandExt;
-    let needed: &[&str] = if program == "sh" { &["curl", "jq"] } else { &["node"] };
-    for tool in needed {
-        let found = Command::new(tool).arg("--version").stdout(Stdio::null()).status();
-        if !found.is_ok_and(|status| status.success()) {
-            crate::harness::left_out(&format!("{tool} is not installed"));
-            return None;
-        }
-    }
     let file = cluster.dir().join(format!("worker.{ending}"));
     fs::write(&file, code(&format!("`{program} worker.{ending} NAME QUEUE`"))).unwrap();
     let child = Command::new(program)
@@ -53,7 +57,7 @@ fn start(cluster: &Cluster, program: &str, ending: &str, name: &str) -> Option<R
         .env("RAFTQ_ADDRS", cluster.addrs())
         .process_group(0)
         .spawn();
-    Some(Running(child.unwrap()))
+    Running(child.unwrap())
 }
 
 fn submit(cluster: &Cluster, count: usize) {
@@ -75,11 +79,10 @@ fn leaves(cluster: &Cluster, worker: &mut Running, name: &str) {
     assert!(status.success(), "{status}");
 }
 
-#[test]
 fn worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill() {
     let mut cluster = Cluster::start("web node.js", 3, &["--slots", "0"]);
     submit(&cluster, 1000);
-    let Some(mut worker) = start(&cluster, "node", "mjs", "mailer") else { return };
+    let mut worker = start(&cluster, "node", "mjs", "mailer");
     until("some are done", || (completed(&cluster).len() > 100).then_some(()));
     let leader = cluster.leader();
     cluster.kill(leader);
@@ -93,12 +96,11 @@ fn worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill() {
     leaves(&cluster, &mut worker, "mailer");
 }
 
-#[test]
 fn worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead() {
     let mut cluster = Cluster::start("web shell", 3, &["--slots", "0"]);
     cluster.kill(1);
     submit(&cluster, 3);
-    let Some(mut worker) = start(&cluster, "sh", "sh", "sheller") else { return };
+    let mut worker = start(&cluster, "sh", "sh", "sheller");
     let jobs = until("all are done", || {
         let jobs = completed(&cluster);
         (jobs.len() == 3).then_some(jobs)

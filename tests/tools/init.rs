@@ -1,23 +1,26 @@
 //! A node and a worker as process 1 of a PID namespace: they reap what they inherit, and kill only what is theirs.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test may fail by it, and waits in real time; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the other tests of real clusters")]
-mod harness;
-
 use std::fs::{self, File};
-use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process, kill_process_group};
 
-use harness::{Cluster, until};
+use crate::needs::{PID_NAMESPACE, Test, tests};
+use crate::support::harness::{Cluster, until};
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [PID_NAMESPACE] => {
+            node_reaps_an_orphan,
+            worker_reaps_an_orphan_and_stops_gently,
+            death_of_a_guard_ends_what_a_command_started_and_spares_an_orphan,
+            death_of_a_guard_spares_what_the_entry_point_started,
+            ctrl_c_arrives_once,
+            second_ctrl_c_ends_at_once_with_the_code_of_the_node,
+            signal_that_ends_the_child_is_in_the_exit_code,
+        }
+    }
+}
 
 /// The entry point of a container that does nothing but become the program.
 const PLAIN: &str = r#"exec "$@""#;
@@ -32,25 +35,25 @@ struct Container {
 
 impl Container {
     /// Runs the only node of a cluster, through an entry point.
-    fn node(entry: &str) -> Option<Self> {
-        let mut cluster = is_permitted().then(|| Cluster::start("init", 1, &["--grace", "60s"]))?;
+    fn node(entry: &str) -> Self {
+        let mut cluster = Cluster::start("init", 1, &["--grace", "60s"]);
         cluster.stop(1);
         let node = cluster.node_command(1);
         let container = Self::start(cluster, entry, &node);
         container.cluster.wait_whole();
         container.cluster.ok(&["--timeout", "30s", "submit", "--wait", "--", "true"]);
-        Some(container)
+        container
     }
 
     /// Runs a worker for a node outside.
-    fn worker() -> Option<Self> {
-        let cluster = is_permitted().then(|| Cluster::start("init", 1, &[]))?;
+    fn worker() -> Self {
+        let cluster = Cluster::start("init", 1, &[]);
         let mut worker = Command::new(env!("CARGO_BIN_EXE_raftq"));
         worker.args(["--addrs", &cluster.addrs(), "worker", "--queue", "q", "--exec", "cat"]);
         let container = Self::start(cluster, PLAIN, &worker);
         let submit = ["--timeout", "30s", "submit", "--wait", "--queue", "q", "--payload", "x"];
         container.cluster.ok(&submit);
-        Some(container)
+        container
     }
 
     fn start(cluster: Cluster, entry: &str, program: &Command) -> Self {
@@ -124,16 +127,6 @@ fn unshare() -> Command {
     unshare
 }
 
-fn is_permitted() -> bool {
-    let is_permitted = unshare().arg("true").status().is_ok_and(|status| status.success());
-    if !is_permitted {
-        // What `eprintln!` says in a test that passes is not shown.
-        let text = b"!!!! SKIPPED: a test of process 1: unshare makes no PID namespace here\n";
-        std::io::stderr().write_all(text).unwrap();
-    }
-    is_permitted
-}
-
 /// Returns the parent of a process, until that process is reaped.
 fn parent(pid: Pid) -> Option<Pid> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
@@ -159,23 +152,20 @@ fn assert_is_reaped(orphan: Pid) {
     until("the orphan is reaped", || parent(orphan).is_none().then_some(()));
 }
 
-#[test]
 fn node_reaps_an_orphan() {
-    let Some(container) = Container::node(PLAIN) else { return };
+    let container = Container::node(PLAIN);
     assert_is_reaped(container.orphan());
 }
 
-#[test]
 fn worker_reaps_an_orphan_and_stops_gently() {
-    let Some(mut container) = Container::worker() else { return };
+    let mut container = Container::worker();
     assert_is_reaped(container.orphan());
     kill_process(container.first, Signal::TERM).unwrap();
     assert_eq!(container.exit_code(), Some(0), "{}", container.log());
 }
 
-#[test]
 fn death_of_a_guard_ends_what_a_command_started_and_spares_an_orphan() {
-    let Some(container) = Container::node(PLAIN) else { return };
+    let container = Container::node(PLAIN);
     container.cluster.ok(&["submit", "--", "sh", "-c", "env -i setsid sleep 888 & wait"]);
     let (own, orphan) = (container.find("888"), container.orphan());
     container.replace_guard();
@@ -183,25 +173,22 @@ fn death_of_a_guard_ends_what_a_command_started_and_spares_an_orphan() {
     assert_eq!(below(container.first, "777"), Some(orphan));
 }
 
-#[test]
 fn death_of_a_guard_spares_what_the_entry_point_started() {
-    let Some(container) = Container::node(r#"sleep 777 & exec "$@""#) else { return };
+    let container = Container::node(r#"sleep 777 & exec "$@""#);
     let helper = container.find("777");
     container.replace_guard();
     assert_eq!(below(container.first, "777"), Some(helper));
 }
 
-#[test]
 fn ctrl_c_arrives_once() {
-    let Some(mut container) = Container::node(PLAIN) else { return };
+    let mut container = Container::node(PLAIN);
     let command = container.interrupt_at_work();
     kill_process(command, Signal::TERM).unwrap();
     assert_eq!(container.exit_code(), Some(0), "{}", container.log());
 }
 
-#[test]
 fn second_ctrl_c_ends_at_once_with_the_code_of_the_node() {
-    let Some(mut container) = Container::node(PLAIN) else { return };
+    let mut container = Container::node(PLAIN);
     container.interrupt_at_work();
     // One that follows within a moment is taken for the first one again.
     until("it has heard a second one", || {
@@ -211,9 +198,8 @@ fn second_ctrl_c_ends_at_once_with_the_code_of_the_node() {
     assert_eq!(container.exit_code(), Some(1), "{}", container.log());
 }
 
-#[test]
 fn signal_that_ends_the_child_is_in_the_exit_code() {
-    let Some(mut container) = Container::worker() else { return };
+    let mut container = Container::worker();
     kill_process(container.first, Signal::HUP).unwrap();
     assert_eq!(container.exit_code(), Some(129), "{}", container.log());
 }

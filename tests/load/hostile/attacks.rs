@@ -12,8 +12,8 @@ use raftq::wire::kind;
 use raftq::wire::message::{Code, Filter, Reply, Request};
 use socket2::SockRef;
 
-use crate::mutator::Mutator;
-use crate::raw::{Guest, LONG, any_frame, dial, encoded, ends_within, now, opening};
+use crate::support::mutator::Mutator;
+use crate::support::raw::{Guest, LONG, any_frame, dial, encoded, ends_within, now, opening};
 
 /// How long a handshake may take, and what the node needs to say its last word.
 const HANDSHAKE: Duration = Duration::from_secs(2 + 1 + 4);

@@ -3,29 +3,7 @@
 //! A slice takes a quarter of a minute; `scripts/hostile.sh` runs it in full: a million malformed frames and ten
 //! thousand idle connections (`RAFTQ_HOSTILE=full`).
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a helper that fails has to fail its test; figures are for whoever runs it"
-)]
-
-#[path = "hostile/attacks.rs"]
 mod attacks;
-#[expect(dead_code, reason = "shared with the other tests of real clusters, which use all of it")]
-#[path = "harness/mod.rs"]
-mod harness;
-#[expect(dead_code, reason = "shared with the overload, which has its own excuse")]
-#[path = "hostile/machine.rs"]
-mod machine;
-#[path = "hostile/mutator.rs"]
-mod mutator;
-#[path = "hostile/raw.rs"]
-mod raw;
-#[path = "harness/tunnel.rs"]
-mod tunnel;
 
 use std::fs;
 use std::path::Path;
@@ -34,14 +12,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, PATIENCE, until};
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::dial::tls::Connector;
 use raftq::types::{JobId, NodeId};
 
-use machine::Machine;
-use raw::{Guest, now};
+use crate::exclusive;
+use crate::machine::Machine;
+use crate::support::raw::{Guest, now};
+use crate::support::tunnel;
 
 /// Memory that a node may have more afterwards than before, in KiB: the allocator keeps some of what the largest frames and
 /// payloads took that were on their way at one time.
@@ -218,18 +198,17 @@ impl Ways {
 
 #[test]
 fn nuisances_of_every_kind_harm_no_good_client_and_leave_nothing_behind() {
+    let _machine = exclusive::machine();
     harm_nobody(false);
 }
 
 #[test]
 fn nor_do_they_through_encryption() {
+    let _machine = exclusive::machine();
     harm_nobody(true);
 }
 
 fn harm_nobody(is_encrypted: bool) {
-    // Both are judged by what they do to the machine.
-    static ONE_BY_ONE: Mutex<()> = Mutex::new(());
-    let _turn = ONE_BY_ONE.lock();
     let (size, machine) = (size(), Machine::watched());
     // What is kept for those who watch grows to its bound, and would be taken for what the attacks leave.
     let flags = ["--slots", "0", "--finished-keep", "200", "--history", "64KiB"];

@@ -1,26 +1,14 @@
 //! Thousands of connections at once, alone in its process so that descriptors can be counted.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a helper that fails has to fail its test"
-)]
-
-#[expect(dead_code, reason = "shared with the other tests of sockets, which use all of it")]
-#[path = "net/client.rs"]
-mod client;
-#[expect(dead_code, reason = "shared with the other tests of sockets, which use all of it")]
-#[path = "net/node.rs"]
-mod node;
-
 use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
 use raftq::net::shared::Patience;
 
-use client::{Client, connect};
-use node::{Node, Plan, until};
+use crate::exclusive;
+use crate::support::net_client::{Client, connect};
+use crate::support::net_node::{Node, Plan, until};
 
 fn descriptors() -> usize {
     std::fs::read_dir("/proc/self/fd").unwrap().count()
@@ -48,37 +36,39 @@ fn node_with(first_byte: Duration) -> Node {
 
 #[test]
 fn crowd_of_connections_disturbs_nobody_and_leaves_nothing_behind() {
-    let node = node_with(Duration::from_secs(3));
-    let mut good = Client::connect(node.addr);
-    good.ping();
-    let before = (descriptors(), resident_kb());
-    let count = affordable(10_000);
-    let crowd: Vec<TcpStream> = (0..count).map(|_| connect(node.addr)).collect();
-    good.ping();
-    let open = || usize::try_from(node.metrics().connections_open.value()).unwrap();
-    let silent = || usize::try_from(node.metrics().connections_silent.value()).unwrap();
-    until("all were accepted", || open() + silent() > count);
-    let grown = resident_kb().saturating_sub(before.1);
-    println!("{grown} KiB for {count} connections, both ends");
-    good.ping();
-    until("the silent ones are closed", || open() == 1);
-    assert_eq!(silent(), count);
-    drop(crowd);
-    assert_eq!(descriptors(), before.0, "every descriptor is given back");
-    assert!(grown < 8 * 10_000 + 4096, "{grown} KiB for {count} connections");
+    exclusive::process(|| {
+        let node = node_with(Duration::from_secs(3));
+        let mut good = Client::connect(node.addr);
+        good.ping();
+        let before = (descriptors(), resident_kb());
+        let count = affordable(10_000);
+        let crowd: Vec<TcpStream> = (0..count).map(|_| connect(node.addr)).collect();
+        good.ping();
+        let open = || usize::try_from(node.metrics().connections_open.value()).unwrap();
+        let silent = || usize::try_from(node.metrics().connections_silent.value()).unwrap();
+        until("all were accepted", || open() + silent() > count);
+        let grown = resident_kb().saturating_sub(before.1);
+        println!("{grown} KiB for {count} connections, both ends");
+        good.ping();
+        until("the silent ones are closed", || open() == 1);
+        assert_eq!(silent(), count);
+        drop(crowd);
+        assert_eq!(descriptors(), before.0, "every descriptor is given back");
+        assert!(grown < 8 * 10_000 + 4096, "{grown} KiB for {count} connections");
 
-    // And a thousand that come and go with half a word, at different points of their beginning.
-    for number in 0..1000 {
-        let mut stream = connect(node.addr);
-        let half: &[u8] = match number % 4 {
-            0 => b"",
-            1 => b"stat",
-            2 => b"\xc1RJQ",
-            _ => b"GET /met",
-        };
-        stream.write_all(half).unwrap();
-    }
-    until("they are gone", || open() == 1);
-    assert_eq!(descriptors(), before.0);
-    good.ping();
+        // And a thousand that come and go with half a word, at different points of their beginning.
+        for number in 0..1000 {
+            let mut stream = connect(node.addr);
+            let half: &[u8] = match number % 4 {
+                0 => b"",
+                1 => b"stat",
+                2 => b"\xc1RJQ",
+                _ => b"GET /met",
+            };
+            stream.write_all(half).unwrap();
+        }
+        until("they are gone", || open() == 1);
+        assert_eq!(descriptors(), before.0);
+        good.ping();
+    });
 }

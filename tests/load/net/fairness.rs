@@ -1,19 +1,6 @@
 //! Connections share the threads that serve them: one that sends without an end holds up no other. Alone in its
 //! process, which has a single such thread.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a helper that fails has to fail its test"
-)]
-
-#[expect(dead_code, reason = "shared with the other tests of sockets, which use all of it")]
-#[path = "net/client.rs"]
-mod client;
-#[expect(dead_code, reason = "shared with the other tests of sockets, which use all of it")]
-#[path = "net/node.rs"]
-mod node;
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -23,8 +10,9 @@ use std::thread;
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use raftq::wire::message::Request;
 
-use client::{Client, connect, encoded, job};
-use node::{Node, until};
+use crate::exclusive;
+use crate::support::net_client::{Client, connect, encoded, job};
+use crate::support::net_node::{Node, until};
 
 /// More than a turn takes in bytes, in far fewer frames than it takes.
 const JOBS: u32 = 1000;
@@ -69,27 +57,29 @@ impl Flood {
 
 #[test]
 fn floods_hold_up_nobody_else() {
-    init_with_config(GlobalExecutorConfig::default().with_min_threads(1).with_max_threads(1));
-    let node = Node::start();
-    node.publish(|view| view.leads = false);
-    let mut good = Client::connect(node.addr);
-    // Refused at once, because this node does not lead: nothing of it ever waits.
-    let batch = Request::SubmitBatch((0..JOBS).map(job).collect()).to_frame(1);
-    let (batches, lines) = (encoded(&batch).repeat(8), b"metrics\n".repeat(500));
-    let (batch_flood, line_flood) = (Flood::default(), Flood::default());
-    thread::scope(|scope| {
-        // Connected before: a thread that is held up would not even accept them.
-        let (one, other) = (Client::connect(node.addr).stream, connect(node.addr));
-        let outcome = catch_unwind(AssertUnwindSafe(|| {
-            batch_flood.start(scope, one, &batches);
-            line_flood.start(scope, other, &lines);
-            (0..PINGS).for_each(|_| good.ping());
-        }));
-        for flood in [&batch_flood, &line_flood] {
-            flood.stop.store(true, Ordering::Relaxed);
-        }
-        if let Err(panic) = outcome {
-            resume_unwind(panic);
-        }
+    exclusive::process(|| {
+        init_with_config(GlobalExecutorConfig::default().with_min_threads(1).with_max_threads(1));
+        let node = Node::start();
+        node.publish(|view| view.leads = false);
+        let mut good = Client::connect(node.addr);
+        // Refused at once, because this node does not lead: nothing of it ever waits.
+        let batch = Request::SubmitBatch((0..JOBS).map(job).collect()).to_frame(1);
+        let (batches, lines) = (encoded(&batch).repeat(8), b"metrics\n".repeat(500));
+        let (batch_flood, line_flood) = (Flood::default(), Flood::default());
+        thread::scope(|scope| {
+            // Connected before: a thread that is held up would not even accept them.
+            let (one, other) = (Client::connect(node.addr).stream, connect(node.addr));
+            let outcome = catch_unwind(AssertUnwindSafe(|| {
+                batch_flood.start(scope, one, &batches);
+                line_flood.start(scope, other, &lines);
+                (0..PINGS).for_each(|_| good.ping());
+            }));
+            for flood in [&batch_flood, &line_flood] {
+                flood.stop.store(true, Ordering::Relaxed);
+            }
+            if let Err(panic) = outcome {
+                resume_unwind(panic);
+            }
+        });
     });
 }

@@ -29,7 +29,7 @@ type Line = BTreeMap<u64, (JobId, u64)>;
 
 /// The checker.
 #[derive(Debug, Default)]
-pub struct Checker {
+pub(crate) struct Checker {
     jobs: BTreeMap<JobId, Known>,
     lines: BTreeMap<(QueueName, u8), Line>,
     running: BTreeMap<QueueName, BTreeSet<JobId>>,
@@ -46,7 +46,7 @@ pub struct Checker {
 
 impl Checker {
     /// Takes the next change.
-    pub fn take(&mut self, event: &Event) {
+    pub(crate) fn take(&mut self, event: &Event) {
         if event.position <= self.last {
             self.faults.push(format!("{} comes after {}", event.position, self.last));
         }
@@ -170,18 +170,18 @@ impl Checker {
     }
 
     /// Returns how a job ended, with which attempt, and how many of them its workers reported as failed.
-    pub fn end_of(&self, id: JobId) -> Option<(Option<What>, u32, u32)> {
+    pub(crate) fn end_of(&self, id: JobId) -> Option<(Option<What>, u32, u32)> {
         self.jobs.get(&id).map(|job| (job.ended, job.attempt, job.failures))
     }
 
     /// Returns how many jobs were submitted, and those that have not ended.
-    pub fn open(&self) -> (usize, Vec<JobId>) {
+    pub(crate) fn open(&self) -> (usize, Vec<JobId>) {
         let open = self.jobs.iter().filter(|(_, job)| job.ended.is_none()).map(|(id, _)| *id);
         (self.jobs.len(), open.collect())
     }
 
     /// Returns the queues that had jobs.
-    pub fn queues(&self) -> usize {
+    pub(crate) fn queues(&self) -> usize {
         self.jobs.values().map(|job| &job.queue).collect::<BTreeSet<_>>().len()
     }
 }

@@ -1,28 +1,16 @@
 //! The whole queue on trial: many jobs of every kind over ten queues, leaders killed meanwhile, and the watched history
 //! judged by a checker that knows nothing but that history.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    clippy::wildcard_enum_match_arm,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[path = "trial/checker.rs"]
 mod checker;
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::harness::{Cluster, until};
 use checker::Checker;
 use futures::FutureExt as _;
-use harness::{Cluster, until};
 use raftq::client::blocking::{Client, run_worker};
 use raftq::client::context::Context;
 use raftq::client::job::{Job, new_id};
@@ -33,6 +21,8 @@ use raftq::jobs::job::Status;
 use raftq::jobs::rules::QueueChange;
 use raftq::replica::history::CHANGES_PER_ANSWER_MAX;
 use raftq::types::{JobId, QueueName, UniqueKey};
+
+use crate::exclusive;
 
 const QUEUES: usize = 10;
 const WORKERS: u64 = 5;
@@ -133,6 +123,7 @@ fn work(
 
 #[test]
 fn history_of_many_jobs_of_every_kind_across_dead_leaders_keeps_every_promise() {
+    let _machine = exclusive::machine();
     let jobs = usize::try_from(number("RAFTQ_TRIAL_JOBS", 4_000)).unwrap();
     let gap = Duration::from_millis(number("RAFTQ_TRIAL_KILL_MS", 1_500));
     let mut cluster = Cluster::start("trial", 5, &["--slots", "0", "--history", "256MiB"]);

@@ -1,7 +1,5 @@
 //! Files of jobs and of ids as people and their programs save them: read rightly, or refused with the way out.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
 use std::io::Read;
 
 use raftq::cli::batch_lines::{Defaults, Form, Items};

@@ -1,6 +1,5 @@
 //! What users write, and what they are answered when it is wrong: values, batch lines, JSON, help.
 
-#[path = "cli_parsing/files.rs"]
 mod files;
 
 use std::cell::RefCell;

@@ -4,28 +4,17 @@
 //! The bound on memory is asserted by the fuzz package alone (`scripts/fuzz.sh`): counting allocations needs
 //! unsafe code, which this package forbids.
 
-#![expect(
-    clippy::bool_assert_comparison,
-    clippy::indexing_slicing,
-    clippy::type_complexity,
-    clippy::unwrap_used,
-    reason = "an entry that meets the unexpected has to fail there"
-)]
-
-#[path = "fuzz/entry.rs"]
+// Shared with the fuzz package.
+#[path = "../../fuzz/entry.rs"]
 mod entry;
-#[path = "hostile/meter.rs"]
 mod meter;
-#[path = "hostile/mutator.rs"]
-mod mutator;
-#[path = "hostile/seeds.rs"]
 mod seeds;
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use mutator::Mutator;
+use crate::support::mutator::Mutator;
 
 /// Changes made of each target's inputs, unless `RAFTQ_HOSTILE_CHANGES` says otherwise.
 const CHANGES: usize = 4000;
@@ -106,7 +95,7 @@ fn seeds_that_are_committed_are_those_the_code_makes() {
     }
 }
 
-/// Writes the seeds: `cargo test --test hostile_corpus -- --ignored writes_the_seeds`.
+/// Writes the seeds: `cargo test --test logic -- --ignored writes_the_seeds`.
 #[test]
 #[ignore = "changes the files of the corpus"]
 fn writes_the_seeds() {

@@ -37,7 +37,7 @@ use raftq::wire::message::{Code, LeaderHint, Refusal, Reply};
 use serde_json::Value;
 use tokio_util::codec::Encoder;
 
-use crate::entry::SALT;
+use super::entry::SALT;
 
 /// The seeds of one target by name.
 type Seeds = BTreeMap<String, Vec<u8>>;

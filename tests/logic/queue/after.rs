@@ -13,7 +13,7 @@ use raftq::queue::restore::Restore;
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::types::{JobId, Millis, UniqueKey};
 
-use crate::support::{Rig, command, id, payload, update};
+use super::support::{Rig, command, id, payload, update};
 
 fn asks(number: u64, options: Options) -> NewJob {
     NewJob { options: Options::shared(options), ..command(number) }
@@ -128,7 +128,7 @@ fn job_begins_once_all_that_it_is_after_have_completed() {
     let mut rig = rig();
     rig.take([command(1), command(2), after(3, &[1, 2]), command(4)]);
     assert_eq!(rig.ready(), [id(1), id(2), id(4)]);
-    assert_eq!(rig.assign(vec![crate::support::pair(3, "w", 1)]), 0, "it cannot be given out");
+    assert_eq!(rig.assign(vec![super::support::pair(3, "w", 1)]), 0, "it cannot be given out");
     assert_eq!(rig.machine.counts().held, 1);
     rig.run(1, true);
     assert_eq!(rig.ready(), [id(2), id(4)]);
@@ -564,7 +564,7 @@ fn waiting_job_says_for_whom() {
     let expected = Reason::After {
         job: id(2),
         status: Some(Status::Running),
-        worker: Some(crate::support::worker("w")),
+        worker: Some(super::support::worker("w")),
         more: 1,
     };
     assert_eq!(reasons(&rig, 3)[0], expected, "the one that runs comes first");

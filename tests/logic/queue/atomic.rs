@@ -9,9 +9,9 @@ use raftq::jobs::rules::QueueChange;
 use raftq::queue::machine::Machine;
 use raftq::types::Millis;
 
-use crate::properties;
-use crate::support::{Rig, command, id, payload, queue};
-use crate::unique::unique;
+use super::properties;
+use super::support::{Rig, command, id, payload, queue};
+use super::unique::unique;
 
 fn together(rig: &mut Rig, jobs: Vec<NewJob>) -> AtomicOutcome {
     let Outcome::SubmittedAtomic(outcome) = rig.apply(Command::SubmitAtomic(jobs)) else {

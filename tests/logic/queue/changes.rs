@@ -11,7 +11,7 @@ use raftq::jobs::options::Options;
 use raftq::jobs::rules::QueueChange;
 use raftq::types::{CronName, Fence, Millis};
 
-use crate::support::{Rig, command, id, queue, update, worker};
+use super::support::{Rig, command, id, queue, update, worker};
 
 fn whats(rig: &Rig) -> Vec<What> {
     rig.changes.iter().map(|change| change.what).collect()

@@ -14,9 +14,9 @@ use raftq::jobs::rules::{QueueChange, Rate, Retain};
 use raftq::queue::codec::{self, DecodeError, encode};
 use raftq::types::{CronName, Fence, Incarnation, Index, Millis, QueueName};
 
-use crate::crons::cron;
-use crate::keys::token;
-use crate::support::{command, id, pair, payload, queue, registration, update, worker};
+use super::crons::cron;
+use super::keys::token;
+use super::support::{command, id, pair, payload, queue, registration, update, worker};
 
 fn decode(bytes: &[u8]) -> Result<Stamped, DecodeError> {
     codec::decode(&Bytes::copy_from_slice(bytes))

@@ -11,7 +11,7 @@ use raftq::jobs::layout::Layout;
 use raftq::queue::resident::weight;
 use raftq::types::{Fence, Incarnation, Index, JobId, Millis};
 
-use crate::support::{Rig, command, id, pair, payload, queue, registration, update, worker};
+use super::support::{Rig, command, id, pair, payload, queue, registration, update, worker};
 
 #[test]
 fn submit_new_id_creates_a_pending_job() {

@@ -15,8 +15,8 @@ use raftq::jobs::options::Options;
 use raftq::jobs::rules::QueueChange;
 use raftq::types::{CronName, Index, JobId, Level, Millis};
 
-use crate::level::{raise, restore};
-use crate::support::{Rig, id, queue};
+use super::level::{raise, restore};
+use super::support::{Rig, id, queue};
 
 fn name(text: &str) -> CronName {
     CronName::new(text).unwrap()

@@ -10,8 +10,8 @@ use raftq::queue::dependencies::CYCLE_JOBS_MAX;
 use raftq::queue::machine::Machine;
 use raftq::types::{JobId, Millis};
 
-use crate::replay::Rng;
-use crate::support::{command, id};
+use super::replay::Rng;
+use super::support::{command, id};
 
 /// What the search for a job that waits for a batch comes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

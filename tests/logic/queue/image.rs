@@ -14,7 +14,7 @@ use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
 use raftq::types::{CronName, Index, Millis, Tag, UniqueKey};
 
-use crate::support::{Rig, id, pair, payload, queue, registration, update, worker};
+use super::support::{Rig, id, pair, payload, queue, registration, update, worker};
 
 /// A machine with something of everything in it.
 fn sample() -> Machine {
@@ -76,7 +76,7 @@ fn sample() -> Machine {
         rig.apply(Command::ChangeQueue(queue(name), change));
     }
     for (name, next) in [("a", Some(1_000)), ("b", None)] {
-        let cron = crate::crons::cron(name, raftq::jobs::cron::Missed::All);
+        let cron = super::crons::cron(name, raftq::jobs::cron::Missed::All);
         let options = Options::shared(Options { retries: 2, ..Options::default() });
         let cron = NewCron { options, ..cron };
         let (cron, next_ms) = (Arc::new(cron), next.map(Millis));
@@ -217,7 +217,7 @@ fn restore_rules_out_of_bounds_is_refused() {
 #[test]
 fn restore_cron_out_of_bounds_is_refused() {
     let mut rig = Rig::new();
-    let cron = crate::crons::cron("c", raftq::jobs::cron::Missed::Skip);
+    let cron = super::crons::cron("c", raftq::jobs::cron::Missed::Skip);
     rig.apply(Command::AddCron(AddCron {
         cron: Arc::new(cron),
         next_ms: Some(Millis(2_000)),

@@ -14,7 +14,7 @@ use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
 use raftq::types::{Level, Millis};
 
-use crate::support::{Rig, command, id, payload, queue, registration, worker};
+use super::support::{Rig, command, id, payload, queue, registration, worker};
 
 pub(crate) fn token(text: &str) -> NewToken {
     NewToken {

@@ -12,7 +12,7 @@ use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
 use raftq::types::{Fence, Incarnation, JobId, Level, Millis};
 
-use crate::support::{Rig, command, id, update, worker};
+use super::support::{Rig, command, id, update, worker};
 
 pub(crate) fn raise(rig: &mut Rig, level: Level) {
     rig.machine.apply_level(rig.machine.applied_index().next(), level);

@@ -8,7 +8,7 @@ use raftq::jobs::options::{Options, Tags};
 use raftq::queue::list::{Filter, LIST_BYTES_MAX, LOOKED_MAX};
 use raftq::types::{Fence, JobId, Millis, Tag};
 
-use crate::support::{Rig, command, id, pair, payload, queue, update, worker};
+use super::support::{Rig, command, id, pair, payload, queue, update, worker};
 
 fn page(rig: &Rig, filter: &Filter) -> (Vec<JobId>, bool) {
     let (views, more) = rig.machine.list(filter);

@@ -9,7 +9,7 @@ use raftq::jobs::options::{Options, Tags};
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::types::{Fence, JobId, Millis, Tag};
 
-use crate::support::{Rig, command, id, registration, update};
+use super::support::{Rig, command, id, registration, update};
 
 fn asks(number: u64, options: Options) -> NewJob {
     NewJob { options: Options::shared(options), ..command(number) }
@@ -88,7 +88,7 @@ fn delayed_job_waits_for_its_time_and_then_in_its_old_place() {
     assert_eq!(scheduled(&rig), [3, 4].map(id), "a time that is over is no delay");
     assert_eq!(rig.machine.counts().held, 2);
     assert_eq!(rig.machine.next_wake_ms(), Some(Millis(rig.now + 500)));
-    assert_eq!(rig.assign(vec![crate::support::pair(1, "w", 1)]), 0, "it is held");
+    assert_eq!(rig.assign(vec![super::support::pair(1, "w", 1)]), 0, "it is held");
     pass(&mut rig, 499);
     assert_eq!(scheduled(&rig), [3, 4].map(id));
     pass(&mut rig, 1);
@@ -172,7 +172,7 @@ fn lost_workers_cost_attempts_and_a_job_has_as_many_as_it_asks_for() {
     for start in 1..=3 {
         rig.register(registration("w", start, 2, Serves::Commands));
         for job in [1, 2] {
-            rig.assign(vec![crate::support::pair(job, "w", start)]);
+            rig.assign(vec![super::support::pair(job, "w", start)]);
         }
         rig.lose("w", start);
     }
@@ -196,7 +196,7 @@ fn tags_send_a_job_to_a_worker_that_has_them_all() {
     let pairs = schedule(&rig.machine, &|_, _| true, &Proposed::default(), 9);
     let told: Vec<_> = pairs.iter().map(|it| (it.job, it.worker.as_str())).collect();
     assert_eq!(told, [(id(2), "g"), (id(3), "w")]);
-    assert_eq!(rig.assign(vec![crate::support::pair(1, "g", 1)]), 0, "it lacks a tag");
+    assert_eq!(rig.assign(vec![super::support::pair(1, "g", 1)]), 0, "it lacks a tag");
 }
 
 #[test]

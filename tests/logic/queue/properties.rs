@@ -27,7 +27,7 @@ use raftq::types::{
     CronName, Fence, Incarnation, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
 };
 
-use crate::support::{id, queue, verdict, worker};
+use super::support::{id, queue, verdict, worker};
 
 const WORKERS: [&str; 4] = ["a", "b", "c", "d"];
 

@@ -7,7 +7,7 @@ use raftq::queue::queues::RULED_QUEUES_MAX;
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::types::{JobId, Millis};
 
-use crate::support::{Rig, command, id, pair, payload, queue, registration, update};
+use super::support::{Rig, command, id, pair, payload, queue, registration, update};
 
 /// A rig with a worker of commands and one of the payloads of `mail` and `post`, nine slots each.
 fn rig() -> Rig {

@@ -9,7 +9,7 @@ use raftq::queue::machine::Machine;
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::types::{Millis, Tag, UniqueKey};
 
-use crate::support::{command, id, payload, queue, registration, verdict};
+use super::support::{command, id, payload, queue, registration, verdict};
 
 /// What the digests of each log come to, as release 0.1.0 has it. Its scheduler had its part in the logs.
 const DIGESTS: [u128; 12] = [

@@ -8,7 +8,7 @@ use raftq::queue::resident::{ENDING_BYTES, weight};
 use raftq::queue::restore::Restore;
 use raftq::types::{Fence, Millis};
 
-use crate::support::{Rig, command, id, payload, queue, registration, update};
+use super::support::{Rig, command, id, payload, queue, registration, update};
 
 fn limits() -> Limits {
     Limits { finished_age_ms_max: 10_000, id_kept_ms: 5_000, ..Limits::default() }

@@ -8,7 +8,7 @@ use raftq::queue::restore::Restore;
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::types::{Fence, Incarnation, Millis};
 
-use crate::support::{Rig, command, id, registration, update, worker};
+use super::support::{Rig, command, id, registration, update, worker};
 
 fn decide(rig: &mut Rig, name: &str, intake: Intake) -> WorkerOutcome {
     let Outcome::WorkerChanged(outcome) = rig.apply(Command::ChangeWorker(worker(name), intake))

@@ -11,8 +11,8 @@ use raftq::queue::registry::{Load, WorkerState};
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 
-use crate::properties::{Op, ops, run};
-use crate::support::{Rig, id, pair, payload, queue, registration, update};
+use super::properties::{Op, ops, run};
+use super::support::{Rig, id, pair, payload, queue, registration, update};
 
 fn everyone(_: &WorkerId, _: Incarnation) -> bool {
     true
@@ -189,7 +189,7 @@ fn schedule_of_a_new_start_owes_nothing_to_proposals_for_the_old() {
 #[test]
 fn schedule_never_fills_more_than_one_entry_holds() {
     let mut rig = Rig::new();
-    rig.apply(Command::SubmitJob((1..=5_000).map(crate::support::command).collect()));
+    rig.apply(Command::SubmitJob((1..=5_000).map(super::support::command).collect()));
     rig.register_commands("a", 4_096);
     rig.register_commands("b", 4_096);
     assert_eq!(schedule(&rig.machine, &everyone, &Proposed::default(), usize::MAX).len(), 4_096);

@@ -8,7 +8,7 @@ use raftq::queue::machine::Machine;
 use raftq::queue::restore::Restore;
 use raftq::types::{Level, QueueName, UniqueKey};
 
-use crate::support::{Rig, command, id, payload, queue, update};
+use super::support::{Rig, command, id, payload, queue, update};
 
 pub(crate) fn unique(number: u64, key: &str) -> NewJob {
     let unique = Some(UniqueKey::new(key).unwrap());

@@ -8,7 +8,7 @@ use raftq::jobs::reason::{Chosen, Explanation, Reason};
 use raftq::jobs::rules::{QueueChange, Rate};
 use raftq::types::{Millis, Tag};
 
-use crate::support::{Rig, command, id, payload, queue, registration, update, worker};
+use super::support::{Rig, command, id, payload, queue, registration, update, worker};
 
 fn asks(number: u64, options: Options) -> NewJob {
     NewJob { options: Options::shared(options), ..command(number) }

@@ -5,7 +5,7 @@ use raftq::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use raftq::queue::registry::WorkerState;
 use raftq::types::{Fence, Incarnation, Millis};
 
-use crate::support::{Rig, id, pair, queue, registration, update, worker};
+use super::support::{Rig, id, pair, queue, registration, update, worker};
 
 fn commands(name: &str, start: u64) -> Registration {
     registration(name, start, 2, Serves::Commands)

@@ -4,7 +4,7 @@ use raftq::raft::config::{ELECTION_TICKS_MIN, FOUNDING_PATIENCE_TICKS};
 use raftq::raft::core::Role;
 use raftq::types::NodeId;
 
-use crate::world::{World, append, matches, pre_vote, vote, vote_reply};
+use super::world::{World, append, matches, pre_vote, vote, vote_reply};
 
 /// Lets all nodes hear each other; `members` know a cluster.
 fn meet(world: &mut World, members: &[u64]) {

@@ -1,6 +1,6 @@
 //! Runs the scripts of `scripts/`: each is one scene, with every message that is sent.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --test raft` writes the outputs anew; read each changed line.
+//! `UPDATE_GOLDENFILES=1 cargo test --test logic raft::` writes the outputs anew; read each changed line.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -11,9 +11,9 @@ use raftq::raft::message::{AppendOutcome, Message};
 use raftq::types::NodeId;
 use test_each_file::test_each_path;
 
-use crate::world::World;
+use super::world::World;
 
-test_each_path! { in "tests/raft/scripts" => run_script }
+test_each_path! { in "tests/logic/raft/scripts" => run_script }
 
 fn run_script(path: &std::path::Path) {
     let mut stage = Stage { world: World::new(3) };

@@ -7,7 +7,7 @@ use raftq::raft::core::{Config, Role, TransferError};
 use raftq::raft::message::{AppendOutcome, HardState, Message};
 use raftq::types::{Index, NodeId, Term};
 
-use crate::world::{World, pre_vote, vote, vote_reply};
+use super::world::{World, pre_vote, vote, vote_reply};
 
 /// Lets a node's disk be damaged, and starts it as one that heals.
 fn damage(world: &mut World, id: u64) {

@@ -5,7 +5,7 @@ use raftq::raft::core::{ProposeError, Role};
 use raftq::raft::message::{AppendOutcome, Configuration, EntryKind, Learner, Message};
 use raftq::types::{DirId, Index, NodeId, Term};
 
-use crate::world::{World, append, configuration, vote, vote_reply};
+use super::world::{World, append, configuration, vote, vote_reply};
 
 fn dir(number: u64) -> DirId {
     DirId(u128::from(number).to_be_bytes())

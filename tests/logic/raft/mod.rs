@@ -4,13 +4,6 @@
 //! R-numbers in names (`r14_...`) are those of `docs/raft-rules.md`: rules that real Raft engines
 //! broke; each such test says the rule in full and where it was broken.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test that meets the unexpected should stop there"
-)]
-
 mod disk;
 mod founding;
 mod golden;

@@ -5,7 +5,7 @@ use raftq::raft::core::{Config, Role};
 use raftq::raft::message::{AppendOutcome, EntryKind, Message};
 use raftq::types::{Index, NodeId, Term};
 
-use crate::world::{Packet, World, append, matches, pre_vote, vote, vote_reply};
+use super::world::{Packet, World, append, matches, pre_vote, vote, vote_reply};
 
 fn one_by_one(config: &mut Config) {
     config.election_ticks_max = 100_000;

@@ -5,7 +5,7 @@
 use raftq::raft::core::{Config, Role};
 use raftq::types::NodeId;
 
-use crate::world::World;
+use super::world::World;
 
 /// Numbers so small that every bound is met all the time.
 fn tight(config: &mut Config) {

@@ -4,7 +4,7 @@ use raftq::raft::core::{Config, Role};
 use raftq::raft::message::{AppendOutcome, Message};
 use raftq::types::{Index, NodeId, Term};
 
-use crate::world::{World, vote_reply};
+use super::world::{World, vote_reply};
 
 fn quick(config: &mut Config) {
     config.election_ticks_max = 100_000;

@@ -5,7 +5,7 @@ use raftq::raft::core::{Config, LogGone, PeerState, Raft, Role};
 use raftq::raft::message::{AppendOutcome, EntryKind, Message};
 use raftq::types::{Index, NodeId, Term};
 
-use crate::world::{World, append, entry, matches, vote_reply};
+use super::world::{World, append, entry, matches, vote_reply};
 
 fn accepted(match_index: u64, session: u64) -> Message {
     let outcome = AppendOutcome::Accepted { match_index: Index(match_index) };

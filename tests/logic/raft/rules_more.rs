@@ -8,10 +8,10 @@ use raftq::raft::effects::Offer;
 use raftq::raft::message::{EntryKind, Message, SnapshotMeta};
 use raftq::types::{ClusterId, Index, NodeId, Term};
 
-use crate::world::{Packet, World, append, entry};
+use super::world::{Packet, World, append, entry};
 
 fn meta(index: u64, term: u64) -> SnapshotMeta {
-    let configuration = crate::world::configuration(3);
+    let configuration = super::world::configuration(3);
     SnapshotMeta { index: Index(index), term: Term(term), configuration }
 }
 
@@ -89,7 +89,7 @@ fn r33_older_or_contradicting_snapshot_is_not_installed() {
 fn snapshot_of_another_cluster_is_refused() {
     let mut world = World::new(3);
     world.inject(2, 1, append(1, (0, 0), &[], 0));
-    let mut configuration = crate::world::configuration(3);
+    let mut configuration = super::world::configuration(3);
     configuration.cluster.0 = [2; 16];
     let foreign = SnapshotMeta { index: Index(9), term: Term(1), configuration };
     world.raft_mut(1).snapshot_received(NodeId(2), &foreign);
@@ -119,15 +119,15 @@ fn r35_snapshot_carries_the_configuration_of_its_index() {
     world.elect(1);
     world.propose(1, "x");
     world.settle();
-    let mut newer = crate::world::configuration(3);
+    let mut newer = super::world::configuration(3);
     newer.cluster = ClusterId([7; 16]);
     let data = vec![configuration::encode(&newer)];
     assert_eq!(world.raft_mut(1).propose(EntryKind::Configuration, data), Ok(Index(3)));
     // In force from the append on, but not committed.
     assert_eq!(world.raft(1).configuration(), &newer);
-    assert_eq!(world.raft(1).committed_configuration(), &crate::world::configuration(3));
+    assert_eq!(world.raft(1).committed_configuration(), &super::world::configuration(3));
     let snapshot = world.raft(1).snapshot_meta(Index(2)).unwrap();
-    assert_eq!(snapshot.configuration, crate::world::configuration(3));
+    assert_eq!(snapshot.configuration, super::world::configuration(3));
     assert_eq!(world.raft(1).snapshot_meta(Index(3)), None, "not applied yet");
     world.turn(1);
     world.settle();
@@ -141,7 +141,7 @@ fn r35_snapshot_carries_the_configuration_of_its_index() {
 #[test]
 fn configuration_is_undone_by_truncation() {
     let mut world = World::new(3);
-    let mut newer = crate::world::configuration(3);
+    let mut newer = super::world::configuration(3);
     newer.cluster = ClusterId([7; 16]);
     let mut message = append(1, (0, 0), &[1, 1], 0);
     if let Message::AppendEntries { entries, .. } = &mut message {
@@ -151,7 +151,7 @@ fn configuration_is_undone_by_truncation() {
     world.inject(2, 1, message);
     assert_eq!(world.raft(1).configuration(), &newer);
     world.inject(3, 1, append(2, (1, 1), &[2], 0));
-    assert_eq!(world.raft(1).configuration(), &crate::world::configuration(3));
+    assert_eq!(world.raft(1).configuration(), &super::world::configuration(3));
 }
 
 /// A transfer of a snapshot is broken off when the term changes, and an offer ends a candidacy
@@ -219,7 +219,7 @@ fn r42_machine_behind_its_snapshot_stops_the_start() {
     world.propose_many(1, 9);
     world.settle();
     world.compact(1, 0);
-    let mut boot = world.node(1).disk.boot(&crate::world::configuration(1), 10);
+    let mut boot = world.node(1).disk.boot(&super::world::configuration(1), 10);
     boot.applied_index = Index(3);
     drop(Raft::new(Config::new(NodeId(1)), boot, 1));
 }
@@ -228,7 +228,7 @@ fn r42_machine_behind_its_snapshot_stops_the_start() {
 #[test]
 #[should_panic(expected = "neither in the log nor in the snapshot")]
 fn gap_between_snapshot_and_log_stops_the_start() {
-    let mut boot = raftq::raft::core::Boot::empty(crate::world::configuration(1));
+    let mut boot = raftq::raft::core::Boot::empty(super::world::configuration(1));
     boot.first_index = Index(5);
     boot.last_index = Index(4);
     drop(Raft::new(Config::new(NodeId(1)), boot, 1));

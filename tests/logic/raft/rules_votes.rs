@@ -4,7 +4,7 @@ use raftq::raft::core::{Config, Role};
 use raftq::raft::message::{HardState, Message};
 use raftq::types::{Index, NodeId, Term, Ticks};
 
-use crate::world::{World, append, pre_vote, vote, vote_reply};
+use super::world::{World, append, pre_vote, vote, vote_reply};
 
 /// Every timeout is 15 ticks sharp.
 fn sharp(config: &mut Config) {

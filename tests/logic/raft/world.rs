@@ -12,7 +12,7 @@ use raftq::raft::message::{
 use raftq::raft::quorum::majority;
 use raftq::types::{ClusterId, Index, NodeId, Term, Ticks};
 
-use crate::disk::Disk;
+use super::disk::Disk;
 
 /// One node.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use raftq::replica::liveness::LOST_TICKS;
 use raftq::types::Incarnation;
 use raftq::wire::message::Request;
 
-use crate::{World, job, worker_id};
+use super::{World, job, worker_id};
 
 /// Starts the worker anew, as a process that knows nothing of the last one, and has it speak.
 fn start(world: &mut World, incarnation: u64) {

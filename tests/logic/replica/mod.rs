@@ -1,21 +1,10 @@
 //! One replica between peers that the test plays: what it does when its own disk, its machine or its
 //! requests come in the wrong moment.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test that meets the unexpected fails there"
-)]
-
-#[path = "replica/blame.rs"]
 mod blame;
-#[path = "replica/level.rs"]
 mod level;
-#[path = "replica/members.rs"]
 mod members;
-#[path = "replica/placing.rs"]
 mod placing;
-#[path = "replica/reads.rs"]
 mod reads;
 
 use bytes::Bytes;

@@ -2,13 +2,6 @@
 //! invented, and the node goes on. Of what was not synced every subset reaches the disk where there are few things,
 //! and a random choice where there are many.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    clippy::cast_possible_truncation,
-    reason = "a test that meets the unexpected fails there"
-)]
-
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use raftq::raft::effects::Persist;

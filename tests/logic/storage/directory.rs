@@ -1,11 +1,5 @@
 //! A real data directory: made, locked, refused to others, and its disk's threads.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test that meets the unexpected fails there"
-)]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;

@@ -1,11 +1,5 @@
 //! The disk's threads over a disk that fails, fills up or is cut off at every call.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test that meets the unexpected fails there"
-)]
-
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use raftq::queue::stored::Placed;

@@ -1,12 +1,6 @@
 //! Damaged files are set aside at once or, cut off anywhere, by the next start; nothing is deleted, and
 //! the mark that keeps a node from voting is there before and until consensus takes it away.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test that meets the unexpected fails there"
-)]
-
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use raftq::raft::effects::Persist;

@@ -1,8 +1,6 @@
 //! A directory says of which level its content is before that is written: an older program leaves it alone, and one that
 //! meets a newer program's files calls them that.
 
-#![expect(clippy::unwrap_used, reason = "a test that meets the unexpected fails there")]
-
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use raftq::raft::configuration;

@@ -1,11 +1,5 @@
 //! The log and the snapshots on a disk that is cut off, damaged or full at every possible moment.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "a test that meets the unexpected fails there"
-)]
-
 use bytes::Bytes;
 use raftq::queue::stored::Placed;
 use raftq::raft::effects::{Persist, ReadLog};

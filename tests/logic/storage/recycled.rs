@@ -1,14 +1,5 @@
 //! Files of the log that were other segments before: nothing of a former life comes back, whatever it looks like.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    reason = "a test that meets the unexpected fails there"
-)]
-
-mod storage_log;
-
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -25,7 +16,7 @@ use raftq::storage::memory::Memory;
 use raftq::storage::recover::{Recovery, recover};
 use raftq::types::{Index, Term};
 
-use crate::storage_log::{SALT, SEGMENT_BYTES, append, batch, entry, options, start};
+use super::support::{SALT, SEGMENT_BYTES, append, batch, entry, options, start};
 
 /// What a disk writes whole or not at all.
 const SECTOR_BYTES: usize = 512;

@@ -1,9 +1,5 @@
 //! The log after every kind of end: a process that died, power that failed, a sync that lied.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
-mod storage_log;
-
 use bytes::Bytes;
 use raftq::raft::effects::{Persist, ReadLog};
 use raftq::raft::message::{Configuration, Entry, HardState, SnapshotMeta};
@@ -15,7 +11,7 @@ use raftq::storage::memory::{Fault, Memory};
 use raftq::storage::recover::{Recovery, recover};
 use raftq::types::{Index, NodeId, Term};
 
-use crate::storage_log::{SALT, SEGMENT_BYTES, append, batch, entry, options, start};
+use super::support::{SALT, SEGMENT_BYTES, append, batch, entry, options, start};
 
 fn entries(from: u64, to: u64, term: u64) -> Vec<Entry> {
     (from..=to).map(|index| entry(index, term)).collect()

@@ -1,7 +1,5 @@
 //! Snapshot files that are damaged, offered twice, broken off, or removed while they are read.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
 use std::sync::mpsc;
 
 use raftq::queue::stored::Placed;

@@ -3,13 +3,6 @@
 //!
 //! A slice runs by default; `RAFTQ_SWEEP=full` runs all of it (in an optimised build: a minute or two).
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    reason = "a test that meets the unexpected fails there"
-)]
-
 use raftq::raft::effects::Persist;
 use raftq::raft::message::{Configuration, Entry, EntryKind, HardState, SnapshotMeta};
 use raftq::storage::disk::Disk;

@@ -1,11 +1,8 @@
 //! Messages: every one survives the wire, every answer fits its frame, and hostile bodies are refused
 //! without a panic and without much memory.
 
-#[path = "wire/strategies.rs"]
-mod strategies;
-#[path = "wire/support.rs"]
-mod support;
-
+use super::strategies::{any_message, new_job, update};
+use crate::support::samples::{Any, samples, wire};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -31,8 +28,6 @@ use raftq::wire::message::{
 use raftq::wire::peer::PeerMessage;
 use raftq::wire::peer::{ENTRIES_MAX, SLICE_BYTES_MIN};
 use raftq::wire::request::{self, LIST_LOG_MAX, job_bytes_max, update_bytes_max};
-use strategies::{any_message, new_job, update};
-use support::{Any, samples, wire};
 
 /// Reads a frame as every room would; nothing may panic.
 fn read_everywhere(frame: &Frame) {

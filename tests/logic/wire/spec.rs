@@ -1,18 +1,13 @@
 //! `wire-spec.md` is true: every example in it is what the code writes and reads, every limit and number
 //! is the code's.
 
-#[path = "wire/support.rs"]
-mod support;
-#[path = "wire/text.rs"]
-mod text;
-
+use crate::support::samples::{Any, samples, wire};
+use crate::support::wire_text::{diagnostic, hex, unhex};
 use bytes::BytesMut;
 use raftq::wire::frame::{BODY_BYTES_MAX, FrameCodec, HEADER_BYTES, PREAMBLE};
-use support::{Any, samples, wire};
-use text::{diagnostic, hex, unhex};
 use tokio_util::codec::Decoder;
 
-const SPEC: &str = include_str!("../wire-spec.md");
+const SPEC: &str = include_str!("../../../wire-spec.md");
 
 /// One example of the document: its title, the body as people read it, and its bytes.
 struct Example {

@@ -1,8 +1,6 @@
-//! The vectors of `tests/wire/vectors.json`, good ones and bad ones, each end as the file says.
+//! The vectors of `tests/logic/wire/vectors.json`, good ones and bad ones, each end as the file says.
 
-#[path = "wire/text.rs"]
-mod text;
-
+use crate::support::wire_text::{diagnostic, hex, unhex};
 use bytes::BytesMut;
 use raftq::wire::bulk::BulkMessage;
 use raftq::wire::error::WireError;
@@ -11,7 +9,6 @@ use raftq::wire::hello::Hello;
 use raftq::wire::message::{Code, Refusal, Reply, Request};
 use raftq::wire::peer::PeerMessage;
 use serde_json::Value;
-use text::{diagnostic, hex, unhex};
 use tokio_util::codec::{Decoder, Encoder};
 
 /// What became of the bytes.
@@ -92,7 +89,7 @@ fn check(vector: &Value) {
 #[test]
 fn every_vector_ends_as_it_must() {
     let vectors: Vec<Value> =
-        serde_json::from_str(include_str!("wire/vectors.json")).expect("the file is JSON");
+        serde_json::from_str(include_str!("vectors.json")).expect("the file is JSON");
     assert!(vectors.len() > 90, "only {} vectors", vectors.len());
     vectors.iter().for_each(check);
 }

@@ -1,6 +1,5 @@
 //! What the tests of the wire share: one message of each kind.
 
-#[path = "seeing.rs"]
 mod seeing;
 
 use bytes::{Bytes, BytesMut};
@@ -38,7 +37,7 @@ use tokio_util::codec::Encoder;
 
 /// A message of any kind.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Any {
+pub enum Any {
     Hello(Hello),
     Welcome(Welcome),
     Reject(Reject),
@@ -50,7 +49,7 @@ pub(crate) enum Any {
 }
 
 impl Any {
-    pub(crate) fn to_frame(&self, corr: u32) -> Frame {
+    pub fn to_frame(&self, corr: u32) -> Frame {
         match self {
             Self::Hello(hello) => hello.to_frame(corr),
             Self::Welcome(welcome) => welcome.to_frame(corr),
@@ -64,7 +63,7 @@ impl Any {
     }
 
     /// Reads a frame as whatever its kind says.
-    pub(crate) fn from_frame(frame: &Frame) -> Result<Self, WireError> {
+    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
         match frame.kind {
             kind::HELLO => Hello::from_frame(frame).map(Self::Hello),
             kind::WELCOME => Welcome::from_frame(frame).map(Self::Welcome),
@@ -79,7 +78,7 @@ impl Any {
 }
 
 /// Writes a frame as it is on the wire.
-pub(crate) fn wire(frame: &Frame) -> Vec<u8> {
+pub fn wire(frame: &Frame) -> Vec<u8> {
     let mut out = BytesMut::new();
     FrameCodec::new(usize::MAX >> 1).encode(frame, &mut out).expect("no limit");
     out.to_vec()
@@ -185,7 +184,7 @@ fn raft(message: Message) -> Any {
 }
 
 /// One message of each kind, by the name under which `wire-spec.md` shows it, with its number.
-pub(crate) fn samples() -> Vec<(&'static str, u32, Any)> {
+pub fn samples() -> Vec<(&'static str, u32, Any)> {
     let mut samples = handshake();
     samples.extend(clients());
     samples.extend(together());

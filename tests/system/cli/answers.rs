@@ -1,13 +1,5 @@
 //! The program against a node that answers as a test wants: what each answer becomes for a user.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a fake node answers few requests and refuses the rest"
-)]
-
-mod cli_fake;
-
 use bytes::Bytes;
 use raftq::jobs::job::{Body, JobView, NewJob, Serves, Status};
 use raftq::jobs::options::Tags;
@@ -18,7 +10,7 @@ use raftq::wire::message::{
     ClusterStatus, Code, LogLine, NodeStatus, Refusal, Reply, Request, WorkerView,
 };
 
-use crate::cli_fake::{
+use crate::cli::fake_node::{
     FakeNode, ID, job, json, node_that_ends_jobs_as, node_that_refuses, stderr, stdout, submitted,
 };
 

@@ -1,21 +1,12 @@
 //! `batch`, and jobs that wait for others, against a node that answers as a test wants.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a fake node answers few requests and refuses the rest"
-)]
-
-#[expect(dead_code, reason = "not every test asks for all that it knows")]
-mod cli_fake;
-
 use raftq::jobs::after::{AfterFailed, JobIds, Members};
 use raftq::jobs::job::{JobView, NewJob, Status};
 use raftq::jobs::options::Options;
 use raftq::types::JobId;
 use raftq::wire::message::{Refusal, Reply, Request, Submitted};
 
-use crate::cli_fake::{FakeNode, ID, job, json, stderr, stdout};
+use crate::cli::fake_node::{FakeNode, ID, job, json, stderr, stdout};
 
 const PLAIN: JobId = JobId([0xcd; 16]);
 

@@ -1,19 +1,5 @@
 //! Many jobs from the command line: a batch taken as a whole or not at all, how far it is, and a worker that is drained.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    clippy::wildcard_enum_match_arm,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; the harness watches the real clock"
-)]
-
-#[expect(dead_code, reason = "what it knows of jobs is for the tests about them")]
-mod cli_fake;
-#[expect(dead_code, reason = "one node that is never stopped needs little of it")]
-mod harness;
-
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use raftq::jobs::intake::Intake;
@@ -22,8 +8,8 @@ use raftq::jobs::options::Tags;
 use raftq::types::{Incarnation, Millis, QueueName, WorkerId};
 use raftq::wire::message::{ATOMIC_JOBS_MAX, Code, Reply, Request, WorkerView};
 
-use crate::cli_fake::{FakeNode, node_that_ends_jobs_as, node_that_refuses, stderr, stdout};
-use crate::harness::{Cluster, scratch};
+use crate::cli::fake_node::{FakeNode, node_that_ends_jobs_as, node_that_refuses, stderr, stdout};
+use crate::support::harness::{Cluster, scratch};
 
 const ID: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
 

@@ -1,19 +1,11 @@
 //! Jobs that failed, and what is asked for with a job, against a node that answers as a test wants.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a fake node answers few requests and refuses the rest"
-)]
-
-mod cli_fake;
-
 use raftq::jobs::job::{AttemptView, Body, JobView, NewJob, Status};
 use raftq::jobs::options::{Options, Tags};
 use raftq::types::{Fence, Index, JobId, Millis, NodeId, QueueName, Tag, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request};
 
-use crate::cli_fake::{FakeNode, ID, job, json, node_that_refuses, stderr, stdout};
+use crate::cli::fake_node::{self, FakeNode, ID, job, json, node_that_refuses, stderr, stdout};
 
 const DONE: JobId = JobId([0x11; 16]);
 const GONE: JobId = JobId([0x22; 16]);
@@ -373,7 +365,7 @@ fn show_tells_what_a_job_waits_for() {
 
 #[test]
 fn submit_sends_what_is_asked_for() {
-    let node = cli_fake::node_that_ends_jobs_as(Status::Completed);
+    let node = fake_node::node_that_ends_jobs_as(Status::Completed);
     let output = node.raftq(&[
         "submit",
         "--id",

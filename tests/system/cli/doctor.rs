@@ -1,9 +1,6 @@
 //! `raftq doctor` on good, torn, damaged, empty, foreign and missing directories: what it says, and that it
 //! changes nothing.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(clippy::disallowed_methods, reason = "a test of a time limit measures real time")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

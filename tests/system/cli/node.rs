@@ -1,14 +1,14 @@
 //! A node as who starts it sees it: what it warns of, and the settings it tells.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
+
+use crate::support::ports::free_addr;
 
 /// How long a node may take to start.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -66,14 +66,9 @@ impl Drop for Node {
     }
 }
 
-fn two_free_addrs() -> [String; 2] {
-    let held = [0; 2].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-    held.map(|one| one.local_addr().unwrap().to_string())
-}
-
 #[test]
 fn node_that_listens_elsewhere_than_its_peers_are_told_warns() {
-    let [listen, own] = two_free_addrs();
+    let (listen, own) = (free_addr(), free_addr());
     let log = Node::start("elsewhere", &listen, &own).first_words();
     let warning = log.lines().find(|line| line.contains("WARN")).unwrap_or_default();
     for word in [listen.as_str(), &own, "--listen", "--peers", "NAT"] {
@@ -83,7 +78,7 @@ fn node_that_listens_elsewhere_than_its_peers_are_told_warns() {
 
 #[test]
 fn node_that_listens_where_it_is_reached_warns_of_nothing_and_tells_each_setting_once() {
-    let [addr, _] = two_free_addrs();
+    let addr = free_addr();
     let node = Node::start("settings", &addr, &addr);
     let log = node.first_words();
     assert!(!log.contains("WARN"), "{log}");

@@ -1,15 +1,6 @@
 //! What the program says of each job when not all goes well: the id of a job that was taken is never lost,
 //! and no exit code says more than is true.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(clippy::disallowed_methods, reason = "a test of a time limit measures real time")]
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a fake node answers few requests and refuses the rest"
-)]
-
-mod cli_fake;
-
 use std::fs::File;
 use std::io::PipeWriter;
 use std::process::{Command, Output, Stdio};
@@ -21,7 +12,7 @@ use raftq::jobs::options::Tags;
 use raftq::types::{Incarnation, JobId, Millis, NodeId, QueueName, Tag, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request, WorkerView};
 
-use crate::cli_fake::{
+use crate::cli::fake_node::{
     FakeNode, ID, job, json, node_that_ends_jobs_as, node_that_refuses, stderr, stdout, submitted,
 };
 

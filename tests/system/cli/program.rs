@@ -1,11 +1,5 @@
 //! The program as a script sees it where no cluster is: exit codes, stdout, stderr.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "a test of the program measures real time and plays a node"
-)]
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
 use std::ffi::OsStr;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,6 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Output, Stdio};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use crate::support::ports::free_addr;
 
 const ID: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
 
@@ -44,12 +40,6 @@ fn stdout(output: &Output) -> String {
 
 fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-/// Returns an address on which nobody listens.
-fn nowhere() -> String {
-    let held = TcpListener::bind("127.0.0.1:0").unwrap();
-    held.local_addr().unwrap().to_string()
 }
 
 /// Asserts a refusal of the command line: exit 2, nothing on stdout, and these words on stderr.
@@ -167,7 +157,7 @@ fn node_that_cannot_be_is_refused_with_the_reason() {
 
 #[test]
 fn nobody_there_exits_with_4_and_says_whom_was_asked() {
-    let addrs = nowhere();
+    let addrs = free_addr();
     for verb in [
         &["submit", "--", "true"][..],
         &["submit", "--wait", "--", "true"],
@@ -244,7 +234,7 @@ fn batch_with_a_malformed_line_asks_nobody_anything() {
 #[test]
 fn batch_of_nothing_submits_nothing_and_succeeds() {
     for input in [&b""[..], b"\n\n"] {
-        let output = raftq_in(&["--addrs", &nowhere(), "submit", "--batch", "-"], input);
+        let output = raftq_in(&["--addrs", &free_addr(), "submit", "--batch", "-"], input);
         assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), ""));
         assert!(stderr(&output).contains("nothing to submit"), "{}", stderr(&output));
     }
@@ -257,12 +247,12 @@ fn batch_that_is_no_list_of_lines_is_told_what_it_is() {
         (b"\xef\xbb\xbfname;size\r\n", "line 1", "--csv FILE"),
         (b"[\n{\"command\":[\"true\"]},\n", "line 3", "cut short"),
     ] {
-        let output = raftq_in(&["--addrs", &nowhere(), "submit", "--batch", "-"], input);
+        let output = raftq_in(&["--addrs", &free_addr(), "submit", "--batch", "-"], input);
         assert_usage(&output, &[line, word, "nothing was submitted"]);
     }
     let word = "x".repeat(131_072);
     let batch = format!("{{\"command\":[\"true\"]}}\n{{\"command\":[\"echo\",\"{word}\"]}}\n");
-    let output = raftq_in(&["--addrs", &nowhere(), "submit", "--batch", "-"], batch.as_bytes());
+    let output = raftq_in(&["--addrs", &free_addr(), "submit", "--batch", "-"], batch.as_bytes());
     assert_usage(&output, &["line 2", "131072 bytes", "131071", "nothing was submitted"]);
 }
 
@@ -285,7 +275,7 @@ fn wrong_environment_is_named_as_such() {
 #[test]
 fn batch_that_reaches_nobody_says_that_nothing_was_taken() {
     let batch = b"{\"command\":[\"true\"]}\n\n{\"command\":[\"true\"]}\n";
-    let addrs = nowhere();
+    let addrs = free_addr();
     let output =
         raftq_in(&["--addrs", &addrs, "--timeout", "300ms", "submit", "--batch", "-"], batch);
     assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(4), ""));
@@ -350,7 +340,7 @@ fn cluster_ready_asks_each_node_itself() {
         stdout(&output).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((&objects[0]["is_ready"], &objects[1]["is_ready"]), (&true.into(), &false.into()));
 
-    let output = raftq(&["--addrs", &nowhere(), "cluster", "ready"]);
+    let output = raftq(&["--addrs", &free_addr(), "cluster", "ready"]);
     assert_eq!(output.status.code(), Some(5), "nobody there is not ready");
 }
 

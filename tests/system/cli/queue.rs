@@ -1,21 +1,12 @@
 //! The verb `queue` against a node that answers as a test wants.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a fake node answers few requests and refuses the rest"
-)]
-
-#[expect(dead_code, reason = "what it knows of jobs is for the tests about them")]
-mod cli_fake;
-
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftq::jobs::rules::{QueueChange, Rate, Retain};
 use raftq::types::{Millis, QueueName};
 use raftq::wire::message::{Code, QueueChanged, QueueView, Reply, Request};
 
-use crate::cli_fake::{FakeNode, json, node_that_refuses, stderr, stdout};
+use crate::cli::fake_node::{FakeNode, json, node_that_refuses, stderr, stdout};
 
 fn queue(name: &str, pending: u64, running: u64) -> QueueView {
     QueueView {

@@ -1,16 +1,15 @@
 //! `scripts/cluster.sh` as users meet it, with a small stand-in for the program: nodes that sleep.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-
 use std::fs::{self, File, TryLockError};
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::ops::Range;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use crate::support::harness::write_executable;
+use crate::support::ports::free_range;
 
 /// A node that sleeps until it is told to end, and a command line that says what is expected.
 /// `STUBBORN` in its flags makes a node that ignores SIGTERM; `DIES` one that ends at once.
@@ -50,11 +49,10 @@ impl Place {
         let dir = std::env::temp_dir().join(name);
         fs::create_dir_all(&dir).unwrap();
         let program = dir.join("stand in");
-        fs::write(&program, STAND_IN).unwrap();
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        write_executable(&program, STAND_IN);
         let fifo = dir.join("stand in.fifo");
         assert!(Command::new("mkfifo").arg(fifo).status().unwrap().success());
-        Self { dir, port: four_free_ports() }
+        Self { dir, port: free_range(4) }
     }
 
     fn state(&self) -> PathBuf {
@@ -139,23 +137,6 @@ fn said(output: &Output) -> String {
 fn lives(pid: &str) -> bool {
     let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     !words.is_empty()
-}
-
-/// Where ports are looked for: below those that the system gives to whoever connects, so that nobody takes one
-/// between the look and the use.
-const PORTS: Range<u16> = 10_000..30_000;
-
-/// Finds four ports in a row that nobody listens on, and that no other test of this process has found.
-fn four_free_ports() -> u16 {
-    static NEXT: LazyLock<AtomicU16> =
-        LazyLock::new(|| AtomicU16::new(fastrand::u16(PORTS.start..PORTS.end - 3000)));
-    for _ in 0..500 {
-        let first = NEXT.fetch_add(4, Ordering::Relaxed);
-        if (first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return first;
-        }
-    }
-    panic!("no four free ports in a row")
 }
 
 #[test]
@@ -320,7 +301,7 @@ fn busy_port_is_named_and_nothing_is_written() {
     assert!(text.contains(&format!("port {} (node 2) is taken", place.port + 1)), "{text}");
     assert!(text.contains("BASE_PORT="), "{text}");
     assert!(!place.state().exists(), "the advice would lead nowhere");
-    let other = place.command(&["3"]).env("BASE_PORT", four_free_ports().to_string()).output();
+    let other = place.command(&["3"]).env("BASE_PORT", free_range(4).to_string()).output();
     let other = other.unwrap();
     assert!(other.status.success(), "{}", said(&other));
     drop(held);
@@ -416,8 +397,7 @@ exec bash -c 'sleep 0.4; mapfile -d "" words <"$0"; rm "$0"; exec "${words[@]}"'
     let holds = place.dir.join("holds");
     fs::create_dir(&holds).unwrap();
     let nohup = place.dir.join("nohup");
-    fs::write(&nohup, NOHUP).unwrap();
-    fs::set_permissions(&nohup, fs::Permissions::from_mode(0o755)).unwrap();
+    write_executable(&nohup, NOHUP);
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{path}", place.dir.display());
     let started = place.command(&["3"]).env("PATH", path).env("HOLDS", holds).output().unwrap();

@@ -1,22 +1,13 @@
 //! docs/tutorial.md, run as it stands there: every command, and what it prints.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-const PAGE: &str = include_str!("../docs/tutorial.md");
+use crate::support::harness;
+use crate::support::ports::free_range;
+
+const PAGE: &str = include_str!("../../../docs/tutorial.md");
 
 /// How many nodes the page starts.
 const NODES: u16 = 5;
@@ -57,7 +48,7 @@ struct Shell {
 
 impl Shell {
     fn new() -> Self {
-        Self { dir: harness::scratch("tutorial"), port: free_base() }
+        Self { dir: harness::scratch("tutorial"), port: free_range(NODES) }
     }
 
     /// Runs a command. Variables live from one command to the next.
@@ -68,12 +59,10 @@ impl Shell {
             state.display()
         );
         let program = Path::new(env!("CARGO_BIN_EXE_raftq"));
-        let path =
-            format!("{}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap());
         Command::new("timeout")
             .args(["120", "bash", "-c", &script])
             .current_dir(env!("CARGO_MANIFEST_DIR"))
-            .env("PATH", &path)
+            .env("PATH", harness::path_with_raftq())
             .env("RAFTQ", program)
             .env("CLUSTER_DIR", self.dir.join("cluster"))
             .env("BASE_PORT", self.port.to_string())
@@ -90,17 +79,6 @@ impl Drop for Shell {
         self.run("scripts/cluster.sh stop");
         fs::remove_dir_all(&self.dir).ok();
     }
-}
-
-/// Finds the first of five free ports in a row, below those that the system gives to whoever connects.
-fn free_base() -> u16 {
-    let are_free = |base: &u16| {
-        (*base..base + NODES).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
-    };
-    std::iter::repeat_with(|| fastrand::u16(10_000..29_000))
-        .take(500)
-        .find(are_free)
-        .expect("five free ports")
 }
 
 /// Tells whether a line is what was said, with `...` for anything.

@@ -1,14 +1,5 @@
 //! The verb `why`, what `list` finds, and how reads are done, against a node that answers as a test wants.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a fake node answers few requests and refuses the rest"
-)]
-
-#[expect(dead_code, reason = "what it knows of submits is for the tests about them")]
-mod cli_fake;
-
 use std::io::{BufRead, BufReader};
 
 use raftq::jobs::job::Status;
@@ -19,7 +10,7 @@ use raftq::wire::message::{Code, Filter, Refusal, Reply, Request};
 use raftq::wire::reads::Consistency;
 use serde_json::json;
 
-use crate::cli_fake::{FakeNode, ID, job, json, node_that_ends_jobs_as, stderr, stdout};
+use crate::cli::fake_node::{FakeNode, ID, job, json, node_that_ends_jobs_as, stderr, stdout};
 
 fn explained(status: Status, reasons: Vec<Reason>) -> Reply {
     Reply::Explained(Box::new(Explanation {

@@ -1,11 +1,5 @@
 //! The client over real sockets, against nodes that misbehave in every way they can.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(clippy::disallowed_methods, reason = "a test's threads need no names")]
-#![expect(clippy::wildcard_enum_match_arm, reason = "a script answers a few requests of many")]
-
-mod client_node;
-
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,7 +20,9 @@ use raftq::wire::frame::{Frame, IGNORABLE};
 use raftq::wire::hello::Reject;
 use raftq::wire::message::{ClusterStatus, Code, Filter, Refusal, Reply, Request, Submitted};
 
-use client_node::{CLUSTER, LONG, Line, Node, encoded, hint, nobody, silent, take};
+use crate::support::scripted_node::{
+    CLUSTER, LONG, Line, Node, encoded, hint, nobody, silent, take,
+};
 
 fn client(seeds: &[&str]) -> Client {
     Client::builder().seeds(seeds.iter().copied()).dice(1).build().unwrap()

@@ -1,12 +1,5 @@
 //! The library worker over real sockets, against a cluster that a test holds in its hand.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(clippy::disallowed_methods, reason = "a test's threads need no names")]
-#![expect(clippy::wildcard_enum_match_arm, reason = "a script answers a few requests of many")]
-#![expect(dead_code, reason = "the node of these tests can do more than each of them needs")]
-
-mod client_node;
-
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,7 +21,7 @@ use raftq::jobs::job::{Assignment, Body};
 use raftq::types::{Fence, Incarnation, JobId, QueueName, Term};
 use raftq::wire::message::{Refusal, Reply, Request, Withdrawn};
 
-use client_node::{LONG, Line, Node, hint};
+use crate::support::scripted_node::{self, LONG, Line, Node, hint};
 
 /// What the nodes of one cluster know together.
 #[derive(Default)]
@@ -95,7 +88,7 @@ impl World {
     }
 
     /// A node that leads.
-    fn lead(&self, node: Node) -> client_node::Seen {
+    fn lead(&self, node: Node) -> scripted_node::Seen {
         let world = self.clone();
         node.serve(move |line, corr, request| world.answer(line, corr, request))
     }

@@ -1,83 +1,11 @@
 //! Clients and workers that stay connected while every address that they began with goes away.
-//!
-//! Those in Python need one with msgpack, which `RAFTQ_PYTHON` names; without one they are left out, and say so.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
-use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::io::BufRead;
 
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 
-use harness::{Cluster, PATIENCE, until};
-
-/// For each line, submits a job of that many bytes, and says how many requests its connection has carried.
-const SUBMITTER: &str = "
-import sys, raftq
-client = raftq.Client(sys.argv[1], 30)
-for line in sys.stdin:
-    client.submit(payload=bytes(int(line)), queue='kept')
-    print(client._connections[client._leader].corr, flush=True)
-";
-
-/// A program in Python; it ends with this.
-struct Python(Child);
-
-impl Python {
-    /// Starts one that finds `raftq.py` in this folder of the repository.
-    fn start(folder: &str, args: &[&str]) -> Option<Self> {
-        let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-            harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
-            return None;
-        };
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let mut command = Command::new(python);
-        command.arg("-B").args(args).current_dir(root).env("PYTHONPATH", root.join(folder));
-        Some(Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()))
-    }
-
-    fn submit(&mut self, bytes: usize) -> u32 {
-        writeln!(self.0.stdin.as_ref().unwrap(), "{bytes}").unwrap();
-        let mut line = String::new();
-        BufReader::new(self.0.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-        line.trim().parse().expect("the submit is acknowledged")
-    }
-}
-
-impl Drop for Python {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-/// Starts a node at another address, and waits until the log has that.
-fn relocate(cluster: &mut Cluster, id: usize) {
-    cluster.ok(&["cluster", "may-stop", &id.to_string(), "--wait"]);
-    cluster.kill(id);
-    cluster.move_node(id);
-    cluster.spawn_bare(id, &[]);
-    until("the new address", || {
-        (cluster.status()?["nodes"][id - 1]["addr"] == cluster.addr(id)).then_some(())
-    });
-}
-
-/// Moves the others, one after the other, and kills this one.
-fn lose_every_address(cluster: &mut Cluster, leader: usize) {
-    cluster.ids().into_iter().filter(|id| *id != leader).for_each(|id| relocate(cluster, id));
-    cluster.kill(leader);
-}
+use crate::support::harness::{Cluster, PATIENCE};
 
 #[test]
 fn an_idle_client_finds_the_nodes_that_moved_before_its_leader_died() {
@@ -86,47 +14,7 @@ fn an_idle_client_finds_the_nodes_that_moved_before_its_leader_died() {
     let client =
         Client::builder().seeds([cluster.addr(leader)]).request_timeout(PATIENCE).build().unwrap();
     client.submit(Job::payload("kept", "before")).unwrap();
-    lose_every_address(&mut cluster, leader);
+    cluster.lose_every_address(leader);
     client.submit(Job::payload("kept", "after")).unwrap();
     assert_eq!(cluster.ok(&["list", "--queue", "kept", "--json"]).lines().count(), 2);
-}
-
-#[test]
-fn a_python_worker_and_an_idle_python_client_find_them_too() {
-    let mut cluster = Cluster::start("addresses python", 3, &["--slots", "0"]);
-    let leader = cluster.leader();
-    let seed = cluster.addr(leader);
-    let Some(mut client) = Python::start("scripts", &["-c", SUBMITTER, seed]) else { return };
-    let _worker = Python::start("scripts", &["tests/python_worker/worker.py", seed, "only"]);
-    client.submit(1);
-    until("the worker", || cluster.ok(&["workers", "--json"]).contains("\"live\"").then_some(()));
-    lose_every_address(&mut cluster, leader);
-    // So large that the write fails, before anything was read.
-    client.submit(1_000_000);
-    // The worker has reported nothing yet: the connection for that is made only now.
-    let output = cluster.ok(&["submit", "--queue", "work", "--payload", "1", "--wait"]);
-    assert_eq!(output.trim(), "1 ms in work");
-}
-
-#[test]
-fn the_released_python_client_keeps_its_connection_and_follows_a_hint_to_a_new_node() {
-    let mut cluster = Cluster::start("addresses released", 1, &["--slots", "0"]);
-    let seed = cluster.addr(1).to_owned();
-    let Some(mut client) = Python::start("tests/released/43d448b", &["-c", SUBMITTER, &seed])
-    else {
-        return;
-    };
-    let before = client.submit(1);
-    let id = cluster.add_node();
-    cluster.spawn_bare(id, &["--join", &seed]);
-    until("a learner", || cluster.status()?["nodes"].get(1).map(drop));
-    assert!(client.submit(1) > before, "the frame that it does not know has cost its connection");
-    until("a transfer", || {
-        cluster.raftq(&["cluster", "transfer", "--to", "2"]).status.success().then_some(())
-    });
-    client.submit(1);
-    cluster.ok(&["cluster", "remove", "1"]);
-    cluster.wait_end(1);
-    client.submit(1);
-    assert_eq!(cluster.ok(&["list", "--queue", "kept", "--json"]).lines().count(), 4);
 }

@@ -1,17 +1,5 @@
 //! Real nodes, real commands, real kills: what a user relies on, seen from outside.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of members")]
-mod harness;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
@@ -20,8 +8,8 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::support::harness::{self, Cluster, until};
 use futures::FutureExt as _;
-use harness::{Cluster, until};
 use raftq::client::client::Client;
 use raftq::client::worker::Worker;
 
@@ -479,99 +467,6 @@ fn a_library_worker_completes_a_thousand_jobs_across_the_death_of_the_leader() {
     let report = async_std::task::block_on(running).unwrap();
     assert!(report.finished >= 1000 - 16, "{report:?}");
     assert!(handled.lock().unwrap().len() >= 1000);
-}
-
-/// What a Python program does with jobs that ask for something, and with queues.
-const PYTHON_LIBRARY: &str = r#"
-import sys
-from raftq import Client, Refused
-with Client(sys.argv[1].split(",")) as client:
-    job = client.submit(command=["sh", "-c", "exit 3"], retries=1, backoff_ms=0, priority=9, timeout_ms=60_000)
-    ended = client.wait([job])[job]
-    assert (ended["status"], ended["attempt"], ended["options"]["priority"]) == ("failed", 2, 9), ended
-    past = client.get(job)["past"]
-    assert [(it["attempt"], it["exit_code"]) for it in past] == [(1, 3)], past
-    assert client.retry([job]) == {job: {}}
-    assert client.wait([job])[job]["attempt"] == 4
-    assert client.purge([job]) == {job: {}}
-    client.change_queue("slow", {"limit": 2})
-    client.change_queue("slow", "drain")
-    slow = [queue for queue in client.queues() if queue["name"] == "slow"]
-    assert slow[0]["limit"] == 2 and slow[0]["draining_ms"] > 0, slow
-    try:
-        client.submit(payload=b"x", queue="slow")
-    except Refused as no:
-        assert no.name == "FAILED_PRECONDITION", no
-    else:
-        raise AssertionError("taken")
-    try:
-        client.submit(command=["true"], prio=1)
-    except ValueError as no:
-        assert "prio" in str(no)
-    jobs = [{"payload": b"%d" % n, "queue": "together", "priority": 3} for n in range(300)]
-    taken = client.submit_batch(jobs, atomic=True)
-    assert len({job["id"] for job in taken}) == 300 and all(job["created"] for job in taken), taken
-    assert len(client.list(queue="together", limit=1000)) == 300
-    try:
-        client.submit_batch([{"command": ["true"], "queue": "part"}, {"payload": b"x", "queue": "slow"}], atomic=True)
-    except Refused as no:
-        assert (no.name, no.item, no.unknown, len(no.job_ids)) == ("FAILED_PRECONDITION", 1, False, 2), no
-    else:
-        raise AssertionError("taken")
-    try:
-        client.submit_batch([{"command": ["true"]}] * 1025, atomic=True)
-    except ValueError as no:
-        assert "1024" in str(no)
-    each = client.submit_batch([{"command": ["true"], "queue": "part"}] * 130 + [{"payload": b"x", "queue": "slow"}])
-    assert [job["created"] for job in each[:130]] == [True] * 130 and each[130].name == "FAILED_PRECONDITION", each[130]
-    assert len(client.list(queue="part", limit=1000)) == 130
-print("all is well")
-"#;
-
-#[test]
-fn the_python_client_speaks_to_the_cluster() {
-    let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
-        return;
-    };
-    let cluster = Cluster::start("python", 3, &[]);
-    python_speaks_to(&cluster, &python);
-    drop(cluster);
-    python_speaks_to(&Cluster::start_encrypted("python-tls", 3, &[]), &python);
-}
-
-fn python_speaks_to(cluster: &Cluster, python: &str) {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/raftq.py");
-    let run = |args: &[&str]| {
-        let output = Command::new(python)
-            .arg(script)
-            .env("XDG_CONFIG_HOME", cluster.settings())
-            .args(["--addrs", &cluster.addrs()])
-            .args(args)
-            .output()
-            .unwrap();
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        (output.status.code(), String::from_utf8(output.stdout).unwrap(), told)
-    };
-    let (code, out, told) = run(&["submit", "--wait", "--", "echo", "from python"]);
-    assert_eq!((code, out.as_str()), (Some(0), "from python\n"), "{told}");
-    let (code, _, told) = run(&["submit", "--wait", "--", "sh", "-c", "exit 3"]);
-    assert_eq!(code, Some(8), "{told}");
-    let (code, out, told) = run(&["list", "--status", "completed"]);
-    assert!(code == Some(0) && out.contains("node-"), "{out}{told}");
-    let library = Command::new(python)
-        .arg("-c")
-        .arg(PYTHON_LIBRARY)
-        .arg(cluster.addrs())
-        .env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
-        .env("PYTHONDONTWRITEBYTECODE", "1")
-        .env("XDG_CONFIG_HOME", cluster.settings())
-        .output()
-        .unwrap();
-    assert_eq!(String::from_utf8_lossy(&library.stdout), "all is well\n", "{library:?}");
-    let spec = concat!(env!("CARGO_MANIFEST_DIR"), "/wire-spec.md");
-    let (code, out, told) = run(&["selftest", "--spec", spec]);
-    assert_eq!(code, Some(0), "{out}{told}");
 }
 
 /// Whoever was told the entry of a submit reads the job from any node that has applied it.

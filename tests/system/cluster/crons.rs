@@ -1,20 +1,9 @@
 //! Crons on a real cluster: each slot becomes one job, while leaders are killed.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "what it knows of text mode and of signals is for other tests")]
-mod harness;
-
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, until};
+use crate::support::harness::{Cluster, until};
 use serde_json::Value;
 
 /// A leader is killed so often, and starts again a little later; no whole seconds, so that the kills meet slots anywhere.

@@ -1,20 +1,9 @@
 //! Real nodes that come back with empty directories: whoever still has the data keeps them from founding an empty
 //! cluster, for as long as they wait for it.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::fs;
 
-use harness::{Cluster, until};
+use crate::support::harness::{Cluster, until};
 
 const JOBS: usize = 5;
 

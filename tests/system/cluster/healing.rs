@@ -1,17 +1,6 @@
 //! Real nodes whose data is damaged: they say which file, heal from their peers when told to, and a
 //! majority of them stops and deletes nothing.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
@@ -20,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, until};
+use crate::support::harness::{Cluster, until};
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::types::JobId;

@@ -1,23 +1,12 @@
 //! Certificates and tickets as an operator meets them: one directory is made by hand, every other node needs a word.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a helper that fails has to fail its test; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the other tests of real clusters, which use all of it")]
-mod harness;
-
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use harness::{Cluster, until};
+use crate::support::harness::{Cluster, until};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

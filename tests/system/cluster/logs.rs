@@ -1,22 +1,12 @@
 //! What a job prints, seen on real nodes: while it runs and afterwards, from any node, whatever becomes of them.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches real processes"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use harness::{Cluster, until};
+use crate::support::gate::{Gate, runner, submit};
+use crate::support::harness::{Cluster, until};
 
 /// A `raftq logs -f` that runs, and what it prints.
 struct Following {
@@ -59,38 +49,6 @@ impl Drop for Following {
         self.child.kill().ok();
         self.child.wait().ok();
     }
-}
-
-/// A file that a command waits for.
-struct Gate(PathBuf);
-
-impl Gate {
-    fn new(cluster: &Cluster, name: &str) -> Self {
-        Self(cluster.dir().join(name))
-    }
-
-    /// The words of a shell that wait for it.
-    fn shell(&self) -> String {
-        format!("while [ ! -e '{}' ]; do sleep 0.02; done", self.0.display())
-    }
-
-    fn open(&self) {
-        fs::write(&self.0, "").unwrap();
-    }
-}
-
-fn submit(cluster: &Cluster, options: &[&str], script: &str) -> String {
-    let args = [&["submit"], options, &["--", "sh", "-c", script]].concat();
-    cluster.ok(&args).trim().to_owned()
-}
-
-/// Waits until a job runs, and returns the node that runs it.
-fn runner(cluster: &Cluster, id: &str, attempt: u64) -> usize {
-    until("the job runs", || {
-        let job = cluster.json(&["get", id]);
-        let worker = job["worker"].as_str()?.strip_prefix("node-")?.parse().ok()?;
-        (job["status"] == "running" && job["attempt"] == attempt).then_some(worker)
-    })
 }
 
 fn resident_kib(pid: u32) -> u64 {
@@ -290,32 +248,4 @@ fn output_of_a_worker_of_ones_own_is_seen_at_its_end() {
     assert_eq!((text.as_slice(), code), (&b"hidden\ndone\n"[..], Some(0)), "{told}");
     Command::new("kill").arg(worker.id().to_string()).status().unwrap();
     worker.wait().unwrap();
-}
-
-#[test]
-fn python_client_sees_what_a_job_prints() {
-    let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
-        return;
-    };
-    let cluster = Cluster::start("logs python", 3, &[]);
-    let gate = Gate::new(&cluster, "gate");
-    let id = submit(&cluster, &[], &format!("echo one; {}; echo two", gate.shell()));
-    runner(&cluster, &id, 1);
-    for node in cluster.ids() {
-        let mut child = Command::new(&python)
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/raftq.py"))
-            .args(["--addrs", cluster.addr(node), "logs", "-f", &id])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let mut text = String::new();
-        stdout.read_line(&mut text).unwrap();
-        assert_eq!(text, "one\n");
-        gate.open();
-        stdout.read_to_string(&mut text).unwrap();
-        assert_eq!(text, "one\ntwo\n");
-        assert!(child.wait().unwrap().success());
-    }
 }

@@ -1,22 +1,11 @@
 //! Real nodes that join, move, are replaced and removed, and what each command says at the wrong moment. The numbers are
 //! those of the rules in `docs/raft-rules.md`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, Output, Stdio};
 
-use harness::{Cluster, until};
+use crate::support::harness::{Cluster, until};
 
 const JOBS: usize = 5;
 

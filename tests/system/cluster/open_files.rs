@@ -1,32 +1,18 @@
 //! A node that may have few files open: its log comes before its clients, and a moment without any ends nothing.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a helper that fails has to fail its test"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of real clusters, which use all of it")]
-#[path = "harness/mod.rs"]
-mod harness;
-#[expect(dead_code, reason = "shared with the attacks on a node, which use all of it")]
-#[path = "hostile/raw.rs"]
-mod raw;
-
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use harness::{PATIENCE, scratch, until};
+use crate::support::harness::{PATIENCE, scratch, until};
+use crate::support::ports::free_addr;
+use crate::support::raw::{Guest, dial, opening};
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::net::shared::FULL;
 use raftq::wire::hello::Hello;
-use raw::{Guest, dial, opening};
 
 /// A cluster of one under a limit on open files; it and its directory end with it.
 struct Node {
@@ -39,9 +25,7 @@ impl Node {
     /// Starts a node whose segments are so small that some jobs fill a few.
     fn start(name: &str, files: &str, flags: &[&str]) -> Self {
         let dir = scratch(name);
-        let free = TcpListener::bind("127.0.0.1:0").unwrap();
-        let addr = free.local_addr().unwrap().to_string();
-        drop(free);
+        let addr = free_addr();
         let child = Command::new("prlimit")
             .arg(format!("--nofile={files}"))
             .arg(env!("CARGO_BIN_EXE_raftq"))

@@ -1,24 +1,10 @@
 //! The program as a service: config files, notifications, signals, manual pages, metrics. P1 to P11 are the rules in
 //! scripts/package/README.md; those about units and manifests are tested in scripts/package/checks.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test may fail by it, and waits in real time; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the other tests of real clusters")]
-mod harness;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use clap::CommandFactory;
@@ -26,86 +12,8 @@ use raftq::cli::args::Cli;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use harness::{Cluster, PATIENCE, scratch, until};
-
-/// Four lines that make a node. None is started with them.
-const NODE: &str = "id = 1\nlisten = '127.0.0.1:1'\npeers = ['1=127.0.0.1:1']\ndata = 'dätä'\n";
-
-/// A directory with the config file `f.toml`.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn with(config: impl AsRef<[u8]>) -> Self {
-        let dir = scratch("service");
-        fs::write(dir.join("f.toml"), config).unwrap();
-        Self(dir)
-    }
-
-    fn raftq(&self, line: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
-        command.args(line.split(' ')).current_dir(&self.0);
-        command.env("XDG_CONFIG_HOME", &self.0).env_remove("RAFTQ_ADDRS");
-        command
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        fs::remove_dir_all(&self.0).ok();
-    }
-}
-
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Running {
-    fn start(command: &mut Command) -> Self {
-        Self(command.stderr(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).ok();
-    }
-}
-
-/// The socket of a service manager.
-struct Manager {
-    socket: UnixDatagram,
-    name: String,
-}
-
-impl Manager {
-    fn new() -> Self {
-        let name = format!("raftq-manager-{}", fastrand::u64(..));
-        let socket =
-            UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self { socket, name: format!("@{name}") }
-    }
-
-    fn start(&self, node: &mut Command) -> Running {
-        Running::start(node.env("NOTIFY_SOCKET", &self.name).env("WATCHDOG_USEC", "400000"))
-    }
-
-    fn next(&self) -> String {
-        let mut bytes = [0; 4096];
-        let count = self.socket.recv(&mut bytes).unwrap();
-        String::from_utf8_lossy(&bytes[..count]).into_owned()
-    }
-
-    fn hears(&self, start: &str) -> String {
-        until(start, || Some(self.next()).filter(|message| message.starts_with(start)))
-    }
-}
-
-/// Returns stdout of a command that must succeed, or stderr of one that must end with another code.
-fn ends(code: i32, command: &mut Command) -> String {
-    let done = command.output().unwrap();
-    assert_eq!(done.status.code(), Some(code), "{command:?}: {done:?}");
-    String::from_utf8(if code == 0 { done.stdout } else { done.stderr }).unwrap()
-}
+use crate::support::harness::{Cluster, until};
+use crate::support::service::{Folder, Logged, Manager, NODE, Running, ends};
 
 /// Reads `config show --json`: the source and the values of each key.
 fn shown(command: &mut Command) -> BTreeMap<String, Value> {
@@ -343,8 +251,8 @@ fn every_metric_of_alerts_and_dashboard_exists() {
     let served = page.lines().filter_map(|line| line.split([' ', '{']).next());
     let served: BTreeSet<&str> = served.collect();
     for text in [
-        include_str!("../scripts/package/monitoring/alerts.yml"),
-        include_str!("../scripts/package/monitoring/dashboard.json"),
+        include_str!("../../../scripts/package/monitoring/alerts.yml"),
+        include_str!("../../../scripts/package/monitoring/dashboard.json"),
     ] {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let named: BTreeSet<&str> = words.filter(|word| word.starts_with("raftq_")).collect();
@@ -397,99 +305,6 @@ fn counters_begin_at_zero_and_count_an_event_on_one_node() {
     assert_eq!(fired(&cluster), 0);
 }
 
-/// A process whose standard error goes to a file.
-struct Logged {
-    process: Running,
-    log: PathBuf,
-}
-
-impl Logged {
-    fn start(command: &mut Command, dir: &Path) -> Self {
-        let log = dir.join("stderr.log");
-        let file = fs::File::create(&log).unwrap();
-        Self { process: Running(command.env_remove("RUST_LOG").stderr(file).spawn().unwrap()), log }
-    }
-
-    fn text(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
-    }
-
-    fn wait_for(&mut self, words: &str) {
-        until(words, || {
-            let has_ended = self.process.0.try_wait().unwrap().is_some();
-            let is_logged = self.text().contains(words);
-            assert!(is_logged || !has_ended, "it ended without {words:?}: {}", self.text());
-            is_logged.then_some(())
-        });
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process.0), signal).unwrap();
-    }
-
-    fn wait_end(&mut self) -> ExitStatus {
-        until("the exit", || self.process.0.try_wait().unwrap())
-    }
-}
-
-/// Returns a command that runs raftq in new mount and network namespaces, after a shell script.
-fn isolated(folder: &Folder, setup: &str, line: &str) -> Option<Command> {
-    let shell = |script: &str| {
-        let mut command = Command::new("unshare");
-        command.args(["--map-root-user", "--mount", "--net", "sh", "-ec"]);
-        command.arg(format!("PATH=$PATH:/usr/sbin; ip link set lo up; {setup}; {script}"));
-        command.current_dir(&folder.0).env("XDG_CONFIG_HOME", &folder.0);
-        command
-    };
-    if !shell("true").status().is_ok_and(|status| status.success()) {
-        harness::left_out("a test that needs unshare, ip and mount");
-        return None;
-    }
-    let mut command = shell(r#"exec "$0" "$@""#);
-    command.arg(env!("CARGO_BIN_EXE_raftq")).args(line.split(' '));
-    Some(command)
-}
-
-/// Makes the C library resolve names as the files `hosts` and `nsswitch.conf` in the folder say.
-fn own_resolver(folder: &Folder, sources: &str) -> &'static str {
-    fs::write(folder.0.join("hosts"), "").unwrap();
-    fs::write(folder.0.join("nsswitch.conf"), format!("hosts: {sources}\n")).unwrap();
-    "mount --bind hosts /etc/hosts; mount --bind nsswitch.conf /etc/nsswitch.conf"
-}
-
-#[test]
-fn node_waits_for_the_name_server() {
-    let folder = Folder::with(NODE);
-    let line = "node --config f.toml --listen queue.test:1";
-    let Some(mut node) = isolated(&folder, own_resolver(&folder, "files dns"), line) else {
-        return;
-    };
-    let mut node = Logged::start(&mut node, &folder.0);
-    node.wait_for("waiting up to 120 s to start: cannot resolve queue.test:1");
-    fs::write(folder.0.join("hosts"), "127.0.0.1 queue.test\n").unwrap();
-    node.wait_for("node 1 listens on");
-}
-
-#[test]
-fn node_waits_for_its_address_and_tells_the_service_manager() {
-    let folder = Folder::with(NODE);
-    let line = "node --config f.toml --listen 192.0.2.1:1 --insecure";
-    let Some(mut node) = isolated(&folder, "true", line) else { return };
-    // An abstract socket is not visible from another network namespace.
-    let socket = UnixDatagram::bind(folder.0.join("notify")).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let manager = Manager { socket, name: folder.0.join("notify").display().to_string() };
-    let mut node = Logged::start(node.env("NOTIFY_SOCKET", &manager.name), &folder.0);
-    node.wait_for("no network interface has this address");
-    let message = manager.hears("EXTEND_TIMEOUT_USEC=");
-    assert!(message.contains("STATUS=waiting: cannot listen on 192.0.2.1:1"), "{message}");
-    let mut add = Command::new("nsenter");
-    add.args(["--target", &node.process.0.id().to_string(), "--user", "--net"]);
-    add.args(["--preserve-credentials", "sh", "-c"]);
-    ends(0, add.arg("PATH=$PATH:/usr/sbin; ip address add 192.0.2.1/32 dev lo"));
-    manager.hears("READY=1");
-}
-
 #[test]
 fn restarted_node_waits_for_its_directories_until_it_is_stopped() {
     let cluster = stopped(1);
@@ -506,45 +321,6 @@ fn restarted_node_waits_for_its_directories_until_it_is_stopped() {
     fs::create_dir(&dir).unwrap();
     node.wait_for("node 1 listens on");
     assert!(cluster.ok(&["submit", "--wait", "--", "pwd"]).trim().ends_with("/mount"));
-}
-
-#[test]
-fn typing_errors_fail_without_waiting() {
-    let folder = Folder::with(NODE);
-    for (sources, flags, code, told) in [
-        ("files", "--listen queue.test:1", 2, "--listen queue.test:1"),
-        ("files dns", "--listen queue.test:1 --slots 99999", 2, "--slots"),
-        ("files", "--command-dir missing", 2, "no such directory"),
-        ("files", "--listen 192.0.2.1:1 --insecure", 1, "no such address"),
-        // The previous start has created the data directory.
-        ("files", "--listen 192.0.2.1:1", 2, "--insecure"),
-        ("files", "--command-dir f.toml", 2, "no such directory"),
-    ] {
-        let line = format!("node --config f.toml {flags}");
-        let Some(mut node) = isolated(&folder, own_resolver(&folder, sources), &line) else {
-            return;
-        };
-        let text = ends(code, &mut node);
-        assert!(text.contains(told) && !text.contains("waiting"), "{flags}: {text}");
-    }
-}
-
-#[test]
-fn node_that_runs_commands_warns_of_a_group_oom_kill() {
-    let folder = Folder::with(NODE);
-    for (value, slots, warns) in [(1, 1, true), (1, 0, false), (0, 1, false)] {
-        let setup = format!(
-            "top=$(findmnt -nft cgroup2 -o TARGET); mount -t tmpfs none \"$top\"; \
-             echo {value} >\"$top/memory.oom.group\""
-        );
-        let line = format!("node --config f.toml --slots {slots}");
-        let Some(mut node) = isolated(&folder, &setup, &line) else { return };
-        let mut node = Logged::start(&mut node, &folder.0);
-        node.wait_for("node 1 listens on");
-        assert_eq!(node.text().contains("memory.oom.group is 1"), warns, "{}", node.text());
-        node.signal(Signal::TERM);
-        node.wait_end();
-    }
 }
 
 /// GNU `timeout` sends SIGTERM to its child, and immediately afterwards to its process group.

@@ -1,23 +1,12 @@
 //! Watching real nodes: the history is one, whichever node tells it, and whatever becomes of that node.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::Cluster;
+use crate::support::harness::Cluster;
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 

@@ -24,8 +24,8 @@ use raftq::wire::kind;
 use raftq::wire::message::{Code, Filter, Refusal, Reply, Request, Watch};
 use raftq::wire::output::ReadOutput;
 
-use crate::client::{Client, exchange, job};
-use crate::node::{Node, Plan};
+use crate::support::net_client::{Client, exchange, job};
+use crate::support::net_node::{Node, Plan};
 
 /// The clock of the tests' nodes stands here.
 const NOW: Millis = Millis(1_700_000_000_000);
@@ -280,7 +280,7 @@ fn answers_show_a_token_for_some_queues_no_others() {
         retain: None,
     };
     let queues = vec![view("mail"), view("payroll")];
-    let waiting = crate::node::waiter(node.read());
+    let waiting = crate::support::net_node::waiter(node.read());
     raftq::net::inbox::ReplyTo::answer_all(vec![(
         waiting,
         Reply::Queues { queues, more: false }.into(),

@@ -10,8 +10,9 @@ use raftq::types::{Index, NodeId, Term};
 use raftq::wire::bulk::{BulkMessage, CHUNK_BYTES, WINDOW_BYTES};
 use raftq::wire::hello::Role;
 
-use crate::client::Client;
-use crate::node::{Files, LONG, Node, Plan, dir_of, free_addr, until};
+use crate::support::net_client::Client;
+use crate::support::net_node::{Files, LONG, Node, Plan, dir_of, until};
+use crate::support::ports::free_addr;
 
 const INDEX: u64 = 500;
 

@@ -12,8 +12,8 @@ use raftq::types::JobId;
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted};
 use socket2::SockRef;
 
-use crate::client::{Client, job};
-use crate::node::{Node, Plan, until, waiter};
+use crate::support::net_client::{Client, job};
+use crate::support::net_node::{Node, Plan, until, waiter};
 
 fn submitted(number: u32) -> Reply {
     Reply::Submitted(Submitted { id: job(number).id, created: true, index: None })

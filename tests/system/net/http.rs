@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raftq::types::Ticks;
 
-use crate::client::{connect, exchange, rest};
-use crate::node::Node;
+use crate::support::net_client::{connect, exchange, rest};
+use crate::support::net_node::Node;
 
 fn get(node: &Node, request: &str) -> String {
     String::from_utf8(exchange(node.addr, request.as_bytes())).unwrap()
@@ -114,7 +114,7 @@ fn readiness_follows_the_view_and_health_the_raft_thread() {
     node.metrics().turn(
         Duration::from_micros(10),
         Duration::from_micros(9),
-        crate::node::clock_now(),
+        crate::support::net_node::clock_now(),
     );
     let healthy = get(&node, "GET /healthz HTTP/1.1\r\n\r\n");
     assert!(healthy.starts_with("HTTP/1.1 200"), "no leader is no reason to restart: {healthy}");

@@ -9,9 +9,9 @@ use raftq::types::{DirId, JobId, NodeId};
 use raftq::wire::hello::Role;
 use raftq::wire::message::{Reply, Request, Submitted};
 
-use crate::client::{Client, encoded, job};
-use crate::node::{LONG, Node, Plan, waiter};
-use crate::peers::message;
+use super::peers::message;
+use crate::support::net_client::{Client, encoded, job};
+use crate::support::net_node::{LONG, Node, Plan, waiter};
 
 /// Sees to everything, or gives everything back; tells of it either way.
 #[derive(Debug)]

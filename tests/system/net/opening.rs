@@ -11,8 +11,8 @@ use raftq::wire::hello::{Greeting, Reject};
 use raftq::wire::hello::{Hello, Role};
 use raftq::wire::message::Code;
 
-use crate::client::{Client, connect, encoded, exchange, peer_hello, rest};
-use crate::node::{LONG, Node, Plan, configuration, dir_of, now, until};
+use crate::support::net_client::{Client, connect, encoded, exchange, peer_hello, rest};
+use crate::support::net_node::{LONG, Node, Plan, configuration, dir_of, now, until};
 
 fn hasty(change: impl FnOnce(&mut Patience)) -> Node {
     let mut patience = Patience::default();

@@ -13,8 +13,9 @@ use raftq::wire::hello::Role;
 use raftq::wire::peer::PeerMessage;
 use socket2::{Domain, Socket, Type};
 
-use crate::client::Client;
-use crate::node::{LONG, Node, Plan, configuration, dir_of, free_addr, until};
+use crate::support::net_client::Client;
+use crate::support::net_node::{LONG, Node, Plan, configuration, dir_of, until};
+use crate::support::ports::free_addr;
 
 /// A message of one entry.
 pub(crate) fn message(term: u64, entry_bytes: usize) -> PeerMessage {
@@ -259,7 +260,7 @@ fn close_with_open_links_ends_soon() {
     let (one, two) = (one.start(), two.start());
     linked(&one, 2);
     linked(&two, 1);
-    let started = crate::node::now();
+    let started = crate::support::net_node::now();
     drop(one);
     drop(two);
     assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());

@@ -17,8 +17,8 @@ use raftq::wire::frame::{Frame, IGNORABLE};
 use raftq::wire::hello::IN_FLIGHT_MAX;
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted};
 
-use crate::client::{Client, encoded, job, payload};
-use crate::node::{LONG, Node, Plan, clock_now, hint, until, waiter};
+use crate::support::net_client::{Client, encoded, job, payload};
+use crate::support::net_node::{LONG, Node, Plan, clock_now, hint, until, waiter};
 
 fn taken(number: u32) -> Reply {
     Reply::Submitted(Submitted { id: job(number).id, created: true, index: None })

@@ -15,8 +15,8 @@ use raftq::replica::view::{Answer, Look};
 use raftq::types::{ClusterId, Incarnation, Index, Millis, NodeId, Tag, Term, WorkerId};
 use raftq::wire::message::{ClusterStatus, LogLine, NodeStatus, Reply, Request};
 
-use crate::client::{connect, exchange, job, rest};
-use crate::node::{LONG, Node, Plan, now, until};
+use crate::support::net_client::{connect, exchange, job, rest};
+use crate::support::net_node::{LONG, Node, Plan, now, until};
 
 fn machine() -> Machine {
     let mut machine = Machine::new();
@@ -130,7 +130,7 @@ fn every_command_ends_with_ok_and_the_connection_by_itself() {
     node.metrics().turn(
         Duration::from_micros(10),
         Duration::from_micros(9),
-        crate::node::clock_now(),
+        crate::support::net_node::clock_now(),
     );
     for command in [
         "help",
@@ -238,7 +238,7 @@ fn status_and_raft_are_pairs_with_the_names_scripts_read() {
     node.metrics().turn(
         Duration::from_micros(10),
         Duration::from_micros(9),
-        crate::node::clock_now(),
+        crate::support::net_node::clock_now(),
     );
     let status = say(&node, "status\n");
     for line in [
@@ -409,7 +409,7 @@ fn one_text_connection_too_many_is_told_so_and_frames_are_not_disturbed() {
         // The last of those held has not been sniffed yet.
         assert!(started.elapsed() < LONG, "{answer}");
     }
-    crate::client::Client::connect(node.addr).ping();
+    crate::support::net_client::Client::connect(node.addr).ping();
     drop(held);
     until("places are given back", || say(&node, "ping\n").starts_with("pong"));
 }

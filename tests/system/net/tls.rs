@@ -19,9 +19,9 @@ use raftq::types::{Millis, NodeId};
 use raftq::wire::hello::Role;
 use raftq::wire::message::{Code, Request};
 
-use crate::client::{Client, connect, encoded, exchange, peer_hello, rest};
-use crate::node::{Node, Plan, until};
-use crate::tunnel;
+use crate::support::net_client::{Client, connect, encoded, exchange, peer_hello, rest};
+use crate::support::net_node::{Node, Plan, until};
+use crate::support::tunnel;
 
 fn now() -> Millis {
     raftq::clock::wall()

@@ -7,9 +7,9 @@ use std::net::TcpStream;
 use raftq::client::job::new_id;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, PATIENCE, until};
-use crate::http::{self, call, get};
-use crate::schema::faults;
+use super::schema::faults;
+use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::http::{self, call, get};
 
 const NONE: Value = Value::Null;
 

@@ -4,38 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, until};
-use crate::http::{self, get};
-
-/// Every page that has a name of its own.
-pub const PAGES: [&str; 9] =
-    ["/", "/jobs", "/failed", "/queues", "/workers", "/crons", "/cluster", "/log", "/jobs/new"];
-
-/// What somebody may write who wishes us ill; it must come out as it went in.
-pub const HOSTILE: &str =
-    "<img src=x onerror=\"window.hit=1\"><script>window.hit=1</script>'\"&amp;\u{202e}";
-
-/// Puts hostile text wherever a user can write: commands, payloads, errors, output, notes, crons. Returns the jobs.
-pub fn write_everywhere(cluster: &Cluster) -> Vec<String> {
-    let mut ids = Vec::new();
-    let mut submit = |args: &[&str]| {
-        let id = cluster.ok(&[&["submit"], args].concat()).trim().to_owned();
-        ids.push(id);
-    };
-    submit(&["--", HOSTILE]);
-    submit(&["--", "sh", "-c", "printf %s \"$1\"; raftq progress 5 \"$1\"; exit 9", "sh", HOSTILE]);
-    submit(&["--queue", "texts", "--unique", HOSTILE, "--payload", HOSTILE]);
-    let path = crate::harness::quoted(&crate::harness::path_with_raftq());
-    let script = format!("PATH={path}; raftq progress 5 \"$1\"; printf %s \"$1\"; sleep 600");
-    submit(&["--queue", "notes", "--", "sh", "-c", &script, "sh", HOSTILE]);
-    cluster.ok(&["cron", "add", "hostile", "@hourly", "--", HOSTILE]);
-    cluster.raftq(&["wait", &ids[0], &ids[1]]);
-    until("the note is there", || {
-        let job = cluster.json(&["get", &ids[3]]);
-        (job["progress"]["note"] == HOSTILE).then_some(())
-    });
-    ids
-}
+use crate::support::harness::Cluster;
+use crate::support::http::{self, get};
+use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};
 
 #[test]
 fn text_of_users_is_never_markup() {
@@ -69,11 +40,6 @@ fn text_of_users_is_never_markup() {
     assert!(output.text().contains(HOSTILE), "{}", output.text());
     assert!(output.header("content-type").unwrap().starts_with("text/plain"));
     assert!(output.header("content-security-policy").unwrap().contains("sandbox"));
-}
-
-/// Writes a text for a URL.
-pub fn http_query(text: &str) -> String {
-    text.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }
 
 /// Returns the addresses that a page links to, from where it is.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Says where a value is not what its schema says.
-pub fn faults(value: &Value, schema: &Value, all: &Value, at: &str) -> Vec<String> {
+pub(crate) fn faults(value: &Value, schema: &Value, all: &Value, at: &str) -> Vec<String> {
     if let Some(name) = schema["$ref"].as_str() {
         let name = name.rsplit('/').next().unwrap();
         return faults(value, &all[name], all, at);

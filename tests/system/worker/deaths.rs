@@ -1,15 +1,5 @@
 //! Guards that die or stand still: what becomes of their commands, and what their jobs pay.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of a worker's life")]
-mod worker_world;
-
 use std::time::Duration;
 
 use async_std::task;
@@ -19,7 +9,7 @@ use raftq::types::{Fence, Incarnation};
 use raftq::worker::clock::Moment;
 use rustix::process::{Signal, kill_process};
 
-use worker_world::{GRACE, Mood, State, World, lives};
+use super::world::{GRACE, Mood, State, World, lives};
 
 #[test]
 fn guard_killed_is_the_death_of_the_worker_and_leaves_no_command() {

@@ -1,14 +1,5 @@
 //! The guard process: what it starts, what it tells, and above all what it ends.
 
-#![expect(
-    clippy::unwrap_used,
-    unreachable_pub,
-    reason = "a test may fail by it, in its helpers too; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of what commands leave behind")]
-mod worker_played;
-
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
@@ -24,7 +15,7 @@ use raftq::worker::guard::KILL_GRACE;
 use raftq::worker::protocol::{Event, Order, write_frame};
 use rustix::process::{Pid, Signal, kill_process};
 
-use worker_played::{Guard, LONG, PATIENCE, gone, lives, plain, text, until};
+use super::played::{Guard, LONG, PATIENCE, gone, lives, plain, text, until};
 
 #[test]
 fn command_that_takes_too_long_is_asked_to_end_and_has_failed() {

@@ -1,16 +1,6 @@
 //! What commands leave behind, and what is left when a guard dies: it may finish, and is ended then.
 
-#![expect(
-    clippy::unwrap_used,
-    unreachable_pub,
-    reason = "a test may fail by it, in its helpers too; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of the guard")]
-mod worker_played;
-
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -25,7 +15,8 @@ use raftq::worker::protocol::{Event, Order};
 use raftq::worker::remains::{NOTE, end_survivors};
 use rustix::process::{Pid, Signal, kill_process};
 
-use worker_played::{Guard, LONG, PATIENCE, gone, lives, text, until};
+use super::played::{Guard, LONG, PATIENCE, gone, lives, text, until};
+use crate::support::harness::write_executable;
 
 /// Bash does not wait for what stands in `> >(...)`: it is still at work when the command's first process ends.
 #[test]
@@ -248,14 +239,12 @@ fn command_for_which_there_are_no_descriptors_is_no_failed_one() {
 fn program_that_is_being_written_is_unfit_and_one_of_another_machine_has_failed() {
     let mut guard = Guard::new("exec");
     guard.lease(LONG);
-    let make = |name: &str, bytes: &[u8]| {
+    let make = |name: &str, text: &str| {
         let path = guard.folder.join(name);
-        fs::write(&path, bytes).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        write_executable(&path, text);
         path
     };
-    let (busy, foreign) =
-        (make("busy", b"#!/bin/sh\n"), make("foreign", b"\x7fELF of another kind"));
+    let (busy, foreign) = (make("busy", "#!/bin/sh\n"), make("foreign", "\x7fELF of another kind"));
     let writer = File::options().append(true).open(&busy).unwrap();
     guard.start(1, &[busy.to_str().unwrap()]);
     let why = loop {

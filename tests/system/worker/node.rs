@@ -1,22 +1,10 @@
 //! The built-in worker of a real node: what a command that kills its guard costs.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use harness::{Cluster, until};
+use crate::support::harness::{Cluster, until, write_executable};
 
 /// Reads a process number from a file, once it is there.
 fn pid_in(path: &Path) -> String {
@@ -66,15 +54,16 @@ fn guard_is_of_its_nodes_release_though_the_file_was_replaced() {
     let mut cluster = Cluster::start("replaced", 1, &["--slots", "2"]);
     cluster.stop(1);
     let program = cluster.dir().join("raftq");
-    fs::copy(env!("CARGO_BIN_EXE_raftq"), &program).unwrap();
+    // Not `fs::copy`: see `write_executable` about `ETXTBSY`.
+    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_raftq")).arg(&program).status();
+    assert!(copied.unwrap().success());
     let mut command = Command::new(&program);
     command.args(cluster.node_command(1).get_args()).stdin(Stdio::null());
     let mut node = command.stderr(Stdio::null()).spawn().unwrap();
     assert_eq!(cluster.ok(&["submit", "--wait", "--", "echo", "before"]), "before\n");
     // Another program by the same name, which is no guard.
     let other = cluster.dir().join("raftq.new");
-    fs::write(&other, "#!/bin/sh\nexit 1\n").unwrap();
-    fs::set_permissions(&other, fs::Permissions::from_mode(0o755)).unwrap();
+    write_executable(&other, "#!/bin/sh\nexit 1\n");
     fs::rename(&other, &program).unwrap();
     let script = "cat /proc/$PPID/comm; test $RAFTQ_ATTEMPT -ge 2 || kill -9 $PPID";
     let told = cluster.ok(&["submit", "--wait", "--", "sh", "-c", script]);

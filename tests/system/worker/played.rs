@@ -15,13 +15,13 @@ use raftq::worker::protocol::{Event, Order, Start, read_frame, write_frame};
 use rustix::process::Pid;
 
 /// How long anything may take before the test fails; far above what it takes.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A lease that outlives every test.
-pub const LONG: Duration = Duration::from_secs(600);
+pub(crate) const LONG: Duration = Duration::from_secs(600);
 
 /// A command that reads nothing, in its first attempt.
-pub fn plain(fence: u64, argv: Vec<String>) -> Start {
+pub(crate) fn plain(fence: u64, argv: Vec<String>) -> Start {
     let (fence, job, queue) = (Fence(fence), JobId([7; 16]), QueueName::default());
     Start {
         fence,
@@ -36,7 +36,7 @@ pub fn plain(fence: u64, argv: Vec<String>) -> Start {
 }
 
 /// A guard, played with by hand as its node would.
-pub struct Guard {
+pub(crate) struct Guard {
     pub child: Child,
     /// `None` after the node "died".
     pub orders: Option<ChildStdin>,
@@ -49,17 +49,17 @@ pub struct Guard {
 }
 
 impl Guard {
-    pub fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         Self::behind(name, None, "")
     }
 
     /// Starts a guard with so many descriptors.
-    pub fn with_descriptors(name: &str, count: u32) -> Self {
+    pub(crate) fn with_descriptors(name: &str, count: u32) -> Self {
         Self::behind(name, None, &format!("ulimit -n {count}; "))
     }
 
     /// Starts a guard whose orders pass through a process that can be stopped and killed.
-    pub fn with_node(name: &str) -> Self {
+    pub(crate) fn with_node(name: &str) -> Self {
         let node = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         Self::behind(name, Some(node.unwrap()), "")
     }
@@ -99,30 +99,30 @@ impl Guard {
         Self { child, orders, events, node, folder, name }
     }
 
-    pub fn order(&mut self, order: &Order) {
+    pub(crate) fn order(&mut self, order: &Order) {
         write_frame(self.orders.as_mut().unwrap(), order).unwrap();
     }
 
-    pub fn lease(&mut self, span: Duration) {
+    pub(crate) fn lease(&mut self, span: Duration) {
         self.order(&Order::Lease { until: Moment::now().after(span) });
     }
 
-    pub fn start(&mut self, fence: u64, argv: &[&str]) {
+    pub(crate) fn start(&mut self, fence: u64, argv: &[&str]) {
         self.start_for(fence, argv, None);
     }
 
-    pub fn start_for(&mut self, fence: u64, argv: &[&str], timeout_ms: Option<u64>) {
+    pub(crate) fn start_for(&mut self, fence: u64, argv: &[&str], timeout_ms: Option<u64>) {
         let argv = argv.iter().map(ToString::to_string).collect();
         self.order(&Order::Start(Start { attempt: 2, timeout_ms, ..plain(fence, argv) }));
     }
 
-    pub fn shell(&mut self, fence: u64, script: &str) {
+    pub(crate) fn shell(&mut self, fence: u64, script: &str) {
         let script = format!("cd '{}'; {script}", self.folder.display());
         self.start(fence, &["sh", "-c", &script]);
     }
 
     /// Waits for the end of one command, passing over what else is told.
-    pub fn ended(&self, fence: u64) -> (Verdict, bool) {
+    pub(crate) fn ended(&self, fence: u64) -> (Verdict, bool) {
         loop {
             match self.events.recv_timeout(PATIENCE).expect("the guard tells every end") {
                 Event::Ended { fence: Fence(ended), verdict, taken } if ended == fence => {
@@ -139,12 +139,12 @@ impl Guard {
     }
 
     /// Waits until a file of the folder is there.
-    pub fn await_file(&self, file: &str) {
+    pub(crate) fn await_file(&self, file: &str) {
         until(&format!("{file} is there"), || self.folder.join(file).exists());
     }
 
     /// Runs one command to its end under a long lease.
-    pub fn run(&mut self, argv: &[&str]) -> Verdict {
+    pub(crate) fn run(&mut self, argv: &[&str]) -> Verdict {
         self.lease(LONG);
         self.start(1, argv);
         let (verdict, taken) = self.ended(1);
@@ -153,7 +153,7 @@ impl Guard {
     }
 
     /// Waits until a command has written a process number into a file of the folder.
-    pub fn pid_in(&self, file: &str) -> Pid {
+    pub(crate) fn pid_in(&self, file: &str) -> Pid {
         let path = self.folder.join(file);
         let mut pid = None;
         until(&format!("{} holds a process number", path.display()), || {
@@ -166,7 +166,7 @@ impl Guard {
     }
 
     /// Waits for the guard to end by itself.
-    pub fn wait(&mut self) -> Option<i32> {
+    pub(crate) fn wait(&mut self) -> Option<i32> {
         let mut code = None;
         until("the guard has ended", || {
             code = self.child.try_wait().unwrap();
@@ -188,7 +188,7 @@ impl Drop for Guard {
     }
 }
 
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Moment::now();
     while !holds() {
         assert!(Moment::now().since(start) < PATIENCE, "in vain: {what}");
@@ -196,15 +196,15 @@ pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-pub fn lives(pid: Pid) -> bool {
+pub(crate) fn lives(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).unwrap_or_default();
     stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(" Z"))
 }
 
-pub fn gone(pid: Pid) {
+pub(crate) fn gone(pid: Pid) {
     until(&format!("{pid:?} is gone"), || !lives(pid));
 }
 
-pub fn text(verdict: &Verdict) -> &str {
+pub(crate) fn text(verdict: &Verdict) -> &str {
     std::str::from_utf8(&verdict.output).unwrap()
 }

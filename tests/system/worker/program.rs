@@ -1,26 +1,14 @@
 //! Workers that people run: `raftq worker --exec` and library workers against real nodes.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    clippy::indexing_slicing,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there, and runs in the world's time; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
 use std::fs::{self, File};
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
+use crate::support::harness::{self, Cluster, until, write_executable};
 use async_std::task;
 use futures::channel::oneshot;
-use harness::{Cluster, until};
 use raftq::client::client::Client;
 use raftq::client::context::Abandoned;
 use raftq::client::duty::StopReason;
@@ -177,18 +165,15 @@ fn program_that_is_not_there_is_said_at_the_start_and_later_costs_no_attempt() {
         assert_eq!(output.status.code(), Some(2), "{told}");
         assert!(told.contains(why), "{told}");
     }
-    let install = |mode| {
-        fs::write(&tool, "#!/bin/sh\necho new\n").unwrap();
-        fs::set_permissions(&tool, fs::Permissions::from_mode(mode)).unwrap();
-    };
-    install(0o755);
+    let install = || write_executable(&tool, "#!/bin/sh\necho new\n");
+    install();
     let program =
         Program::start(&cluster, "w.log", &["--queue", "q", "--name", "w", "--exec", path]);
     until_live(&cluster, "w");
     fs::remove_file(&tool).unwrap();
     let job = submit(&cluster, "x", &["--backoff", "50ms"]);
     until("it is put off", || program.said().contains("is tried again later").then_some(()));
-    install(0o755);
+    install();
     cluster.ok(&["wait", &job]);
     assert_eq!(cluster.ok(&["result", &job]), "new\n");
 }

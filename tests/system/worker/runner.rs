@@ -1,15 +1,5 @@
 //! The built-in worker's life: what it registers, begins, reports and gives back.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of guards that die")]
-mod worker_world;
-
 use std::thread;
 use std::time::Duration;
 
@@ -23,7 +13,7 @@ use raftq::worker::clock::Moment;
 use raftq::worker::runner::{Config, Jobs, Runner};
 use rustix::process::Pid;
 
-use worker_world::{GRACE, Leader, Mood, PATIENCE, STANDING, State, World, lives};
+use super::world::{GRACE, Leader, Mood, PATIENCE, STANDING, State, World, lives};
 
 #[test]
 fn worker_started_registers_and_sends_heartbeats() {

@@ -1,20 +1,9 @@
 //! The fence, in a store outside: a worker that was frozen with jobs in hand wakes up after others finished them, and
 //! what it then writes is refused. The worker is the example `tests/examples/sqlite_fence.rs`.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
-#[path = "examples/sqlite_fence.rs"]
-#[expect(dead_code, reason = "its main is that of another program")]
-mod sqlite_fence;
+#[path = "../../examples/sqlite_fence.rs"]
+#[expect(dead_code, reason = "the tests call `run`, not `main`")]
+mod example;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -32,7 +21,7 @@ use raftq::types::{JobId, WorkerId};
 use raftq::wire::message::{Code, Filter, Reply, Request, WorkerView};
 use rusqlite::Connection;
 
-use harness::{Cluster, until};
+use crate::support::harness::{self, Cluster, until};
 
 /// How often a worker is frozen.
 const ROUNDS: usize = 4;
@@ -57,7 +46,7 @@ impl Bank {
         let log = cluster.dir().join(name);
         // This very program, which holds the example: whatever else is built or not, it is of today.
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["example_works_until_it_is_told_to_stop", "--exact", "--ignored", "--nocapture"])
+            .args(["example_works_until_it_is_told_to_stop", "--ignored", "--nocapture"])
             .env(ENV[0], cluster.addrs())
             .env(ENV[1], store)
             .env(ENV[2], name)
@@ -125,7 +114,7 @@ impl Drop for Bank {
 #[ignore = "the process that the other test starts"]
 fn example_works_until_it_is_told_to_stop() {
     let [addrs, store, name] = ENV.map(|name| std::env::var(name).unwrap());
-    let report = sqlite_fence::run(&addrs, Path::new(&store), &name).unwrap();
+    let report = example::run(&addrs, Path::new(&store), &name).unwrap();
     eprintln!("{report:?}");
 }
 
@@ -133,7 +122,7 @@ fn example_works_until_it_is_told_to_stop() {
 fn store(path: &Path) -> Connection {
     let store = Connection::open(path).unwrap();
     store.busy_timeout(Duration::from_secs(30)).unwrap();
-    store.execute(sqlite_fence::TABLE, []).unwrap();
+    store.execute(example::TABLE, []).unwrap();
     let noted = "BEGIN INSERT INTO written VALUES (new.job, new.fence); END";
     store
         .execute_batch(&format!(

@@ -1,15 +1,5 @@
 //! Stops that nobody hears, and signals that reach the commands as well: no job pays for them.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; its module is no library"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of a worker's life")]
-mod worker_world;
-
 use std::time::Duration;
 
 use async_std::task;
@@ -17,7 +7,7 @@ use raftq::replica::view::Deaths;
 use raftq::types::Fence;
 use rustix::process::{Signal, kill_process};
 
-use worker_world::{GRACE, Mood, World, lives};
+use super::world::{self, GRACE, Mood, World, lives};
 
 fn nobody_answers(world: &World) {
     let mut state = world.leader.state();
@@ -151,7 +141,7 @@ fn jobs_are_given_back_only_once_the_leader_knows_that_none_are_taken() {
     world.begin(2, "echo never >> log");
     world.leader.state().heartbeat = Mood::Fails;
     let stopping = world.stopping();
-    let beats = |state: &worker_world::State| state.heartbeats.iter().filter(|beat| beat.2).count();
+    let beats = |state: &world::State| state.heartbeats.iter().filter(|beat| beat.2).count();
     world.until("it says in vain that it drains", |state| beats(state) >= 3);
     assert!(world.leader.state().releases.is_empty());
     world.leader.state().heartbeat = Mood::Answers;

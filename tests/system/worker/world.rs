@@ -21,11 +21,11 @@ use raftq::worker::runner::{Config, Host, Jobs, Runner};
 use rustix::process::Pid;
 
 /// How long anything may take before the test fails; far above what it takes.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How the played leader treats a call.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub enum Mood {
+pub(crate) enum Mood {
     #[default]
     Answers,
     /// Says that it cannot now, and did nothing.
@@ -39,7 +39,7 @@ pub enum Mood {
 }
 
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     /// What the worker said, in order, in a few words.
     pub said: Vec<String>,
     pub registrations: Vec<Registration>,
@@ -56,7 +56,7 @@ pub struct State {
 
 impl State {
     /// Every report that was answered or not, each fence once, in order of arrival.
-    pub fn reported(&self) -> Vec<&StatusUpdate> {
+    pub(crate) fn reported(&self) -> Vec<&StatusUpdate> {
         let mut reported: Vec<&StatusUpdate> = Vec::new();
         for update in self.updates.iter().flatten() {
             if reported.iter().all(|known| known.fence != update.fence) {
@@ -66,7 +66,7 @@ impl State {
         reported
     }
 
-    pub fn released(&self) -> Vec<u64> {
+    pub(crate) fn released(&self) -> Vec<u64> {
         let jobs = self.releases.iter().flat_map(|release| &release.jobs);
         let mut fences: Vec<_> = jobs.map(|(_, fence)| fence.0).collect();
         fences.sort_unstable();
@@ -76,13 +76,13 @@ impl State {
 }
 
 #[derive(Clone, Default)]
-pub struct Leader(pub Arc<Mutex<State>>);
+pub(crate) struct Leader(pub Arc<Mutex<State>>);
 
 /// The start that stands, where this one is refused as over.
-pub const STANDING: Incarnation = Incarnation(1 << 40);
+pub(crate) const STANDING: Incarnation = Incarnation(1 << 40);
 
 impl Leader {
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap()
     }
 }
@@ -126,12 +126,12 @@ impl State {
     }
 
     /// Tells whether the worker's last word was that it leaves, which gives back all that it held.
-    pub fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.said.last().is_some_and(|said| said.ends_with("leaving true"))
     }
 
     /// Tells whether the incarnation that registered last has sent a heartbeat.
-    pub fn newest_beats(&self) -> bool {
+    pub(crate) fn newest_beats(&self) -> bool {
         let newest = self.registrations.last().map(|it| it.incarnation);
         self.heartbeats.last().is_some_and(|beat| Some(beat.1) == newest)
     }
@@ -160,7 +160,7 @@ impl Host for Leader {
     }
 }
 
-pub struct World {
+pub(crate) struct World {
     pub leader: Leader,
     pub worker: Option<Runner>,
     pub notices: Sender<Notice>,
@@ -169,17 +169,17 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(name: &str, slots: u32, grace: Duration) -> Self {
+    pub(crate) fn new(name: &str, slots: u32, grace: Duration) -> Self {
         Self::with(name, slots, grace, State::default())
     }
 
-    pub fn with(name: &str, slots: u32, grace: Duration, state: State) -> Self {
+    pub(crate) fn with(name: &str, slots: u32, grace: Duration, state: State) -> Self {
         let (guard, guard_args) = (env!("CARGO_BIN_EXE_raftq").into(), vec!["guard".into()]);
         Self::guarded(name, slots, grace, state, (guard, guard_args))
     }
 
     /// Its guards note when they were started, in nanoseconds, in the file `starts`.
-    pub fn with_noted_guards(name: &str) -> Self {
+    pub(crate) fn with_noted_guards(name: &str) -> Self {
         let script = r#"date +%s%N >> "$1/starts"; exec "$0" guard"#;
         let folder = Self::folder(name).display().to_string();
         let args = ["-c", script, env!("CARGO_BIN_EXE_raftq"), &folder];
@@ -221,7 +221,7 @@ impl World {
     }
 
     /// Starts the worker of the same node anew, as the next process would, with a leader that answers.
-    pub fn start_again(&mut self) {
+    pub(crate) fn start_again(&mut self) {
         assert!(self.worker.is_none(), "it runs still");
         *self.leader.state() = State::default();
         let first = self.config.first;
@@ -230,11 +230,11 @@ impl World {
         (self.worker, self.notices) = (Some(worker), notices);
     }
 
-    pub fn worker(&self) -> &Runner {
+    pub(crate) fn worker(&self) -> &Runner {
         self.worker.as_ref().unwrap()
     }
 
-    pub fn until(&self, what: &str, mut holds: impl FnMut(&State) -> bool) {
+    pub(crate) fn until(&self, what: &str, mut holds: impl FnMut(&State) -> bool) {
         let start = Moment::now();
         while !holds(&self.leader.state()) {
             if Moment::now().since(start) >= PATIENCE {
@@ -244,11 +244,11 @@ impl World {
         }
     }
 
-    pub fn tell(&self, notice: Notice) {
+    pub(crate) fn tell(&self, notice: Notice) {
         task::block_on(self.notices.send(notice)).unwrap();
     }
 
-    pub fn assignment(&self, fence: u64, script: &str) -> Assignment {
+    pub(crate) fn assignment(&self, fence: u64, script: &str) -> Assignment {
         let script = format!("cd '{}'; {script}", self.folder.display());
         Assignment {
             id: JobId([u8::try_from(fence).unwrap(); 16]),
@@ -262,18 +262,23 @@ impl World {
         }
     }
 
-    pub fn begin(&self, fence: u64, script: &str) {
+    pub(crate) fn begin(&self, fence: u64, script: &str) {
         let assignment = self.assignment(fence, script);
         self.offer(assignment, Deaths::default());
     }
 
-    pub fn offer(&self, assignment: Assignment, deaths: Deaths) {
+    pub(crate) fn offer(&self, assignment: Assignment, deaths: Deaths) {
         let incarnation = self.worker().incarnation();
         self.tell(Notice::Begin { incarnation, assignment, deaths });
     }
 
     /// Runs a job under the start that has followed `former`, and checks how that registered.
-    pub fn begins_as_new(&self, fence: u64, former: Incarnation, gave_up: Option<Incarnation>) {
+    pub(crate) fn begins_as_new(
+        &self,
+        fence: u64,
+        former: Incarnation,
+        gave_up: Option<Incarnation>,
+    ) {
         let incarnation = self.worker().incarnation();
         self.until("a heartbeat of the new start", |state| {
             state.heartbeats.last().is_some_and(|beat| beat.1 == incarnation)
@@ -289,18 +294,18 @@ impl World {
         assert_eq!((report.fence, report.verdict.output.as_ref()), (Fence(fence), &b"anew\n"[..]));
     }
 
-    pub fn end(&self, fence: u64) {
+    pub(crate) fn end(&self, fence: u64) {
         let incarnation = self.worker().incarnation();
         let job = JobId([u8::try_from(fence).unwrap(); 16]);
         self.tell(Notice::End { incarnation, job, fence: Fence(fence), waits_again: false });
     }
 
-    pub fn reported(&self, count: usize) -> Vec<StatusUpdate> {
+    pub(crate) fn reported(&self, count: usize) -> Vec<StatusUpdate> {
         self.until(&format!("{count} reports"), |state| state.reported().len() >= count);
         self.leader.state().reported().into_iter().cloned().collect()
     }
 
-    pub fn pid_in(&self, file: &str) -> Pid {
+    pub(crate) fn pid_in(&self, file: &str) -> Pid {
         let path = self.folder.join(file);
         let mut pid = None;
         self.until(&format!("{} holds a process number", path.display()), |_| {
@@ -312,24 +317,24 @@ impl World {
         pid.unwrap()
     }
 
-    pub fn gone(&self, pid: Pid) {
+    pub(crate) fn gone(&self, pid: Pid) {
         self.until(&format!("{pid:?} is gone"), |_| !lives(pid));
     }
 
-    pub fn file(&self, name: &str) -> String {
+    pub(crate) fn file(&self, name: &str) -> String {
         fs::read_to_string(self.folder.join(name)).unwrap_or_default()
     }
 
-    pub fn touch(&self, name: &str) {
+    pub(crate) fn touch(&self, name: &str) {
         fs::write(self.folder.join(name), "").unwrap();
     }
 
-    pub fn stop(&mut self) -> (u64, u64) {
+    pub(crate) fn stop(&mut self) -> (u64, u64) {
         task::block_on(self.stopping())
     }
 
     /// Begins to stop the worker. That comes to how many ends were recorded, and how many attempts abandoned.
-    pub fn stopping(&mut self) -> task::JoinHandle<(u64, u64)> {
+    pub(crate) fn stopping(&mut self) -> task::JoinHandle<(u64, u64)> {
         let stop = self.worker.take().unwrap().stop();
         task::spawn(stop.map(|report| (report.finished, report.abandoned)))
     }
@@ -348,9 +353,9 @@ impl Drop for World {
     }
 }
 
-pub fn lives(pid: Pid) -> bool {
+pub(crate) fn lives(pid: Pid) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).unwrap_or_default();
     stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(" Z"))
 }
 
-pub const GRACE: Duration = Duration::from_secs(10);
+pub(crate) const GRACE: Duration = Duration::from_secs(10);

@@ -5,24 +5,21 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::harness::until;
-use crate::http;
+use crate::support::harness::until;
+use crate::support::http;
 
 /// Chromium without a window, and ChromeDriver before it; both end with this.
-pub struct Browser {
+pub(crate) struct Browser {
     driver: Child,
     addr: String,
     session: String,
 }
 
 impl Browser {
-    /// Starts one, or says that there is none.
-    pub fn start() -> Option<Self> {
+    /// Starts ChromeDriver and opens a session.
+    pub(crate) fn start() -> Self {
         let started = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
-        let Ok(mut driver) = started else {
-            crate::harness::left_out("no chromedriver (apt-get install chromium chromium-driver)");
-            return None;
-        };
+        let mut driver = started.expect("chromedriver starts");
         let lines = BufReader::new(driver.stdout.take().unwrap()).lines();
         let port = lines.map_while(Result::ok).find_map(|line| {
             let (_, port) = line.split_once("started successfully on port ")?;
@@ -52,7 +49,7 @@ impl Browser {
             http::request(&browser.addr, "POST", "/session", &[], &wanted.to_string()).json();
         let session = answer["value"]["sessionId"].as_str().unwrap_or_else(|| panic!("{answer}"));
         browser.session = session.to_owned();
-        Some(browser)
+        browser
     }
 
     fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
@@ -65,21 +62,21 @@ impl Browser {
     }
 
     /// Goes to a page.
-    pub fn open(&self, url: &str) {
+    pub(crate) fn open(&self, url: &str) {
         self.ask("POST", "url", &json!({"url": url}));
     }
 
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         self.ask("GET", "url", &Value::Null).as_str().unwrap().to_owned()
     }
 
     /// Runs a script in the page and returns what it returns.
-    pub fn run(&self, script: &str) -> Value {
+    pub(crate) fn run(&self, script: &str) -> Value {
         self.ask("POST", "execute/sync", &json!({"script": script, "args": []}))
     }
 
     /// Waits until a script returns something that is true.
-    pub fn until(&self, script: &str) -> Value {
+    pub(crate) fn until(&self, script: &str) -> Value {
         until(script, || {
             let value = self.run(&format!("return ({script})"));
             let is_so = !matches!(&value, Value::Null | Value::Bool(false));
@@ -88,7 +85,7 @@ impl Browser {
     }
 
     /// Clicks the button that says this, as a person does.
-    pub fn press(&self, text: &str) {
+    pub(crate) fn press(&self, text: &str) {
         let find = format!("//button[normalize-space()='{text}']");
         let found = self.ask("POST", "element", &json!({"using": "xpath", "value": find}));
         let id = found.as_object().unwrap().values().next().unwrap().as_str().unwrap().to_owned();
@@ -96,7 +93,7 @@ impl Browser {
     }
 
     /// Types keys into whatever has the focus.
-    pub fn keys(&self, text: &str) {
+    pub(crate) fn keys(&self, text: &str) {
         let strokes: Vec<Value> = text
             .chars()
             .flat_map(|key| {
@@ -108,7 +105,7 @@ impl Browser {
     }
 
     /// Returns what the page has complained of since the last time.
-    pub fn complaints(&self) -> Vec<String> {
+    pub(crate) fn complaints(&self) -> Vec<String> {
         let lines = self.ask("POST", "se/log", &json!({"type": "browser"}));
         let lines = lines.as_array().unwrap().iter();
         let bad = lines.filter(|line| matches!(line["level"].as_str(), Some("SEVERE" | "WARNING")));

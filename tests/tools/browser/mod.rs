@@ -1,14 +1,28 @@
 //! The pages in a real browser: up to date without being asked, at home on every node, closed to scripts of others.
 
+mod driver;
+
 use serde_json::{Value, json};
 
-use crate::driver::Browser;
-use crate::harness::{Cluster, until};
-use crate::pages::{HOSTILE, PAGES, http_query, write_everywhere};
+use self::driver::Browser;
+use crate::needs::{BROWSER, Test, tests};
+use crate::support::harness::{Cluster, until};
+use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};
 
-#[test]
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [BROWSER] => {
+            log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed,
+            three_reasons_are_named_and_their_buttons_solve_them,
+            scripts_of_others_do_not_run_on_any_page,
+            page_is_up_to_date_and_goes_by_keys,
+            what_somebody_chose_or_typed_stays_while_the_page_changes,
+        }
+    }
+}
+
 fn log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let mut cluster = Cluster::start("web kill", 5, &["--slots", "1"]);
     let leader = cluster.leader();
     let serving = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
@@ -46,9 +60,8 @@ fn log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed() 
     assert!(!browser.url().contains(cluster.addr(serving)), "it went to another node");
 }
 
-#[test]
 fn three_reasons_are_named_and_their_buttons_solve_them() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start("web reasons", 1, &[]);
     cluster.ok(&["queue", "limit", "mail", "1"]);
     cluster.ok(&["submit", "--queue", "mail", "--", "sleep", "600"]);
@@ -68,9 +81,8 @@ fn three_reasons_are_named_and_their_buttons_solve_them() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
-#[test]
 fn scripts_of_others_do_not_run_on_any_page() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start("web scripts", 1, &[]);
     let ids = write_everywhere(&cluster);
     let mut pages: Vec<String> = PAGES.iter().map(ToString::to_string).collect();
@@ -88,9 +100,8 @@ fn scripts_of_others_do_not_run_on_any_page() {
     assert!(shown.as_str().unwrap().contains("<img src=x"), "{shown}");
 }
 
-#[test]
 fn page_is_up_to_date_and_goes_by_keys() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start("web keys", 1, &[]);
     browser.open(&format!("http://{}/", cluster.addr(1)));
     browser.until("document.querySelector('.verdict strong').textContent === 'All is well'");
@@ -133,9 +144,8 @@ fn page_is_up_to_date_and_goes_by_keys() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
-#[test]
 fn what_somebody_chose_or_typed_stays_while_the_page_changes() {
-    let Some(browser) = Browser::start() else { return };
+    let browser = Browser::start();
     let cluster = Cluster::start("web typing", 1, &[]);
     let submit = || cluster.ok(&["submit", "--in", "1h", "--", "true"]).trim().to_owned();
     let [chosen, _] = [submit(), submit()];

@@ -1,17 +1,4 @@
 //! The worker of `scripts/raftq.py` at real nodes: killed, frozen, stopped, and left without a leader.
-//!
-//! They need a Python with msgpack, which `RAFTQ_PYTHON` names; without one they are left out, and say so.
-
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -24,11 +11,30 @@ use raftq::jobs::job::{JobView, Status};
 use raftq::types::{JobId, Tag};
 use raftq::wire::message::Filter;
 
-use harness::{Cluster, PATIENCE, until};
+use crate::needs::{PYTHON, Test, python, tests};
+use crate::support::harness::{Cluster, PATIENCE, until};
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [PYTHON] => {
+            python_worker_completes_everything_while_the_leader_is_killed,
+            python_worker_killed_with_jobs_in_hand_leaves_them_to_another,
+            python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs,
+            python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_job,
+            python_worker_without_its_heartbeat_process_beats_from_a_thread_and_says_so,
+            python_worker_frozen_past_its_lease_drops_its_jobs_and_registers_anew,
+            python_worker_without_any_node_gives_up_its_jobs_and_gets_them_again_unpaid,
+            python_worker_reports_how_handlers_end,
+            python_worker_that_cannot_be_right_is_told_so,
+            python_submit_that_cannot_print_the_id_says_it_elsewhere,
+            python_worker_reports_a_timeout_at_once_and_begins_nothing_beside_handlers_that_are_stuck,
+            python_worker_told_to_stop_ends_what_runs_and_gives_back_the_rest,
+        }
+    }
+}
 
 /// A cluster whose nodes run nothing themselves, and a client of it.
 struct World {
-    python: String,
     cluster: Cluster,
     client: Client,
 }
@@ -41,21 +47,17 @@ struct Python {
 }
 
 impl World {
-    fn new(name: &str) -> Option<Self> {
-        let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-            harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
-            return None;
-        };
+    fn new(name: &str) -> Self {
         let cluster = Cluster::start(name, 3, &["--slots", "0"]);
         let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
-        Some(Self { python, cluster, client })
+        Self { cluster, client }
     }
 
     fn worker(&self, name: &str) -> Python {
         let file = |ending| self.cluster.dir().join(format!("{name}.{ending}"));
         let (said, told) = (file("out"), file("err"));
-        let child = Command::new(&self.python)
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python_worker/worker.py"))
+        let child = Command::new(python())
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tools/python/worker.py"))
             .args([&self.cluster.addrs(), name])
             .env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
             .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -164,9 +166,8 @@ impl Drop for Python {
     }
 }
 
-#[test]
 fn python_worker_completes_everything_while_the_leader_is_killed() {
-    let Some(mut world) = World::new("python leader") else { return };
+    let mut world = World::new("python leader");
     let worker = world.worker("only");
     let ids = world.submit((0..300).map(|_| Job::payload("work", "20")));
     until("a third is done", || {
@@ -189,9 +190,8 @@ fn python_worker_completes_everything_while_the_leader_is_killed() {
     assert_eq!(worker.end(), "finished 300 abandoned 0");
 }
 
-#[test]
 fn python_worker_killed_with_jobs_in_hand_leaves_them_to_another() {
-    let Some(world) = World::new("python killed") else { return };
+    let world = World::new("python killed");
     let first = world.worker("first");
     let heartbeats = first.heartbeats();
     let forked = &world.ended(&world.submit([Job::payload("fork", "")]))[0].output;
@@ -216,9 +216,8 @@ fn python_worker_killed_with_jobs_in_hand_leaves_them_to_another() {
     assert_eq!(second.end(), "finished 4 abandoned 0");
 }
 
-#[test]
 fn python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs() {
-    let Some(world) = World::new("python busy") else { return };
+    let world = World::new("python busy");
     let first = world.worker("first");
     let jobs = world.submit([Job::payload("busy", "first 5"), Job::payload("work", "5000")]);
     until("it is busy", || (first.count("busy") == 1).then_some(()));
@@ -233,9 +232,8 @@ fn python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs() {
     assert_eq!(second.end(), "finished 0 abandoned 0");
 }
 
-#[test]
 fn python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_job() {
-    let Some(world) = World::new("python late") else { return };
+    let world = World::new("python late");
     let first = world.worker("first");
     let brief = Duration::from_millis(1);
     let job = Job::payload("busy", "first 8").retries(1).backoff(brief, brief);
@@ -258,9 +256,8 @@ fn python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_j
     assert_eq!(first.end(), "finished 2 abandoned 0");
 }
 
-#[test]
 fn python_worker_without_its_heartbeat_process_beats_from_a_thread_and_says_so() {
-    let Some(world) = World::new("python thread") else { return };
+    let world = World::new("python thread");
     let worker = world.worker("only");
     let ids = world.submit([Job::payload("work", "4000")]);
     until("it runs", || (world.get(ids[0]).status == Status::Running).then_some(()));
@@ -272,9 +269,8 @@ fn python_worker_without_its_heartbeat_process_beats_from_a_thread_and_says_so()
     assert_eq!(worker.end(), "finished 1 abandoned 0");
 }
 
-#[test]
 fn python_worker_frozen_past_its_lease_drops_its_jobs_and_registers_anew() {
-    let Some(world) = World::new("python frozen") else { return };
+    let world = World::new("python frozen");
     let first = world.worker("first");
     let before = world.held_by_first(&first);
     let second = world.worker("second");
@@ -297,9 +293,8 @@ fn python_worker_frozen_past_its_lease_drops_its_jobs_and_registers_anew() {
     assert_eq!(first.end(), "finished 1 abandoned 4");
 }
 
-#[test]
 fn python_worker_without_any_node_gives_up_its_jobs_and_gets_them_again_unpaid() {
-    let Some(mut world) = World::new("python alone") else { return };
+    let mut world = World::new("python alone");
     let first = world.worker("first");
     let before = world.held_by_first(&first);
     let killed = Instant::now();
@@ -325,9 +320,8 @@ fn python_worker_without_any_node_gives_up_its_jobs_and_gets_them_again_unpaid()
     assert_eq!(first.end(), "finished 4 abandoned 4");
 }
 
-#[test]
 fn python_worker_reports_how_handlers_end() {
-    let Some(world) = World::new("python ends") else { return };
+    let world = World::new("python ends");
     let worker = world.worker("only");
     let ask = |what: &str| Job::payload("end", what.to_owned());
     let pauses = (Duration::from_millis(1), Duration::from_millis(1));
@@ -387,12 +381,11 @@ no("INVALID_ARGUMENT", raftq.RaftqError, worker.run)
 print("all is said")
 "#;
 
-#[test]
 fn python_worker_that_cannot_be_right_is_told_so() {
-    let Some(world) = World::new("python wrong") else { return };
+    let world = World::new("python wrong");
     let output = Command::new("timeout")
         .arg(PATIENCE.as_secs().to_string())
-        .args([&world.python, "-c", WRONG, &world.cluster.addrs()])
+        .args([python(), "-c", WRONG, &world.cluster.addrs()])
         .env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
@@ -400,10 +393,9 @@ fn python_worker_that_cannot_be_right_is_told_so() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "all is said\n", "{output:?}");
 }
 
-#[test]
 fn python_submit_that_cannot_print_the_id_says_it_elsewhere() {
-    let Some(world) = World::new("python full") else { return };
-    let output = Command::new(&world.python)
+    let world = World::new("python full");
+    let output = Command::new(python())
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/raftq.py"))
         .args(["--addrs", &world.cluster.addrs(), "submit", "--payload", "x"])
         .env_remove("PYTHONUNBUFFERED")
@@ -416,9 +408,8 @@ fn python_submit_that_cannot_print_the_id_says_it_elsewhere() {
     assert_eq!(output.status.code(), Some(1), "{told}");
 }
 
-#[test]
 fn python_worker_reports_a_timeout_at_once_and_begins_nothing_beside_handlers_that_are_stuck() {
-    let Some(world) = World::new("python timeout") else { return };
+    let world = World::new("python timeout");
     let worker = world.worker("first");
     let brief = Duration::from_millis(200);
     let kind = world.ended(&world.submit([Job::payload("hold", "first").timeout(brief)]));
@@ -440,9 +431,8 @@ fn python_worker_reports_a_timeout_at_once_and_begins_nothing_beside_handlers_th
     assert_eq!(worker.end(), "finished 6 abandoned 0");
 }
 
-#[test]
 fn python_worker_told_to_stop_ends_what_runs_and_gives_back_the_rest() {
-    let Some(world) = World::new("python stop") else { return };
+    let world = World::new("python stop");
     let worker = world.worker("only");
     let ids = world.submit((0..12).map(|_| Job::payload("work", "2000")));
     until("four run", || {

@@ -1,8 +1,6 @@
 //! Every message that can be, drawn at random.
 
-#[path = "keys_strategies.rs"]
 mod keys;
-#[path = "seeing_strategies.rs"]
 mod seeing;
 
 use std::sync::Arc;
@@ -42,7 +40,7 @@ use raftq::wire::message::{
 use raftq::wire::peer::PeerMessage;
 use raftq::wire::request::LIST_LOG_MAX;
 
-use crate::support::Any;
+use crate::support::samples::Any;
 
 fn job_id() -> impl Strategy<Value = JobId> {
     any::<[u8; 16]>().prop_map(JobId)

@@ -5,7 +5,7 @@ use raftq::forms::{schedule, times};
 use raftq::jobs::cron_spec::Spec;
 use raftq::types::Level;
 
-use crate::times::NOW;
+use super::times::NOW;
 
 fn last_line(text: &str) -> Line {
     let is_program = |name: &str| ["echo", "mail", "date", "find"].contains(&name);

@@ -1,16 +1,6 @@
 //! The verb `cron` against a node that answers as a test wants.
 
-#![expect(clippy::unwrap_used, reason = "a helper that fails has to fail its test")]
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a fake node answers few requests and refuses the rest"
-)]
-
-#[expect(dead_code, reason = "what it knows of jobs is for the tests about them")]
-mod cli_fake;
-#[path = "cli_cron/crontabs.rs"]
 mod crontabs;
-#[path = "cli_cron/times.rs"]
 mod times;
 
 use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, NewCron, Placing};
@@ -20,7 +10,7 @@ use raftq::types::{CronName, JobId, Millis, QueueName};
 use raftq::wire::crons::{CronAdded, CronChanged};
 use raftq::wire::message::{Code, Reply, Request};
 
-use crate::cli_fake::{FakeNode, json, node_that_refuses, stderr, stdout};
+use crate::cli::fake_node::{FakeNode, json, node_that_refuses, stderr, stdout};
 
 fn name(text: &str) -> CronName {
     CronName::new(text).unwrap()

@@ -6,7 +6,7 @@ use raftq::jobs::job::Status;
 use raftq::queue::cron_slots::Zones;
 use raftq::types::Millis;
 
-use crate::cli_fake::{node_that_ends_jobs_as, stderr};
+use crate::cli::fake_node::{node_that_ends_jobs_as, stderr};
 
 /// Friday 2026-11-27, 09:30 UTC, 10:30 in Berlin.
 pub(crate) const NOW: Millis = Millis(1_795_771_800_000);

@@ -13,18 +13,6 @@
 //! | B9 | a backup of a newer program is refused as such |
 //! | M15 | after a forced recovery old members are turned away, and fences are above those of lost entries |
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-
-#[path = "backup/in_memory.rs"]
 mod in_memory;
 
 use std::fs;
@@ -40,7 +28,7 @@ use raftq::storage::backup;
 use raftq::types::JobId;
 use serde_json::Value;
 
-use harness::{Cluster, until};
+use crate::support::harness::{Cluster, until};
 
 const NO_SLOTS: [&str; 2] = ["--slots", "0"];
 

@@ -1,24 +1,9 @@
 //! What a command finds and leaves, at real nodes: its streams, its long output, its environment and its options.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it watches the real clock"
-)]
-
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-#[expect(dead_code, reason = "shared with the tests of the API")]
-#[path = "web/http.rs"]
-mod http;
-#[path = "commands/typed.rs"]
 mod typed;
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
-use std::process::{Child, Command, Output, Stdio};
+use std::fs::{self};
+use std::process::{Child, Command, Stdio};
 
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
@@ -26,21 +11,11 @@ use raftq::jobs::job::{JobView, OUTPUT_BYTES_MAX, Status};
 use raftq::jobs::setup::STDIN_BYTES_MAX;
 use serde_json::{Value, json};
 
-use harness::{Cluster, PATIENCE, until};
+use crate::support::harness::{Cluster, PATIENCE, until, write_executable};
+use crate::support::http;
+use crate::support::shell::{Said, ok, said, shell};
 
 const RAFTQ: &str = env!("CARGO_BIN_EXE_raftq");
-
-/// The exit code, stdout and stderr of a program.
-type Said = (i32, String, String);
-
-fn said(output: Output) -> Said {
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
-}
-
-fn ok(stdout: &str, stderr: &str) -> Said {
-    (0, stdout.into(), stderr.into())
-}
 
 /// Runs a script as a job, and waits for it.
 fn run(cluster: &Cluster, flags: &[&str], script: &str) -> Said {
@@ -61,24 +36,12 @@ fn by_library(cluster: &Cluster, job: Job) -> JobView {
     job
 }
 
-/// Runs a shell command in the cluster's directory, with `raftq` on the `PATH`.
-fn shell(cluster: &Cluster, line: &str) -> Said {
-    let mut shell = Command::new("timeout");
-    shell
-        .args([&PATIENCE.as_secs().to_string(), "sh", "-c", line])
-        .env("PATH", harness::path_with_raftq())
-        .current_dir(cluster.dir());
-    shell.env("RAFTQ_ADDRS", cluster.addrs()).env("XDG_CONFIG_HOME", cluster.settings());
-    said(shell.output().unwrap())
-}
-
 fn dir(cluster: &Cluster) -> String {
     cluster.dir().canonicalize().unwrap().display().to_string()
 }
 
 fn write_script(cluster: &Cluster, name: &str, text: &str) {
-    fs::write(cluster.dir().join(name), text).unwrap();
-    fs::set_permissions(cluster.dir().join(name), Permissions::from_mode(0o755)).unwrap();
+    write_executable(&cluster.dir().join(name), text);
 }
 
 /// A process that ends with the test.
@@ -398,24 +361,4 @@ fn interruptions_are_counted_told_and_limited() {
     assert_eq!(endless["attempt"], 1);
     assert_eq!(once["error"], "interrupted 2 times, but only 1 interruption is allowed");
     assert_eq!(never["error"], "interrupted once, but no interruption is allowed");
-}
-
-#[test]
-fn python_has_streams_options_and_whole_exceptions() {
-    let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        return harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
-    };
-    let cluster = Cluster::start("python commands", 1, &[]);
-    let (python, root) = (harness::quoted(&python), harness::quoted(env!("CARGO_MANIFEST_DIR")));
-    let line =
-        format!("PYTHONPATH={root}/scripts {python} -B {root}/tests/python_worker/commands.py");
-    let (code, _, stderr) = shell(&cluster, &line);
-    assert_eq!(code, 0, "{stderr}");
-    let job = "submit --wait -- sh -c 'echo a; echo b >&2; echo c'";
-    assert_eq!(
-        shell(&cluster, &format!("{python} {root}/scripts/raftq.py {job}")),
-        ok("a\nc\n", "b\n")
-    );
-    let released = format!("{python} {root}/tests/released/43d448b/raftq.py {job}");
-    assert_eq!(shell(&cluster, &released), ok("a\nb\nc\n", ""));
 }

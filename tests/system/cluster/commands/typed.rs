@@ -5,8 +5,8 @@ use std::fs;
 use raftq::client::job::Job;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, until};
-use crate::{by_library, http, ok, run, shell};
+use super::{by_library, http, ok, run, shell};
+use crate::support::harness::{Cluster, until};
 
 const ONE: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
 const TWO: &str = "0192f3a07c6f00000000000012345678";

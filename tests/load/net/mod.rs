@@ -1,0 +1,5 @@
+//! The network layer under many or greedy connections.
+
+mod connections;
+mod fairness;
+mod readers;

@@ -1,0 +1,13 @@
+//! The log, snapshots and data directory, under crashes, damage and disk errors.
+
+mod crashes;
+mod directory;
+mod faults;
+mod healing;
+mod level;
+mod log;
+mod recycled;
+mod restart;
+mod snapshots;
+mod support;
+mod sweeps;

@@ -1,0 +1,21 @@
+//! Code that several test binaries share.
+//!
+//! Each binary includes this module as `pub`, so the parts that it does not use are not dead code.
+
+#![expect(clippy::missing_panics_doc, missing_docs, reason = "test helpers, not a library")]
+
+pub mod gate;
+pub mod harness;
+pub mod http;
+pub mod mutator;
+pub mod net_client;
+pub mod net_node;
+pub mod pages;
+pub mod ports;
+pub mod raw;
+pub mod samples;
+pub mod scripted_node;
+pub mod service;
+pub mod shell;
+pub mod tunnel;
+pub mod wire_text;

@@ -1,0 +1,38 @@
+//! The list of pages, and hostile text to show on them.
+
+use super::harness::{Cluster, until};
+
+/// Every page that has a name of its own.
+pub const PAGES: [&str; 9] =
+    ["/", "/jobs", "/failed", "/queues", "/workers", "/crons", "/cluster", "/log", "/jobs/new"];
+
+/// What somebody may write who wishes us ill; it must come out as it went in.
+pub const HOSTILE: &str =
+    "<img src=x onerror=\"window.hit=1\"><script>window.hit=1</script>'\"&amp;\u{202e}";
+
+/// Puts hostile text wherever a user can write: commands, payloads, errors, output, notes, crons. Returns the jobs.
+pub fn write_everywhere(cluster: &Cluster) -> Vec<String> {
+    let mut ids = Vec::new();
+    let mut submit = |args: &[&str]| {
+        let id = cluster.ok(&[&["submit"], args].concat()).trim().to_owned();
+        ids.push(id);
+    };
+    submit(&["--", HOSTILE]);
+    submit(&["--", "sh", "-c", "printf %s \"$1\"; raftq progress 5 \"$1\"; exit 9", "sh", HOSTILE]);
+    submit(&["--queue", "texts", "--unique", HOSTILE, "--payload", HOSTILE]);
+    let path = super::harness::quoted(&super::harness::path_with_raftq());
+    let script = format!("PATH={path}; raftq progress 5 \"$1\"; printf %s \"$1\"; sleep 600");
+    submit(&["--queue", "notes", "--", "sh", "-c", &script, "sh", HOSTILE]);
+    cluster.ok(&["cron", "add", "hostile", "@hourly", "--", HOSTILE]);
+    cluster.raftq(&["wait", &ids[0], &ids[1]]);
+    until("the note is there", || {
+        let job = cluster.json(&["get", &ids[3]]);
+        (job["progress"]["note"] == HOSTILE).then_some(())
+    });
+    ids
+}
+
+/// Writes a text for a URL.
+pub fn http_query(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02x}")).collect()
+}

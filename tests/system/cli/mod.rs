@@ -1,0 +1,17 @@
+//! The command line and `scripts/cluster.sh`, mostly against a fake node.
+
+mod answers;
+mod batch;
+mod bulk;
+mod cron;
+mod dead;
+mod doctor;
+mod fake_node;
+mod node;
+mod outcomes;
+mod program;
+mod queue;
+mod script;
+mod sim;
+mod tutorial;
+mod why;

@@ -1,0 +1,16 @@
+//! Clusters of real nodes, observed from outside.
+
+mod addresses;
+mod backup;
+mod basics;
+mod commands;
+mod crons;
+mod founding;
+mod healing;
+mod joining;
+mod keys;
+mod logs;
+mod members;
+mod open_files;
+mod service;
+mod watching;

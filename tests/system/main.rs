@@ -1,0 +1,20 @@
+//! Tests with real processes and sockets. They spend most of their time waiting, and run
+//! concurrently.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests panic on anything unexpected, and use real time and threads"
+)]
+
+#[path = "../support/mod.rs"]
+pub mod support;
+
+mod cli;
+mod client;
+mod cluster;
+mod net;
+mod web;
+mod worker;

@@ -1,0 +1,48 @@
+//! Tests that need an optional tool or root.
+//!
+//! The standard harness cannot skip a test at run time, so this binary uses `libtest-mimic`, and
+//! each module lists its tests in a function `tests`. A test whose needs are not met is reported as
+//! ignored, with the reason. With `RAFTQ_REQUIRE_TOOLS=1` it fails instead.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests panic on anything unexpected, and use real time and threads"
+)]
+
+#[path = "../support/mod.rs"]
+pub mod support;
+
+mod browser;
+mod http_workers;
+mod init;
+mod memory;
+mod needs;
+mod python;
+mod service;
+mod users;
+
+use std::env;
+use std::process::ExitCode;
+
+use libtest_mimic::Arguments;
+
+fn main() -> ExitCode {
+    let mut args = Arguments::from_args();
+    args.test_threads =
+        args.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
+    let are_tools_required = env::var("RAFTQ_REQUIRE_TOOLS").is_ok_and(|value| value == "1");
+    let tests = [
+        browser::tests(),
+        http_workers::tests(),
+        init::tests(),
+        memory::tests(),
+        python::tests(),
+        service::tests(),
+        users::tests(),
+    ];
+    let trials = tests.into_iter().flatten().map(|test| test.into_trial(are_tools_required));
+    libtest_mimic::run(&args, trials.collect()).exit_code()
+}

@@ -1,0 +1,100 @@
+//! The tools and privileges that tests need, and how to detect them.
+
+use std::process::Command;
+use std::sync::LazyLock;
+
+use libtest_mimic::{Completion, Trial};
+
+/// An optional tool or privilege.
+#[derive(Clone, Copy)]
+pub(crate) struct Need {
+    /// Completes the sentence "needs ...".
+    pub(crate) what: &'static str,
+    /// A shell command that succeeds if the tool or privilege is available.
+    pub(crate) probe: &'static str,
+}
+
+pub(crate) const PYTHON: Need = Need {
+    what: "python3 with msgpack, or RAFTQ_PYTHON",
+    probe: r#""${RAFTQ_PYTHON:-python3}" -c 'import msgpack'"#,
+};
+pub(crate) const BROWSER: Need =
+    Need { what: "chromium and chromedriver", probe: "chromedriver --version" };
+pub(crate) const NODE_JS: Need = Need { what: "Node.js", probe: "node --version" };
+pub(crate) const CURL: Need = Need { what: "curl", probe: "curl --version" };
+pub(crate) const JQ: Need = Need { what: "jq", probe: "jq --version" };
+pub(crate) const ROOT: Need = Need { what: "root", probe: r#"[ "$(id -u)" = 0 ]"# };
+pub(crate) const CGROUP2: Need = Need { what: "cgroup v2", probe: "findmnt -t cgroup2" };
+pub(crate) const MOUNT_NAMESPACE: Need = Need {
+    what: "root and a mount namespace",
+    probe: "unshare --mount mount --bind /proc/version /proc/meminfo",
+};
+pub(crate) const NET_NAMESPACE: Need = Need {
+    what: "ip, and user, mount and network namespaces",
+    probe: "unshare --map-root-user --mount --net sh -ec \
+            'PATH=$PATH:/usr/sbin; ip link set lo up; mount --bind /dev/null /etc/hosts'",
+};
+pub(crate) const PID_NAMESPACE: Need = Need {
+    what: "a PID namespace",
+    probe: r#"[ "$(id -u)" = 0 ] || set -- --map-root-user
+              unshare "$@" --pid --kill-child --mount-proc true"#,
+};
+
+impl Need {
+    fn is_met(&self) -> bool {
+        let probe = Command::new("sh").args(["-c", self.probe]).output();
+        probe.is_ok_and(|output| output.status.success())
+    }
+}
+
+/// Returns the Python interpreter. Only a test that needs [`PYTHON`] may call this.
+pub(crate) fn python() -> &'static str {
+    // The name may be a version manager's wrapper, which is slow and depends on the environment.
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        let name = std::env::var("RAFTQ_PYTHON").ok().filter(|name| !name.is_empty());
+        let mut python = Command::new(name.as_deref().unwrap_or("python3"));
+        let output = python.args(["-c", "import sys; print(sys.executable)"]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+    });
+    &PATH
+}
+
+/// A test function and what it needs.
+#[derive(Clone)]
+pub(crate) struct Test {
+    /// The function's path, starting with the crate's name.
+    pub(crate) path: &'static str,
+    pub(crate) needs: &'static [Need],
+    pub(crate) run: fn(),
+}
+
+impl Test {
+    /// Returns a trial that is ignored if a need is not met, or fails if tools are required.
+    pub(crate) fn into_trial(self, are_tools_required: bool) -> Trial {
+        let (_crate, name) = self.path.split_once("::").unwrap();
+        Trial::ignorable_test(name, move || match self.needs.iter().find(|need| !need.is_met()) {
+            None => {
+                (self.run)();
+                Ok(Completion::Completed)
+            }
+            Some(Need { what, .. }) if are_tools_required => {
+                Err(format!("needs {what}, and RAFTQ_REQUIRE_TOOLS=1 forbids skipping").into())
+            }
+            Some(Need { what, .. }) => Ok(Completion::ignored_with(format!("needs {what}"))),
+        })
+    }
+}
+
+/// Lists the tests of a module by their needs: `tests! { [CURL, JQ] => { first, second, } }`.
+///
+/// A test function that is not listed causes a dead code warning.
+macro_rules! tests {
+    ($($needs:tt => { $($test:path,)+ })+) => {
+        vec![$($(Test {
+            path: concat!(module_path!(), "::", stringify!($test)),
+            needs: &$needs,
+            run: $test,
+        },)+)+]
+    };
+}
+pub(crate) use tests;

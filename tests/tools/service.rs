@@ -1,0 +1,105 @@
+//! A node that starts with its own network, resolver and cgroup files.
+
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::needs::{CGROUP2, NET_NAMESPACE, Test, tests};
+use crate::support::harness::PATIENCE;
+use crate::support::service::{Folder, Logged, Manager, NODE, ends};
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [NET_NAMESPACE] => {
+            node_waits_for_the_name_server,
+            node_waits_for_its_address_and_tells_the_service_manager,
+            typing_errors_fail_without_waiting,
+        }
+        [NET_NAMESPACE, CGROUP2] => {
+            node_that_runs_commands_warns_of_a_group_oom_kill,
+        }
+    }
+}
+
+/// Returns a command that runs raftq in new mount and network namespaces, after a shell script.
+fn isolated(folder: &Folder, setup: &str, line: &str) -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--mount", "--net", "sh", "-ec"]);
+    command.arg(format!(r#"PATH=$PATH:/usr/sbin; ip link set lo up; {setup}; exec "$0" "$@""#));
+    command.arg(env!("CARGO_BIN_EXE_raftq")).args(line.split(' '));
+    command.current_dir(&folder.0).env("XDG_CONFIG_HOME", &folder.0);
+    command
+}
+
+/// Makes the C library resolve names as the files `hosts` and `nsswitch.conf` in the folder say.
+fn own_resolver(folder: &Folder, sources: &str) -> &'static str {
+    fs::write(folder.0.join("hosts"), "").unwrap();
+    fs::write(folder.0.join("nsswitch.conf"), format!("hosts: {sources}\n")).unwrap();
+    "mount --bind hosts /etc/hosts; mount --bind nsswitch.conf /etc/nsswitch.conf"
+}
+
+fn node_waits_for_the_name_server() {
+    let folder = Folder::with(NODE);
+    let line = "node --config f.toml --listen queue.test:1";
+    let mut node = isolated(&folder, own_resolver(&folder, "files dns"), line);
+    let mut node = Logged::start(&mut node, &folder.0);
+    node.wait_for("waiting up to 120 s to start: cannot resolve queue.test:1");
+    fs::write(folder.0.join("hosts"), "127.0.0.1 queue.test\n").unwrap();
+    node.wait_for("node 1 listens on");
+}
+
+fn node_waits_for_its_address_and_tells_the_service_manager() {
+    let folder = Folder::with(NODE);
+    let line = "node --config f.toml --listen 192.0.2.1:1 --insecure";
+    let mut node = isolated(&folder, "true", line);
+    // An abstract socket is not visible from another network namespace.
+    let socket = UnixDatagram::bind(folder.0.join("notify")).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let manager = Manager { socket, name: folder.0.join("notify").display().to_string() };
+    let mut node = Logged::start(node.env("NOTIFY_SOCKET", &manager.name), &folder.0);
+    node.wait_for("no network interface has this address");
+    let message = manager.hears("EXTEND_TIMEOUT_USEC=");
+    assert!(message.contains("STATUS=waiting: cannot listen on 192.0.2.1:1"), "{message}");
+    let mut add = Command::new("nsenter");
+    add.args(["--target", &node.process.0.id().to_string(), "--user", "--net"]);
+    add.args(["--preserve-credentials", "sh", "-c"]);
+    ends(0, add.arg("PATH=$PATH:/usr/sbin; ip address add 192.0.2.1/32 dev lo"));
+    manager.hears("READY=1");
+}
+
+fn typing_errors_fail_without_waiting() {
+    let folder = Folder::with(NODE);
+    for (sources, flags, code, told) in [
+        ("files", "--listen queue.test:1", 2, "--listen queue.test:1"),
+        ("files dns", "--listen queue.test:1 --slots 99999", 2, "--slots"),
+        ("files", "--command-dir missing", 2, "no such directory"),
+        ("files", "--listen 192.0.2.1:1 --insecure", 1, "no such address"),
+        // The previous start has created the data directory.
+        ("files", "--listen 192.0.2.1:1", 2, "--insecure"),
+        ("files", "--command-dir f.toml", 2, "no such directory"),
+    ] {
+        let line = format!("node --config f.toml {flags}");
+        let mut node = isolated(&folder, own_resolver(&folder, sources), &line);
+        let text = ends(code, &mut node);
+        assert!(text.contains(told) && !text.contains("waiting"), "{flags}: {text}");
+    }
+}
+
+fn node_that_runs_commands_warns_of_a_group_oom_kill() {
+    let folder = Folder::with(NODE);
+    for (value, slots, warns) in [(1, 1, true), (1, 0, false), (0, 1, false)] {
+        let setup = format!(
+            "top=$(findmnt -nft cgroup2 -o TARGET); mount -t tmpfs none \"$top\"; \
+             echo {value} >\"$top/memory.oom.group\""
+        );
+        let line = format!("node --config f.toml --slots {slots}");
+        let mut node = isolated(&folder, &setup, &line);
+        let mut node = Logged::start(&mut node, &folder.0);
+        node.wait_for("node 1 listens on");
+        assert_eq!(node.text().contains("memory.oom.group is 1"), warns, "{}", node.text());
+        node.signal(Signal::TERM);
+        node.wait_end();
+    }
+}
