@@ -13,7 +13,7 @@ use rcgen::{
     date_time_ymd,
 };
 
-use crate::harness::{Cluster, scratch};
+use super::harness::{Cluster, scratch};
 
 pub const HOUR: i64 = 3600;
 pub const DAY: i64 = 24 * HOUR;
@@ -185,4 +185,17 @@ impl Drop for Process {
             eprintln!("process {} is left behind: {error}", self.0.id());
         }
     }
+}
+
+pub const NODE: &str = "listen = '127.0.0.1:1'\ndata = 'data'\ntls = 'tls'\n";
+
+pub const FOUNDER: &str = "id = 1\npeers = ['1=127.0.0.1:1']\n";
+
+/// Returns a folder with the config file and certificates of node 1.
+pub fn configured(ca: &Ca) -> Folder {
+    let folder = Folder::new("verification");
+    put(folder.0.join("node.toml"), &format!("{NODE}{FOUNDER}"));
+    put(folder.0.join("tls/ca.crt"), &ca.certificate);
+    ca.node(1, FRESH).install(&folder.0.join("tls"));
+    folder
 }

@@ -8,8 +8,9 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-use crate::harness::{Cluster, until};
-use crate::support::{Folder, Process, command, exits, put, read};
+use super::certificates::{Folder, Process, command, exits, put, read};
+use super::harness::{Cluster, until, write_executable};
+use super::ports::free_addr;
 
 pub const NODE_HOSTS: [&str; 3] = ["queue-a", "queue-b", "queue-c"];
 pub const WORKER_HOST: &str = "worker-a";
@@ -40,17 +41,11 @@ pub struct Hosts {
 
 impl Hosts {
     pub fn on_loopback() -> Self {
-        // The harness picks ports that the kernel does not hand out to other connections.
-        let mut ports = Cluster::start("ports", 1, &["--slots", "0"]);
-        let ids = [(); 3].map(|()| ports.add_node());
-        Self::new(ids.map(|id| ports.addr(id).to_owned()).into())
+        Self::new((0..3).map(|_| free_addr()).collect())
     }
 
-    /// Returns `None` if this user cannot create network namespaces with a bridge.
-    pub fn in_namespaces() -> Option<Self> {
-        let probe = "ip link add br0 type bridge && ip link add v0 type veth && nsenter --version";
-        let probed = Command::new("unshare").args(["--net", "sh", "-c", probe]).output();
-        probed.ok().filter(|output| output.status.success())?;
+    /// Needs root.
+    pub fn in_namespaces() -> Self {
         let mut hosts = Self::new((1..=3).map(|id| format!("10.77.0.{id}:7101")).collect());
         hosts.add_namespace("switch");
         hosts.run("switch", "ip link add br0 up type bridge");
@@ -61,14 +56,14 @@ impl Hosts {
             let addr = format!("ip addr add 10.77.0.{number}/24 dev eth0");
             hosts.run(host, &format!("{addr}; ip link set eth0 up; ip link set lo up"));
         }
-        Some(hosts)
+        hosts
     }
 
     fn new(addrs: Vec<String>) -> Self {
         let folder = Folder::new("hosts");
         let ssh = folder.0.join("bin/ssh");
-        put(&ssh, SSH);
-        fs::set_permissions(ssh, Permissions::from_mode(0o700)).unwrap();
+        fs::create_dir(folder.0.join("bin")).unwrap();
+        write_executable(&ssh, SSH);
         symlink(env!("CARGO_BIN_EXE_raftq"), folder.0.join("bin/raftq")).unwrap();
         for host in NODE_HOSTS.into_iter().chain([WORKER_HOST]) {
             fs::create_dir(folder.0.join(host)).unwrap();

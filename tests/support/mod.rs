@@ -4,8 +4,10 @@
 
 #![expect(clippy::missing_panics_doc, missing_docs, reason = "test helpers, not a library")]
 
+pub mod certificates;
 pub mod gate;
 pub mod harness;
+pub mod hosts;
 pub mod http;
 pub mod mutator;
 pub mod net_client;
@@ -13,6 +15,7 @@ pub mod net_node;
 pub mod pages;
 pub mod ports;
 pub mod raw;
+pub mod rotation;
 pub mod samples;
 pub mod scripted_node;
 pub mod service;

@@ -16,6 +16,8 @@
 pub mod support;
 
 mod browser;
+mod certificates;
+mod client_access;
 mod http_workers;
 mod init;
 mod memory;
@@ -36,6 +38,8 @@ fn main() -> ExitCode {
     let are_tools_required = env::var("RAFTQ_REQUIRE_TOOLS").is_ok_and(|value| value == "1");
     let tests = [
         browser::tests(),
+        certificates::tests(),
+        client_access::tests(),
         http_workers::tests(),
         init::tests(),
         memory::tests(),

@@ -34,6 +34,11 @@ pub(crate) const NET_NAMESPACE: Need = Need {
     probe: "unshare --map-root-user --mount --net sh -ec \
             'PATH=$PATH:/usr/sbin; ip link set lo up; mount --bind /dev/null /etc/hosts'",
 };
+pub(crate) const BRIDGE: Need = Need {
+    what: "ip, nsenter and network namespaces with a bridge",
+    probe: "unshare --net sh -ec \
+            'ip link add br0 type bridge; ip link add v0 type veth; nsenter --version'",
+};
 pub(crate) const PID_NAMESPACE: Need = Need {
     what: "a PID namespace",
     probe: r#"[ "$(id -u)" = 0 ] || set -- --map-root-user

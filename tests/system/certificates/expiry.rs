@@ -1,9 +1,9 @@
 //! Expiring and expired certificates show in the status, the log, the pages and the metrics.
 
-use crate::harness::{Cluster, until};
-use crate::support::{
+use crate::support::certificates::{
     Ca, DAY, FRESH, HOUR, Leaf, assert_contains, exits, get, metric, put, tls_dir,
 };
+use crate::support::harness::{Cluster, until};
 
 const LIFETIME: &str = "raftq_certificate_lifetime_seconds";
 

@@ -3,8 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::harness::{Cluster, until};
-use crate::support::{Ca, DAY, FRESH, Folder, assert_contains, exits, put, read, tls_dir};
+use crate::support::certificates::{
+    Ca, DAY, FRESH, Folder, assert_contains, exits, put, read, tls_dir,
+};
+use crate::support::harness::{Cluster, until};
 
 const INIT: &str = "cert init --peers 1=127.0.0.1:1,2=127.0.0.1:2";
 

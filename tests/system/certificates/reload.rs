@@ -8,10 +8,10 @@ use std::os::unix::fs::symlink;
 use raftq::dial::plain::Duplex;
 use raftq::dial::tls::Connector;
 
-use crate::harness::{Cluster, PATIENCE, until};
-use crate::support::{
+use crate::support::certificates::{
     Ca, DAY, FRESH, Process, assert_contains, command, metric, put, read, tls_dir,
 };
+use crate::support::harness::{Cluster, PATIENCE, until};
 
 const RELOADED: &str = "reloaded the certificates";
 const FAILED: &str = "certificate reload failed, keeping the previous certificates";

@@ -1,7 +1,7 @@
 //! `cert revoke` rejects the certificates of one name, and no others.
 
-use crate::harness::{Cluster, until};
-use crate::support::{Ca, assert_contains, command, exits, put, tls_dir};
+use crate::support::certificates::{Ca, assert_contains, command, exits, put, tls_dir};
+use crate::support::harness::{Cluster, until};
 
 #[test]
 fn revoked_name_is_rejected_by_name_or_by_file() {

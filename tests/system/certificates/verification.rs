@@ -5,19 +5,10 @@ use std::os::unix::fs::{PermissionsExt, chown};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
-use crate::harness::{Cluster, left_out};
-use crate::support::{Ca, DAY, FRESH, Folder, Leaf, assert_contains, exits, put, tls_dir};
-
-const NODE: &str = "listen = '127.0.0.1:1'\ndata = 'data'\ntls = 'tls'\n";
-const FOUNDER: &str = "id = 1\npeers = ['1=127.0.0.1:1']\n";
-
-fn configured(ca: &Ca) -> Folder {
-    let folder = Folder::new("verification");
-    put(folder.0.join("node.toml"), &format!("{NODE}{FOUNDER}"));
-    put(folder.0.join("tls/ca.crt"), &ca.certificate);
-    ca.node(1, FRESH).install(&folder.0.join("tls"));
-    folder
-}
+use crate::support::certificates::{
+    Ca, DAY, FOUNDER, FRESH, Folder, Leaf, NODE, assert_contains, configured, exits, put, tls_dir,
+};
+use crate::support::harness::Cluster;
 
 #[test]
 fn certificate_that_peers_would_reject_fails_config_check_and_start() {
@@ -62,28 +53,6 @@ fn config_check_verifies_the_certificate_of_a_node_that_joins() {
         ca.node(2, (-2 * DAY, -DAY)).install(&folder.0.join(dir));
         assert_contains(&exits(2, &folder.raftq("config check node.toml")), "has expired");
     }
-}
-
-#[test]
-fn group_may_read_the_key_only_if_root_owns_it() {
-    let folder = configured(&Ca::new("root", FRESH, None));
-    let key = folder.0.join("tls/node.key");
-    let check = |mode| {
-        fs::set_permissions(&key, Permissions::from_mode(mode)).unwrap();
-        folder.raftq("config check node.toml")
-    };
-    exits(0, &check(0o400));
-    for mode in [0o604, 0o660] {
-        assert_contains(&exits(2, &check(mode)), "chmod 600");
-    }
-    if rustix::process::geteuid().is_root() {
-        exits(0, &check(0o440));
-        exits(0, &check(0o640));
-        chown(&key, Some(65_534), None).unwrap();
-    } else {
-        left_out("a key that root owns: needs root");
-    }
-    exits(2, &check(0o640));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use raftq::raft::effects::Persist;
 use raftq::raft::message::{Configuration, Entry, EntryKind, HardState, SnapshotMeta};
+use raftq::storage::identity::LOCK;
 use raftq::storage::log::Options;
 use raftq::storage::threads::{Event, Opened, open};
 use raftq::types::{Index, NodeId, Term};
@@ -53,13 +54,14 @@ fn meta(index: u64) -> SnapshotMeta {
 struct Writer {
     opened: Opened,
     events: Receiver<Event>,
+    lock: PathBuf,
 }
 
 impl Writer {
     fn open(path: &Path, segment_bytes: u64) -> Self {
         let (out, events) = bounded(64);
         let options = Options { segment_bytes, log_keep_bytes: 0 };
-        Self { opened: open(path, NODE, &options, out).unwrap(), events }
+        Self { opened: open(path, NODE, &options, out).unwrap(), events, lock: path.join(LOCK) }
     }
 
     fn fill(&self, from: u64, to: u64, bytes: usize) {
@@ -91,6 +93,10 @@ impl Writer {
         for event in self.events {
             assert!(!matches!(event, Event::Failed { .. }), "{event:?}");
         }
+        // A child that another test has just forked shares the lock until it calls exec.
+        let lock = fs::File::open(&self.lock).unwrap();
+        lock.lock().unwrap();
+        lock.unlock().unwrap();
     }
 }
 

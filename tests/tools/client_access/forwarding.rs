@@ -14,17 +14,22 @@ use raftq::types::ClusterId;
 use raftq::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, PREAMBLE};
 use tokio_util::codec::Decoder;
 
-use crate::client_node::{Node, encoded, nobody, take};
-use crate::harness::Cluster;
-use crate::program::{Program, for_both_clients};
+use super::program::{Program, for_both_clients};
+use crate::needs::Test;
+use crate::support::harness::Cluster;
+use crate::support::scripted_node::{Node, encoded, nobody, take};
 
-for_both_clients!(
-    a_follower_is_enough_when_the_leader_refuses_connections,
-    a_follower_is_enough_when_another_cluster_has_the_leaders_address,
-    a_follower_is_enough_when_it_has_the_leaders_address,
-    a_worker_forwards_until_the_leader_responds,
-    the_error_names_the_leader_when_the_follower_does_not_forward,
-);
+pub(crate) fn tests() -> Vec<Test> {
+    for_both_clients! {
+        [] => {
+            a_follower_is_enough_when_the_leader_refuses_connections,
+            a_follower_is_enough_when_another_cluster_has_the_leaders_address,
+            a_follower_is_enough_when_it_has_the_leaders_address,
+            a_worker_forwards_until_the_leader_responds,
+            the_error_names_the_leader_when_the_follower_does_not_forward,
+        }
+    }
+}
 
 /// What the proxies of one test share.
 #[derive(Default)]

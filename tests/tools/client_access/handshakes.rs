@@ -4,15 +4,20 @@ use raftq::jobs::secret;
 use raftq::wire::hello::Reject;
 use raftq::wire::message::Code;
 
-use crate::client_node::{Node, Seen, nobody, take};
-use crate::program::{Program, for_both_clients};
+use super::program::{Program, for_both_clients};
+use crate::needs::Test;
+use crate::support::scripted_node::{Node, Seen, nobody, take};
 
-for_both_clients!(
-    a_worker_keeps_trying_while_only_a_minority_rejects_its_token,
-    a_token_that_half_of_the_nodes_reject_fails_before_the_timeout,
-    a_node_that_rejects_a_token_is_skipped_for_one_that_accepts_it,
-    a_worker_keeps_trying_while_nodes_are_unavailable,
-);
+pub(crate) fn tests() -> Vec<Test> {
+    for_both_clients! {
+        [] => {
+            a_worker_keeps_trying_while_only_a_minority_rejects_its_token,
+            a_token_that_half_of_the_nodes_reject_fails_before_the_timeout,
+            a_node_that_rejects_a_token_is_skipped_for_one_that_accepts_it,
+            a_worker_keeps_trying_while_nodes_are_unavailable,
+        }
+    }
+}
 
 fn rejecting(code: Code) -> (String, Seen) {
     let mut node = Node::bind();

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use crate::harness::{self, Cluster, PATIENCE, until};
+use crate::needs::python;
+use crate::support::harness::{self, Cluster, PATIENCE, until};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
 
@@ -21,23 +22,26 @@ pub enum Language {
     Python,
 }
 
-/// Defines a test for each client from a function that takes a [`Program`].
+/// Lists a test for each client from functions that take a [`Program`], like `tests!`.
 macro_rules! for_both_clients {
-    ($($name:ident),* $(,)?) => {$(
-        mod $name {
-            use crate::program::{Language, Program};
-
-            #[test]
-            fn rust() {
-                Program::new(Language::Rust).map(super::$name);
-            }
-
-            #[test]
-            fn python() {
-                Program::new(Language::Python).map(super::$name);
-            }
-        }
-    )*};
+    ([$($need:expr),*] => { $($name:ident,)+ }) => {
+        for_both_clients!(@list [$($need),*], [$($need,)* crate::needs::PYTHON], $($name)+)
+    };
+    (@list $rust_needs:tt, $python_needs:tt, $($name:ident)+) => {{
+        use crate::client_access::program::{Language, Program};
+        vec![$(
+            Test {
+                path: concat!(module_path!(), "::", stringify!($name), "::rust"),
+                needs: &$rust_needs,
+                run: || $name(Program::new(Language::Rust)),
+            },
+            Test {
+                path: concat!(module_path!(), "::", stringify!($name), "::python"),
+                needs: &$python_needs,
+                run: || $name(Program::new(Language::Python)),
+            },
+        )+]
+    }};
 }
 pub(crate) use for_both_clients;
 
@@ -63,14 +67,10 @@ impl Ended {
 }
 
 impl Program {
-    pub fn new(language: Language) -> Option<Self> {
-        if language == Language::Python && std::env::var_os("RAFTQ_PYTHON").is_none() {
-            harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
-            return None;
-        }
+    pub fn new(language: Language) -> Self {
         let dir = harness::scratch("client");
         fs::create_dir(dir.join("raftq")).unwrap();
-        Some(Self { language, addrs: String::new(), env: Vec::new(), dir })
+        Self { language, addrs: String::new(), env: Vec::new(), dir }
     }
 
     /// Returns the exit code for rejected credentials; `raftq.py` has no code of its own for them.
@@ -93,7 +93,7 @@ impl Program {
     fn command(&self) -> Command {
         let mut command = match self.language {
             Language::Rust => Command::new(env!("CARGO_BIN_EXE_raftq")),
-            Language::Python => Command::new(std::env::var_os("RAFTQ_PYTHON").unwrap()),
+            Language::Python => Command::new(python()),
         };
         for name in ["RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE", "RAFTQ_CA", "RAFTQ_CERT", "RUST_LOG"] {
             command.env_remove(name);
@@ -187,13 +187,4 @@ impl Drop for Worker {
 
 pub fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-}
-
-/// Returns whether the test runs as root, and reports it as left out if not.
-pub fn is_root() -> bool {
-    let is_root = rustix::process::geteuid().is_root();
-    if !is_root {
-        harness::left_out("only root can create files that belong to different users");
-    }
-    is_root
 }

@@ -7,16 +7,21 @@ use raftq::dial::certificates::{Authority, Pair, new_authority};
 use raftq::types::{Millis, NodeId};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-use crate::client_node::silent;
-use crate::harness::Cluster;
-use crate::program::{Language, Program, for_both_clients, set_mode};
+use super::program::{Language, Program, for_both_clients, set_mode};
+use crate::needs::Test;
+use crate::support::harness::Cluster;
+use crate::support::scripted_node::silent;
 
-for_both_clients!(
-    a_tls_failure_is_reported_as_that,
-    a_client_key_that_others_can_read_is_rejected,
-    an_intermediate_ca_is_trusted,
-    a_worker_follows_a_change_of_the_ca,
-);
+pub(crate) fn tests() -> Vec<Test> {
+    for_both_clients! {
+        [] => {
+            a_tls_failure_is_reported_as_that,
+            a_client_key_that_others_can_read_is_rejected,
+            an_intermediate_ca_is_trusted,
+            a_worker_follows_a_change_of_the_ca,
+        }
+    }
+}
 
 fn now() -> Millis {
     raftq::clock::wall()

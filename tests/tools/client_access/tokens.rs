@@ -4,19 +4,34 @@ use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use crate::harness::Cluster;
-use crate::program::{Language, Program, for_both_clients, is_root, set_mode};
+use super::program::{Language, Program, for_both_clients, set_mode};
+use crate::needs::{ROOT, Test, tests};
+use crate::support::harness::Cluster;
 
 /// A uid that no user of the test host has.
 const STRANGER: u32 = 64_124;
 
-for_both_clients!(
-    the_group_may_read_a_token_file_only_if_root_owns_it,
-    a_missing_token_file_is_an_error,
-    a_worker_survives_the_replacement_of_its_token,
-    a_worker_exits_when_its_token_is_revoked_and_one_node_is_down,
-    local_authentication_replaces_a_token,
-);
+pub(crate) fn tests() -> Vec<Test> {
+    let unprivileged = for_both_clients! {
+        [] => {
+            a_missing_token_file_is_an_error,
+            a_worker_survives_the_replacement_of_its_token,
+            a_worker_exits_when_its_token_is_revoked_and_one_node_is_down,
+            local_authentication_replaces_a_token,
+        }
+    };
+    let as_root = for_both_clients! {
+        [ROOT] => {
+            the_group_may_read_a_token_file_only_if_root_owns_it,
+        }
+    };
+    let rust_only = tests! {
+        [ROOT] => {
+            an_unreadable_credential_is_reported_as_permission_denied,
+        }
+    };
+    [unprivileged, as_root, rust_only].concat()
+}
 
 fn add_token(cluster: &Cluster, name: &str, role: &str) -> String {
     cluster.ok(&["token", "add", name, "--role", role]).trim().to_owned()
@@ -27,9 +42,6 @@ fn revoke(cluster: &Cluster, token: &str) {
 }
 
 fn the_group_may_read_a_token_file_only_if_root_owns_it(mut program: Program) {
-    if !is_root() {
-        return;
-    }
     let cluster = Cluster::start("token modes", 1, &["--slots", "0"]);
     program.addrs = cluster.addrs();
     // A reader cannot submit, so a rejection shows that the token was used.
@@ -60,9 +72,8 @@ fn a_missing_token_file_is_an_error(mut program: Program) {
     assert!(ended.stderr.to_lowercase().contains("no such file"), "{ended:?}");
 }
 
-#[test]
 fn an_unreadable_credential_is_reported_as_permission_denied() {
-    let Some(program) = Program::new(Language::Rust).filter(|_| is_root()) else { return };
+    let program = Program::new(Language::Rust);
     let (binary, settings) = (program.setting("program"), program.setting(""));
     // A separate process copies it: a child forked meanwhile would hold it open for writing.
     let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_raftq")).arg(&binary).status();
@@ -73,7 +84,13 @@ fn an_unreadable_credential_is_reported_as_permission_denied() {
     }
     let stderr = |variable: &str, name: &str| {
         let mut command = Command::new(&binary);
-        command.args(["--addrs", &crate::client_node::nobody(), "--timeout", "1s", "list"]);
+        command.args([
+            "--addrs",
+            &crate::support::scripted_node::nobody(),
+            "--timeout",
+            "1s",
+            "list",
+        ]);
         command.env_clear().env("XDG_CONFIG_HOME", home).env(variable, program.setting(name));
         let output = command.current_dir("/").uid(STRANGER).gid(STRANGER).output().unwrap();
         String::from_utf8(output.stderr).unwrap()
