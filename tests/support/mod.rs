@@ -14,6 +14,7 @@ pub mod net_client;
 pub mod net_node;
 pub mod pages;
 pub mod ports;
+pub mod probe;
 pub mod raw;
 pub mod rotation;
 pub mod samples;

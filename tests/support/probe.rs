@@ -16,7 +16,7 @@ use raftq::wire::reads::Consistency;
 use rustix::process::{Uid, geteuid};
 use tokio_util::codec::{Decoder, Encoder};
 
-use crate::harness::Cluster;
+use super::harness::{Cluster, until};
 
 /// A uid that no user of a test host has.
 pub const STRANGER: u32 = 64_124;
@@ -286,4 +286,11 @@ fn of_status(status: u16) -> Outcome {
         429 | 503 | 504 => Outcome::Unavailable,
         other => panic!("unexpected status {other}"),
     }
+}
+
+/// Waits until a node responds to its own user, which needs no replicated state.
+pub fn wait_listening(cluster: &Cluster, id: usize) {
+    until("the owner gets in", || {
+        (Caller::owner().probe(cluster.addr(id), Probe::Metrics) == Outcome::Allowed).then_some(())
+    });
 }

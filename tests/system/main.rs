@@ -12,6 +12,7 @@
 #[path = "../support/mod.rs"]
 pub mod support;
 
+mod access;
 mod certificates;
 mod cli;
 mod client;

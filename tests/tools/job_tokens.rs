@@ -4,8 +4,18 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use crate::harness::{self, Cluster, until};
-use crate::probe::{Caller, Outcome, Probe, is_root};
+use crate::needs::{ROOT, Test, tests};
+use crate::support::harness::{Cluster, until};
+use crate::support::probe::{Caller, Outcome, Probe};
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [ROOT] => {
+            a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else,
+            a_job_token_needs_no_certificate_in_an_encrypted_cluster,
+        }
+    }
+}
 
 /// Prints the exit code of each subcommand, then the job token, and waits for a file.
 const SCRIPT: &str = r#"
@@ -85,18 +95,10 @@ fn check(mut cluster: Cluster) {
     });
 }
 
-#[test]
 fn a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else() {
-    if !is_root() {
-        return harness::left_out("only root can run commands as another user");
-    }
     check(Cluster::start("job token", 3, &["--run-as", "nobody"]));
 }
 
-#[test]
 fn a_job_token_needs_no_certificate_in_an_encrypted_cluster() {
-    if !is_root() {
-        return harness::left_out("only root can run commands as another user");
-    }
     check(Cluster::start_encrypted("job token tls", 3, &["--run-as", "nobody"]));
 }

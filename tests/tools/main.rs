@@ -15,11 +15,13 @@
 #[path = "../support/mod.rs"]
 pub mod support;
 
+mod access;
 mod browser;
 mod certificates;
 mod client_access;
 mod http_workers;
 mod init;
+mod job_tokens;
 mod memory;
 mod needs;
 mod python;
@@ -37,11 +39,13 @@ fn main() -> ExitCode {
         args.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
     let are_tools_required = env::var("RAFTQ_REQUIRE_TOOLS").is_ok_and(|value| value == "1");
     let tests = [
+        access::tests(),
         browser::tests(),
         certificates::tests(),
         client_access::tests(),
         http_workers::tests(),
         init::tests(),
+        job_tokens::tests(),
         memory::tests(),
         python::tests(),
         service::tests(),

@@ -23,6 +23,7 @@ pub(crate) const BROWSER: Need =
 pub(crate) const NODE_JS: Need = Need { what: "Node.js", probe: "node --version" };
 pub(crate) const CURL: Need = Need { what: "curl", probe: "curl --version" };
 pub(crate) const JQ: Need = Need { what: "jq", probe: "jq --version" };
+pub(crate) const SETPRIV: Need = Need { what: "setpriv", probe: "setpriv --version" };
 pub(crate) const ROOT: Need = Need { what: "root", probe: r#"[ "$(id -u)" = 0 ]"# };
 pub(crate) const CGROUP2: Need = Need { what: "cgroup v2", probe: "findmnt -t cgroup2" };
 pub(crate) const MOUNT_NAMESPACE: Need = Need {

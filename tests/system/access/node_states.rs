@@ -4,12 +4,14 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raftq::jobs::access::Secret;
-use raftq::types::{ClusterId, DirId, Level, NodeId};
+use raftq::types::{DirId, Level, NodeId};
 use raftq::wire::hello::{Hello, PeerHello, Role};
 use raftq::wire::message::Code;
 
-use crate::harness::{self, Cluster, until};
-use crate::probe::{Caller, Connection, Outcome, Probe, add_token, is_root, revoke};
+use crate::support::harness::{self, Cluster, until};
+use crate::support::probe::{
+    Caller, Connection, Outcome, Probe, add_token, is_root, revoke, wait_listening,
+};
 
 /// Entries between a token's creation and its revocation: they make a replay take a while.
 const FILLER_JOBS: usize = 3000;
@@ -141,13 +143,6 @@ fn start(name: &str, nodes: usize) -> (Cluster, Table) {
     (cluster, table)
 }
 
-/// Waits until a node responds to its own user, which needs no replicated state.
-fn wait_listening(cluster: &Cluster, id: usize) {
-    until("the owner gets in", || {
-        (Caller::owner().probe(cluster.addr(id), Probe::Metrics) == Outcome::Allowed).then_some(())
-    });
-}
-
 fn wait_ready(cluster: &Cluster, id: usize) {
     until("the node is ready", || {
         let response = Caller::owner().http(cluster.addr(id), "GET /readyz", "", "");
@@ -264,55 +259,6 @@ fn an_empty_node_calls_no_token_revoked() {
     cluster.spawn(3);
     wait_listening(&cluster, 3);
     table.check(cluster.addr(3), Serves::Nothing);
-}
-
-fn hello_of_node_2(cluster: &Cluster, dir: DirId) -> Hello {
-    let peer = PeerHello {
-        node: NodeId(2),
-        dir,
-        expects: NodeId(1),
-        peers_crc: crc32fast::hash(cluster.peers().as_bytes()),
-        short_of_memory: false,
-        short_of_disk: false,
-        level_max: Level::NEWEST,
-        addr: None,
-        dialled: None,
-    };
-    Hello { role: Role::Raft, peer: Some(peer), ..Hello::client("a test") }
-}
-
-#[test]
-fn a_peer_link_of_another_user_ends_when_tokens_become_required() {
-    if !is_root() {
-        return harness::left_out("only root can connect as another user");
-    }
-    let cluster = Cluster::start("open peer", 1, &["--slots", "0"]);
-    cluster.ok(&["auth", "off"]);
-    let id = cluster.status().unwrap()["cluster_id"].as_str().unwrap().to_owned();
-    let id = ClusterId(u128::from_str_radix(&id, 16).unwrap().to_be_bytes());
-    let hello = Hello { cluster: id, ..hello_of_node_2(&cluster, DirId([2; 16])) };
-    let mut link = Connection::new(Caller::stranger().connect(cluster.addr(1)).unwrap());
-    assert_eq!(link.greet(&hello).unwrap(), Ok(()));
-    cluster.ok(&["auth", "on"]);
-    until("the link is closed", || link.is_closed().then_some(()));
-}
-
-#[test]
-fn an_empty_node_accepts_no_other_user_as_a_peer() {
-    if !is_root() {
-        return harness::left_out("only root can connect as another user");
-    }
-    let mut cluster = Cluster::start("peer", 3, &["--slots", "0"]);
-    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
-    fs::remove_dir_all(cluster.data(1)).unwrap();
-    cluster.spawn(1);
-    wait_listening(&cluster, 1);
-    let hello = hello_of_node_2(&cluster, DirId([2; 16]));
-    let greet = |caller: Caller| {
-        Connection::new(caller.connect(cluster.addr(1)).unwrap()).greet(&hello).unwrap()
-    };
-    assert_eq!(greet(Caller::stranger()), Err(Code::Unauthenticated));
-    assert_eq!(greet(Caller::owner()), Ok(()));
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Output};
 
-use crate::harness::{self, Cluster, until};
-use crate::probe::{Caller, Outcome, Probe, add_token, is_root};
+use crate::support::harness::{self, Cluster, until};
+use crate::support::probe::{Caller, Outcome, Probe, add_token, is_root};
 
 const JOBS: &str = "GET /api/v1/jobs";
 
@@ -112,42 +112,4 @@ fn require_token_and_trust_local_contradict_each_other() {
     let ended = node.arg("--data").arg(&dir).env("RAFTQ_REQUIRE_TOKEN", "true").output().unwrap();
     std::fs::remove_dir_all(dir).unwrap();
     assert_eq!(ended.status.code(), Some(2), "{ended:?}");
-}
-
-/// Runs in a network namespace of its own, in which the host has the address 192.0.2.1.
-#[test]
-fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
-    let has = |tool: &str| Command::new(tool).arg("-V").output().is_ok();
-    if !is_root() || !["unshare", "setpriv", "ip", "curl"].into_iter().all(has) {
-        return harness::left_out("a network namespace needs root, unshare, ip and curl");
-    }
-    let script = r#"
-        set -eu
-        ip link set lo up && ip address add 192.0.2.1/32 dev lo
-        "$0" cert init --peers 1=192.0.2.1:7101 tls
-        "$0" node --id 1 --listen 192.0.2.1:7101 --peers 1=192.0.2.1:7101 --data data --tls tls &
-        trap 'kill $!; wait' EXIT
-        export RAFTQ_ADDRS=192.0.2.1:7101
-        "$0" cluster ready --wait --timeout 30s >&2
-        token=$("$0" token add reader --role reader)
-        status() { curl --noproxy '*' -s -o /dev/null -w '%{http_code} ' "$@"; }
-        status http://127.0.0.1:7101/api/v1/jobs
-        status --unix-socket data/raftq.sock http://localhost/api/v1/jobs
-        status http://192.0.2.1:7101/api/v1/jobs
-        status --cacert tls/ca.crt https://192.0.2.1:7101/api/v1/jobs
-        status -H "Authorization: Bearer $token" http://192.0.2.1:7101/api/v1/jobs
-
-        kill $! && wait
-        "$0" node --listen 192.0.2.1:7101 --data data --insecure &
-        RAFTQ_CA= "$0" cluster ready --wait --timeout 30s >&2
-        status http://192.0.2.1:7101/api/v1/jobs
-        setpriv --reuid 64124 curl -q --noproxy '*' -s -o /dev/null -w '%{http_code}' \
-            http://192.0.2.1:7101/api/v1/jobs
-    "#;
-    let dir = harness::scratch("own address");
-    let mut shell = Command::new("unshare");
-    shell.args(["--net", "sh", "-c", script, env!("CARGO_BIN_EXE_raftq")]).current_dir(&dir);
-    let ended = shell.env("XDG_CONFIG_HOME", dir.join("settings")).output().unwrap();
-    std::fs::remove_dir_all(dir).unwrap();
-    assert_eq!(String::from_utf8_lossy(&ended.stdout), "200 200 401 401 200 200 401", "{ended:?}");
 }

@@ -13,9 +13,9 @@ use raftq::types::{Fence, Incarnation, NodeId, WorkerId};
 use raftq::wire::hello::Hello;
 use raftq::wire::message::Request;
 
-use crate::harness::{Cluster, until};
-use crate::probe::{Caller, Connection, Outcome, Probe, add_token, revoke};
-use crate::tunnel;
+use crate::support::harness::{Cluster, until};
+use crate::support::probe::{Caller, Connection, Outcome, Probe, add_token, revoke};
+use crate::support::tunnel;
 
 fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
