@@ -280,6 +280,7 @@ pub(crate) fn planted(bug: raftq::planted::Bug) -> Option<Scope> {
         | Bug::OutputCutOff
         | Bug::NeighbourBlamed
         | Bug::CommandWithoutLease
+        | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly
         | Bug::FoundUnasked

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, until};
-use crate::lines::text;
+use crate::support::harness::{Cluster, until};
+use crate::support::released::text;
 
 /// Puts one of everything into a cluster, and returns the ids of four jobs: one that has completed, one that has
 /// failed, one that waits for another, and the callback of a batch.

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use raftq::cli::args::Cli;
 
-use crate::harness::Cluster;
-use crate::lines::{path, text};
+use crate::support::harness::Cluster;
+use crate::support::released::{path, text};
 
 /// What a command line takes: under `raftq submit --tag` what is true of that option, such as `value` and `many`. A
 /// command itself has nothing under its name.

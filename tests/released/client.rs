@@ -16,16 +16,17 @@
 
 // It stays as it is, whatever becomes of the style.
 #[rustfmt::skip]
-#[path = "released/43d448b/program.rs"]
+#[path = "43d448b/program.rs"]
 mod program;
 
 #[cfg(feature = "server")]
-#[expect(dead_code, clippy::unwrap_used, reason = "shared with the tests of whole clusters")]
-mod harness;
+#[expect(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "test helpers")]
+#[path = "../support/mod.rs"]
+pub mod support;
 
 #[cfg(feature = "server")]
 #[test]
 fn program_of_43d448b_runs() {
-    let cluster = harness::Cluster::start("released client", 1, &["--slots", "4"]);
+    let cluster = support::harness::Cluster::start("released client", 1, &["--slots", "4"]);
     program::run(&[cluster.addr(1).to_owned()]).expect("it runs to its end");
 }

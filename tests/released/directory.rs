@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::harness::{scratch, until};
-use crate::lines::release_dir;
+use crate::support::harness::{scratch, until};
+use crate::support::ports::free_addr;
+use crate::support::released::release_dir;
 
 /// The lists that a reader gets, and the key that tells their rows apart.
 const LISTS: [(&str, &[&str], &str); 4] = [
@@ -166,7 +166,7 @@ impl World {
 
     /// Replaces the data directory by one that is restored from the backup, on a free port.
     fn restore(&self) {
-        let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let addr = free_addr();
         let mut args = self.args();
         let peers = args.iter().position(|arg| arg == "--peers").unwrap();
         args.drain(peers..peers + 2);

@@ -4,9 +4,9 @@ use bytes::BytesMut;
 use raftq::wire::frame::{BODY_BYTES_MAX, FrameCodec};
 use tokio_util::codec::Decoder;
 
-use crate::lines::{named, text};
-use crate::support::{Any, samples, wire};
-use crate::text::{diagnostic, hex};
+use crate::support::released::{named, text};
+use crate::support::samples::{Any, samples, wire};
+use crate::support::wire_text::{diagnostic, hex};
 
 /// Samples that have become others since. Their old frames are read all the same.
 const CHANGED: [&str; 3] = ["HELLO of a node", "WELCOME", "CLUSTER_STATUS"];

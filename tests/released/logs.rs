@@ -8,9 +8,9 @@ use raftq::jobs::command::Stamped;
 use raftq::queue::codec::decode;
 use raftq::queue::machine::Machine;
 
-use crate::lines::packed_text;
-use crate::stored::restored;
-use crate::text::unhex;
+use super::stored::restored;
+use crate::support::released::packed_text;
+use crate::support::wire_text::unhex;
 
 /// Writes what is written of a machine after each entry: the end of its digest, the bytes that it keeps, and those of
 /// its finished and of its failed jobs.

@@ -1,34 +1,20 @@
 //! Data stored by earlier releases opens intact, and programs written against them keep working.
 
 #![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
     clippy::disallowed_methods,
-    unreachable_pub,
-    reason = "a test that meets the unexpected fails there; it looks at the real clock"
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests panic on anything unexpected, and use real time and threads"
 )]
 
-#[path = "released/answers.rs"]
+#[path = "../support/mod.rs"]
+pub mod support;
+
 mod answers;
-#[path = "released/arguments.rs"]
 mod arguments;
-#[path = "released/directory.rs"]
 mod directory;
-#[path = "released/frames.rs"]
 mod frames;
-#[expect(dead_code, reason = "shared with the tests of whole clusters")]
-mod harness;
-#[path = "released/lines.rs"]
-mod lines;
-#[path = "released/logs.rs"]
 mod logs;
-#[path = "released/python.rs"]
-mod python;
-#[path = "released/stored.rs"]
 mod stored;
-#[path = "wire/support.rs"]
-mod support;
-#[path = "wire/text.rs"]
-mod text;
-#[path = "released/values.rs"]
 mod values;

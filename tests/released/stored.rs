@@ -15,8 +15,8 @@ use raftq::storage::memory::Memory;
 use raftq::storage::snapshot::Snapshots;
 use raftq::types::{DirId, Index, NodeId};
 
-use crate::lines::{named, packed_text, text};
-use crate::text::{diagnostic, hex, unhex};
+use crate::support::released::{named, packed_text, text};
+use crate::support::wire_text::{diagnostic, hex, unhex};
 use crate::values::{PLACE, RECORD, commands, items, meta};
 
 /// The lines of `stored.txt`.

@@ -16,6 +16,7 @@ pub mod pages;
 pub mod ports;
 pub mod probe;
 pub mod raw;
+pub mod released;
 pub mod rotation;
 pub mod samples;
 pub mod scripted_node;

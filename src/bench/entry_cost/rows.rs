@@ -18,7 +18,12 @@ use super::node::{Cost, Made, Node, after, id, ids, job, payload, registration, 
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
 pub(crate) const ROWS: [Row; 30] = [
-    ("SubmitJob", "members after a job that waits, between jobs after their callback", members, 15_000),
+    (
+        "SubmitJob",
+        "members after a job that waits, between jobs after their callback",
+        members,
+        15_000,
+    ),
     ("SubmitJob", "each after the 64 that come later", backwards, 650),
     ("SubmitJob", "one job, beside commands whose tags nobody has", absent_tags, 50),
     (
@@ -33,7 +38,12 @@ pub(crate) const ROWS: [Row; 30] = [
         together,
         25_000,
     ),
-    ("SubmitAtomic", "members of as many batches, for whose ends all jobs wait", many_batches, 23_000),
+    (
+        "SubmitAtomic",
+        "members of as many batches, for whose ends all jobs wait",
+        many_batches,
+        23_000,
+    ),
     (
         "SubmitAtomic",
         "members of as many batches, for whose ends half the jobs wait, and the others for those",
@@ -48,11 +58,21 @@ pub(crate) const ROWS: [Row; 30] = [
     ),
     ("SubmitAtomic", "2 MB of payloads", payloads, 6_500),
     ("AssignJob", "to the limits of queues full of other tags", to_limits, 6_700),
-    ("AssignJob", "one job, and its end, in a queue at its limit, full of other tags", at_limit, 50),
+    (
+        "AssignJob",
+        "one job, and its end, in a queue at its limit, full of other tags",
+        at_limit,
+        50,
+    ),
     ("RegisterWorker", "a start after one that ran as much as one can", restarted, 11_000),
     ("RegisterWorker", "the first with a tag that each queue asks for", first_with_tag, 50),
     ("WorkerLost", "all workers at once, each full", lost, 11_000),
-    ("BatchUpdateJobStatus", "in as many queues at their limits, full of other tags", reported, 6_000),
+    (
+        "BatchUpdateJobStatus",
+        "in as many queues at their limits, full of other tags",
+        reported,
+        6_000,
+    ),
     ("CancelJob", "unique jobs, as many kept as may be", cancelled, 18_000),
     ("ReleaseJob", "a full worker leaves", released, 16_000),
     ("RetryJob", "members after a job that waits", retried, 30_000),

@@ -2,10 +2,11 @@
 
 mod addresses;
 mod client;
+mod released;
 mod worker;
 
 use crate::needs::Test;
 
 pub(crate) fn tests() -> Vec<Test> {
-    [addresses::tests(), client::tests(), worker::tests()].concat()
+    [addresses::tests(), client::tests(), released::tests(), worker::tests()].concat()
 }

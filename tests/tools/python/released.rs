@@ -1,21 +1,27 @@
 //! The Python file of each release, and a program written against the first, run against this node.
-//!
-//! They need a Python with msgpack, which `RAFTQ_PYTHON` names; without one they are left out, and say so.
 
 use std::process::{Command, Output};
 
-use crate::harness::Cluster;
-use crate::lines::{release_dir, text};
+use crate::needs::{PYTHON, Test, python, tests};
+use crate::support::harness::Cluster;
+use crate::support::released::{release_dir, text};
 
-/// Returns the Python that these tests need, if there is one.
-fn python() -> Option<Command> {
-    let Ok(python) = std::env::var("RAFTQ_PYTHON") else {
-        crate::harness::left_out("RAFTQ_PYTHON names no Python with msgpack (.ci/run makes one)");
-        return None;
-    };
-    let mut command = Command::new(python);
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [PYTHON] => {
+            python_file_of_43d448b_works_at_this_node,
+            python_file_of_04e96b8_works_at_this_node,
+            python_program_of_43d448b_works_with_the_file_of_today,
+            python_command_line_of_43d448b_works_at_this_node,
+            python_command_line_of_04e96b8_works_at_this_node,
+        }
+    }
+}
+
+fn interpreter() -> Command {
+    let mut command = Command::new(python());
     command.env("PYTHONDONTWRITEBYTECODE", "1");
-    Some(command)
+    command
 }
 
 fn started(name: &str) -> Cluster {
@@ -30,7 +36,7 @@ fn said(output: &Output) -> (Option<i32>, String) {
 
 /// Runs the program of 43d448b with the `raftq.py` of this folder.
 fn run_program(name: &str, module: &str) {
-    let Some(mut python) = python() else { return };
+    let mut python = interpreter();
     let cluster = started(name);
     // Not by its path: Python would look for modules beside it first.
     let program = python.arg("-c").arg(text("program.py")).arg(cluster.addrs());
@@ -39,39 +45,31 @@ fn run_program(name: &str, module: &str) {
     assert_eq!(output.stdout, b"all is well\n");
 }
 
-#[test]
 fn python_file_of_43d448b_works_at_this_node() {
     run_program("released python", release_dir("43d448b").to_str().unwrap());
 }
 
-#[test]
 fn python_file_of_04e96b8_works_at_this_node() {
     run_program("released python", release_dir("04e96b8").to_str().unwrap());
 }
 
-#[test]
 fn python_program_of_43d448b_works_with_the_file_of_today() {
     run_program("released program", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"));
 }
 
-#[test]
 fn python_command_line_of_43d448b_works_at_this_node() {
     run_subcommands("43d448b");
 }
 
-#[test]
 fn python_command_line_of_04e96b8_works_at_this_node() {
     run_subcommands("04e96b8");
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
 fn run_subcommands(release: &str) {
-    if python().is_none() {
-        return;
-    }
     let cluster = started("released verbs");
     let run = |args: &[&str]| {
-        let mut command = python().unwrap();
+        let mut command = interpreter();
         command
             .arg(release_dir(release).join("raftq.py"))
             .args(args)
