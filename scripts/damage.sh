@@ -16,7 +16,7 @@ while ((ran < target)); do
   echo "== cycles $((ran + 1)) to $((ran + cycles)) on $nodes nodes"
   out=$(mktemp)
   RAFTQ_DAMAGE_CYCLES=$cycles RAFTQ_DAMAGE_FIRST=$((ran + 1)) RAFTQ_DAMAGE_NODES=$nodes \
-    cargo test --profile "${PROFILE:-release-test}" --test healing minority_damaged_under_load -- --nocapture 2>&1 |
+    cargo test --profile "${PROFILE:-release-test}" --test system minority_damaged_under_load -- --nocapture 2>&1 |
     tee "$out" | grep -E '^(cycle|[0-9]+ cycles|thread|test |error)' || { cat "$out"; exit 1; }
   grep -q 'test result: ok. 1 passed' "$out" || { cat "$out"; echo "failed; the cycle's number is its seed"; exit 1; }
   acknowledged=$(sed -n 's/.*: \([0-9]*\) jobs acknowledged, none lost.*/\1/p' "$out")

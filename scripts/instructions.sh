@@ -34,7 +34,7 @@ if ! cargo test --profile dist --locked --test cost --no-run >"$out/said" 2>&1; 
     cat "$out/said" >&2
     exit 1
 fi
-binary=$(sed -n 's/.*Executable tests\/cost.rs (\(.*\))/\1/p' "$out/said")
+binary=$(sed -n 's/.*Executable tests\/cost\/main.rs (\(.*\))/\1/p' "$out/said")
 
 # What is counted, and the test that does it.
 declare -A tests=([submit]=every_submit_reaches_all_three [cycle]=every_job_is_run_and_reported)

@@ -10,4 +10,4 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 seconds=${1:-180}
 case $seconds in *[!0-9]*) sed -n '2,7s/^# \{0,1\}//p' "$0" && exit 2 ;; esac
 
-RAFTQ_OVERLOAD_SECS=$seconds exec cargo test --profile release-test --test overload -- --nocapture
+RAFTQ_OVERLOAD_SECS=$seconds exec cargo test --profile release-test --test load overload:: -- --nocapture

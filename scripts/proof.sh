@@ -38,8 +38,8 @@ short_simulation() { rm -rf "$logs/sim" && scripts/simulate.sh --hours 4 --dir "
 long_simulation() { scripts/simulate.sh --hours "${HOURS:-1000}" --dir "$logs/sim"; }
 short_planted() { scripts/planted.sh; }
 long_planted() { scripts/planted.sh; }
-short_histories() { RAFTQ_HISTORIES=500 cargo test --locked --test linear -- --nocapture | grep 'histories,'; }
-long_histories() { RAFTQ_HISTORIES=5000 cargo test --locked --test linear -- --nocapture | grep 'histories,'; }
+short_histories() { RAFTQ_HISTORIES=500 cargo test --locked --test logic linear:: -- --nocapture | grep 'histories,'; }
+long_histories() { RAFTQ_HISTORIES=5000 cargo test --locked --test logic linear:: -- --nocapture | grep 'histories,'; }
 short_model() { scripts/model.sh small; }
 long_model() { scripts/model.sh middle; }
 short_kill9() { rm -rf "$logs/kill9" && scripts/kill9.sh 20 --out "$logs/kill9"; }
@@ -76,7 +76,7 @@ long_nemesis() {
 }
 short_members() { scripts/members.sh --minutes 1 --out "$logs/members"; }
 long_members() { scripts/members.sh --minutes 60 --out "$logs/members"; }
-short_hostile() { cargo test --locked --test hostile_node -- --include-ignored --nocapture; }
+short_hostile() { cargo test --locked --test load hostile:: -- --include-ignored --nocapture; }
 long_hostile() { scripts/hostile.sh; }
 short_overload() { scripts/overload.sh 20; }
 long_overload() { scripts/overload.sh 180; }

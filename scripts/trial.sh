@@ -4,5 +4,5 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 RAFTQ_TRIAL_JOBS=${1:-100000} RAFTQ_TRIAL_KILL_MS=${2:-2500} \
-  cargo test --profile "${PROFILE:-release-test}" --test trial -- --nocapture 2>&1 |
+  cargo test --profile "${PROFILE:-release-test}" --test load trial:: -- --nocapture 2>&1 |
   grep -E '^([0-9]+ jobs|thread|test |error|[0-9]+ faults)'

@@ -1,4 +1,4 @@
-"""Alert rules and dashboard, by promtool. That their metrics exist is in tests/service.rs."""
+"""Alert rules and dashboard, by promtool. tests/system/cluster/service.rs checks the metrics."""
 
 import json
 
