@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::support::harness::{self, Cluster, scratch, until};
 use serde_json::Value;
 
 use crate::exclusive;
+use crate::support::harness::{self, Cluster, scratch, until};
 
 fn raftq(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_raftq")).args(args).output().unwrap()

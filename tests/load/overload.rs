@@ -12,7 +12,6 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::harness::Cluster;
 use bytes::Bytes;
 use raftq::client::blocking::Client;
 use raftq::client::job::{Job, new_id};
@@ -23,6 +22,7 @@ use raftq::wire::message::{Reply, Request};
 use crate::exclusive;
 use crate::limit::Limited;
 use crate::machine::Machine;
+use crate::support::harness::Cluster;
 use crate::support::raw::{Guest, encoded, now};
 
 /// Memory that each node may take.

@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::support::harness::scratch;
 use raftq::jobs::command::Limits;
 use raftq::jobs::job::{Body, NewJob};
 use raftq::node::memory::{Lookout, check_load};
@@ -16,6 +15,8 @@ use raftq::replica::room::{Bound, Memory};
 use raftq::replica::view::Answer;
 use raftq::types::{ClusterId, DirId, JobId, Millis, NodeId, QueueName, Ticks};
 use raftq::wire::message::{Code, Refusal, Reply, Request};
+
+use crate::support::harness::scratch;
 
 const MIB: u64 = 1 << 20;
 

@@ -3,13 +3,13 @@
 //! The hosts share loopback, or each has a network namespace. The namespaces are connected only to
 //! each other, and each is held by a process, so none outlives the test.
 
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use super::certificates::{Folder, Process, command, exits, put, read};
-use super::harness::{Cluster, until, write_executable};
+use super::harness::{until, write_executable};
 use super::ports::free_addr;
 
 pub const NODE_HOSTS: [&str; 3] = ["queue-a", "queue-b", "queue-c"];

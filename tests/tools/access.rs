@@ -93,6 +93,6 @@ fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
     let mut shell = Command::new("unshare");
     shell.args(["--net", "sh", "-c", script, env!("CARGO_BIN_EXE_raftq")]).current_dir(&dir);
     let ended = shell.env("XDG_CONFIG_HOME", dir.join("settings")).output().unwrap();
-    std::fs::remove_dir_all(dir).unwrap();
+    fs::remove_dir_all(dir).unwrap();
     assert_eq!(String::from_utf8_lossy(&ended.stdout), "200 200 401 401 200 200 401", "{ended:?}");
 }

@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::harness::{Cluster, PATIENCE, until};
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::dial::tls::Connector;
@@ -20,6 +19,7 @@ use raftq::types::{JobId, NodeId};
 
 use crate::exclusive;
 use crate::machine::Machine;
+use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::raw::{Guest, now};
 use crate::support::tunnel;
 

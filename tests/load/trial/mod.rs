@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::harness::{Cluster, until};
 use checker::Checker;
 use futures::FutureExt as _;
 use raftq::client::blocking::{Client, run_worker};
@@ -23,6 +22,7 @@ use raftq::replica::history::CHANGES_PER_ANSWER_MAX;
 use raftq::types::{JobId, QueueName, UniqueKey};
 
 use crate::exclusive;
+use crate::support::harness::{Cluster, until};
 
 const QUEUES: usize = 10;
 const WORKERS: u64 = 5;

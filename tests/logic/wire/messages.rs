@@ -1,8 +1,6 @@
 //! Messages: every one survives the wire, every answer fits its frame, and hostile bodies are refused
 //! without a panic and without much memory.
 
-use super::strategies::{any_message, new_job, update};
-use crate::support::samples::{Any, samples, wire};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -28,6 +26,9 @@ use raftq::wire::message::{
 use raftq::wire::peer::PeerMessage;
 use raftq::wire::peer::{ENTRIES_MAX, SLICE_BYTES_MIN};
 use raftq::wire::request::{self, LIST_LOG_MAX, job_bytes_max, update_bytes_max};
+
+use super::strategies::{any_message, new_job, update};
+use crate::support::samples::{Any, samples, wire};
 
 /// Reads a frame as every room would; nothing may panic.
 fn read_everywhere(frame: &Frame) {

@@ -1,11 +1,12 @@
 //! `wire-spec.md` is true: every example in it is what the code writes and reads, every limit and number
 //! is the code's.
 
-use crate::support::samples::{Any, samples, wire};
-use crate::support::wire_text::{diagnostic, hex, unhex};
 use bytes::BytesMut;
 use raftq::wire::frame::{BODY_BYTES_MAX, FrameCodec, HEADER_BYTES, PREAMBLE};
 use tokio_util::codec::Decoder;
+
+use crate::support::samples::{Any, samples, wire};
+use crate::support::wire_text::{diagnostic, hex, unhex};
 
 const SPEC: &str = include_str!("../../../wire-spec.md");
 

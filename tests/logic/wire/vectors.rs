@@ -1,6 +1,5 @@
 //! The vectors of `tests/logic/wire/vectors.json`, good ones and bad ones, each end as the file says.
 
-use crate::support::wire_text::{diagnostic, hex, unhex};
 use bytes::BytesMut;
 use raftq::wire::bulk::BulkMessage;
 use raftq::wire::error::WireError;
@@ -10,6 +9,8 @@ use raftq::wire::message::{Code, Refusal, Reply, Request};
 use raftq::wire::peer::PeerMessage;
 use serde_json::Value;
 use tokio_util::codec::{Decoder, Encoder};
+
+use crate::support::wire_text::{diagnostic, hex, unhex};
 
 /// What became of the bytes.
 #[derive(Debug, PartialEq)]

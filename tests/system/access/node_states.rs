@@ -4,11 +4,9 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use raftq::jobs::access::Secret;
-use raftq::types::{DirId, Level, NodeId};
-use raftq::wire::hello::{Hello, PeerHello, Role};
-use raftq::wire::message::Code;
+use raftq::wire::hello::Hello;
 
-use crate::support::harness::{self, Cluster, until};
+use crate::support::harness::{Cluster, until};
 use crate::support::probe::{
     Caller, Connection, Outcome, Probe, add_token, is_root, revoke, wait_listening,
 };

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Output};
 
 use crate::support::harness::{self, Cluster, until};
-use crate::support::probe::{Caller, Outcome, Probe, add_token, is_root};
+use crate::support::probe::{Caller, Outcome, Probe, add_token};
 
 const JOBS: &str = "GET /api/v1/jobs";
 

@@ -1,10 +1,8 @@
 //! Runs the procedures of `docs/security.md` exactly as they are written there.
 
 use std::fs;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::thread;
 
-use crate::support::certificates::{Ca, DAY, assert_contains, exits, put, read};
+use crate::support::certificates::{Ca, DAY, assert_contains, exits, put};
 use crate::support::hosts::{Hosts, NODE_HOSTS, WORKER_HOST};
 use crate::support::rotation::{SUBMIT, procedure, rotate_and_renew_under_load};
 

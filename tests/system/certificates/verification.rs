@@ -1,12 +1,9 @@
 //! A node verifies its own certificate at start and in `config check`.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, chown};
-
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
 use crate::support::certificates::{
-    Ca, DAY, FOUNDER, FRESH, Folder, Leaf, NODE, assert_contains, configured, exits, put, tls_dir,
+    Ca, DAY, FRESH, Folder, Leaf, NODE, assert_contains, configured, exits, put, tls_dir,
 };
 use crate::support::harness::Cluster;
 

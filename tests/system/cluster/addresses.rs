@@ -1,7 +1,5 @@
 //! Clients and workers that stay connected while every address that they began with goes away.
 
-use std::io::BufRead;
-
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 

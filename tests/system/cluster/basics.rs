@@ -8,10 +8,11 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::support::harness::{self, Cluster, until};
 use futures::FutureExt as _;
 use raftq::client::client::Client;
 use raftq::client::worker::Worker;
+
+use crate::support::harness::{self, Cluster, until};
 
 /// The lines of a file that jobs write to; none while it is missing.
 fn lines(path: &std::path::Path) -> Vec<String> {

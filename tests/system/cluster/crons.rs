@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::support::harness::{Cluster, until};
 use serde_json::Value;
+
+use crate::support::harness::{Cluster, until};
 
 /// A leader is killed so often, and starts again a little later; no whole seconds, so that the kills meet slots anywhere.
 const KILL_EVERY: Duration = Duration::from_millis(7_700);

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::harness::{Cluster, until};
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::types::JobId;
+
+use crate::support::harness::{Cluster, until};
 
 /// Small files, so that there is log before a snapshot and behind it, and little to send.
 const SMALL: [&str; 8] =

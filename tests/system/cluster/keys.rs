@@ -4,7 +4,6 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 
-use crate::support::harness::{Cluster, until};
 use async_std::task::block_on;
 use raftq::client::client::{CallOptions, Client};
 use raftq::jobs::command::{Registration, StatusUpdate};
@@ -13,6 +12,8 @@ use raftq::jobs::layout::Layout;
 use raftq::jobs::options::Tags;
 use raftq::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Reply, Request};
+
+use crate::support::harness::{Cluster, until};
 
 fn call(client: &Client, request: Request) -> Result<Reply, Code> {
     let options = CallOptions::timeout(std::time::Duration::from_secs(10));

@@ -6,13 +6,14 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use crate::support::harness::{PATIENCE, scratch, until};
-use crate::support::ports::free_addr;
-use crate::support::raw::{Guest, dial, opening};
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::net::shared::FULL;
 use raftq::wire::hello::Hello;
+
+use crate::support::harness::{PATIENCE, scratch, until};
+use crate::support::ports::free_addr;
+use crate::support::raw::{Guest, dial, opening};
 
 /// A cluster of one under a limit on open files; it and its directory end with it.
 struct Node {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::support::harness::Cluster;
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
+
+use crate::support::harness::Cluster;
 
 /// A `raftq watch` of one node, and what it prints.
 struct Watching {

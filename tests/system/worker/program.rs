@@ -6,7 +6,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use crate::support::harness::{self, Cluster, until, write_executable};
 use async_std::task;
 use futures::channel::oneshot;
 use raftq::client::client::Client;
@@ -16,6 +15,8 @@ use raftq::client::job::Job;
 use raftq::client::worker::Worker;
 use raftq::jobs::intake::Intake;
 use raftq::types::WorkerId;
+
+use crate::support::harness::{self, Cluster, until, write_executable};
 
 /// A `raftq worker` that runs; it ends with the test.
 struct Program {

@@ -5,6 +5,7 @@ mod driver;
 use serde_json::{Value, json};
 
 use self::driver::Browser;
+
 use crate::needs::{BROWSER, Test, tests};
 use crate::support::harness::{Cluster, until};
 use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};

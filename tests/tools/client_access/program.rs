@@ -17,7 +17,7 @@ worker.task('mail')(lambda job: job.payload)
 worker.run()";
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Language {
+pub(crate) enum Language {
     Rust,
     Python,
 }
@@ -45,7 +45,7 @@ macro_rules! for_both_clients {
 }
 pub(crate) use for_both_clients;
 
-pub struct Program {
+pub(crate) struct Program {
     pub language: Language,
     pub addrs: String,
     pub env: Vec<(&'static str, String)>,
@@ -54,36 +54,36 @@ pub struct Program {
 
 /// How a command ended.
 #[derive(Debug)]
-pub struct Ended {
+pub(crate) struct Ended {
     pub code: Option<i32>,
     pub stderr: String,
 }
 
 impl Ended {
     #[track_caller]
-    pub fn expect(&self, code: i32, text: &str) {
+    pub(crate) fn expect(&self, code: i32, text: &str) {
         assert!(self.code == Some(code) && self.stderr.contains(text), "{self:?}");
     }
 }
 
 impl Program {
-    pub fn new(language: Language) -> Self {
+    pub(crate) fn new(language: Language) -> Self {
         let dir = harness::scratch("client");
         fs::create_dir(dir.join("raftq")).unwrap();
         Self { language, addrs: String::new(), env: Vec::new(), dir }
     }
 
     /// Returns the exit code for rejected credentials; `raftq.py` has no code of its own for them.
-    pub fn denied(&self) -> i32 {
+    pub(crate) fn denied(&self) -> i32 {
         if self.language == Language::Rust { 7 } else { 1 }
     }
 
     /// Returns the path of a file in the program's settings directory.
-    pub fn setting(&self, name: &str) -> PathBuf {
+    pub(crate) fn setting(&self, name: &str) -> PathBuf {
         self.dir.join("raftq").join(name)
     }
 
-    pub fn write_setting(&self, name: &str, bytes: impl AsRef<[u8]>) {
+    pub(crate) fn write_setting(&self, name: &str, bytes: impl AsRef<[u8]>) {
         let draft = self.setting("draft");
         fs::write(&draft, bytes).unwrap();
         set_mode(&draft, 0o600);
@@ -105,7 +105,7 @@ impl Program {
     }
 
     /// Submits a payload to the queue `mail`, and gives up after `seconds`.
-    pub fn submit(&self, seconds: u32) -> Ended {
+    pub(crate) fn submit(&self, seconds: u32) -> Ended {
         let mut command = self.command();
         match self.language {
             Language::Rust => command.args(["--timeout", &format!("{seconds}s")]),
@@ -117,14 +117,14 @@ impl Program {
     }
 
     /// Checks that a submit is rejected well before its timeout.
-    pub fn expect_prompt_rejection(&self, text: &str) {
+    pub(crate) fn expect_prompt_rejection(&self, text: &str) {
         let began = Instant::now();
         self.submit(2 * u32::try_from(PATIENCE.as_secs()).unwrap()).expect(self.denied(), text);
         assert!(began.elapsed() < PATIENCE);
     }
 
     /// Starts a worker for the queue `mail`.
-    pub fn worker(&self) -> Worker {
+    pub(crate) fn worker(&self) -> Worker {
         let mut command = self.command();
         match self.language {
             Language::Rust => {
@@ -143,18 +143,18 @@ impl Drop for Program {
     }
 }
 
-pub struct Worker {
+pub(crate) struct Worker {
     child: Child,
     log: PathBuf,
 }
 
 impl Worker {
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
 
     /// Waits for a condition, and fails if the worker exits first.
-    pub fn run_until(&mut self, what: &str, mut is_done: impl FnMut(&Self) -> bool) {
+    pub(crate) fn run_until(&mut self, what: &str, mut is_done: impl FnMut(&Self) -> bool) {
         until(what, || {
             let status = self.child.try_wait().unwrap();
             assert!(status.is_none(), "{what}: the worker exited with {status:?}");
@@ -163,14 +163,14 @@ impl Worker {
     }
 
     /// Submits a job and waits until the worker has completed it.
-    pub fn completes_a_job(&mut self, cluster: &Cluster) {
+    pub(crate) fn completes_a_job(&mut self, cluster: &Cluster) {
         let id = cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
         self.run_until("the job completes", |_| {
             cluster.json(&["get", id.trim()])["status"] == "completed"
         });
     }
 
-    pub fn exit_code(&mut self) -> Option<i32> {
+    pub(crate) fn exit_code(&mut self) -> Option<i32> {
         until("the worker exits", || self.child.try_wait().unwrap()).code()
     }
 }
@@ -185,6 +185,6 @@ impl Drop for Worker {
     }
 }
 
-pub fn set_mode(path: &Path, mode: u32) {
+pub(crate) fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
