@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::ports::free_addr;
@@ -45,7 +46,9 @@ pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
             return value;
         }
         assert!(start.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
-        std::thread::park_timeout(Duration::from_millis(20));
+        // Most polls start a process, so a long wait polls less often.
+        let pause_ms = (start.elapsed().as_millis() / 10).clamp(20, 100);
+        std::thread::park_timeout(Duration::from_millis(pause_ms.try_into().unwrap()));
     }
 }
 
@@ -395,4 +398,11 @@ pub fn write_executable(path: &Path, script: &str) {
         .arg(path)
         .arg(script);
     assert!(sh.status().expect("sh starts").success(), "cannot write {}", path.display());
+}
+
+/// Waits until no other CPU-heavy test of this binary runs, and blocks the others until the guard
+/// is dropped. Several at once would starve the nodes of the tests beside them.
+pub fn one_heavy_test() -> MutexGuard<'static, ()> {
+    static HEAVY: Mutex<()> = Mutex::new(());
+    HEAVY.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -20,9 +20,9 @@ pub fn write_everywhere(cluster: &Cluster) -> Vec<String> {
     submit(&["--", HOSTILE]);
     submit(&["--", "sh", "-c", "printf %s \"$1\"; raftq progress 5 \"$1\"; exit 9", "sh", HOSTILE]);
     submit(&["--queue", "texts", "--unique", HOSTILE, "--payload", HOSTILE]);
-    let path = super::harness::quoted(&super::harness::path_with_raftq());
-    let script = format!("PATH={path}; raftq progress 5 \"$1\"; printf %s \"$1\"; sleep 600");
-    submit(&["--queue", "notes", "--", "sh", "-c", &script, "sh", HOSTILE]);
+    let path = format!("PATH={}", super::harness::path_with_raftq());
+    let script = r#"raftq progress 5 "$1"; printf %s "$1"; sleep 600"#;
+    submit(&["--queue", "notes", "--env", &path, "--", "sh", "-c", script, "sh", HOSTILE]);
     cluster.ok(&["cron", "add", "hostile", "@hourly", "--", HOSTILE]);
     cluster.raftq(&["wait", &ids[0], &ids[1]]);
     until("the note is there", || {

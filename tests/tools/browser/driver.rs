@@ -2,10 +2,11 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
+use std::sync::MutexGuard;
 
 use serde_json::{Value, json};
 
-use crate::support::harness::until;
+use crate::support::harness::{one_heavy_test, until};
 use crate::support::http;
 
 /// Chromium without a window, and ChromeDriver before it; both end with this.
@@ -13,11 +14,13 @@ pub(crate) struct Browser {
     driver: Child,
     addr: String,
     session: String,
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Browser {
     /// Starts ChromeDriver and opens a session.
     pub(crate) fn start() -> Self {
+        let turn = one_heavy_test();
         let started = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
         let mut driver = started.expect("chromedriver starts");
         let lines = BufReader::new(driver.stdout.take().unwrap()).lines();
@@ -44,7 +47,7 @@ impl Browser {
             "goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "ALL"}
         }}});
         // It ends with this, whatever happens next.
-        let mut browser = Self { driver, addr, session: String::new() };
+        let mut browser = Self { driver, addr, session: String::new(), _turn: turn };
         let answer =
             http::request(&browser.addr, "POST", "/session", &[], &wanted.to_string()).json();
         let session = answer["value"]["sessionId"].as_str().unwrap_or_else(|| panic!("{answer}"));
