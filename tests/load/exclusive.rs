@@ -3,15 +3,32 @@
 use std::any::type_name_of_val;
 use std::env;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::thread;
+use std::time::Duration;
 
 /// Set in the child process that [`process`] starts.
 const IS_CHILD: &str = "RAFTQ_TEST_CHILD";
 
-/// Waits until no other test of this binary runs, and blocks the others until the guard is dropped.
-pub(crate) fn machine() -> MutexGuard<'static, ()> {
-    static MACHINE: Mutex<()> = Mutex::new(());
-    MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
+/// Half of the machine each. A failed test poisons its locks, which is harmless.
+static HALVES: [Mutex<()>; 2] = [Mutex::new(()), Mutex::new(())];
+
+/// Waits until no other test of this binary runs, and blocks the others until the result is dropped.
+pub(crate) fn machine() -> [MutexGuard<'static, ()>; 2] {
+    HALVES.each_ref().map(|half| half.lock().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Like [`machine`], but two such tests may run together. For tests that judge no measurement.
+pub(crate) fn half() -> MutexGuard<'static, ()> {
+    loop {
+        for half in &HALVES {
+            match half.try_lock() {
+                Ok(guard) => return guard,
+                Err(TryLockError::Poisoned(error)) => return error.into_inner(),
+                Err(TryLockError::WouldBlock) => thread::sleep(Duration::from_millis(20)),
+            }
+        }
+    }
 }
 
 /// Runs the body of the calling test alone in a new process.

@@ -1,5 +1,5 @@
 //! Tests that saturate or measure the machine. Each test first calls [`exclusive::machine`] or
-//! [`exclusive::process`], so they run one at a time.
+//! [`exclusive::process`], so they run one at a time. The benchmark tests run in pairs.
 
 #![expect(
     clippy::disallowed_methods,
