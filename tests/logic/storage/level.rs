@@ -123,14 +123,16 @@ fn directory_of_a_newer_program_is_called_that_and_left_alone() {
     let place = |bytes: &[u8], key: &[u8]| {
         bytes.windows(key.len()).position(|window| window == key).unwrap() + key.len()
     };
+    let newer = Level(Level::NEWEST.0 + 1);
     rewrite(&disk, |bytes| {
         let at = place(bytes, b"\xa5level");
-        *bytes.get_mut(at).unwrap() = 7;
+        *bytes.get_mut(at).unwrap() = u8::try_from(newer.0).unwrap();
     });
     let error = identity::load(&disk).unwrap_err();
-    assert!(matches!(error, OpenError::Newer(Level(7))), "{error}");
+    assert!(matches!(error, OpenError::Newer(level) if level == newer), "{error}");
     let told = error.to_string();
-    let newest = format!("a newer raftq (level 7), this one knows up to level {}", Level::NEWEST);
+    let newest =
+        format!("a newer raftq (level {newer}), this one knows up to level {}", Level::NEWEST);
     assert!(told.contains(&newest), "{told}");
     assert!(error.needs_other_program() && !error.can_heal());
     rewrite(&disk, |bytes| {
