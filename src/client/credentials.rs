@@ -320,7 +320,8 @@ impl Source<Connector> for TlsFiles {
     }
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(feature = "server")]
+#[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 

@@ -4,6 +4,7 @@
 //! parent, including the locks of the data directories in other tests.
 
 #![expect(
+    clippy::cast_possible_truncation,
     clippy::disallowed_methods,
     clippy::indexing_slicing,
     clippy::unwrap_used,

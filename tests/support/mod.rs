@@ -2,7 +2,14 @@
 //!
 //! Each binary includes this module as `pub`, so the parts that it does not use are not dead code.
 
-#![expect(clippy::missing_panics_doc, missing_docs, reason = "test helpers, not a library")]
+#![expect(
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    clippy::new_without_default,
+    clippy::should_implement_trait,
+    missing_docs,
+    reason = "test helpers, not a library"
+)]
 
 pub mod certificates;
 pub mod gate;

@@ -2,6 +2,7 @@
 //! concurrently.
 
 #![expect(
+    clippy::cast_possible_truncation,
     clippy::disallowed_methods,
     clippy::indexing_slicing,
     clippy::unwrap_used,

@@ -4,6 +4,8 @@
 //! The bound on memory is asserted by the fuzz package alone (`scripts/fuzz.sh`): counting allocations needs
 //! unsafe code, which this package forbids.
 
+#![expect(clippy::bool_assert_comparison, clippy::type_complexity, reason = "tables of test cases")]
+
 // Shared with the fuzz package.
 #[path = "../../fuzz/entry.rs"]
 mod entry;
