@@ -169,6 +169,10 @@ impl Driver<'_> {
                     if self.rejected_for(now) >= ELECTION_GRACE {
                         return Some(Err(self.call.rejected(&pool.cluster(), rejection, now)));
                     }
+                    if self.may_forward {
+                        // A follower on this host knows the caller's uid, and the leader does not.
+                        pool.forwarding().redirected(addr, hint, true, now);
+                    }
                 } else if self.may_forward && pool.redirected(addr, hint, now) {
                     self.unreached_leader = Some(hint.clone());
                 }

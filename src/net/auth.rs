@@ -331,8 +331,10 @@ impl Auth {
             is_free.then_some(Some(TokenId::ANONYMOUS))
         };
         let without_token = without_token.map(|token| Pass { token, ..Pass::full(caller.name()) });
-        let issued = token.filter(|token| !JobTokens::is_job_token(token));
-        let Some((token, id)) = issued.and_then(|token| Some((token, secret::id(token)?))) else {
+        if token.is_some_and(JobTokens::is_job_token) {
+            return Err(unknown_token());
+        }
+        let Some((token, id)) = token.and_then(|token| Some((token, secret::id(token)?))) else {
             return without_token.ok_or_else(|| match token {
                 _ if is_behind => behind(state),
                 Some(_) => unknown_token(),
@@ -362,7 +364,6 @@ impl Auth {
         let is_unknown = |id| keys.get(&id).is_none() && !keys.is_revoked(id);
         self.follows_replica
             && freshness == Freshness::Current
-            && !JobTokens::is_job_token(token)
             && secret::fault(token).is_none()
             && secret::id(token).is_some_and(is_unknown)
     }
@@ -371,13 +372,16 @@ impl Auth {
         let (owner, name) = (peer_user::name_of(self.owner), caller.name());
         let is_user = matches!(caller, Caller::User(_)) && !name.contains(' ');
         let for_whom = if is_user { &name } else { "NAME" };
+        let who = if is_user { format!("user `{name}`") } else { name.clone() };
         let mut text = format!(
-            "{name} needs a token: ask {owner} for one (raftq token add {for_whom}), and put it \
-             into ~/.config/raftq/token or RAFTQ_TOKEN"
+            "a token is required for {who}: ask {owner} for one (raftq token add {for_whom}), and \
+             put it into ~/.config/raftq/token, RAFTQ_TOKEN or an `Authorization: Bearer` header"
         );
         if self.requires_token && !is_user {
             let variable = local_auth::VARIABLE;
             text += &format!(". On the node's host, {owner} can set {variable}=1 instead");
+        } else if matches!(caller, Caller::Encrypted(_)) {
+            text += &format!(". On the node's host, {owner} needs none on 127.0.0.1");
         }
         unauthenticated(text)
     }
@@ -448,12 +452,13 @@ fn check_connection(
         Caller::Remote(_) if !takes_plain => Err(needs_tls()),
         Caller::Node(node) if state.members.was_removed(*node) => Err(unauthenticated(format!(
             "node {node} was removed from the cluster, and its certificate is no longer accepted: \
-             use a token or a client certificate"
+             remove it (RAFTQ_CERT or ~/.config/raftq/client.pem), and use a token or a client \
+             certificate"
         ))),
         Caller::Certified(name) if state.keys.is_revoked(TokenId::for_certificate(name)) => {
             Err(unauthenticated(format!(
-                "the client certificates of {name} were revoked: use a token, or a certificate \
-                 with another name"
+                "the client certificates of {name} were revoked: remove yours (RAFTQ_CERT or \
+                 ~/.config/raftq/client.pem), and use a token or a certificate with another name"
             )))
         }
         // The revocation may be in the part of the log that this node has yet to apply.
@@ -467,7 +472,7 @@ fn check_connection(
 fn needs_tls() -> Refusal {
     unauthenticated(
         "this node accepts only TLS from other hosts: name the cluster's CA certificate \
-         (RAFTQ_CA=ca.crt)",
+         (RAFTQ_CA=ca.crt, or https:// with curl --cacert)",
     )
 }
 

@@ -165,11 +165,12 @@ async fn first_byte(ctx: &Ctx, stream: &Stream, silence: Duration) -> Option<u8>
 
 /// Greets a caller and serves it as what it is.
 async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
+    let from = stream.socket().peer_addr().map(|addr| addr.ip().to_canonical().to_string());
     let greeted = match conn::greet(ctx, stream, is_reserved).await {
         Ok(welcome) => welcome,
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             if ctx.turned_away.may_say(&error.to_string(), (ctx.shared.clock)()) {
-                log::warn!("a caller was turned away: {error}");
+                log::warn!("a caller was turned away ({}): {error}", from.unwrap_or_default());
             }
             return;
         }

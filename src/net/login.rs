@@ -33,11 +33,7 @@ pub(super) async fn authenticate(
     let Some(token) = token else { return shared.admit(caller, None) };
     let takes_token = !matches!(caller, Caller::Remote(_)) || shared.auth.trusts_others();
     if takes_token && JobTokens::is_job_token(token) {
-        // A command whose user needs no token anyway keeps its rights.
-        return match shared.admit(caller, None) {
-            Ok(pass) => Ok(pass),
-            Err(_) => limited(shared.auth.pending(), by_job_token(ctx, token)).await,
-        };
+        return limited(shared.auth.pending(), by_job_token(ctx, token)).await;
     }
     if takes_token && shared.auth.may_be_new(token) {
         limited(shared.auth.pending(), catch_up(ctx)).await?;

@@ -63,7 +63,8 @@ fn check(mut cluster: Cluster) {
     assert_eq!(addr, cluster.addr(follower));
     let running = cluster.json(&["get", &job]);
     assert!(running.to_string().contains("halfway") && !running.to_string().contains(token));
-    let caller = Caller { is_stranger: true, ..Caller::with("job", token) };
+    // Presented by root, who gains nothing by that.
+    let caller = Caller::with("job", token);
     let status = |line: &str, body: &str| {
         until("a response", || caller.http(addr, line, "", body).ok().filter(|it| it.0 != 503)).0
     };

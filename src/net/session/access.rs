@@ -26,6 +26,14 @@ pub(super) fn authorize(pass: &Pass, request: Request) -> Result<Authorized, Ref
             "you would lock yourself out: do this as the node's user, or with an admin token";
         return Err(Refusal::failed_precondition(text));
     }
+    if let Request::ChangeKeys(KeyChange::Revoke(id)) = request.plain()
+        && id.is_certificate()
+        && credential == Some(*id)
+    {
+        let text = "you would lock yourself out: this is the certificate that you are using. Revoke \
+                    it with an admin token or another certificate";
+        return Err(Refusal::failed_precondition(text));
+    }
     if matches!(request, Request::SubmitJob(_)) {
         return Ok(Authorized { request, credential, is_own: true });
     }

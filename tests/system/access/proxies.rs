@@ -104,6 +104,26 @@ fn require_token_closes_a_relay_and_keeps_the_cluster_working() {
     wait_for(&admin, cluster.addr(id), Outcome::Allowed);
 }
 
+/// The other nodes stand for other hosts: they do not trust the caller's uid.
+#[test]
+fn the_owner_reaches_the_leader_through_the_node_on_its_own_host() {
+    let mut cluster = Cluster::start("own host", 3, &["--slots", "0"]);
+    for id in [1, 2] {
+        cluster.kill(id);
+        cluster.spawn_with(id, &["--require-token"]);
+    }
+    until("another node leads", || {
+        locally(&cluster, &cluster.addrs(), &["cluster", "transfer", "--to", "1"]);
+        cluster.text_value(3, "status", "leader").filter(|leader| leader == "1")
+    });
+    cluster.ok(&["--addrs", cluster.addr(3), "submit", "--payload", "x"]);
+    let status = until("a status", || {
+        let output = cluster.raftq(&["--addrs", cluster.addr(3), "cluster", "status", "--json"]);
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    });
+    assert!(status.contains(r#""leader":"#) && !status.contains(r#""leader":null"#), "{status}");
+}
+
 #[test]
 fn require_token_and_trust_local_contradict_each_other() {
     let dir = harness::scratch("contradiction");

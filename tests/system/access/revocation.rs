@@ -61,6 +61,15 @@ fn a_half_closed_connection_ends_with_its_token() {
     assert_eq!(until("a response", || connection.outcome().ok()), Outcome::Unauthenticated);
 }
 
+#[test]
+fn a_client_cannot_revoke_the_certificate_that_it_is_using() {
+    let cluster = Cluster::start_encrypted("own certificate", 1, &["--slots", "0"]);
+    let own = cluster.settings().join("raftq/client.pem").display().to_string();
+    let ended = cluster.raftq(&["cert", "revoke", &own]);
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("lock yourself out"), "{ended:?}");
+    cluster.ok(&["list"]);
+}
+
 /// Stands for a stolen host: it uses its node's certificate and keeps sending heartbeats.
 #[test]
 fn the_worker_of_a_removed_node_gets_no_more_jobs() {
