@@ -4,15 +4,18 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use crate::needs::{ROOT, Test, tests};
+use crate::needs::{PYTHON, ROOT, Test, python, tests};
 use crate::support::harness::{Cluster, until};
-use crate::support::probe::{Caller, Outcome, Probe};
+use crate::support::probe::{Caller, Outcome, Probe, add_token};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [ROOT] => {
             a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else,
             a_job_token_needs_no_certificate_in_an_encrypted_cluster,
+        }
+        [ROOT, PYTHON] => {
+            python_falls_back_to_the_job_token,
         }
     }
 }
@@ -102,4 +105,30 @@ fn a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else() {
 
 fn a_job_token_needs_no_certificate_in_an_encrypted_cluster() {
     check(Cluster::start_encrypted("job token tls", 3, &["--run-as", "nobody"]));
+}
+
+fn python_falls_back_to_the_job_token() {
+    let cluster = Cluster::start("job token python", 1, &["--run-as", "nobody"]);
+    let submit = |args: &[&str]| cluster.ok(&[&["submit"], args].concat()).trim().to_owned();
+    let (before, other) = (submit(&["--", "echo", "first"]), submit(&["--", "true"]));
+    let job = submit(&["--after", &before, "--", "sh", "-c", "echo $RAFTQ_JOB_TOKEN; sleep 60"]);
+    let token = until("the command has printed its token", || {
+        String::from_utf8(cluster.raftq(&["logs", &job]).stdout)
+            .ok()
+            .filter(|it| it.contains("rq_"))
+    });
+    // A worker's token allows no reads, as a command without any token has none.
+    let worker = add_token(&cluster, "worker", &["--role", "worker"]);
+    let get = |id: &str| {
+        Command::new(python())
+            .args([concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/raftq.py"), "get", id])
+            .envs([("RAFTQ_ADDRS", cluster.addr(1)), ("RAFTQ_JOB_ADDR", cluster.addr(1))])
+            .envs([("RAFTQ_TOKEN", worker.as_str()), ("RAFTQ_JOB_TOKEN", token.trim())])
+            .env("XDG_CONFIG_HOME", cluster.settings())
+            .output()
+            .unwrap()
+    };
+    let (allowed, denied) = (get(&before), get(&other));
+    assert!(String::from_utf8_lossy(&allowed.stdout).contains("completed"), "{allowed:?}");
+    assert!(String::from_utf8_lossy(&denied.stderr).contains("a job token allows"), "{denied:?}");
 }
