@@ -246,6 +246,11 @@ impl<W> Replica<W> {
         if is_careful && !self.raft.own_term_applied() {
             return Err(retry("the new leader has not applied its log yet; retry in a moment"));
         }
+        let keys = self.machine.keys();
+        if id.is_token() && keys.get(&id).is_none() && !keys.is_revoked(id) {
+            // This node may have been deposed, and its successor may have added the token.
+            return Err(retry("the leader does not know this token: it is new, or was revoked"));
+        }
         self.check_applied(id)?;
         let is_pending = |(term, index): &(Term, Index)| {
             *term == self.raft.term() && *index > self.machine.applied_index()
