@@ -76,6 +76,12 @@ impl Cluster {
             cluster.spawn(id);
         }
         cluster.wait_whole();
+        // A node checks tokens and certificates only once it has caught up with the leader.
+        for id in cluster.ids() {
+            until("every node ready", || {
+                cluster.text(id, "GET /readyz HTTP/1.1\r\n\r\n").contains(" 200 ").then_some(())
+            });
+        }
         if has_workers {
             cluster.wait_workers();
         }

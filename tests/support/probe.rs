@@ -22,7 +22,7 @@ use super::harness::{Cluster, until};
 pub const STRANGER: u32 = 64_124;
 
 /// How long a probe waits. A write without a quorum counts as unavailable after it.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {

@@ -127,7 +127,8 @@ fn the_owner_reaches_the_leader_through_the_node_on_its_own_host() {
 #[test]
 fn require_token_and_trust_local_contradict_each_other() {
     let dir = harness::scratch("contradiction");
-    let mut node = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    let mut node = Command::new("timeout");
+    node.args(["30", env!("CARGO_BIN_EXE_raftq")]);
     node.args("node --id 1 --listen 127.0.0.1:1 --peers 1=127.0.0.1:1 --trust-local".split(' '));
     let ended = node.arg("--data").arg(&dir).env("RAFTQ_REQUIRE_TOKEN", "true").output().unwrap();
     std::fs::remove_dir_all(dir).unwrap();

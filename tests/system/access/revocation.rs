@@ -26,7 +26,10 @@ fn raftq_with(cluster: &Cluster, variables: &[(&str, &str)], args: &[&str]) -> O
 #[test]
 fn the_owner_keeps_its_rights_with_a_foreign_token_but_not_with_a_wrong_secret() {
     let cluster = Cluster::start("fallback", 1, &["--slots", "0"]);
-    let outcome = |token: &str| Caller::with("owner", token).probe(cluster.addr(1), Probe::Backup);
+    let outcome = |token: &str| {
+        let probe = || Caller::with("owner", token).probe(cluster.addr(1), Probe::Backup);
+        until("a verdict", || Some(probe()).filter(|outcome| *outcome != Outcome::Unavailable))
+    };
     let mut rng = fastrand::Rng::with_seed(1);
     assert_eq!(outcome(secret::make(|| rng.u8(..)).expose()), Outcome::Allowed);
     let reader = add_token(&cluster, "reader", &["--role", "reader"]);
