@@ -106,6 +106,14 @@ impl Gate {
 /// The pause before a gate that was closed is tried again.
 const GATE_PAUSE: Duration = Duration::from_millis(1);
 
+/// Returns the length of a phase of a benchmark.
+///
+/// The tests of `bench` shorten its seconds with the hidden variable `RAFTQ_TEST_BENCH_SECOND_MS`.
+pub(crate) fn seconds(count: u16) -> Duration {
+    let second_ms = std::env::var("RAFTQ_TEST_BENCH_SECOND_MS").ok().and_then(|it| it.parse().ok());
+    Duration::from_millis(second_ms.unwrap_or(1000).clamp(1, 1000) * u64::from(count))
+}
+
 /// How long is measured.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {

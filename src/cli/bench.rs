@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -143,8 +142,8 @@ impl Plan<'_> {
 
     /// Measures one round.
     fn round(&self, lines: Vec<Line>, servers: &Servers, stop: &Stop) -> Result<Round, Failure> {
-        let time = Duration::from_secs(self.args.secs.into());
-        let window = Window { warm_up: Duration::from_secs(1).min(time), time };
+        let time = load::seconds(self.args.secs);
+        let window = Window { warm_up: load::seconds(1), time };
         let mut readings = Vec::new();
         let ran = load::run(lines, window, None, stop, || readings.push(servers.read()));
         let measured = ran.map_err(|why| Failure::new(Exit::Failure, why))?;

@@ -218,8 +218,7 @@ pub fn cycle(args: &CycleArgs, session: &Session, run: &Run, out: &mut Out) -> O
         })
         .collect::<Result<Vec<_>, _>>()
         .map_err(failed)?;
-    let window =
-        Window { warm_up: Duration::from_secs(2), time: Duration::from_secs(args.secs.into()) };
+    let window = Window { warm_up: load::seconds(2), time: load::seconds(args.secs) };
     let mut marks = Vec::new();
     let ran = load::run(lines, window, Some(&gate), &run.stop, || {
         // What begins ends at once: as many are completed a second as are begun.
@@ -344,7 +343,7 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
     let client = credentials::client()?.seeds(addrs.iter().cloned()).build();
     let client = client.map(Client::from).map_err(failed)?;
     narrate(&format!("latency: {} jobs/s for {} s", args.rate, args.secs));
-    let counts_from = monotonic() + Duration::from_secs(2);
+    let counts_from = monotonic() + load::seconds(2);
     let ids = run.traces.block(LATENCY_BYTES);
     let submit = move |client: &Client, due: Duration| {
         let counts = due >= counts_from;
@@ -357,7 +356,7 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
     };
     let halt = Arc::new(AtomicBool::new(false));
     let threads = steadily(&client, args.rate, &halt, submit)?;
-    let slept = run.stop.sleep(Duration::from_secs(2 + u64::from(args.secs)));
+    let slept = run.stop.sleep(load::seconds(2) + load::seconds(args.secs));
     halt.store(true, Ordering::Relaxed);
     let told: Vec<(Duration, bool)> = joined(threads)?.into_iter().flatten().collect();
     slept.map_err(failed)?;
@@ -379,7 +378,7 @@ pub fn latency(args: &LatencyArgs, session: &Session, run: &Run, out: &mut Out) 
         };
         out.json(&json!({
             "what": "latency", "nodes": addrs.len(), "workers": args.workers, "rate": args.rate,
-            "per_s": good as f64 / f64::from(args.secs), "errors": errors,
+            "per_s": good as f64 / load::seconds(args.secs).as_secs_f64(), "errors": errors,
             "p50_ms": millis(&delivered, 0.5), "p99_ms": millis(&delivered, 0.99),
             "acknowledged": figures(&acknowledged), "delivered": figures(&delivered),
             "delivered_of_acknowledged": millis(&delivered, 0.5) / millis(&acknowledged, 0.5),

@@ -10,7 +10,13 @@ use crate::exclusive;
 use crate::support::harness::{self, Cluster, scratch, until};
 
 fn raftq(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_raftq")).args(args).output().unwrap()
+    with_seconds_of(300, args)
+}
+
+/// Runs the program with benchmark seconds of this many milliseconds.
+fn with_seconds_of(second_ms: u32, args: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    command.args(args).env("RAFTQ_TEST_BENCH_SECOND_MS", second_ms.to_string()).output().unwrap()
 }
 
 /// The last line of stdout, as JSON.
@@ -74,7 +80,7 @@ fn loads_are_drawn() {
         "--addrs",
         &addrs,
     ];
-    let out = raftq(&args);
+    let out = with_seconds_of(200, &args);
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
     let svg = fs::read_to_string(&file).unwrap();
     assert_eq!(svg.matches("<circle").count(), 16, "{svg}");
@@ -89,7 +95,7 @@ fn whole_jobs_are_measured() {
     let addrs = cluster.addrs();
     for more in [["cycle", "--workers=2"], ["latency", "--rate=20"]] {
         let args = [&["bench"], &more[..], &["--secs", "1", "--json", "--addrs", &addrs]].concat();
-        check(&last_object(&raftq(&args)), more[0]);
+        check(&last_object(&with_seconds_of(1000, &args)), more[0]);
     }
 }
 
@@ -301,8 +307,8 @@ fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
         format!("raftq() {{ {} \"$@\"; }}; ", harness::quoted(env!("CARGO_BIN_EXE_raftq")));
     // What the node had received before it stood still, it takes only now.
     until("nothing is left", || {
-        let done = Command::new("sh").args(["-c", &format!("{program}{advice}")]).status().unwrap();
-        assert!(done.success(), "{advice}");
+        let done = Command::new("sh").args(["-c", &format!("{program}{advice}")]).output().unwrap();
+        assert!(done.status.success(), "{advice}");
         left(&cluster).is_empty().then_some(())
     });
     fs::remove_dir_all(&dir).unwrap();

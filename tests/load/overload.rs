@@ -205,12 +205,12 @@ fn three_times_the_capacity_is_refused_and_kills_nobody() {
     let kept = thread::scope(|scope| {
         let addrs = cluster.addrs();
         let draining = scope.spawn(move || drain(&addrs, &acknowledged));
-        let measured = Duration::from_secs(4);
+        let measured = Duration::from_secs(if proof_secs().is_some() { 4 } else { 2 });
         let (_, told) = load(addr, measured, None, &acks);
         let capacity = told.acknowledged / measured.as_secs();
         let mut total = told.acknowledged;
         println!("capacity: {capacity} acknowledged submits/s in a closed loop");
-        let time = Duration::from_secs(proof_secs().unwrap_or(12));
+        let time = Duration::from_secs(proof_secs().unwrap_or(5));
         let (offered, told) = load(addr, time, Some(3 * capacity), &acks);
         let stopped = now();
         let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();

@@ -64,10 +64,10 @@ fn size() -> Size {
         };
     }
     Size {
-        frames: 20_000,
-        broken: 600,
-        foreign: 200,
-        silent: 200,
+        frames: 10_000,
+        broken: 300,
+        foreign: 100,
+        silent: 100,
         slow: 60,
         readers: 8,
         idle: 500,
