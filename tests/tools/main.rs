@@ -38,12 +38,13 @@ fn main() -> ExitCode {
     args.test_threads =
         args.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
     let are_tools_required = env::var("RAFTQ_REQUIRE_TOOLS").is_ok_and(|value| value == "1");
+    // The longest tests start first.
     let tests = [
-        access::tests(),
+        http_workers::tests(),
         browser::tests(),
+        access::tests(),
         certificates::tests(),
         client_access::tests(),
-        http_workers::tests(),
         init::tests(),
         job_tokens::tests(),
         memory::tests(),

@@ -1,17 +1,19 @@
 //! A real browser, spoken to as the W3C's WebDriver has it: JSON over HTTP.
 
 use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::MutexGuard;
 
 use serde_json::{Value, json};
 
-use crate::support::harness::{one_heavy_test, until};
+use crate::support::harness::{one_heavy_test, scratch, until};
 use crate::support::http;
 
 /// Chromium without a window, and ChromeDriver before it; both end with this.
 pub(crate) struct Browser {
     driver: Child,
+    dir: PathBuf,
     addr: String,
     session: String,
     _turn: MutexGuard<'static, ()>,
@@ -21,7 +23,10 @@ impl Browser {
     /// Starts ChromeDriver and opens a session.
     pub(crate) fn start() -> Self {
         let turn = one_heavy_test();
-        let started = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn();
+        // Chromium leaves temporary files behind.
+        let dir = scratch("web");
+        let mut command = Command::new("chromedriver");
+        let started = command.arg("--port=0").env("TMPDIR", &dir).stdout(Stdio::piped()).spawn();
         let mut driver = started.expect("chromedriver starts");
         let lines = BufReader::new(driver.stdout.take().unwrap()).lines();
         let port = lines.map_while(Result::ok).find_map(|line| {
@@ -47,7 +52,7 @@ impl Browser {
             "goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "ALL"}
         }}});
         // It ends with this, whatever happens next.
-        let mut browser = Self { driver, addr, session: String::new(), _turn: turn };
+        let mut browser = Self { driver, dir, addr, session: String::new(), _turn: turn };
         let answer =
             http::request(&browser.addr, "POST", "/session", &[], &wanted.to_string()).json();
         let session = answer["value"]["sessionId"].as_str().unwrap_or_else(|| panic!("{answer}"));
@@ -124,5 +129,7 @@ impl Drop for Browser {
         if ended.is_err() || self.driver.kill().is_err() || self.driver.wait().is_err() {
             eprintln!("the browser may still run");
         }
+        // Its last processes may still be writing.
+        until("the browser's files are removed", || std::fs::remove_dir_all(&self.dir).ok());
     }
 }
