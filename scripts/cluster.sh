@@ -134,7 +134,11 @@ ask() {
 # $CLUSTER_DIR/nodeN/{data/,log,flags,pid}; pid is for people, the script asks the system
 
 node_dir() { printf '%s' "$CLUSTER_DIR/node$1"; }
-saved() { cat "$CLUSTER_DIR/$1" 2>/dev/null || true; }
+saved() {
+    local text=''
+    IFS= read -rd '' text 2>/dev/null <"$CLUSTER_DIR/$1" || true
+    printf '%s' "$text"
+}
 size() { saved size; }
 addrs() { saved addrs; }
 port_of() { printf '%s' $(($(saved base_port) + $1 - 1)); }

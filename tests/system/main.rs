@@ -13,6 +13,7 @@
 #[path = "../support/mod.rs"]
 pub mod support;
 
+mod abandoned_healing;
 mod access;
 mod certificates;
 mod cli;

@@ -1,5 +1,4 @@
-//! Real nodes whose data is damaged: they say which file, heal from their peers when told to, and a
-//! majority of them stops and deletes nothing.
+//! Real nodes whose data is damaged: they name the file, and heal from their peers on request.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +21,7 @@ const SMALL: [&str; 8] =
 /// Bytes of a job that nobody takes.
 const PAYLOAD_BYTES: usize = 400;
 
-fn small(name: &str, count: usize) -> Cluster {
+pub(crate) fn small(name: &str, count: usize) -> Cluster {
     let cluster = Cluster::start(name, count, &SMALL);
     // The directories must be known before one of them is damaged: an unknown one cannot be told.
     until("all directories in the log", || {
@@ -33,7 +32,7 @@ fn small(name: &str, count: usize) -> Cluster {
 }
 
 /// Submits a batch of jobs that stay.
-fn fill(cluster: &Cluster, count: usize) {
+pub(crate) fn fill(cluster: &Cluster, count: usize) {
     let line = serde_json::json!({"queue": "kept", "payload": "x".repeat(PAYLOAD_BYTES)});
     let batch = format!("{line}\n").repeat(count);
     let output = cluster.raftq_in(&["submit", "--batch", "-"], batch.as_bytes());
@@ -41,7 +40,7 @@ fn fill(cluster: &Cluster, count: usize) {
 }
 
 /// The files of a data directory whose names begin so, oldest first.
-fn files(data: &Path, prefix: &str) -> Vec<PathBuf> {
+pub(crate) fn files(data: &Path, prefix: &str) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = fs::read_dir(data)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -57,7 +56,7 @@ fn name(path: &Path) -> String {
 
 /// What is done to a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Damage {
+pub(crate) enum Damage {
     FlipLog,
     CutLog,
     DeleteLog,
@@ -91,7 +90,7 @@ fn cut(path: &Path, to: u64) {
 impl Damage {
     /// Does it; returns a word that the refusal must have. Of the log only what others follow is touched:
     /// the end of the last file may be a torn write, and cutting it off is no damage that can be seen.
-    fn strike(self, data: &Path, rng: &mut fastrand::Rng) -> String {
+    pub(crate) fn strike(self, data: &Path, rng: &mut fastrand::Rng) -> String {
         let logs = files(data, "log-");
         let snapshots = files(data, "snap-");
         assert!(logs.len() > 1 && !snapshots.is_empty(), "{logs:?} {snapshots:?}");
@@ -136,7 +135,7 @@ impl Damage {
 }
 
 /// Kills a node that has a snapshot and a log of more than one file: there is something to damage then.
-fn kill_with_snapshot(cluster: &mut Cluster, victim: usize) {
+pub(crate) fn kill_with_snapshot(cluster: &mut Cluster, victim: usize) {
     let data = cluster.data(victim);
     until("a snapshot on the disk", || {
         let is_there = files(&data, "log-").len() > 1 && !files(&data, "snap-").is_empty();
@@ -164,12 +163,12 @@ fn wait_healed(cluster: &Cluster, id: usize) {
     });
 }
 
-fn others(cluster: &Cluster, id: usize) -> Vec<usize> {
+pub(crate) fn others(cluster: &Cluster, id: usize) -> Vec<usize> {
     cluster.ids().into_iter().filter(|other| *other != id).collect()
 }
 
 /// Returns every file below a directory with what is in it.
-fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+pub(crate) fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut found = BTreeMap::new();
     for prefix in ["log-", "snap-"] {
         for path in files(dir, prefix) {
@@ -210,9 +209,12 @@ fn damaged_node_names_the_file_heals_and_votes_again() {
         cluster.spawn(dead);
         cluster.wait_whole();
         fill(&cluster, 70);
+        // Digests are taken every 64 entries.
+        let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
         for _ in 0..70 {
-            cluster.ok(&["submit", "--queue", "kept", "--payload", "x"]);
+            client.submit(Job::payload("kept", &b"x"[..])).unwrap();
         }
+        client.close();
         cluster.wait_digests(0);
     }
     // Given once more, where nothing is damaged, the flag does nothing.
@@ -237,48 +239,6 @@ fn damaged_identity_is_named_and_cannot_be_healed() {
     assert!(told.contains("cannot be healed"), "{told}");
     assert!(files(&cluster.data(2), "damaged-").is_empty());
     cluster.ok(&["submit", "--queue", "kept", "--payload", "x"]);
-}
-
-#[test]
-fn majority_that_is_damaged_stops_says_so_and_deletes_nothing() {
-    let mut cluster = small("majority damage", 3);
-    let mut rng = fastrand::Rng::with_seed(3);
-    fill(&cluster, 1500);
-    cluster.wait_whole();
-    let whole = cluster.leader();
-    let damaged = others(&cluster, whole);
-    cluster.ids().into_iter().for_each(|id| kill_with_snapshot(&mut cluster, id));
-    let mut before = BTreeMap::new();
-    for id in &damaged {
-        Damage::FlipLog.strike(&cluster.data(*id), &mut rng);
-        before.insert(*id, contents(&cluster.data(*id)));
-    }
-    let begun = Instant::now();
-    cluster.spawn(whole);
-    damaged.iter().for_each(|id| cluster.spawn_with(*id, &["--heal"]));
-    // It waits for a minute that the others might come.
-    let ended = |cluster: &Cluster, id: usize| cluster.log(id).contains("cannot heal");
-    while !damaged.iter().all(|id| ended(&cluster, *id)) {
-        assert!(begun.elapsed() < Duration::from_secs(100), "it waits for ever");
-        assert!(cluster.status().is_none(), "one whole node and two that heal elect nobody");
-        std::thread::park_timeout(Duration::from_millis(500));
-    }
-    assert!(begun.elapsed() > Duration::from_secs(50), "no patience");
-    for id in &damaged {
-        assert_eq!(cluster.wait_end(*id), Some(1));
-        let log = cluster.log(*id);
-        for word in ["of the 2 other nodes 1 answer", "2 are needed", "majority", "damaged-"] {
-            assert!(log.contains(word), "{word}: {log}");
-        }
-        let asides = files(&cluster.data(*id), "damaged-");
-        assert_eq!(contents(&asides[0]), before[id]);
-        // Not told again, it goes on healing, and still has no vote.
-        cluster.spawn(*id);
-    }
-    let until_then = Instant::now() + Duration::from_secs(3);
-    while Instant::now() < until_then {
-        assert!(cluster.status().is_none());
-    }
 }
 
 /// Submits jobs until told to stop; keeps the ids of those that were acknowledged.

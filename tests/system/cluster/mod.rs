@@ -6,7 +6,7 @@ mod basics;
 mod commands;
 mod crons;
 mod founding;
-mod healing;
+pub(crate) mod healing;
 mod joining;
 mod keys;
 mod logs;
