@@ -82,11 +82,21 @@ pub enum Bug {
     /// The leader authorizes a write by the applied tokens alone, and misses a revocation that is
     /// already in its log.
     RevocationOvertaken,
+    /// A retried job takes a prerequisite that is still failed for done.
+    RetrySkipsFailed,
+    /// A retried job does not wait for its start time.
+    RetryStartsEarly,
+    /// A cancelled attempt gives up its place, its key and its dependents while it still runs.
+    CancelFreesAtOnce,
+    /// The leader leaves timeouts to the workers.
+    TimeoutUnenforced,
+    /// Setting a rate again forgets the last start.
+    RateRestarts,
 }
 
 impl Bug {
     /// All of them, in order.
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 40] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -122,6 +132,11 @@ impl Bug {
         Self::NeighbourBlamed,
         Self::CommandWithoutLease,
         Self::RevocationOvertaken,
+        Self::RetrySkipsFailed,
+        Self::RetryStartsEarly,
+        Self::CancelFreesAtOnce,
+        Self::TimeoutUnenforced,
+        Self::RateRestarts,
     ];
 
     /// Returns the name that the command line knows it by.
@@ -163,6 +178,11 @@ impl Bug {
             Self::NeighbourBlamed => "neighbour-blamed",
             Self::CommandWithoutLease => "command-without-lease",
             Self::RevocationOvertaken => "revocation-overtaken",
+            Self::RetrySkipsFailed => "retry-skips-failed",
+            Self::RetryStartsEarly => "retry-starts-early",
+            Self::CancelFreesAtOnce => "cancel-frees-at-once",
+            Self::TimeoutUnenforced => "timeout-unenforced",
+            Self::RateRestarts => "rate-restarts",
         }
     }
 }

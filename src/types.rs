@@ -95,6 +95,10 @@ impl Level {
     /// the jobs that a request refers to against the caller's token.
     pub const ACCESS: Self = Self(7);
 
+    /// Of the same level: retries keep the order of jobs, cancelled attempts count until they have
+    /// stopped, the leader enforces timeouts, and the limits of the cluster can be changed.
+    pub const ORDERING: Self = Self::ACCESS;
+
     /// The highest that this program knows.
     pub const NEWEST: Self = Self::ACCESS;
 

@@ -8,6 +8,7 @@ use serde::Serialize;
 #[cfg(feature = "tls")]
 use crate::cli::cert::{self, InviteArgs};
 use crate::cli::cluster_certificates::{self, CertificateShape, Certificates};
+use crate::cli::cluster_limits::{self, LimitsArgs};
 use crate::cli::credentials;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
@@ -64,6 +65,8 @@ pub enum ClusterVerb {
     /// Show the cluster's level: what all its nodes can do. It rises by itself 10 s after the last node got a program that
     /// knows the next one, and never falls.
     Level(LevelArgs),
+    /// Show or change how much the cluster keeps.
+    Limits(LimitsArgs),
     /// Print a ticket with which another machine becomes a node, certificate and all: raftq node --join TICKET.
     #[cfg(feature = "tls")]
     Invite(InviteArgs),
@@ -120,6 +123,7 @@ impl ClusterArgs {
             ClusterVerb::Leader
             | ClusterVerb::Transfer(_)
             | ClusterVerb::Level(_)
+            | ClusterVerb::Limits(_)
             | ClusterVerb::Remove(_)
             | ClusterVerb::MayStop(_) => false,
             #[cfg(feature = "tls")]
@@ -144,6 +148,7 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
             let is_ready = |addr: &str| ask_ready(addr, tls.as_ref(), READY_TIME_MAX).is_ok();
             members::may_stop(args, &is_ready, session, out)
         }
+        ClusterVerb::Limits(args) => cluster_limits::run(args, session, out),
         ClusterVerb::Level(args) => level(args, session, out),
         #[cfg(feature = "tls")]
         ClusterVerb::Invite(args) => cert::invite(args, out),

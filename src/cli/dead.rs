@@ -1,10 +1,12 @@
 //! The verb `dead`: jobs that failed, to be looked at, tried again or forgotten.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::cli::dead_retry;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::ids::{self, Purpose};
 use crate::cli::jobs::{ASKED_AT_ONCE_MAX, show_failed};
@@ -19,6 +21,8 @@ use crate::forms::shape::{ChangedShape, JobShape};
 use crate::forms::values;
 use crate::forms::words::counted_jobs;
 use crate::jobs::job::{JobView, Status};
+use crate::jobs::options::Options;
+use crate::jobs::retry_order::prerequisites_first;
 use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
@@ -46,15 +50,16 @@ pub enum DeadVerb {
     List(DeadListArgs),
     /// Show what happened to one of them, attempt by attempt.
     Show(DeadShowArgs),
-    /// Try jobs again: they wait in their old place, with as many attempts as at first. What they were submitted --after
-    /// they wait for only if it has not ended, or is tried again with them.
+    /// Retry jobs, in their old place and with all their attempts. A job still waits for its start time, and for the
+    /// jobs that it is --after: if one of those has failed, until that one is retried and completes.
     #[command(
-        override_usage = "raftq dead retry ID...\n       raftq dead retry --all [--queue Q] [--after ID]"
+        override_usage = "raftq dead retry [--ignore-after] ID...\n       raftq dead retry [--ignore-after] --all [--queue Q] [--after ID]"
     )]
     Retry(PickArgs),
     /// Forget jobs, with what they printed.
     #[command(
-        override_usage = "raftq dead purge ID...\n       raftq dead purge --all [--queue Q] [--after ID]"
+        override_usage = "raftq dead purge ID...\n       raftq dead purge --all [--queue Q] [--after ID]",
+        mut_arg("ignore_after", |arg| arg.hide(true))
     )]
     Purge(PickArgs),
 }
@@ -111,6 +116,11 @@ pub struct PickArgs {
     /// With --all: only those after this one, to go on where it stopped.
     #[arg(long, value_name = "ID", requires = "all")]
     pub after: Option<JobId>,
+
+    /// Run the jobs even if their prerequisites, or the jobs of their batches, have not completed. This also releases a
+    /// job that has waited for those since it was retried.
+    #[arg(long)]
+    pub ignore_after: bool,
 }
 
 impl DeadArgs {
@@ -128,6 +138,7 @@ impl DeadArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Deed {
     Retry,
+    RetryIgnoringAfter,
     Purge,
 }
 
@@ -135,14 +146,20 @@ impl Deed {
     fn send(self, ids: &[JobId], session: &Session) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
             Self::Retry => session.retry(ids),
+            Self::RetryIgnoringAfter => session.retry_ignoring_after(ids),
             Self::Purge => session.purge(ids),
         }
+    }
+
+    /// Returns whether it applies to a job in this status. The cluster decides about pending ones.
+    fn applies_to(self, status: Status) -> bool {
+        status == Status::Failed || status == Status::Pending && self == Self::RetryIgnoringAfter
     }
 
     /// What a job is then.
     fn word(self) -> &'static str {
         match self {
-            Self::Retry => "pending",
+            Self::Retry | Self::RetryIgnoringAfter => "pending",
             Self::Purge => "purged",
         }
     }
@@ -150,14 +167,14 @@ impl Deed {
     /// What was not done.
     fn not_done(self) -> &'static str {
         match self {
-            Self::Retry => "not retried",
+            Self::Retry | Self::RetryIgnoringAfter => "not retried",
             Self::Purge => "not purged",
         }
     }
 
     fn done(self) -> &'static str {
         match self {
-            Self::Retry => "retried",
+            Self::Retry | Self::RetryIgnoringAfter => "retried",
             Self::Purge => "purged",
         }
     }
@@ -179,6 +196,12 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             show::show(&job, "now", session, out)
         }
+        DeadVerb::Retry(args) if args.ignore_after => {
+            pick(Deed::RetryIgnoringAfter, args, session, out)
+        }
+        DeadVerb::Purge(args) if args.ignore_after => {
+            Err(Failure::usage("--ignore-after belongs to `dead retry`"))
+        }
         DeadVerb::Retry(args) => pick(Deed::Retry, args, session, out),
         DeadVerb::Purge(args) => pick(Deed::Purge, args, session, out),
     }
@@ -188,7 +211,11 @@ fn pick(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcom
     if args.all {
         return all(deed, args, session, out);
     }
-    named(deed, &ids::all(&args.ids, Purpose::Change, session)?, session, out)
+    let mut ids = ids::all(&args.ids, Purpose::Change, session)?;
+    if deed == Deed::Retry && ids.len() > ASKED_AT_ONCE_MAX {
+        ids = dead_retry::in_order(&ids, session)?;
+    }
+    named(deed, &ids, session, out)
 }
 
 fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -270,7 +297,7 @@ fn not_dead(job: &JobView, session: &Session) -> Failure {
 /// Does it to the jobs named, in order, but for those that have not failed: the nodes would take back what was
 /// cancelled and forget whatever has ended.
 fn named(deed: Deed, ids: &[JobId], session: &Session, out: &mut Out) -> Outcome {
-    let mut exit = Exit::Ok;
+    let (mut exit, mut tied) = (Exit::Ok, Vec::new());
     for (at, chunk) in ids.chunks(ASKED_AT_ONCE_MAX).enumerate() {
         let stopped = |failure: Failure, exit: Exit| {
             let rest = ids.get(at * ASKED_AT_ONCE_MAX..).unwrap_or_default();
@@ -282,7 +309,7 @@ fn named(deed: Deed, ids: &[JobId], session: &Session, out: &mut Out) -> Outcome
             .wait(chunk, Duration::ZERO, session.limit().unwrap_or(REQUEST_TIME))
             .map_err(|failure| stopped(failure, exit))?;
         let failed = |look: &Result<JobView, Failure>| {
-            look.as_ref().is_ok_and(|job| job.status == Status::Failed)
+            look.as_ref().is_ok_and(|job| deed.applies_to(job.status))
         };
         let picked: Vec<JobId> =
             chunk.iter().zip(&looks).filter_map(|(id, look)| failed(look).then_some(*id)).collect();
@@ -291,10 +318,12 @@ fn named(deed: Deed, ids: &[JobId], session: &Session, out: &mut Out) -> Outcome
         } else {
             deed.send(&picked, session).map_err(|failure| stopped(failure, exit))?
         };
+        let retried = looks.iter().filter(|look| deed == Deed::Retry && failed(look)).flatten();
+        tied.extend(retried.filter(|job| dead_retry::options(job).is_tied()).map(|job| job.id));
         let mut results = results.into_iter();
         for (&id, look) in chunk.iter().zip(looks) {
             let result = match look {
-                Ok(job) if job.status != Status::Failed => Err(not_dead(&job, session)),
+                Ok(job) if !deed.applies_to(job.status) => Err(not_dead(&job, session)),
                 Ok(_) => results.next().unwrap_or_else(|| {
                     Err(Failure::new(Exit::Failure, "the node answered nothing about it"))
                 }),
@@ -304,6 +333,7 @@ fn named(deed: Deed, ids: &[JobId], session: &Session, out: &mut Out) -> Outcome
         }
         out.flush()?;
     }
+    dead_retry::explain_blocked(&tied, session);
     Ok(exit)
 }
 
@@ -355,12 +385,16 @@ struct CountShape {
 /// Does it to every job that has failed by now, once: all are listed first, for those that are tried again and fail
 /// again would come back for ever.
 fn all(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
-    let dead = all_dead(args, session)?;
+    let mut dead = all_dead(args, session)?;
+    if deed == Deed::Retry {
+        let jobs: Vec<_> = dead.iter().map(|job| (job.id, job.options())).collect();
+        dead =
+            prerequisites_first(&jobs).into_iter().filter_map(|at| dead.get(at).cloned()).collect();
+    }
     let total = u64::try_from(dead.len()).unwrap_or(u64::MAX);
     let (mut done, mut left, mut exit) = (0u64, 0u64, Exit::Ok);
     let mut progress = Progress::default();
-    let mut after = args.after;
-    for chunk in dead.chunks(ASKED_AT_ONCE_MAX) {
+    for (at, chunk) in dead.chunks(ASKED_AT_ONCE_MAX).enumerate() {
         let (ids, results) = still_dead(chunk, session)
             .and_then(|ids| {
                 let results = if ids.is_empty() { Vec::new() } else { deed.send(&ids, session)? };
@@ -373,6 +407,7 @@ fn all(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome
                     deed.done(),
                     failure.message
                 );
+                let after = resume_point(&dead, at * ASKED_AT_ONCE_MAX).or(args.after);
                 let rest = rest(deed, args, after, session);
                 Failure { exit: worse(exit, failure.exit), message: so_far, ..failure }
                     .hint(format!("Go on with the rest: {rest}"))
@@ -388,12 +423,13 @@ fn all(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome
             }
         }
         progress.show(&format!("{done} of {} {}", counted_jobs(total), deed.done()));
-        after = chunk.last().map(|job| job.id);
     }
     drop(progress);
+    let tied = dead.iter().filter(|job| deed == Deed::Retry && job.options().is_tied());
+    dead_retry::explain_blocked(&tied.map(|job| job.id).collect::<Vec<_>>(), session);
     if session.json() {
         let (retried, purged) = match deed {
-            Deed::Retry => (Some(Number(done)), None),
+            Deed::Retry | Deed::RetryIgnoringAfter => (Some(Number(done)), None),
             Deed::Purge => (None, Some(Number(done))),
         };
         out.json(&CountShape { retried, purged, left: Number(left) })?;
@@ -405,9 +441,23 @@ fn all(deed: Deed, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome
 }
 
 /// A job that has failed, and when: one that fails again does so later.
+#[derive(Clone)]
 struct Dead {
     id: JobId,
     finished_ms: Option<Millis>,
+    options: Option<Arc<Options>>,
+}
+
+impl Dead {
+    fn options(&self) -> &Options {
+        self.options.as_deref().unwrap_or(Options::NONE)
+    }
+}
+
+/// Returns the highest id up to which every job is among the first `sent`.
+fn resume_point(dead: &[Dead], sent: usize) -> Option<JobId> {
+    let first_unsent = dead.iter().skip(sent).map(|job| job.id).min()?;
+    dead.iter().take(sent).map(|job| job.id).filter(|id| *id < first_unsent).max()
 }
 
 /// Lists every job that has failed by now.
@@ -415,7 +465,11 @@ fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<Dead>, Failure> {
     let (mut dead, mut after) = (Vec::new(), args.after);
     loop {
         let (jobs, more) = session.list(page(args.queue.as_ref(), after, u64::MAX))?;
-        dead.extend(jobs.iter().map(|job| Dead { id: job.id, finished_ms: job.finished_ms }));
+        dead.extend(jobs.iter().map(|job| Dead {
+            id: job.id,
+            finished_ms: job.finished_ms,
+            options: job.options.clone(),
+        }));
         let (Some(last), true) = (jobs.last(), more) else { return Ok(dead) };
         after = Some(last.id);
     }
@@ -438,6 +492,7 @@ fn still_dead(dead: &[Dead], session: &Session) -> Result<Vec<JobId>, Failure> {
 fn rest(deed: Deed, args: &PickArgs, after: Option<JobId>, session: &Session) -> String {
     let verb = match deed {
         Deed::Retry => "retry",
+        Deed::RetryIgnoringAfter => "retry --ignore-after",
         Deed::Purge => "purge",
     };
     let queue = args.queue.as_ref().map(|queue| format!(" --queue {queue}")).unwrap_or_default();

@@ -160,7 +160,7 @@ pub struct NodeArgs {
     pub history: u64,
 
     /// Finished jobs kept for `get` and `list`, by count. The first leader of a new cluster writes
-    /// the limits below into the log, where they hold for every node; a node whose own differ warns.
+    /// the limits below into the log, where they hold for every node; `raftq cluster limits` changes them.
     #[arg(
         long,
         value_name = "N",

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::cli::cluster_limits;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::out::{Column, Out, Table};
@@ -120,7 +121,7 @@ pub struct RateArgs {
 /// Options of `queue retain`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "What is not named is left to the limits of the cluster (raftq node --help), which hold in any case: a \
+    after_help = "What is not named is left to the limits of the cluster (raftq cluster limits), which hold in any case: a \
     rule makes a queue keep less, never more, and nothing for less than 5 s, so that whoever waits for a job \
     still finds it. A new rule takes the place of the former one."
 )]
@@ -199,7 +200,11 @@ pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
         QueueVerb::Retain(args) => {
             let rule = args.change();
             rule.fault().map_or(Ok(()), |fault| Err(Failure::usage(fault)))?;
-            change(&args.queue, rule, session, out)
+            let exit = change(&args.queue, rule, session, out)?;
+            if let QueueChange::Retain(Some(rule)) = rule {
+                cluster_limits::warn_if_overridden(&rule, session);
+            }
+            Ok(exit)
         }
         QueueVerb::Drain(args) => drain(args, session, out),
     }

@@ -17,9 +17,11 @@ use crate::clock;
 use crate::forms::words::quote;
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::Event;
+use crate::jobs::command::Limits;
 use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, NewJob, Status};
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::rules::QueueChange;
 use crate::types::{CronName, Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::crons::{CronAdded, CronChanged};
@@ -243,6 +245,25 @@ impl Session {
     pub fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Failure>>, Failure> {
         let results = self.told(self.client.retry(ids), Effect::Writes)?;
         Ok(results.into_iter().map(|result| each(result, Effect::Writes)).collect())
+    }
+
+    /// Like [`Session::retry`], but the jobs do not wait for their prerequisites.
+    pub(super) fn retry_ignoring_after(
+        &self,
+        ids: &[JobId],
+    ) -> Result<Vec<Result<(), Failure>>, Failure> {
+        let results = self.told(self.client.retry_ignoring_after(ids), Effect::Writes)?;
+        Ok(results.into_iter().map(|result| each(result, Effect::Writes)).collect())
+    }
+
+    /// Returns the limits of the cluster.
+    pub(super) fn limits(&self) -> Result<Limits, Failure> {
+        self.told(self.client.limits(), Effect::Reads)
+    }
+
+    /// Changes limits of the cluster, and returns all that are now in force.
+    pub(super) fn change_limits(&self, change: LimitsChange) -> Result<Limits, Failure> {
+        self.told(self.client.change_limits(change), Effect::Writes)
     }
 
     /// Forgets jobs that have ended; a result for each, in order.

@@ -18,8 +18,10 @@ use crate::client::worker::Worker;
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::after::Members;
 use crate::jobs::change::{Event, Position};
+use crate::jobs::command::Limits;
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::reason::Explanation;
 use crate::jobs::rules::QueueChange;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
@@ -220,6 +222,14 @@ impl Client {
         task::block_on(self.inner.retry(ids))
     }
 
+    /// See [`client::Client::retry_ignoring_after`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn retry_ignoring_after(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
+        task::block_on(self.inner.retry_ignoring_after(ids))
+    }
+
     /// See [`client::Client::purge`].
     ///
     /// # Errors
@@ -334,6 +344,22 @@ impl Client {
     /// As there.
     pub fn hold_level(&self, hold: bool) -> Result<(), Error> {
         task::block_on(self.inner.hold_level(hold))
+    }
+
+    /// See [`client::Client::limits`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn limits(&self) -> Result<Limits, Error> {
+        task::block_on(self.inner.limits())
+    }
+
+    /// See [`client::Client::change_limits`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn change_limits(&self, change: LimitsChange) -> Result<Limits, Error> {
+        task::block_on(self.inner.change_limits(change))
     }
 
     /// See [`client::Client::change_keys`].

@@ -379,6 +379,19 @@ impl Client {
         self.ask_in_parts(ids, |ids| Request::RetryJobs { ids }, results).await
     }
 
+    /// Like [`Client::retry`], but the jobs start regardless of their prerequisites and batches.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] names the jobs of the request that may have been retried.
+    pub async fn retry_ignoring_after(
+        &self,
+        ids: &[JobId],
+    ) -> Result<Vec<Result<(), Refusal>>, Error> {
+        let results =
+            |reply| if let Reply::Retried(results) = reply { Some(results) } else { None };
+        self.ask_in_parts(ids, |ids| Request::RetryJobsIgnoringAfter { ids }, results).await
+    }
+
     /// Forgets jobs that have ended; a result for each, in order.
     ///
     /// # Errors

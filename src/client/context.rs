@@ -1,7 +1,7 @@
 //! What a handler knows of the attempt it runs, and what it can say about it while it runs.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::channel::{mpsc, oneshot};
@@ -125,7 +125,22 @@ pub(crate) struct Hold {
     _over: oneshot::Sender<()>,
 }
 
+/// Shows whether a handler that was let go still runs.
+#[derive(Debug)]
+pub(crate) struct Remnant(Weak<Ties>);
+
+impl Remnant {
+    /// Returns whether the [`Hold`] and every [`Context`] of the attempt have been dropped.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
 impl Hold {
+    pub(crate) fn remnant(&self) -> Remnant {
+        Remnant(Arc::downgrade(&self.ties))
+    }
+
     /// Takes what the handler said since the last time.
     pub(crate) fn take_said(&self) -> Said {
         std::mem::take(&mut self.ties.said().0)

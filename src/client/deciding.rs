@@ -3,6 +3,8 @@
 use crate::client::client::{CallOptions, Client, misplaced};
 use crate::client::error::Error;
 use crate::jobs::access::{KeyChange, TokenView};
+use crate::jobs::command::Limits;
+use crate::jobs::limits::LimitsChange;
 use crate::types::{Index, NodeId};
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{LogLine, Reply, Request};
@@ -57,6 +59,27 @@ impl Client {
             return Err(misplaced());
         };
         Ok(())
+    }
+
+    /// Returns the limits of the cluster.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn limits(&self) -> Result<Limits, Error> {
+        self.ask_limits(Request::GetLimits).await
+    }
+
+    /// Changes limits of the cluster, and returns all that are now in force.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn change_limits(&self, change: LimitsChange) -> Result<Limits, Error> {
+        self.ask_limits(Request::ChangeLimits(change)).await
+    }
+
+    async fn ask_limits(&self, request: Request) -> Result<Limits, Error> {
+        let Reply::Limits(limits) = self.ask(request).await? else { return Err(misplaced()) };
+        Ok(*limits)
     }
 
     /// Changes the keys of the cluster: adds or revokes a token, or says whether any is asked for.

@@ -45,7 +45,10 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
         }
         (Request::WaitJobs { ids, .. }, Reply::Waited(results)) => ids.len() == results.len(),
         (Request::CancelJobs { ids }, Reply::Cancelled(results)) => ids.len() == results.len(),
-        (Request::RetryJobs { ids }, Reply::Retried(results))
+        (
+            Request::RetryJobs { ids } | Request::RetryJobsIgnoringAfter { ids },
+            Reply::Retried(results),
+        )
         | (Request::PurgeJobs { ids }, Reply::Purged(results)) => ids.len() == results.len(),
         // The others have one answer, which could be no other's.
         _ => true,

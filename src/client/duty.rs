@@ -14,6 +14,7 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::retry::Retry;
 use crate::jobs::command::StatusUpdate;
+use crate::jobs::intake::Extension;
 use crate::jobs::job::{Assignment, Serves};
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, JobId, WorkerId};
@@ -80,6 +81,7 @@ pub(crate) enum Ask {
     GiveBack { incarnation: Incarnation, count: usize },
     Leave { incarnation: Incarnation },
     Progress { fence: Fence },
+    Extend(Extension),
 }
 
 /// What the driver does.
@@ -127,6 +129,8 @@ struct Running {
     job: JobId,
     /// When it has taken as long as it may, and how long that is.
     times_out: Option<(Moment, Duration)>,
+    /// How much its handler has added to the timeout.
+    extension: Duration,
 }
 
 /// What the cluster knows of an incarnation, as far as the worker can tell.
@@ -161,7 +165,11 @@ struct Session {
     held_to: Fence,
     /// Jobs that were received and wait for a slot; fewer than twice the slots.
     waiting: VecDeque<Assignment>,
-    /// Jobs to give back. The leader counts their slots as taken, which bounds them.
+    /// Withdrawn attempts that are still running here. The leader is told when each has stopped.
+    stopping: BTreeMap<Fence, JobId>,
+    /// Extensions of timeouts that the leader has not acknowledged.
+    extensions: BTreeMap<Fence, Extension>,
+    /// Jobs to give back, and withdrawn attempts that have stopped. Each had a slot here.
     released: Vec<(JobId, Fence)>,
     registering: Retry,
     reserving: Retry,
@@ -317,6 +325,7 @@ impl Duty {
             Ask::GiveBack { count, .. } => self.took_back(count, answer, now),
             Ask::Report => self.updated(answer, now),
             Ask::Progress { fence } => self.noted(fence, answer, now),
+            Ask::Extend(extension) => self.extended(extension, &answer),
             Ask::Leave { incarnation } => self.left(incarnation, answer, now),
         }
     }

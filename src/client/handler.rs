@@ -59,6 +59,8 @@ where
     Arc::new(move |context, payload| {
         let handler = Arc::clone(&handler);
         task::spawn_blocking(move || {
+            // The worker takes the attempt for stopped when its last context is dropped.
+            let _running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(Ok(output.into())),
                 Ok(Err(error)) => verdict(Err(error.to_string())),

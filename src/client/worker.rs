@@ -14,7 +14,7 @@ use futures::{FutureExt, StreamExt};
 
 use crate::client::client::{CallOptions, Client};
 use crate::client::clock;
-use crate::client::context::{Abandoned, Context, Hold, Lease};
+use crate::client::context::{Abandoned, Context, Hold, Lease, Remnant};
 use crate::client::duty::{Ask, Duty, Order, Profile, Runs, Source, StopReport, Timing};
 use crate::client::error::Error;
 use crate::client::handler::{Handler, Handlers, of_async, of_blocking, run};
@@ -215,6 +215,7 @@ impl Worker {
             client,
             handlers: self.handlers,
             running: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
             ended,
             wake,
             lease: Lease::default(),
@@ -249,6 +250,8 @@ struct Shift {
     client: Client,
     handlers: Handlers,
     running: BTreeMap<Fence, Running>,
+    /// Handlers that were let go and may still be running.
+    abandoned: BTreeMap<Fence, Remnant>,
     /// How handlers tell that they ended; bounded by how many run.
     ended: mpsc::UnboundedSender<(Fence, Verdict)>,
     /// How handlers tell that they have something to say.
@@ -271,6 +274,9 @@ impl Shift {
         let (mut timer, mut timer_at) = (Fuse::terminated(), Moment::NEVER);
         loop {
             self.lease.set(duty.lease().unwrap_or_default());
+            for (fence, _) in self.abandoned.extract_if(.., |_, remnant| remnant.is_gone()) {
+                duty.stopped(fence);
+            }
             for order in duty.step(clock::now()) {
                 match order {
                     Order::Call { ask, request, timeout } => {
@@ -287,7 +293,7 @@ impl Shift {
             if let Some(report) = duty.ended_with() {
                 return report;
             }
-            let wake_at = match self.running.is_empty() {
+            let wake_at = match self.running.is_empty() && self.abandoned.is_empty() {
                 true => duty.wake_at(),
                 false => duty.wake_at().min(clock::now().after(LOOK_EVERY)),
             };
@@ -339,6 +345,7 @@ impl Shift {
     fn abandon(&mut self, fence: Fence, why: Abandoned) {
         if let Some(running) = self.running.remove(&fence) {
             running.hold.let_go(why);
+            self.abandoned.insert(fence, running.hold.remnant());
         }
     }
 
@@ -346,13 +353,14 @@ impl Shift {
     fn start(&mut self, assignment: Assignment) {
         let fence = assignment.fence;
         let (context, hold) = Context::new(&assignment, self.lease.clone(), self.wake.clone());
-        let (handling, abort) = abortable(run(&self.handlers, context, assignment));
+        let (handling, abort) = abortable(run(&self.handlers, context.clone(), assignment));
         let ended = self.ended.clone();
         self.running.insert(fence, Running { abort, hold });
         task::spawn(async move {
             if let Ok(verdict) = handling.await {
                 let _nobody_asks = ended.unbounded_send((fence, verdict)).is_err();
             }
+            drop(context);
         });
     }
 }

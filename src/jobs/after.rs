@@ -126,8 +126,7 @@ pub struct Members {
     pub cancelled: u64,
     /// It has been said that these are all: once they have ended, and what came meanwhile, the callback is released.
     pub closed: bool,
-    /// All have ended, and the callback waits for them no more. What happens to a member afterwards is not counted,
-    /// and nothing more is taken in.
+    /// All have ended, and the callback waits for them no more. Nothing more is taken in.
     pub released: bool,
 }
 

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::after::Members;
 use crate::jobs::cron::{CronChange, NewCron, Placing};
-use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{NewJob, Serves, Status, Verdict};
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::options::Tags;
 use crate::jobs::rules::{QueueChange, in_words};
 use crate::types::{
@@ -73,6 +74,18 @@ pub enum Command {
     ChangeKeys(KeyChange),
     /// Does something on behalf of somebody. Never another one of these.
     By(By, Box<Self>),
+    /// Like [`Command::RetryJob`], but the jobs do not wait for their prerequisites or batches.
+    RetryJobIgnoringAfter(Vec<JobId>),
+    /// Like [`Command::PurgeJob`], but on the leader's initiative: failed jobs count as dropped.
+    DropJob(Vec<JobId>),
+    /// Postpones the deadline of a running attempt.
+    ExtendAttempt(Extension),
+    /// Ends running or stopping attempts that are past their deadlines.
+    ExpireAttempts(Vec<(JobId, Fence)>),
+    /// Records whether these workers say that they take no jobs.
+    MarkDraining(Vec<(WorkerId, Incarnation, bool)>),
+    /// Changes some of the limits.
+    ChangeLimits(LimitsChange),
 }
 
 impl Command {
@@ -94,6 +107,12 @@ impl Command {
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
             }
+            Self::RetryJobIgnoringAfter(_)
+            | Self::DropJob(_)
+            | Self::ExtendAttempt(_)
+            | Self::ExpireAttempts(_)
+            | Self::MarkDraining(_)
+            | Self::ChangeLimits(_) => Level::ORDERING,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
             | Self::CancelJob(_)
@@ -125,7 +144,20 @@ impl Command {
             (Some(id), count) => format!("{id} and {} more", count - 1),
             (None, _) => "nothing".into(),
         };
+        let named = |ids: &[JobId]| first(ids.first().map(ToString::to_string), ids.len());
         match self {
+            Self::RetryJobIgnoringAfter(ids) => ("RetryJobIgnoringAfter", named(ids)),
+            Self::DropJob(ids) => ("DropJob", named(ids)),
+            Self::ExtendAttempt(it) => {
+                ("ExtendAttempt", format!("{} by {}", it.job, in_words(it.total_ms)))
+            }
+            Self::ExpireAttempts(all) => {
+                ("ExpireAttempts", first(all.first().map(|it| it.0.to_string()), all.len()))
+            }
+            Self::MarkDraining(all) => {
+                ("MarkDraining", first(all.first().map(|it| it.0.to_string()), all.len()))
+            }
+            Self::ChangeLimits(_) => ("ChangeLimits", "the limits of the cluster".into()),
             Self::SubmitJob(jobs) => {
                 ("SubmitJob", first(jobs.first().map(|job| job.id.to_string()), jobs.len()))
             }
@@ -145,9 +177,7 @@ impl Command {
                 "BatchUpdateJobStatus",
                 first(updates.first().map(|update| update.job.to_string()), updates.len()),
             ),
-            Self::CancelJob(ids) => {
-                ("CancelJob", first(ids.first().map(ToString::to_string), ids.len()))
-            }
+            Self::CancelJob(ids) => ("CancelJob", named(ids)),
             Self::ReleaseJob(release) => {
                 ("ReleaseJob", format!("{} of {}", release.jobs.len(), release.worker))
             }
@@ -161,12 +191,8 @@ impl Command {
             Self::ChangeQueue(queue, change) => {
                 ("ChangeQueue", format!("{queue}: {}", describe_change(change)))
             }
-            Self::RetryJob(ids) => {
-                ("RetryJob", first(ids.first().map(ToString::to_string), ids.len()))
-            }
-            Self::PurgeJob(ids) => {
-                ("PurgeJob", first(ids.first().map(ToString::to_string), ids.len()))
-            }
+            Self::RetryJob(ids) => ("RetryJob", named(ids)),
+            Self::PurgeJob(ids) => ("PurgeJob", named(ids)),
             Self::ChangeWorker(worker, intake) => {
                 ("ChangeWorker", format!("{worker}: {}", intake.as_str()))
             }
@@ -360,7 +386,9 @@ pub enum Outcome {
     Lost(usize),
     /// Of [`Command::SetLimits`].
     LimitsSet,
-    /// Of [`Command::Tick`].
+    /// Of [`Command::ChangeLimits`]: the limits now in force.
+    LimitsChanged(Box<Limits>),
+    /// Of [`Command::Tick`], and of the leader's other commands that have no result.
     Ticked,
     /// Of [`Command::ChangeQueue`].
     QueueChanged(QueueOutcome),
@@ -559,6 +587,8 @@ pub enum Untied {
     HolderEnded(JobId),
     /// It is to replace this job, which others are after, or which belongs to a batch.
     HolderAwaited(JobId),
+    /// This job has its unique key, but not its prerequisites or its batch.
+    HolderNotTied(JobId),
 }
 
 /// What became of jobs that were to be taken together: whether each is new, in order; or why none was taken.

@@ -95,6 +95,26 @@ pub struct ProgressReport {
     pub note: String,
 }
 
+/// More time for a running attempt that has a timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Extension {
+    /// The job.
+    pub job: JobId,
+    /// The fencing token of the attempt.
+    pub fence: Fence,
+    /// All the time that the attempt has added so far, so that a repeated request adds nothing.
+    pub total_ms: u64,
+}
+
+impl Extension {
+    /// Creates an extension.
+    #[must_use]
+    pub fn new(job: JobId, fence: Fence, total_ms: u64) -> Self {
+        Self { job, fence, total_ms }
+    }
+}
+
 /// What a job last said of itself, as it is told to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {

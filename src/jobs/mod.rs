@@ -22,8 +22,11 @@ pub mod find;
 pub mod intake;
 pub mod job;
 pub mod layout;
+pub mod limits;
 pub mod options;
 pub mod reason;
+#[cfg(feature = "server")]
+pub(crate) mod retry_order;
 pub mod rules;
 #[cfg(feature = "server")]
 pub mod secret;

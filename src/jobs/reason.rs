@@ -185,13 +185,57 @@ pub enum Reason {
         /// Why it failed or was cancelled.
         error: Option<String>,
     },
-    /// A reason that this program does not know, from a newer one.
+    /// A reason that consists of its name and its sentence. This includes those of newer programs.
     Other {
         /// Its name.
         name: String,
         /// Its sentence, as the other program wrote it.
         text: String,
     },
+}
+
+const ATTEMPT_STOPPING: &str = "attempt_stopping";
+const BATCH_FAILED: &str = "batch_failed";
+const WORKERS_STOPPING: &str = "workers_stopping";
+
+#[cfg(feature = "server")]
+impl Reason {
+    /// A cancelled attempt may still be running, for at most `grace_ms` after the cancel.
+    pub(crate) fn attempt_stopping(job: JobId, worker: &WorkerId, grace_ms: u64) -> Self {
+        let text = format!(
+            "The cancelled attempt of job {job} is still stopping on {worker}, which may take up to {}.",
+            span(grace_ms)
+        );
+        Self::Other { name: ATTEMPT_STOPPING.into(), text }
+    }
+
+    /// A retried callback waits for the failed jobs of its batch to be retried.
+    pub(crate) fn batch_failed(failed: u64, submitted: u64) -> Self {
+        let text = format!(
+            "It waits for its batch: {failed} of {} failed or were cancelled. Retry them, or retry this job with --ignore-after.",
+            count(submitted, "job", "jobs")
+        );
+        Self::Other { name: BATCH_FAILED.into(), text }
+    }
+
+    /// Returns whether the job cannot start until another job is retried.
+    pub(crate) fn needs_retry(&self) -> bool {
+        matches!(self, Self::After { status: Some(Status::Failed | Status::Cancelled), .. })
+            || self.name() == BATCH_FAILED
+    }
+
+    /// Every worker that could take the job says that it takes no jobs.
+    pub(crate) fn workers_stopping(workers: u64) -> Self {
+        let text = match workers {
+            1 => {
+                "The one worker that could take it takes no jobs: it is stopping, or stuck.".into()
+            }
+            _ => format!(
+                "All {workers} workers that could take it take no jobs: they are stopping, or stuck."
+            ),
+        };
+        Self::Other { name: WORKERS_STOPPING.into(), text }
+    }
 }
 
 impl Reason {
@@ -265,8 +309,10 @@ impl Reason {
             | Self::Expires { .. }
             | Self::Interrupted { .. }
             | Self::Running { .. }
-            | Self::Ended { .. }
-            | Self::Other { .. } => false,
+            | Self::Ended { .. } => false,
+            Self::Other { name, .. } => {
+                [ATTEMPT_STOPPING, BATCH_FAILED, WORKERS_STOPPING].contains(&name.as_str())
+            }
         }
     }
 }
@@ -412,7 +458,13 @@ fn after(job: JobId, status: Option<Status>, worker: Option<&WorkerId>, more: u6
         0 => String::new(),
         more => format!(", and for {}", count(more, "other job", "other jobs")),
     };
-    format!("It waits for job {job} ({is}){more}.")
+    let advice = match status {
+        Some(Status::Failed | Status::Cancelled) => {
+            " Retry that job, or retry this one with --ignore-after."
+        }
+        Some(Status::Pending | Status::Running | Status::Completed) | None => "",
+    };
+    format!("It waits for job {job} ({is}){more}.{advice}")
 }
 
 fn batch(open: u64, submitted: u64, is_closed: bool) -> String {

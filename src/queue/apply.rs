@@ -85,6 +85,9 @@ impl Machine {
         self.lock_for_a_time(&job);
         self.note_submitted(&job);
         self.insert(job);
+        if options.is_some() && !self.stopping.is_empty() || self.stopping.get(new.id).is_some() {
+            self.update_block(new.id);
+        }
         if let Some(tie) = tie {
             self.tied(new.id, tie, events);
         }
@@ -118,7 +121,13 @@ impl Machine {
             pairs.to_mut().reverse();
         }
         for (position, pair) in positions.zip(pairs.iter()) {
-            let Some(run) = self.run(pair, Fence::new(self.applied, position)) else { continue };
+            let Some(job) = self.jobs.get(&pair.job) else { continue };
+            let fence = Fence::new(self.applied, position);
+            let Some(run) = self.run(job, pair, fence) else { continue };
+            let deadline_ms = self.deadline_of(job, &run);
+            if self.may_be_premature(job) && self.hold_if_premature(pair.job) {
+                continue;
+            }
             events.push(Event::Assigned {
                 worker: run.worker.clone(),
                 incarnation: run.incarnation,
@@ -133,6 +142,7 @@ impl Machine {
                         extra.expires_ms = None;
                         extra.progress = None;
                     });
+                    job.with_constraints(|it| it.deadline_ms = deadline_ms);
                 }
             });
             self.count_start(pair.job);
@@ -142,8 +152,7 @@ impl Machine {
     }
 
     /// Makes the assignment of a pair, if it still fits.
-    fn run(&self, pair: &Pair, fence: Fence) -> Option<Run> {
-        let job = self.jobs.get(&pair.job)?;
+    fn run(&self, job: &Job, pair: &Pair, fence: Fence) -> Option<Run> {
         let worker = self.registry.get(&pair.worker)?;
         let class = job.class();
         let fits = job.status == Status::Pending
@@ -167,6 +176,8 @@ impl Machine {
         update: &StatusUpdate,
         events: &mut Vec<Event>,
     ) -> UpdateOutcome {
+        // The report of a cancelled attempt is rejected below, but it shows that the attempt is over.
+        self.end_stop(update.job, update.fence);
         let Some(job) = self.jobs.get(&update.job) else { return UpdateOutcome::NotFound };
         let current = job.fence() == Some(update.fence) || is_planted(Bug::FenceUnchecked);
         let is_open = job.status == Status::Running
@@ -189,8 +200,8 @@ impl Machine {
         }
     }
 
-    /// Cancels a job that has not ended. One that runs is over for the queue at once; its worker
-    /// hears of it and ends it.
+    /// Cancels a job that has not ended. The status changes immediately. A running attempt is
+    /// stopping until its worker has ended it.
     pub(in crate::queue) fn cancel(&mut self, id: JobId, events: &mut Vec<Event>) -> CancelOutcome {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
         let Some(job) = job else { return CancelOutcome::NotFound };
@@ -202,6 +213,7 @@ impl Machine {
         };
         events.extend(withdrawn(job));
         let by = self.by.as_ref().map_or(String::new(), |by| format!(", by {}", by.name));
+        self.begin_stop(id);
         self.end(id, End::decided(Status::Cancelled, &format!("{reason}{by}")), events);
         CancelOutcome::Cancelled
     }

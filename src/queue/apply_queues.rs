@@ -3,9 +3,10 @@
 use crate::jobs::change::{Change, What};
 use crate::jobs::command::QueueOutcome;
 use crate::jobs::rules::QueueChange;
+use crate::planted::{Bug, is_planted};
 use crate::queue::machine::Machine;
 use crate::queue::queues::RULED_QUEUES_MAX;
-use crate::types::{JobId, QueueName};
+use crate::types::{JobId, Level, QueueName};
 
 impl Machine {
     /// Notes that a job begins: its queue's rate may close the queue.
@@ -36,7 +37,14 @@ impl Machine {
             return QueueOutcome::Exhausted;
         }
         let (now, next_ending) = (self.now, self.next_ending);
-        self.indexes.change_rules(name, |rules| rules.change(change, now, next_ending));
+        let keeps_last_start = self.level >= Level::ORDERING && !is_planted(Bug::RateRestarts);
+        self.indexes.change_rules(name, |rules| {
+            if keeps_last_start && let QueueChange::Rate(Some(rate)) = change {
+                rules.change_rate(rate, now);
+            } else {
+                rules.change(change, now, next_ending);
+            }
+        });
         if matches!(change, QueueChange::Retain(Some(_))) {
             self.indexes.touch(name);
         }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use crate::jobs::command::{Event, PurgeOutcome, RetryOutcome};
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::options::{Options, RETRIES_MAX};
+use crate::planted::{Bug, is_planted};
 use crate::queue::digest::Fold;
 use crate::queue::extra::{PAST_ERROR_BYTES_MAX, Past};
 use crate::queue::machine::Machine;
+use crate::queue::ordering::Unmet;
 use crate::queue::resident::{End, Job, cut};
 use crate::types::{Fence, JobId, Level, Millis};
 
@@ -100,16 +102,22 @@ impl Machine {
     /// Takes jobs out of the dead-letter queue, or back from those cancelled, and returns what became of each, in order.
     ///
     /// They are taken in commit order, whatever their order in the list: what one of them is after comes before it.
-    /// Once all are back, the callbacks of batches to which none of these came back go on.
-    pub(in crate::queue) fn retry(&mut self, ids: &[JobId]) -> Vec<RetryOutcome> {
+    pub(in crate::queue) fn retry(
+        &mut self,
+        ids: &[JobId],
+        ignores_after: bool,
+        events: &mut Vec<Event>,
+    ) -> Vec<RetryOutcome> {
         let place = |id: JobId| self.jobs.get(&id).map(|job| job.sequence);
         let mut order: Vec<_> =
             ids.iter().enumerate().map(|(at, id)| (place(*id), at, *id)).collect();
         order.sort_unstable();
-        let mut outcomes: Vec<_> =
-            order.into_iter().map(|(_, at, id)| (at, id, self.retry_one(id))).collect();
+        let mut outcomes: Vec<_> = order
+            .into_iter()
+            .map(|(_, at, id)| (at, id, self.retry_one(id, ignores_after, events)))
+            .collect();
         for (_, id, outcome) in &outcomes {
-            if *outcome == RetryOutcome::Retried {
+            if self.level < Level::ORDERING && *outcome == RetryOutcome::Retried {
                 self.release_again(*id);
             }
         }
@@ -118,9 +126,20 @@ impl Machine {
     }
 
     /// Takes a job back: it waits as if it were new, with as many attempts, in its old place.
-    fn retry_one(&mut self, id: JobId) -> RetryOutcome {
-        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
+    fn retry_one(
+        &mut self,
+        id: JobId,
+        ignores_after: bool,
+        events: &mut Vec<Event>,
+    ) -> RetryOutcome {
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id)).map(Arc::clone);
         let Some(job) = job else { return RetryOutcome::NotFound };
+        let waits_since_retry =
+            job.extra.as_ref().is_some_and(|it| it.forgiven > 0 && it.is_tied_up());
+        if ignores_after && job.status == Status::Pending && waits_since_retry {
+            self.ignore_after(id);
+            return RetryOutcome::Retried;
+        }
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
@@ -129,13 +148,36 @@ impl Machine {
         {
             return RetryOutcome::Taken(holder);
         }
-        let (batch, former) = (job.batch(), job.status);
-        let expires = job.options().ttl_ms.map(|ttl| Millis(self.now.0.saturating_add(ttl)));
-        let waits = match self.waits_again(id) {
-            Ok(waits) => waits,
-            Err(other) => return RetryOutcome::Cycle(other),
-        };
-        self.change(id, |job| {
+        let unmet = if ignores_after { Unmet::default() } else { self.unmet_prerequisites(&job) };
+        if let Some(other) = self.cycle_on_retry(&job, unmet.unfinished) {
+            return RetryOutcome::Cycle(other);
+        }
+        self.revive(&job, unmet.unfinished | unmet.failed);
+        if self.level < Level::ORDERING {
+            return RetryOutcome::Retried;
+        }
+        self.update_block(id);
+        if ignores_after {
+            self.ignore_after(id);
+        } else if let Some(other) = unmet.purged {
+            let reason = format!(
+                "job {other}, which it is after, was purged and is not known to have completed; to \
+                 run this job anyway: raftq dead retry --ignore-after {id}"
+            );
+            self.end(id, End::decided(Status::Failed, &reason), events);
+        } else {
+            self.reopen_callback(id);
+        }
+        RetryOutcome::Retried
+    }
+
+    /// Makes an ended job pending again, waiting for these of its prerequisites.
+    fn revive(&mut self, ended: &Job, waits: u64) {
+        let keeps_start = self.level >= Level::ORDERING && !is_planted(Bug::RetryStartsEarly);
+        let held_ms = ended.start_ms().filter(|at| keeps_start && *at > self.now);
+        let start = held_ms.unwrap_or(self.now);
+        let expires_ms = ended.options().ttl_ms.map(|ttl| Millis(start.0.saturating_add(ttl)));
+        self.change(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
             let end = (ending.reported, ending.exit_code, ending.error.as_deref());
             let past = past_of(job, end, ending.finished_ms);
@@ -147,17 +189,24 @@ impl Machine {
                 extra.forgiven = used;
                 extra.put_off = 0;
                 extra.interrupted = 0;
-                extra.expires_ms = expires;
-                extra.held_ms = None;
+                extra.expires_ms = expires_ms;
+                extra.held_ms = held_ms;
                 extra.waits = waits;
             });
+            job.with_constraints(|it| it.ignores_after = false);
         });
-        self.reopen_member(batch, former);
-        if let Some(job) = self.jobs.get(&id).map(Arc::clone) {
+        self.reopen_member(ended.batch(), ended.status);
+        if let Some(job) = self.jobs.get(&ended.id).map(Arc::clone) {
             self.lock_until_end(&job);
             self.lock_for_a_time(&job);
         }
-        RetryOutcome::Retried
+    }
+
+    /// Purges a job because a node is short of memory or disk space, and counts it if it had failed.
+    pub(in crate::queue) fn drop_job(&mut self, id: JobId) -> PurgeOutcome {
+        let is_dead = self.jobs.get(&id).is_some_and(|job| job.status == Status::Failed);
+        self.dead_dropped += u64::from(is_dead);
+        self.purge(id)
     }
 
     /// Forgets a job that has ended. Its id stays known for a while, as that of any job.

@@ -9,12 +9,14 @@ use crate::jobs::job::Status;
 use crate::queue::crons::{self, Cron, Crons};
 use crate::queue::dependencies::{Dependencies, Due};
 use crate::queue::digest::Digest;
+use crate::queue::draining::Draining;
 use crate::queue::forgotten::ForgottenIds;
 use crate::queue::indexes::Indexes;
 use crate::queue::machine::Machine;
 use crate::queue::ordered::Ordered;
 use crate::queue::registry::{Registry, Worker, WorkerState};
 use crate::queue::resident;
+use crate::queue::stopping::Stopping;
 use crate::queue::unique::Uniques;
 
 impl Machine {
@@ -41,6 +43,10 @@ impl Machine {
             rebuilt.dependencies, self.dependencies,
             "who waits for whom differs from the jobs"
         );
+        assert_eq!(
+            rebuilt.stopping, self.stopping,
+            "the stopping attempts and their indexes differ"
+        );
         self.assert_waits_end();
         assert_eq!(rebuilt.crons, self.crons, "the crons and their sums differ");
         assert_eq!(rebuilt.digest(), self.digest());
@@ -55,6 +61,7 @@ impl Machine {
             if job.status == Status::Running {
                 let run = job.run.as_ref().expect("a job that runs was assigned");
                 let worker = self.registry.get(&run.worker).expect("by somebody registered");
+                assert!(self.stopping.get(job.id).is_none(), "job {} runs twice", job.id);
                 assert_eq!(worker.state, WorkerState::Live);
                 assert_eq!(worker.incarnation, run.incarnation);
                 assert_eq!(worker.running.get(&run.fence), Some(&job.id));
@@ -72,7 +79,7 @@ impl Machine {
     /// Checks that whatever a job waits for is still to come, or is due; and that batches count their jobs.
     fn assert_waits_end(&self) {
         for (id, place, waiting) in self.dependencies.edges() {
-            let is_open = self.jobs.get(&id).is_some_and(|job| !job.status.is_final());
+            let is_open = self.can_be_awaited(id, place);
             let hears = |due: &Due| match due {
                 Due::Ended { job, below, .. } => *job == id && place < *below,
                 Due::Batch(_) => false,
@@ -90,10 +97,13 @@ impl Machine {
         }
         for job in self.jobs.values() {
             assert_eq!(job.members().is_some(), job.options().hold, "job {}", job.id);
-            let Some(members) = job.members().filter(|members| !members.released) else { continue };
+            let Some(members) = job.members().filter(|_| job.counts_members()) else { continue };
             let counted = open.get(&job.id).copied().unwrap_or_default();
             assert_eq!(counted, members.open, "batch {}", job.id);
-            let is_waiting = job.status == Status::Pending && members.is_done();
+            let is_waiting = job.status == Status::Pending
+                && members.is_done()
+                && !members.released
+                && !self.is_batch_suspended(job);
             let is_due = || self.dependencies.due().any(|(_, due)| *due == Due::Batch(job.id));
             assert!(!is_waiting || is_due(), "batch {} is done and not due", job.id);
         }
@@ -108,11 +118,19 @@ impl Machine {
             forgotten: ForgottenIds::default(),
             uniques: Uniques::default(),
             dependencies: Dependencies::default(),
+            stopping: Stopping::default(),
+            draining: Draining::default(),
             crons: Crons::default(),
             ..self.clone()
         };
         for (order, due) in self.dependencies.due() {
             rebuilt.dependencies.note(order, *due);
+        }
+        for attempt in self.stopping.iter() {
+            rebuilt.add_stopping(attempt.clone());
+        }
+        for worker in self.draining.iter() {
+            rebuilt.draining.set(worker, true);
         }
         for (place, lock) in self.uniques.timed() {
             rebuilt.uniques.lock(place.clone(), *lock);

@@ -115,96 +115,44 @@ impl Serialize for Form<'_> {
 /// Writes the code of a command, and its argument.
 fn put<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(), F::Error> {
     match command {
-        Command::SubmitJob(jobs) => {
-            form.serialize_element(&1u8)?;
-            form.serialize_element(&NewJobs(jobs))?;
-        }
-        Command::SubmitAtomic(jobs) => {
-            form.serialize_element(&28u8)?;
-            form.serialize_element(&NewJobs(jobs))?;
-        }
-        Command::AssignJob(pairs) => {
-            form.serialize_element(&2u8)?;
-            form.serialize_element(pairs)?;
-        }
-        Command::RegisterWorker(registration) => {
-            form.serialize_element(&3u8)?;
-            form.serialize_element(registration)?;
-        }
-        Command::UpdateJobStatus(update) => {
-            form.serialize_element(&4u8)?;
-            form.serialize_element(update)?;
-        }
-        Command::BatchUpdateJobStatus(updates) => {
-            form.serialize_element(&5u8)?;
-            form.serialize_element(updates)?;
-        }
-        Command::CancelJob(ids) => {
-            form.serialize_element(&6u8)?;
-            form.serialize_element(ids)?;
-        }
-        Command::ReleaseJob(release) => {
-            form.serialize_element(&7u8)?;
-            form.serialize_element(release)?;
-        }
-        Command::WorkerLost(starts) => {
-            form.serialize_element(&8u8)?;
-            form.serialize_element(starts)?;
-        }
-        Command::SetLimits(limits) => {
-            form.serialize_element(&9u8)?;
-            form.serialize_element(limits)?;
-        }
-        Command::Tick => {
-            form.serialize_element(&10u8)?;
-            form.serialize_element(&())?;
-        }
-        Command::ChangeQueue(queue, change) => {
-            form.serialize_element(&11u8)?;
-            form.serialize_element(&(queue, change))?;
-        }
-        Command::RetryJob(ids) => {
-            form.serialize_element(&12u8)?;
-            form.serialize_element(ids)?;
-        }
-        Command::PurgeJob(ids) => {
-            form.serialize_element(&13u8)?;
-            form.serialize_element(ids)?;
-        }
-        Command::ChangeWorker(worker, intake) => {
-            form.serialize_element(&23u8)?;
-            form.serialize_element(&(worker, intake.code()))?;
-        }
-        Command::ReportProgress(report) => {
-            form.serialize_element(&24u8)?;
-            form.serialize_element(report)?;
-        }
-        Command::AddCron(add) => {
-            form.serialize_element(&20u8)?;
-            form.serialize_element(add)?;
-        }
-        Command::ChangeCron(name, change, next_ms) => {
-            form.serialize_element(&21u8)?;
-            form.serialize_element(&(name, change, next_ms))?;
-        }
-        Command::FireCron(fires) => {
-            form.serialize_element(&22u8)?;
-            form.serialize_element(fires)?;
-        }
-        Command::CloseBatch(callback) => {
-            form.serialize_element(&25u8)?;
-            form.serialize_element(callback)?;
-        }
-        Command::ChangeKeys(change) => {
-            form.serialize_element(&29u8)?;
-            form.serialize_element(change)?;
-        }
-        Command::By(by, command) => {
-            form.serialize_element(&30u8)?;
-            form.serialize_element(&OnBehalf(by, command))?;
-        }
+        Command::SubmitJob(jobs) => put_pair(form, 1, &NewJobs(jobs)),
+        Command::SubmitAtomic(jobs) => put_pair(form, 28, &NewJobs(jobs)),
+        Command::AssignJob(pairs) => put_pair(form, 2, pairs),
+        Command::RegisterWorker(registration) => put_pair(form, 3, registration),
+        Command::UpdateJobStatus(update) => put_pair(form, 4, update),
+        Command::BatchUpdateJobStatus(updates) => put_pair(form, 5, updates),
+        Command::CancelJob(ids) => put_pair(form, 6, ids),
+        Command::ReleaseJob(release) => put_pair(form, 7, release),
+        Command::WorkerLost(starts) => put_pair(form, 8, starts),
+        Command::SetLimits(limits) => put_pair(form, 9, limits),
+        Command::Tick => put_pair(form, 10, &()),
+        Command::ChangeQueue(queue, change) => put_pair(form, 11, &(queue, change)),
+        Command::RetryJob(ids) => put_pair(form, 12, ids),
+        Command::PurgeJob(ids) => put_pair(form, 13, ids),
+        Command::ChangeWorker(worker, intake) => put_pair(form, 23, &(worker, intake.code())),
+        Command::ReportProgress(report) => put_pair(form, 24, report),
+        Command::AddCron(add) => put_pair(form, 20, add),
+        Command::ChangeCron(name, change, next_ms) => put_pair(form, 21, &(name, change, next_ms)),
+        Command::FireCron(fires) => put_pair(form, 22, fires),
+        Command::CloseBatch(callback) => put_pair(form, 25, callback),
+        Command::ChangeKeys(change) => put_pair(form, 29, change),
+        Command::By(by, command) => put_pair(form, 30, &OnBehalf(by, command)),
+        Command::RetryJobIgnoringAfter(ids) => put_pair(form, 31, ids),
+        Command::DropJob(ids) => put_pair(form, 32, ids),
+        Command::ExtendAttempt(extension) => put_pair(form, 33, extension),
+        Command::ExpireAttempts(attempts) => put_pair(form, 34, attempts),
+        Command::MarkDraining(workers) => put_pair(form, 35, workers),
+        Command::ChangeLimits(change) => put_pair(form, 36, change),
     }
-    Ok(())
+}
+
+fn put_pair<F: SerializeTuple>(
+    form: &mut F,
+    code: u8,
+    argument: &impl Serialize,
+) -> Result<(), F::Error> {
+    form.serialize_element(&code)?;
+    form.serialize_element(argument)
 }
 
 /// What is done on behalf of somebody: `[name, token, code, argument]`.
@@ -303,6 +251,12 @@ impl StampedSeed<'_> {
                 let jobs = ListOf(NewJobSeed::new(self.bytes));
                 Command::SubmitAtomic(seq.next_element_seed(jobs)?.ok_or_else(missing)?)
             }
+            31 => Command::RetryJobIgnoringAfter(next::<List<_>, A>(seq)?.0),
+            32 => Command::DropJob(next::<List<_>, A>(seq)?.0),
+            33 => Command::ExtendAttempt(next(seq)?),
+            34 => Command::ExpireAttempts(next::<List<_>, A>(seq)?.0),
+            35 => Command::MarkDraining(next::<List<_>, A>(seq)?.0),
+            36 => Command::ChangeLimits(next(seq)?),
             code => return Err(serde::de::Error::custom(format!("no command has code {code}"))),
         })
     }

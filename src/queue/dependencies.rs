@@ -64,7 +64,8 @@ pub(in crate::queue) struct Waiter {
 /// Who waits for which jobs.
 ///
 /// - `edges` names, under the prerequisite and the place in commit order of the one that waits, exactly the pending
-///   jobs' prerequisites whose bit in `waits` is set. Each is kept and has not ended, or its end is due.
+///   jobs' prerequisites whose bit in `waits` is set. Each is unfinished, stopping or waiting for a retry, or
+///   its end is due.
 /// - `due` is in the order of endings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dependencies {

@@ -8,6 +8,7 @@ use crate::jobs::after::Members;
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{AttemptView, PAST_MAX};
 use crate::jobs::options::Options;
+use crate::queue::constraints::Constraints;
 use crate::queue::digest::{Content, Fold};
 use crate::types::{Fence, Millis, WorkerId};
 
@@ -22,6 +23,9 @@ const EXTRA_BYTES: u64 = 128;
 
 /// What the counts of a batch weigh.
 const MEMBERS_BYTES: u64 = 64;
+
+/// The weight of a job's constraints.
+const CONSTRAINTS_BYTES: u64 = 64;
 
 /// What progress weighs beside its note.
 const PROGRESS_BYTES: u64 = 64;
@@ -54,6 +58,8 @@ pub struct Extra {
     pub members: Option<Box<Members>>,
     /// How often it was interrupted since somebody had it tried last.
     pub interrupted: u32,
+    /// What the rules about order and timeouts need; `None` instead of the default.
+    pub constraints: Option<Box<Constraints>>,
 }
 
 /// An attempt that is over and was not the last one.
@@ -118,6 +124,11 @@ impl Extra {
         self.waits != 0 || self.members.as_ref().is_some_and(|members| !members.released)
     }
 
+    /// Returns when it checks again whether a stopping attempt still blocks it.
+    pub(in crate::queue) fn blocked_until_ms(&self) -> Option<Millis> {
+        self.constraints.as_ref()?.blocked_until_ms
+    }
+
     /// Adds an attempt that is over; the oldest one makes room for it.
     pub fn remember(&mut self, past: Past) {
         if self.past.len() >= PAST_MAX {
@@ -138,7 +149,8 @@ impl Extra {
         let progress = self.progress.as_ref().map_or(0, |it| PROGRESS_BYTES + it.note.len() as u64);
         let members = self.members.as_ref().map_or(0, |_| MEMBERS_BYTES);
         let edges = u64::from(self.waits.count_ones()) * EDGE_BYTES;
-        EXTRA_BYTES + options + past + progress + members + edges
+        let constraints = self.constraints.as_ref().map_or(0, |_| CONSTRAINTS_BYTES);
+        EXTRA_BYTES + options + past + progress + members + edges + constraints
     }
 
     /// Hashes what is not in the job's content.
@@ -155,6 +167,7 @@ impl Extra {
             waits,
             members,
             interrupted,
+            constraints,
         } = self;
         let time = |at: &Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         let mut fold = Fold::new(b'x');
@@ -178,6 +191,9 @@ impl Extra {
         }
         if *interrupted != 0 {
             fold.u8(b'i').u64(u64::from(*interrupted));
+        }
+        if let Some(constraints) = constraints {
+            constraints.fold(&mut fold);
         }
         Content::of(&fold)
     }

@@ -3,7 +3,7 @@
 //! A record is `[code, argument]`, one MessagePack value. They come in this order, and each kind in
 //! ascending order of its key: one header, the queues with rules, the crons, the workers, the jobs, the forgotten ids,
 //! the unique keys held for a time, what others wait for and has happened, the tokens, the revocations,
-//! one trailer with the counts and the digest. Indexes, counts and hashes are not written: restoring builds them anew
+//! the stopping attempts, the draining workers, one trailer with the counts and the digest. Indexes, counts and hashes are not written: restoring builds them anew
 //! through the very code that keeps them, and the digest says whether all of it came out the same.
 
 use std::collections::BTreeMap;
@@ -22,6 +22,7 @@ use crate::jobs::options::{Options, Tags, known_value};
 use crate::jobs::reason::Chosen;
 use crate::pack::unpack::list;
 use crate::pack::{PackError, Reader};
+use crate::queue::constraints::Constraints;
 use crate::queue::crons::Cron;
 use crate::queue::dependencies::Due;
 use crate::queue::digest::{Content, Digest};
@@ -78,6 +79,9 @@ const GROUP_TOKENS: usize = 256;
 /// Things that are due in one record, at most.
 const GROUP_DUE: usize = 1024;
 
+/// Stopping attempts, or draining workers, in one record, at most.
+const GROUP_ATTEMPTS: usize = 256;
+
 /// Indexes and counters of an image, at most: tokens of assignments are 4096 times an index.
 pub(in crate::queue) const COUNTER_MAX: u64 = (u64::MAX >> 1) / ASSIGNMENTS_PER_ENTRY_MAX;
 
@@ -95,6 +99,10 @@ pub(in crate::queue) const DUE: u8 = 8;
 pub(in crate::queue) const KEYS: u8 = 9;
 /// The revoked credentials, in one record. Of [`Level::ACCESS`].
 pub(in crate::queue) const REVOKED: u8 = 10;
+/// Stopping attempts. Of [`Level::ORDERING`].
+pub(in crate::queue) const STOPPING: u8 = 11;
+/// The names of draining workers. Of [`Level::ORDERING`].
+pub(in crate::queue) const DRAINING: u8 = 12;
 
 /// Records that are no image. The machine that was being built from them is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -226,14 +234,12 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     pub(in crate::queue) progress: Option<(u8, &'a str, Millis)>,
     pub(in crate::queue) waits: u64,
     pub(in crate::queue) members: Option<Members>,
-    /// Of [`Level::INTERRUPTIONS`]. It is the last element, and left out where it is 0.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub(in crate::queue) interrupted: u32,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
-fn is_zero(count: &u32) -> bool {
-    *count == 0
+    /// Of [`Level::INTERRUPTIONS`]. It is left out where it is 0 and nothing follows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) interrupted: Option<u32>,
+    /// Of [`Level::ORDERING`]. It is the last element, and left out where there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::queue) constraints: Option<Constraints>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -438,8 +444,21 @@ impl Machine {
         std::iter::once(part(HEADER, &header))
             .chain(groups)
             .chain(key_records(&keys).into_iter().map(|record| Ok(Part::of(record))))
+            .chain(grouped(STOPPING, self.stopping.iter()))
+            .chain(grouped(DRAINING, self.draining.iter()))
             .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
     }
+}
+
+/// Writes small items in records of [`GROUP_ATTEMPTS`].
+fn grouped<T: Serialize>(
+    code: u8,
+    mut items: impl Iterator<Item = T>,
+) -> impl Iterator<Item = Result<Part, JobId>> {
+    std::iter::from_fn(move || {
+        let group: Vec<T> = items.by_ref().take(GROUP_ATTEMPTS).collect();
+        (!group.is_empty()).then(|| part(code, &group))
+    })
 }
 
 /// Writes the keys, if there is anything to say of them.
@@ -595,7 +614,8 @@ fn extra_out(extra: &Extra) -> ExtraRecord<'_> {
         progress: extra.progress.as_deref().map(|it| (it.percent, it.note.as_str(), it.at_ms)),
         waits: extra.waits,
         members: extra.members.as_deref().copied(),
-        interrupted: extra.interrupted,
+        interrupted: Some(extra.interrupted).filter(|it| *it > 0 || extra.constraints.is_some()),
+        constraints: extra.constraints.as_deref().copied(),
     }
 }
 

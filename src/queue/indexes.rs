@@ -40,18 +40,20 @@ pub struct Ended {
 ///   to open and close a queue costs the same however many tags its jobs ask for.
 /// - `wide` names exactly the queues that are open and wide ([`Queue::is_wide`]).
 /// - `timers` names exactly the jobs and queues that wait for a time.
+/// - `deadlines` names exactly the running jobs whose timeout the leader enforces.
 /// - `finished` names exactly the jobs that ended and did not fail, by the order of their endings, and
 ///   `dead` those that failed; `dead_ids` has those by id.
 /// - `ended` has, for each queue with a rule for what is kept of it, those of its jobs in `finished` and `dead` whose
 ///   places the rule has come to ([`crate::queue::queues::Retaining::has`]); none of its entries is empty.
 /// - `touched` names queues with such a rule in which a job ended; it is empty between two entries.
-/// - `queues` has an entry for exactly the queues that some job is in or that have rules.
+/// - `queues` has an entry for exactly the queues that some job or stopping attempt is in, or that have rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Indexes {
     lines: OrdMap<Lane, Ordered<u64, JobId>>,
     fronts: OrdMap<Class, Ordered<u64, QueueName>>,
     wide: OrdMap<QueueName, ()>,
     timers: Ordered<(Millis, Timer), ()>,
+    deadlines: Ordered<(Millis, JobId), ()>,
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
@@ -96,6 +98,9 @@ impl Indexes {
         }
         if let Some(at) = job.wakes_ms() {
             self.timers.insert((at, Timer::Job(job.id)), ());
+        }
+        if let Some(at) = job.deadline_ms() {
+            self.deadlines.insert((at, job.id), ());
         }
         match (job.status, &job.ending) {
             (Status::Pending, _) if !job.is_held() => self.stand(job),
@@ -203,6 +208,9 @@ impl Indexes {
         if let Some(at) = job.wakes_ms() {
             let timer = (at, Timer::Job(job.id));
             self.timers.remove(&timer).expect("a job that waits for a time has its place");
+        }
+        if let Some(at) = job.deadline_ms() {
+            self.deadlines.remove(&(at, job.id)).expect("an attempt with a deadline is indexed");
         }
         let queue = self.queues.get_mut(&job.queue).expect("a job's queue is counted");
         let was_open = queue.is_open();
@@ -366,6 +374,20 @@ impl Indexes {
             }
             queue.rules = Some(rules);
         }
+        self.follow_queue(name, was_open);
+    }
+
+    /// Changes how many stopping attempts count towards the limit of a queue.
+    pub(in crate::queue) fn change_stopping(&mut self, name: &QueueName, change: fn(u64) -> u64) {
+        let queue = self.queues.entry(name.clone()).or_default();
+        let was_open = queue.is_open();
+        queue.stopping = change(queue.stopping);
+        self.follow_queue(name, was_open);
+    }
+
+    /// Opens, closes or drops a queue that has just been changed.
+    fn follow_queue(&mut self, name: &QueueName, was_open: bool) {
+        let Some(queue) = self.queues.get(name) else { return };
         let is_open = queue.is_open();
         if queue.is_gone() {
             self.queues.remove(name);
@@ -406,6 +428,11 @@ impl Indexes {
     #[must_use]
     pub fn timers(&self) -> &Ordered<(Millis, Timer), ()> {
         &self.timers
+    }
+
+    /// Returns the deadlines of running attempts, the earliest first.
+    pub(in crate::queue) fn deadlines(&self) -> &Ordered<(Millis, JobId), ()> {
+        &self.deadlines
     }
 
     /// Returns the jobs that completed or were cancelled, in the order in which they ended.

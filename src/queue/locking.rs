@@ -6,7 +6,7 @@ use crate::jobs::options::Options;
 use crate::queue::machine::Machine;
 use crate::queue::resident::{self, Job};
 use crate::queue::unique::{Lock, Place};
-use crate::types::{JobId, Millis, QueueName};
+use crate::types::{JobId, Level, Millis, QueueName};
 
 /// Returns the key that a job has until it ends, if it has such a one.
 #[must_use]
@@ -35,6 +35,9 @@ impl Machine {
     ) -> Result<Option<JobId>, SubmitOutcome> {
         let Some(holder) = self.holder_of(&new.queue, options) else { return Ok(None) };
         if !options.replace {
+            if self.level >= Level::ORDERING && !self.has_same_ties(holder, new, options) {
+                return Err(SubmitOutcome::Untied(Untied::HolderNotTied(holder)));
+            }
             return Err(SubmitOutcome::Taken(holder));
         }
         // To cancel a job that others depend on would decide them, too.
@@ -54,6 +57,21 @@ impl Machine {
         // Of a corrected file that is submitted again, most lines are as they were.
         let is_same = self.is_same_but_for_replace(holder, new, options);
         Err(if is_same { SubmitOutcome::Taken(holder) } else { SubmitOutcome::Untied(why) })
+    }
+
+    /// Returns whether the holder of a key can stand in for a new job without dropping one of its
+    /// prerequisites, or its batch.
+    fn has_same_ties(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {
+        if options.after.is_empty() && options.batch.is_none() && !options.hold {
+            return true;
+        }
+        let Some(held) = self.jobs.get(&holder).map(|job| job.options()) else {
+            return self.is_same_but_for_replace(holder, new, options);
+        };
+        options.after.as_slice().iter().all(|id| held.after.contains(*id))
+            && (options.after.is_empty() || options.if_failed() == held.if_failed())
+            && options.batch.is_none_or(|callback| held.batch == Some(callback))
+            && (held.hold || !options.hold)
     }
 
     fn is_same_but_for_replace(&self, holder: JobId, new: &NewJob, options: &Options) -> bool {

@@ -9,10 +9,11 @@ use imbl::OrdMap;
 use crate::jobs::access::By;
 use crate::jobs::change::Change;
 use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
-use crate::jobs::job::{Assignment, JobView, NewJob, Status};
+use crate::jobs::job::{JobView, NewJob, Status};
 use crate::queue::crons::Crons;
 use crate::queue::dependencies::Dependencies;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
+use crate::queue::draining::Draining;
 use crate::queue::forgotten::ForgottenIds;
 use crate::queue::happened::Before;
 use crate::queue::indexes::Indexes;
@@ -21,10 +22,10 @@ use crate::queue::ordered::Ordered;
 use crate::queue::queues::{Queue, Rules};
 use crate::queue::registry::{Registry, Worker};
 use crate::queue::resident::{self, End, Job};
-use crate::queue::stored::Whole;
+use crate::queue::stopping::Stopping;
 use crate::queue::together::Together;
 use crate::queue::unique::Uniques;
-use crate::types::{Fence, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{Index, JobId, Level, Millis, QueueName, WorkerId};
 
 /// The replicated job queue after some prefix of the log: a fold of the entries and nothing else.
 /// Every replica at one index has the same one, and its [`Machine::digest`] says so.
@@ -57,6 +58,8 @@ pub struct Machine {
     pub(in crate::queue) forgotten: ForgottenIds,
     pub(in crate::queue) uniques: Uniques,
     pub(in crate::queue) dependencies: Dependencies,
+    pub(in crate::queue) stopping: Stopping,
+    pub(in crate::queue) draining: Draining,
     pub(in crate::queue) crons: Crons,
     pub(in crate::queue) keys: Arc<Keys>,
     /// Jobs that crons have submitted at their slots.
@@ -164,6 +167,8 @@ impl Machine {
             forgotten: ForgottenIds::default(),
             uniques: Uniques::default(),
             dependencies: Dependencies::default(),
+            stopping: Stopping::default(),
+            draining: Draining::default(),
             crons: Crons::default(),
             keys: Arc::default(),
             crons_fired: 0,
@@ -237,7 +242,26 @@ impl Machine {
             Command::ChangeQueue(name, change) => {
                 Outcome::QueueChanged(self.change_queue(name, *change))
             }
-            Command::RetryJob(ids) => Outcome::Retried(self.retry(ids)),
+            Command::RetryJob(ids) => Outcome::Retried(self.retry(ids, false, events)),
+            Command::RetryJobIgnoringAfter(ids) => Outcome::Retried(self.retry(ids, true, events)),
+            Command::DropJob(ids) => {
+                Outcome::Purged(ids.iter().map(|id| self.drop_job(*id)).collect())
+            }
+            Command::ExtendAttempt(extension) => Outcome::ProgressNoted(self.extend(extension)),
+            Command::ExpireAttempts(attempts) => {
+                attempts.iter().for_each(|(job, fence)| self.expire(*job, *fence, events));
+                Outcome::Ticked
+            }
+            Command::MarkDraining(workers) => {
+                for (worker, incarnation, is_draining) in workers {
+                    self.mark_draining(worker, *incarnation, *is_draining);
+                }
+                Outcome::Ticked
+            }
+            Command::ChangeLimits(change) => {
+                self.limits = change.applied_to(self.limits);
+                Outcome::LimitsChanged(Box::new(self.limits))
+            }
             Command::PurgeJob(ids) => {
                 Outcome::Purged(ids.iter().map(|id| self.purge(*id)).collect())
             }
@@ -412,6 +436,7 @@ impl Machine {
             + self.uniques.bytes()
             + self.dependencies.bytes()
             + self.forgotten.len() * crate::queue::forgotten::FORGOTTEN_BYTES
+            + self.stopping.bytes()
             + self.crons.bytes()
             + self.keys.bytes()
     }
@@ -470,80 +495,6 @@ impl Machine {
         self.registry.iter()
     }
 
-    /// Returns what this incarnation of a worker runs under fencing tokens above `after`, at most `max` jobs, in
-    /// order of token. Nothing if the worker has another start by now. Their payloads may be
-    /// [`crate::jobs::job::BODY_BYTES_MAX`] each: see [`Machine::assignments_within`].
-    #[must_use]
-    pub fn assignments(
-        &self,
-        worker: &WorkerId,
-        incarnation: Incarnation,
-        after: Fence,
-        max: usize,
-    ) -> Vec<Assignment> {
-        self.assignments_within(worker, incarnation, after, max, usize::MAX)
-    }
-
-    /// Does what [`Machine::assignments`] does, and stops before the bodies weigh more than
-    /// `bytes_max`; but the first job is always there, so that asking again gets on.
-    ///
-    /// # Panics
-    /// If a worker holds a job that is not there: the registry's invariant.
-    #[must_use]
-    pub fn assignments_within(
-        &self,
-        worker: &WorkerId,
-        incarnation: Incarnation,
-        after: Fence,
-        max: usize,
-        bytes_max: usize,
-    ) -> Vec<Assignment> {
-        self.assigned(worker, incarnation, after, max, bytes_max, |job| job.whole()).0
-    }
-
-    /// Does the same without ever waiting for a disk: `None` if it would have to be asked for the first job.
-    #[must_use]
-    pub fn assignments_here(
-        &self,
-        worker: &WorkerId,
-        incarnation: Incarnation,
-        after: Fence,
-        max: usize,
-        bytes_max: usize,
-    ) -> Option<Vec<Assignment>> {
-        let (assignments, is_all) =
-            self.assigned(worker, incarnation, after, max, bytes_max, |job| job.body.here());
-        (is_all || !assignments.is_empty()).then_some(assignments)
-    }
-
-    /// Finds the jobs assigned, as far as their bodies are to be had; tells whether that was so for all.
-    fn assigned(
-        &self,
-        worker: &WorkerId,
-        incarnation: Incarnation,
-        after: Fence,
-        max: usize,
-        bytes_max: usize,
-        body: impl Fn(&Job) -> Option<Whole<'_>>,
-    ) -> (Vec<Assignment>, bool) {
-        let mut assignments = Vec::new();
-        let worker = self.registry.get(worker).filter(|worker| worker.incarnation == incarnation);
-        let Some(worker) = worker else { return (assignments, true) };
-        let mut bytes = 0usize;
-        for (fence, id) in
-            worker.running.range((Bound::Excluded(after), Bound::Unbounded)).take(max)
-        {
-            let job = self.jobs.get(id).expect("a job that runs is there");
-            bytes = bytes.saturating_add(job.body.len() + job.options().setup_memory());
-            if bytes > bytes_max && !assignments.is_empty() {
-                break;
-            }
-            let Some(whole) = body(job) else { return (assignments, false) };
-            assignments.push(job.assignment(*fence, whole, self.starts_clean));
-        }
-        (assignments, true)
-    }
-
     /// Returns the digest of the whole machine as it is now.
     #[must_use]
     pub fn digest(&self) -> Digest {
@@ -551,6 +502,7 @@ impl Machine {
         let sum = sum.wrapping_add(self.registry.sum()).wrapping_add(self.forgotten.sum());
         let sum = sum.wrapping_add(self.uniques.sum());
         let sum = sum.wrapping_add(self.dependencies.sum());
+        let sum = sum.wrapping_add(self.stopping.sum()).wrapping_add(self.draining.sum());
         let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.sum());
         Digest(sum.wrapping_add(self.scalars_record()))
     }
@@ -617,6 +569,7 @@ impl Machine {
         }
         let job = Arc::make_mut(slot);
         change(job);
+        job.drop_stale_constraints();
         self.indexes.enter(job);
         if job.status == Status::Running
             && let Some(run) = &job.run

@@ -8,6 +8,8 @@
 //!   (of workers), [`forgotten`] (of ids), [`unique`] (of keys), [`dependencies`] (of jobs that wait for others), [`crons`], [`keys`].
 //!   `cycles` looks for jobs that would wait for themselves, `together` at the jobs of one entry, `joining` at how much
 //!   that is before it is proposed.
+//! - `ordering`: what a retried job waits for; `stopping`: cancelled attempts that may still run; `timeouts`: the deadlines
+//!   that the leader enforces; [`constraints`]: the state that these keep in a job; `draining`: workers that take no jobs.
 //! - [`stored`]: the bodies of jobs, in memory or on the disk.
 //! - [`ordered`]: maps with millions of keys, of which a copy costs nothing.
 //! - [`scheduler`]: which pending job goes to which worker; pure, run by the leader only. `offered` tells it where to look.
@@ -21,15 +23,18 @@
 mod apply;
 mod apply_crons;
 mod apply_queues;
+mod assignments;
 mod atomic;
 mod attempts;
 pub mod check;
 pub mod codec;
+pub mod constraints;
 pub mod cron_slots;
 pub mod crons;
 mod cycles;
 pub mod dependencies;
 pub mod digest;
+mod draining;
 pub mod extra;
 pub mod forgotten;
 mod glance;
@@ -45,6 +50,7 @@ pub mod machine;
 mod noting;
 mod offered;
 pub mod ordered;
+mod ordering;
 mod plain;
 pub mod queues;
 pub mod rebase;
@@ -52,12 +58,15 @@ mod registration;
 pub mod registry;
 pub mod resident;
 pub mod restore;
+mod restore_job;
 mod retention;
 mod saying;
 pub mod scheduler;
 #[cfg(test)]
 pub(crate) mod steps;
+pub(crate) mod stopping;
 pub mod stored;
+pub(crate) mod timeouts;
 pub mod timers;
 mod together;
 mod tying;

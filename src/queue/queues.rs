@@ -156,6 +156,15 @@ impl Rules {
         }
     }
 
+    /// Sets a rate, and counts its interval from the last start under the former one.
+    pub(in crate::queue) fn change_rate(&mut self, rate: Rate, now: Millis) {
+        let Some(former) = self.rate.replace(rate).filter(|former| *former != rate) else { return };
+        if let Some(last_start_us) = self.next_start_us.checked_sub(former.interval_us()) {
+            self.next_start_us = last_start_us.saturating_add(rate.interval_us());
+            self.rests = self.next_start_us > now.0.saturating_mul(1000);
+        }
+    }
+
     /// Tells whether nothing is decided: as good as no rules.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -237,6 +246,8 @@ pub struct Queue {
     pub rules: Option<Box<Rules>>,
     /// Lines of it in which jobs wait that ask for tags.
     pub tagged_lines: usize,
+    /// Cancelled attempts that may still be running.
+    pub stopping: u64,
 }
 
 /// A queue with more lines of jobs that ask for tags is wide.
@@ -246,7 +257,12 @@ impl Queue {
     /// Returns how many of its jobs may begin now.
     #[must_use]
     pub fn room(&self, now: Millis) -> u64 {
-        self.rules.as_ref().map_or(u64::MAX, |rules| rules.room(self.counts.running, now))
+        self.rules.as_ref().map_or(u64::MAX, |rules| rules.room(self.active(), now))
+    }
+
+    /// Returns how many attempts count towards its limit.
+    pub(in crate::queue) fn active(&self) -> u64 {
+        self.counts.running + self.stopping
     }
 
     /// Tells whether its lines are open. A rate that has not closed it lets one more begin, whatever the time.
@@ -255,7 +271,7 @@ impl Queue {
         self.rules.as_ref().is_none_or(|rules| {
             rules.paused_ms.is_none()
                 && !rules.rests
-                && rules.limit.is_none_or(|limit| self.counts.running < u64::from(limit))
+                && rules.limit.is_none_or(|limit| self.active() < u64::from(limit))
         })
     }
 
@@ -268,7 +284,7 @@ impl Queue {
     /// Tells whether nothing needs to be known of it.
     #[must_use]
     pub fn is_gone(&self) -> bool {
-        self.rules.is_none() && self.counts.total() == 0
+        self.rules.is_none() && self.counts.total() == 0 && self.stopping == 0
     }
 }
 

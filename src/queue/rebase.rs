@@ -21,8 +21,11 @@ pub const ENTRIES_PER_MS: u64 = 256;
 /// The lowest index that a cluster starts at, even with a clock that was never set.
 const START_INDEX_MIN: u64 = 1 << 32;
 
-/// The highest index that a cluster starts at, which the clock reaches in 2109. As many entries fit above it.
-const START_INDEX_MAX: u64 = COUNTER_MAX / 2;
+/// The highest index that a cluster starts at, which the clock reaches in 2100. Followers reject indexes
+/// above 2^50, so 2^46 entries fit above it.
+const START_INDEX_MAX: u64 = (1 << 50) - (1 << 46);
+
+const _: () = assert!(START_INDEX_MAX < COUNTER_MAX);
 
 /// How a queue is to go on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,7 +61,7 @@ pub enum RebaseError {
     ClockBehind(u64),
     /// No room would be left for new fences.
     #[error(
-        "new fences would start too close to 2^63: check the clock of this machine, and --fences-above"
+        "new fences would start too close to 2^62: check the clock of this machine, and --fences-above"
     )]
     TooHigh,
     /// Not all queues can have rules.

@@ -80,6 +80,7 @@ impl Machine {
         for job in former.running.values() {
             self.take_back(*job, &mut price, events);
         }
+        self.end_incarnation(&former.id);
         let intake = former.intake.after_restart(same_process);
         self.put_start(new, former.last_assigned, intake);
         RegisterOutcome::Registered
@@ -126,6 +127,9 @@ impl Machine {
         }
         let mut count = 0;
         for (job, fence) in &given.jobs {
+            if self.stopping.get(*job).is_some_and(|attempt| attempt.worker == given.worker) {
+                self.end_stop(*job, *fence);
+            }
             if worker.running.get(fence) == Some(job) && self.runs_under(*job, *fence) {
                 self.take_back(*job, &mut Price::Nothing, events);
                 count += 1;
@@ -175,6 +179,13 @@ impl Machine {
         };
         self.note_worker(what, &worker.id);
         self.registry.put(Worker { state, since_ms: self.now, ..worker.clone() });
+        self.end_incarnation(&worker.id);
+    }
+
+    /// Drops what is known about a worker's process, which runs nothing any more.
+    fn end_incarnation(&mut self, worker: &WorkerId) {
+        self.end_stops_of(worker);
+        self.draining.set(worker, false);
     }
 
     fn runs_under(&self, job: JobId, fence: Fence) -> bool {

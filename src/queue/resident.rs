@@ -366,7 +366,9 @@ impl Job {
     /// Tells whether it waits for a time to come or for other jobs, and stands in no line until then.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        let is_held = |extra: &Arc<Extra>| extra.held_ms.is_some() || extra.is_tied_up();
+        let is_held = |extra: &Arc<Extra>| {
+            extra.held_ms.is_some() || extra.is_tied_up() || extra.blocked_until_ms().is_some()
+        };
         self.status == Status::Pending && self.extra.as_ref().is_some_and(is_held)
     }
 
@@ -394,6 +396,19 @@ impl Job {
         });
     }
 
+    /// Returns whether it is a callback whose counts follow its members.
+    pub(in crate::queue) fn counts_members(&self) -> bool {
+        self.members().is_some_and(|it| !it.released || self.constraints().counts_members)
+    }
+
+    /// Lets this callback start. With `counts_members` it notices if a member is retried later.
+    pub(in crate::queue) fn release_callback(&mut self, counts_members: bool) {
+        self.with_members(|members| members.released = true);
+        self.with_constraints(|it| {
+            (it.counts_members, it.awaits_retries) = (counts_members, false)
+        });
+    }
+
     /// Returns the callback of the batch that it is in, with its own place in commit order: a callback of a later
     /// place is another one.
     #[must_use]
@@ -412,7 +427,10 @@ impl Job {
     pub fn wakes_ms(&self) -> Option<Millis> {
         let extra = self.extra.as_ref()?;
         match self.status {
-            Status::Pending => extra.held_ms.into_iter().chain(extra.expires_ms).min(),
+            Status::Pending => [extra.held_ms, extra.expires_ms, extra.blocked_until_ms()]
+                .into_iter()
+                .flatten()
+                .min(),
             Status::Running | Status::Completed | Status::Failed | Status::Cancelled => None,
         }
     }

@@ -45,28 +45,37 @@ impl Machine {
 
     /// Forgets the job that ended first, if a limit asks for it. Returns whether it did.
     fn forget_oldest(&mut self) -> bool {
-        let limits = &self.limits;
-        // Jobs that ended never take more than half of all the room, however the limits are set: they must not
-        // be what keeps new ones out. A quarter each is for those that failed, and for the others.
-        let quarter = limits.resident_bytes_max / 4;
-        let (finished, dead) = (self.indexes.finished(), self.indexes.dead());
-        if let Some((_, id)) = finished.get_min()
-            && (finished.len() as u64 > limits.finished_count_max
-                || self.indexes.finished_bytes() > limits.finished_bytes_max.min(quarter)
+        let Some((id, is_dead)) = self.beyond_limits() else { return false };
+        self.forget(id);
+        self.dead_dropped += u64::from(is_dead);
+        true
+    }
+
+    /// Returns the oldest job that the cluster's limits no longer keep, and whether it failed.
+    pub(in crate::queue) fn beyond_limits(&self) -> Option<(JobId, bool)> {
+        let (limits, indexes) = (&self.limits, &self.indexes);
+        // Below this level, payloads on the disk counted towards the share of memory too.
+        let is_exact = self.level >= Level::ORDERING;
+        let is_too_much = |bytes: u64, memory_bytes: u64, bytes_max: u64| {
+            let memory_bytes = if is_exact { memory_bytes } else { bytes };
+            bytes > bytes_max || memory_bytes > limits.ended_memory_bytes_max()
+        };
+        if let Some((_, id)) = indexes.finished().get_min()
+            && (indexes.finished().len() as u64 > limits.finished_count_max
+                || is_too_much(
+                    indexes.finished_bytes(),
+                    indexes.finished_memory_bytes(),
+                    limits.finished_bytes_max,
+                )
                 || self.ended_before(*id, limits.finished_age_ms_max))
         {
-            self.forget(*id);
-            return true;
+            return Some((*id, false));
         }
-        if let Some((_, id)) = dead.get_min()
-            && (self.indexes.dead_bytes() > limits.dead_bytes_max.min(quarter)
-                || self.ended_before(*id, limits.dead_age_ms_max))
-        {
-            self.forget(*id);
-            self.dead_dropped += 1;
-            return true;
-        }
-        false
+        let (_, id) = indexes.dead().get_min()?;
+        let is_beyond =
+            is_too_much(indexes.dead_bytes(), indexes.dead_memory_bytes(), limits.dead_bytes_max)
+                || self.ended_before(*id, limits.dead_age_ms_max);
+        is_beyond.then_some((*id, true))
     }
 
     /// Names jobs that ended, those that did first before the others: enough that those that failed take no more than `dead`
@@ -125,6 +134,8 @@ impl Machine {
                 self.change_retaining(&name, |it| it.wakes_ms = wakes_ms);
             }
         }
+        // Forgetting a member may have changed its callback, but has not ended it.
+        self.indexes.take_touched();
     }
 
     fn retaining(&self, name: &QueueName) -> Option<Retaining> {
@@ -152,6 +163,10 @@ impl Machine {
             return;
         }
         while scanned < until && *scans > 0 {
+            if self.level >= Level::ORDERING && self.is_booked(name) {
+                scanned = until;
+                break;
+            }
             *scans -= 1;
             let next = self.indexes.ended_from(scanned).filter(|(order, _)| *order < until);
             let Some((order, id)) = next else {
@@ -164,6 +179,12 @@ impl Machine {
             }
         }
         self.change_retaining(name, |it| it.scanned = scanned);
+    }
+
+    /// Returns whether the book of a queue has all its ended jobs.
+    fn is_booked(&self, name: &QueueName) -> bool {
+        let booked = self.indexes.ended(name).map_or(0, |it| it.finished.len() + it.dead.len());
+        self.indexes.queues().get(name).is_none_or(|it| it.counts.finished() == booked as u64)
     }
 
     /// Forgets the job of a queue that ended first, if its rule asks for it. Returns whether it did.
@@ -232,6 +253,7 @@ impl Machine {
         self.indexes.leave(&job);
         let status = (self.level >= Level::CORRECTIONS).then_some(job.status);
         self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });
+        self.notify_purged(&job);
     }
 
     /// Returns the status of a job that is kept, or how one ended whose id is still known.

@@ -7,7 +7,7 @@ use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
 use crate::queue::registry::{Worker, WorkerState};
 use crate::queue::resident::cut;
-use crate::types::WorkerId;
+use crate::types::{Fence, JobId, WorkerId};
 
 impl Machine {
     /// Decides whether a worker is given new jobs. One that is gone can be kept quiet for its next start, but
@@ -35,13 +35,8 @@ impl Machine {
     /// Notes how far a job says that it is, if the attempt that says so is the one that runs. Whatever the
     /// worker sent is brought within bounds.
     pub(in crate::queue) fn note_progress(&mut self, report: &ProgressReport) -> UpdateOutcome {
-        let Some(job) = self.jobs.get(&report.job) else { return UpdateOutcome::NotFound };
-        if job.status != Status::Running || job.fence() != Some(report.fence) {
-            return UpdateOutcome::StaleFence {
-                status: job.status,
-                fence: job.fence(),
-                worker: job.worker().cloned(),
-            };
+        if let Some(rejection) = self.rejection_unless_running(report.job, report.fence) {
+            return rejection;
         }
         let progress = Progress {
             percent: report.percent.min(PERCENT_MAX),
@@ -54,5 +49,20 @@ impl Machine {
         });
         self.note_said(report.job, said);
         UpdateOutcome::Applied
+    }
+
+    /// Returns the rejection of a request about an attempt that is not running.
+    pub(in crate::queue) fn rejection_unless_running(
+        &self,
+        id: JobId,
+        fence: Fence,
+    ) -> Option<UpdateOutcome> {
+        let Some(job) = self.jobs.get(&id) else { return Some(UpdateOutcome::NotFound) };
+        let is_stale = job.status != Status::Running || job.fence() != Some(fence);
+        is_stale.then(|| UpdateOutcome::StaleFence {
+            status: job.status,
+            fence: job.fence(),
+            worker: job.worker().cloned(),
+        })
     }
 }

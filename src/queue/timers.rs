@@ -14,10 +14,10 @@ pub(in crate::queue) const FIRED_PER_ENTRY_MAX: usize = 256;
 
 impl Machine {
     /// Returns when something happens by itself next: now, if those who waited for jobs that ended are yet to be
-    /// decided.
+    /// decided, or more jobs are kept than the limits allow.
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<Millis> {
-        if self.dependencies.is_due() {
+        if self.dependencies.is_due() || self.beyond_limits().is_some() {
             return Some(self.now);
         }
         self.indexes.timers().get_min().map(|((at, _), ())| *at)
@@ -53,6 +53,9 @@ impl Machine {
             }
             (Status::Pending, Some(extra)) if is_due(extra.held_ms) => {
                 self.change(id, |job| job.with_extra(|extra| extra.held_ms = None));
+            }
+            (Status::Pending, Some(extra)) if is_due(extra.blocked_until_ms()) => {
+                self.update_block(id)
             }
             _ => unreachable!("job {id} waits for no time"),
         }

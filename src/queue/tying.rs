@@ -10,7 +10,7 @@ use crate::queue::dependencies::{CYCLE_JOBS_MAX, DEPENDENTS_PER_ENTRY, Dependenc
 use crate::queue::machine::Machine;
 use crate::queue::resident::{End, Job};
 use crate::queue::together::Together;
-use crate::types::JobId;
+use crate::types::{JobId, Level};
 
 /// How a new job is tied to others.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,6 +37,9 @@ impl Machine {
         entry: &Together<'_>,
     ) -> Result<Tie, SubmitOutcome> {
         let mut tie = Tie::default();
+        // A retry has to know which prerequisites the job never saw complete.
+        let remembers = self.level >= Level::ORDERING && options.if_failed() != AfterFailed::Run;
+        let mut missed = 0;
         for (bit, id) in options.after.as_slice().iter().enumerate() {
             let status = self.status_of(*id).filter(|_| !self.is_hidden(*id));
             let Some(status) = status else { return Err(unknown(new.id, *id, entry)) };
@@ -44,11 +47,17 @@ impl Machine {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
                 Status::Pending | Status::Running => tie.waits |= 1 << bit,
                 Status::Completed => {}
+                Status::Failed | Status::Cancelled if self.stopping.get(*id).is_some() => {
+                    tie.waits |= 1 << bit
+                }
                 Status::Failed | Status::Cancelled => {
                     tie.lost = tie.lost.or(Some((*id, status)));
+                    missed |= u64::from(remembers) << bit;
                 }
             }
         }
+        let unfinished = tie.waits;
+        tie.waits |= missed;
         let Some(callback) = options.batch else { return Ok(tie) };
         let job = self.jobs.get(&callback).filter(|_| !self.is_hidden(callback));
         let job = job.ok_or(SubmitOutcome::Untied(Untied::NoBatch(callback)))?;
@@ -56,7 +65,7 @@ impl Machine {
         if job.status.is_final() || members.released || members.is_done() {
             return Err(SubmitOutcome::Untied(Untied::BatchEnded(callback)));
         }
-        match self.waiter_among(callback, options.after.as_slice(), tie.waits) {
+        match self.waiter_among(callback, options.after.as_slice(), unfinished) {
             Ok(None) => Ok(tie),
             Ok(Some(id)) => Err(SubmitOutcome::Invalid(cycle_of_member(new.id, callback, id))),
             Err(TooMany) => Err(SubmitOutcome::Invalid(format!(
@@ -109,9 +118,14 @@ impl Machine {
         order: u64,
         batch: Option<(JobId, u64)>,
     ) {
-        if self.dependencies.is_awaited(job) {
+        if self.dependencies.is_awaited(job) && self.stopping.get(job).is_none() {
             let below = self.next_sequence;
             self.dependencies.note(order, Due::Ended { job, status, below });
+        }
+        if let Some((callback, _)) = batch.filter(|_| status != Status::Completed)
+            && self.jobs.get(&callback).is_some_and(|job| job.constraints().awaits_retries)
+        {
+            self.change(callback, |job| job.with_constraints(|it| it.awaits_retries = false));
         }
         self.count_member(batch, |members| {
             members.open = members.open.saturating_sub(1);
@@ -119,12 +133,24 @@ impl Machine {
         });
     }
 
+    /// Tells the jobs that wait for a job that it ended earlier, with this status.
+    pub(in crate::queue) fn notify_dependents(&mut self, job: JobId, status: Status) {
+        if self.dependencies.is_awaited(job) {
+            self.note_due(Due::Ended { job, status, below: self.next_sequence });
+        }
+    }
+
+    fn note_due(&mut self, due: Due) {
+        self.dependencies.note(self.next_ending, due);
+        self.next_ending += 1;
+    }
+
     /// Changes the counts of a batch for one of its members, told with the member's place in commit order; nothing if
     /// the batch counts no more, or is a younger one of the same id.
     fn count_member(&mut self, batch: Option<(JobId, u64)>, count: impl FnOnce(&mut Members)) {
         let Some((callback, place)) = batch else { return };
         let Some(job) = self.jobs.get(&callback) else { return };
-        if job.sequence >= place || job.members().is_none_or(|members| members.released) {
+        if job.sequence >= place || !job.counts_members() {
             return;
         }
         self.change(callback, |job| job.with_members(count));
@@ -132,11 +158,9 @@ impl Machine {
     }
 
     /// Notes that a batch is done, if it is.
-    fn look_at_batch(&mut self, callback: JobId) {
+    pub(in crate::queue) fn look_at_batch(&mut self, callback: JobId) {
         if self.jobs.get(&callback).is_some_and(|job| is_ripe(job)) {
-            let order = self.next_ending;
-            self.next_ending += 1;
-            self.dependencies.note(order, Due::Batch(callback));
+            self.note_due(Due::Batch(callback));
         }
     }
 
@@ -187,7 +211,9 @@ impl Machine {
         events: &mut Vec<Event>,
     ) {
         let ended = if status == Status::Cancelled { "was cancelled" } else { "failed" };
-        let reason = format!("job {other}, which it is after, {ended}");
+        let is_purged = self.level >= Level::ORDERING && !self.jobs.contains_key(&other);
+        let purged = if is_purged { " and was purged" } else { "" };
+        let reason = format!("job {other}, which it is after, {ended}{purged}");
         self.end_by(id, policy, &reason, events);
     }
 
@@ -205,19 +231,27 @@ impl Machine {
     /// member was tried again.
     fn release_callback(&mut self, callback: JobId, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&callback).filter(|job| is_ripe(job)) else { return };
-        let Some(members) = job.members() else { return };
+        let Some(members) = job.members().filter(|_| !self.is_batch_suspended(job)) else { return };
         let (policy, bad, all) =
             (job.options().if_failed(), members.ended_badly(), members.submitted());
         if bad == 0 || policy == AfterFailed::Run {
-            return self
-                .change(callback, |job| job.with_members(|members| members.released = true));
+            let counts_members = self.level >= Level::ORDERING;
+            return self.change(callback, |job| job.release_callback(counts_members));
         }
         let reason = format!("{bad} of the {all} jobs of its batch failed or were cancelled");
         self.end_by(callback, policy, &reason, events);
     }
 
-    /// Lets a callback that was tried again go on, if its batch is done: whoever asked for it knows how the jobs of the
-    /// batch ended.
+    /// Returns whether a callback waits although all its members have ended: for one of them to
+    /// stop, or for the failed ones to be retried.
+    pub(in crate::queue) fn is_batch_suspended(&self, callback: &Job) -> bool {
+        let has_failures = callback.members().is_some_and(|members| members.ended_badly() > 0);
+        has_failures && callback.constraints().awaits_retries
+            || self.stopping.in_batch(callback.id).is_some()
+    }
+
+    /// Releases a retried callback whose members have ended, however they did. This is the rule below
+    /// [`Level::ORDERING`].
     pub(in crate::queue) fn release_again(&mut self, callback: JobId) {
         if self.jobs.get(&callback).is_some_and(|job| is_ripe(job)) {
             self.change(callback, |job| job.with_members(|members| members.released = true));
@@ -237,28 +271,12 @@ impl Machine {
         CloseOutcome::Closed(members)
     }
 
-    /// Returns which of its prerequisites a job that is tried again waits for: those that have not ended, be it that they
-    /// are tried again themselves. What has ended, however, counts as done: whoever asked for it knows how.
-    ///
-    /// # Errors
-    /// One of them which itself waits for the job's batch: the job would wait for itself.
-    pub(in crate::queue) fn waits_again(&mut self, id: JobId) -> Result<u64, JobId> {
-        let Some(job) = self.jobs.get(&id) else { return Ok(0) };
-        let mut waits = 0;
-        let after = job.options().after.clone();
-        for (bit, id) in after.as_slice().iter().enumerate() {
-            // A younger one of the same id is another job.
-            let is_open = |other: &Job| !other.status.is_final() && other.sequence < job.sequence;
-            if self.jobs.get(id).is_some_and(|other| is_open(other)) {
-                waits |= 1 << bit;
-            }
-        }
-        let Some((callback, _)) = job.batch() else { return Ok(waits) };
-        match self.waiter_among(callback, after.as_slice(), waits) {
-            Ok(None) => Ok(waits),
-            Ok(Some(id)) => Err(id),
-            Err(TooMany) => Err(callback),
-        }
+    /// Returns a prerequisite among `waits` that itself waits for the batch of a job that is being
+    /// retried. The job would then wait for itself.
+    pub(in crate::queue) fn cycle_on_retry(&mut self, job: &Job, waits: u64) -> Option<JobId> {
+        let (callback, _) = job.batch()?;
+        let found = self.waiter_among(callback, job.options().after.as_slice(), waits);
+        found.unwrap_or(Some(callback))
     }
 
     /// Takes a member that is tried again back among those that its batch waits for.

@@ -5,8 +5,10 @@ use crate::jobs::reason::{Chosen, Explanation, Reason};
 use crate::queue::attempts::{GIVEN_BACK, INTERRUPTION_MS_MIN};
 use crate::queue::lane::{Class, Work};
 use crate::queue::machine::Machine;
+use crate::queue::queues::Queue;
 use crate::queue::registry::{Worker, WorkerState};
 use crate::queue::resident::Job;
+use crate::queue::stopping::StoppingAttempt;
 use crate::types::{JobId, Tag};
 
 /// Leaves of a line looked at to count who stands ahead, at most: the jobs of a hundred thousand and more. Of a longer
@@ -15,7 +17,7 @@ const AHEAD_LEAVES_MAX: usize = 4096;
 
 impl Machine {
     /// Explains why a job is where it is; `None` if it is not kept. What only the leader knows is not in it: that
-    /// a worker was not heard of for a moment, or gives its jobs up. It looks at every worker, and at so many leaves
+    /// a worker was not heard of for a moment. It looks at every worker, and at so many leaves
     /// of one line, so this belongs on an image, outside the Raft thread.
     #[must_use]
     pub fn why(&self, id: JobId) -> Option<Explanation> {
@@ -24,7 +26,7 @@ impl Machine {
             Status::Pending => self.waits_for(job).into_iter().chain(interrupted(job)).collect(),
             Status::Running => running(job).into_iter().chain(interrupted(job)).collect(),
             Status::Completed | Status::Failed | Status::Cancelled => {
-                ended(job).into_iter().collect()
+                ended(job).into_iter().chain(self.stopping.get(id).map(stopping)).collect()
             }
         };
         Some(Explanation {
@@ -52,7 +54,7 @@ impl Machine {
     fn waits_for(&self, job: &Job) -> Vec<Reason> {
         let known = self.indexes.queues().get(&job.queue);
         let rules = known.and_then(|queue| queue.rules.as_deref()).copied().unwrap_or_default();
-        let running = known.map_or(0, |queue| queue.counts.running);
+        let running = known.map_or(0, Queue::active);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
         let rate = rules.wakes_ms().zip(rules.rate);
         let (lack, full) = match self.offer_for(job) {
@@ -64,6 +66,7 @@ impl Machine {
             time(job),
             self.prerequisites(job),
             batch(job),
+            self.stopping.blocker_of(job).or(self.stopping.in_batch(job.id)).map(stopping),
             rules.paused_ms.map(|since_ms| Reason::Paused { since_ms }),
             lack,
             limit.map(|limit| Reason::AtLimit { running, limit }),
@@ -80,15 +83,20 @@ impl Machine {
         reasons
     }
 
-    /// Returns the jobs that it is after and still waits for; one that runs is named before one that waits itself.
+    /// Returns the jobs that it is after and still waits for. It names one that needs a retry first,
+    /// then one that runs.
     fn prerequisites(&self, job: &Job) -> Option<Reason> {
         let waits = job.waits();
         let after = job.options().after.as_slice().iter().enumerate();
         let open: Vec<JobId> =
             after.filter(|(bit, _)| waits >> bit & 1 == 1).map(|(_, id)| *id).collect();
-        let kept = |id: &JobId| self.jobs.get(id).filter(|job| !job.status.is_final());
+        let kept = |id: &JobId| self.jobs.get(id).filter(|job| job.status != Status::Completed);
+        let has_ended = |id: &&JobId| kept(id).is_some_and(|job| job.status.is_final());
         let runs = |id: &&JobId| kept(id).is_some_and(|job| job.status == Status::Running);
-        let id = *open.iter().find(runs).or(open.first())?;
+        let id = *open.iter().find(has_ended).or(open.iter().find(runs)).or(open.first())?;
+        if let Some(attempt) = self.stopping.get(id) {
+            return Some(stopping(attempt));
+        }
         let other = kept(&id);
         Some(Reason::After {
             job: id,
@@ -124,6 +132,12 @@ impl Machine {
             let missing = class.tags.as_slice().iter().filter(|tag| !has(tag)).cloned().collect();
             let workers = serving.len() as u64;
             return Offer::None(Reason::NoWorkerWithTags { tags: class.tags, missing, workers });
+        }
+        let workers = fitting.len() as u64;
+        let fitting: Vec<_> =
+            fitting.iter().filter(|it| !self.is_worker_draining(&it.id)).collect();
+        if fitting.is_empty() {
+            return Offer::None(Reason::workers_stopping(workers));
         }
         if fitting.iter().any(|worker| worker.is_free()) {
             return Offer::Free;
@@ -180,7 +194,16 @@ fn time(job: &Job) -> Option<Reason> {
 fn batch(job: &Job) -> Option<Reason> {
     let members = job.members().filter(|members| !members.released)?;
     let (open, submitted) = (members.open, members.submitted());
+    if members.is_done() && members.ended_badly() > 0 {
+        let awaits_retries = job.constraints().awaits_retries;
+        return awaits_retries.then(|| Reason::batch_failed(members.ended_badly(), submitted));
+    }
     Some(Reason::Batch { open, submitted, is_closed: members.closed })
+}
+
+fn stopping(attempt: &StoppingAttempt) -> Reason {
+    let grace_ms = attempt.deadline_ms.since(attempt.cancelled_ms);
+    Reason::attempt_stopping(attempt.job, &attempt.worker, grace_ms)
 }
 
 fn interrupted(job: &Job) -> Option<Reason> {

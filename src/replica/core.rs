@@ -14,6 +14,7 @@ use crate::raft::effects::Effects;
 use crate::raft::message::{Configuration, Entry, EntryKind, Message, SnapshotMeta};
 use crate::replica::blame::deaths_of;
 use crate::replica::clock::LogClock;
+use crate::replica::deadlines::Deadlines;
 use crate::replica::disk_room::DiskRoom;
 use crate::replica::founding::Acquaintances;
 use crate::replica::history::History;
@@ -106,6 +107,7 @@ pub struct Replica<W> {
     pub(super) lot: Lot<W>,
     pub(super) old_entries: OldEntries<W>,
     pub(super) liveness: Liveness,
+    pub(super) deadlines: Deadlines,
     pub(super) proposed: Proposed,
     pub(super) proposed_at: BTreeMap<Index, Vec<crate::jobs::command::Pair>>,
     /// A worker has spoken since this leader gave out what waits.
@@ -196,6 +198,7 @@ impl<W> Replica<W> {
             lot: Lot::default(),
             old_entries: OldEntries::default(),
             liveness: Liveness::default(),
+            deadlines: Deadlines::default(),
             proposed: Proposed::default(),
             proposed_at: BTreeMap::new(),
             has_heard: false,

@@ -43,6 +43,7 @@ const CONFIGURE_TICKS: u64 = 100;
 impl<W> Replica<W> {
     /// Takes up or lays down the leader's duties when the role has changed.
     pub(super) fn follow_leadership(&mut self) {
+        self.deadlines.observe(self.log_time(), self.now);
         let leads = self.raft.role() == Role::Leader;
         let term = self.raft.term();
         self.has_seen_leader |= !leads && self.raft.leader().is_some();
@@ -52,7 +53,7 @@ impl<W> Replica<W> {
             self.liveness.clear();
             self.proposed.clear();
             self.proposed_at.clear();
-            self.placed_at = Index(0);
+            (self.placed_at, self.deadlines.proposed) = (Index(0), Index(0));
             (self.fired_at, self.cron_replaced_at) = (None, None);
             self.configured_at = None;
             self.begin_rising();
@@ -179,6 +180,7 @@ impl<W> Replica<W> {
             return;
         }
         self.judged_at = Some(self.now);
+        self.supervise_workers();
         let lost = self.liveness.lost(&self.machine, self.lease_clock(), LOST_MAX, LOST_JOBS_MAX);
         if lost.is_empty() {
             return;

@@ -155,6 +155,24 @@ impl Liveness {
         lost
     }
 
+    /// Returns the workers whose heartbeats and `machine` disagree on whether they take jobs.
+    pub(super) fn draining_changes(
+        &self,
+        machine: &Machine,
+    ) -> impl Iterator<Item = (WorkerId, Incarnation, bool)> {
+        let differs = move |(id, heard): &(&WorkerId, &Heard)| {
+            heard.spoke
+                && heard.draining != machine.is_worker_draining(id)
+                && machine.worker(id).is_some_and(|it| {
+                    it.state == WorkerState::Live && it.incarnation == heard.incarnation
+                })
+        };
+        self.heard
+            .iter()
+            .filter(differs)
+            .map(|(id, heard)| (id.clone(), heard.incarnation, heard.draining))
+    }
+
     /// Takes a verdict back that could not be proposed; it is passed again.
     pub fn acquit(&mut self, judged: &[(WorkerId, Incarnation)]) {
         for (worker, _) in judged {

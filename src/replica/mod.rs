@@ -31,6 +31,7 @@ pub mod clock;
 pub mod core;
 pub(crate) mod credentials;
 mod crons;
+mod deadlines;
 pub mod disk_room;
 pub mod founding;
 pub mod history;

@@ -35,6 +35,7 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
             Ok(()) => Reply::ProgressNoted,
             Err(refusal) => Reply::Refused(refusal),
         },
+        Outcome::LimitsChanged(limits) => Reply::Limits(limits.clone()),
         Outcome::CronAdded(result) => cron_added(result),
         Outcome::KeysChanged(result) => keys_changed(result),
         Outcome::Submitted(_)
@@ -52,7 +53,9 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
 
 /// What a submit hears that finds no room.
 pub(super) fn no_room() -> Refusal {
-    let message = "the queue holds all the bytes it may; ask again when jobs have ended";
+    let message = "the cluster is at its limit on resident bytes, which jobs and the keys of \
+                   --unique-for count towards: retry when jobs have ended or keys have expired, or \
+                   raise it with `raftq cluster limits --resident-max SIZE`";
     Refusal::exhausted(message, 1000)
 }
 
@@ -93,6 +96,10 @@ pub(super) fn untied(why: Untied) -> Refusal {
         Untied::HolderAwaited(holder) => Refusal::failed_precondition(format!(
             "job {holder} has the key, and other jobs or a batch depend on it, so it was not replaced; if they may take it \
              as cancelled: `raftq cancel {holder}`, then submit again"
+        )),
+        Untied::HolderNotTied(holder) => Refusal::failed_precondition(format!(
+            "job {holder} has the unique key, but not the same prerequisites or batch, so this job was not \
+             submitted; wait for that job, cancel it, or use another key"
         )),
         Untied::NotABatch(callback) => not_a_batch(callback),
         Untied::BatchEnded(callback) => Refusal::failed_precondition(format!(

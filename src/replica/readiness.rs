@@ -76,8 +76,8 @@ impl<W> Replica<W> {
             self.limits_compared = true;
             if *self.machine.limits() != self.config.limits {
                 log::warn!(
-                    "this node's limits differ from the cluster's, which hold: {:?}",
-                    self.machine.limits()
+                    "this node's limits differ from the cluster's, and are ignored; `raftq cluster \
+                     limits` shows and changes the limits in force"
                 );
             }
         }

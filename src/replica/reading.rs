@@ -36,6 +36,7 @@ pub fn answer(machine: &Machine, request: &Request) -> Reply {
         }
         Request::ListQueues(filter) => list_queues(machine, filter),
         Request::ListCrons(filter) => list_crons(machine, filter),
+        Request::GetLimits => Reply::Limits(Box::new(*machine.limits())),
         Request::ListTokens => Reply::Tokens {
             required: machine.keys().are_required(),
             tokens: machine.keys().iter().map(Token::view).collect(),

@@ -131,6 +131,15 @@ impl<W> Replica<W> {
                 self.propose_whole(Command::CancelJob(ids), waiter, arrived);
             }
             Request::RetryJobs { ids } => self.retry_jobs(ids, waiter, arrived),
+            Request::RetryJobsIgnoringAfter { ids } => {
+                self.propose_at_level(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
+            }
+            Request::ExtendAttempt(extension) => {
+                self.propose_at_level(Command::ExtendAttempt(extension), waiter, arrived);
+            }
+            Request::ChangeLimits(change) => {
+                self.propose_at_level(Command::ChangeLimits(change), waiter, arrived);
+            }
             Request::PurgeJobs { ids } => {
                 self.propose_whole(Command::PurgeJob(ids), waiter, arrived);
             }
@@ -166,6 +175,7 @@ impl<W> Replica<W> {
             | Request::ListCrons(_)
             | Request::WhyJob { .. }
             | Request::ListTokens
+            | Request::GetLimits
             | Request::ListWorkers => {
                 self.arriving_reads.push(Read::Client { waiter, request, arrived });
             }
@@ -230,6 +240,15 @@ impl<W> Replica<W> {
     fn propose_whole(&mut self, command: Command, waiter: W, arrived: Ticks) {
         if let Some(waiter) = self.admit(waiter, arrived) {
             self.propose_next(command, arrived, Waits::Whole { waiter });
+        }
+    }
+
+    /// Proposes a command that needs a higher level than the first, if the cluster has that level.
+    fn propose_at_level(&mut self, command: Command, waiter: W, arrived: Ticks) {
+        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        match self.below_level(command.level()) {
+            Some(refusal) => self.refuse(waiter, refusal),
+            None => self.propose_next(command, arrived, Waits::Whole { waiter }),
         }
     }
 
@@ -409,7 +428,11 @@ impl<W> Replica<W> {
         let draft = std::mem::take(&mut self.drafts.updates);
         if let Some(arrived) = draft.arrived {
             let waits = Waits::Reports(draft.requests);
-            self.propose(Command::BatchUpdateJobStatus(draft.items), arrived, waits);
+            let command = match <[StatusUpdate; 1]>::try_from(draft.items) {
+                Ok([update]) => Command::UpdateJobStatus(update),
+                Err(updates) => Command::BatchUpdateJobStatus(updates),
+            };
+            self.propose(command, arrived, waits);
         }
     }
 
@@ -516,6 +539,7 @@ impl<W> Replica<W> {
             | Request::ListQueues(_)
             | Request::ListCrons(_)
             | Request::ListTokens
+            | Request::GetLimits
             | Request::WhyJob { .. } => {
                 self.answer_from_image(waiter, request);
             }

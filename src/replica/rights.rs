@@ -86,6 +86,8 @@ fn names_its_author(command: &Command) -> bool {
         Command::RegisterWorker(_)
         | Command::CancelJob(_)
         | Command::RetryJob(_)
+        | Command::RetryJobIgnoringAfter(_)
+        | Command::ChangeLimits(_)
         | Command::PurgeJob(_)
         | Command::ChangeQueue(..)
         | Command::ChangeWorker(..)
@@ -104,6 +106,10 @@ fn names_its_author(command: &Command) -> bool {
         | Command::Tick
         | Command::ReportProgress(_)
         | Command::FireCron(_)
+        | Command::DropJob(_)
+        | Command::ExtendAttempt(_)
+        | Command::ExpireAttempts(_)
+        | Command::MarkDraining(_)
         | Command::By(..) => false,
     }
 }
@@ -211,7 +217,9 @@ impl<W> Replica<W> {
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "the others name no existing jobs")]
         let ids = match &request {
-            Request::CancelJobs { ids } | Request::RetryJobs { ids } => ids.as_slice(),
+            Request::CancelJobs { ids }
+            | Request::RetryJobs { ids }
+            | Request::RetryJobsIgnoringAfter { ids } => ids.as_slice(),
             Request::CloseBatch { id } => std::slice::from_ref(id),
             _ => &[],
         };
@@ -312,6 +320,10 @@ impl<W> Replica<W> {
                 report.fence = self.own_fence(owner, report.job, report.fence)?;
                 Ok(Request::ReportProgress(report))
             }
+            Request::ExtendAttempt(mut extension) => {
+                extension.fence = self.own_fence(owner, extension.job, extension.fence)?;
+                Ok(Request::ExtendAttempt(extension))
+            }
             request => Ok(request),
         }
     }
@@ -343,7 +355,10 @@ impl<W> Replica<W> {
         if fence >= Fence::new(self.machine.applied_index().next(), 0) {
             return Err(retry("the leader has not applied this attempt's assignment yet"));
         }
+        // A stopping attempt outlives its job if that is purged.
+        let stopping = self.machine.stopping().get(job).filter(|attempt| attempt.fence == fence);
         let worker = self.machine.job(job).and_then(|job| job.worker_under(fence));
+        let worker = worker.or(stopping.map(|attempt| &attempt.worker));
         Ok(if worker.is_some_and(|worker| self.owns(owner, worker)) { fence } else { Fence(0) })
     }
 }

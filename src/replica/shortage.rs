@@ -8,7 +8,7 @@ use crate::jobs::job::NewJob;
 use crate::replica::core::Replica;
 use crate::replica::room::{Memory, Room};
 use crate::replica::waiters::Waits;
-use crate::types::{Index, JobId, NodeId, TICK_MS, Ticks};
+use crate::types::{Index, JobId, Level, NodeId, TICK_MS, Ticks};
 use crate::wire::message::Refusal;
 
 /// How long a peer that said that it is short of something counts as such: 15 s. It says so every 5 s.
@@ -147,8 +147,11 @@ impl<W> Replica<W> {
     fn forget_ended(&mut self, ids: Vec<JobId>, scarce: &str) {
         if !ids.is_empty() {
             log::info!("{scarce} is short: {} jobs that have ended are forgotten", ids.len());
-            self.shortage.forgotten_at =
-                self.propose(Command::PurgeJob(ids), self.now, Waits::Nobody);
+            let command = match self.machine.level() >= Level::ORDERING {
+                true => Command::DropJob(ids),
+                false => Command::PurgeJob(ids),
+            };
+            self.shortage.forgotten_at = self.propose(command, self.now, Waits::Nobody);
         } else {
             self.move_clock_now_and_then();
         }

@@ -19,6 +19,7 @@ use crate::sim::rules::{self, End};
 use crate::sim::tokens::is_token_queue;
 use crate::sim::violation::Violation;
 use crate::sim::watcher::Told;
+use crate::sim::workflows::is_workflow;
 use crate::types::{Fence, JobId, NodeId};
 
 /// Who looks at every job at the end of a round.
@@ -103,7 +104,7 @@ impl Checks {
         Ok(report)
     }
 
-    /// Adds the jobs of this round that nobody thought of: those of an id after the first. The jobs of crons and
+    /// Adds the jobs of this round that nobody thought of: those of an id after the first. The jobs of crons, of workflows and
     /// of the token user are checked entry by entry.
     fn find_invented(&self, machine: &Machine, end: &mut BTreeMap<JobId, Seen>) {
         let mut after = self.recorder.jobs().iter().min().copied();
@@ -113,7 +114,7 @@ impl Checks {
             after = jobs.last().map(|job| job.id).filter(|_| more);
             let asked =
                 jobs.iter().filter(|job| !is_of_cron(&job.queue) && !is_token_queue(&job.queue));
-            end.extend(asked.map(|job| (job.id, seen(job))));
+            end.extend(asked.filter(|job| !is_workflow(job.id)).map(|job| (job.id, seen(job))));
         }
     }
 

@@ -176,7 +176,7 @@ impl Client {
     }
 
     fn begin(&mut self, now: u64, recorder: &mut Recorder) {
-        if let Some(request) = decisions::draw(&mut self.rng) {
+        if let Some(request) = decisions::draw(now, &mut self.rng) {
             let began = recorder.moment(now);
             self.rules_changed = true;
             return self.calling.begin_at((), request, None, now, PATIENCE, began);
@@ -650,7 +650,7 @@ pub fn asks_of(id: JobId) -> Asks {
     Asks {
         retries: options.retries,
         expires: options.ttl_ms.is_some() || is_bound,
-        is_limited: options.interruptions.is_some(),
+        is_limited: options.interruptions.is_some() || options.timeout_ms.is_some(),
     }
 }
 

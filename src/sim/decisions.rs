@@ -6,7 +6,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::options::DURATION_MS_MAX;
 use crate::jobs::rules::{QueueChange, Rate, Retain};
 use crate::sim::crons;
-use crate::sim::worker;
+use crate::sim::{worker, workflows};
 use crate::types::QueueName;
 use crate::wire::message::Request;
 
@@ -14,7 +14,10 @@ use crate::wire::message::Request;
 const WORKERS_MAX: u64 = 10;
 
 /// Draws one, now and then.
-pub(super) fn draw(rng: &mut Rng) -> Option<Request> {
+pub(super) fn draw(now: u64, rng: &mut Rng) -> Option<Request> {
+    if rng.u32(0..25) == 0 {
+        return Some(workflows::draw(now, rng));
+    }
     if rng.u32(0..60) == 0 {
         return Some(crons::draw(rng));
     }
@@ -37,7 +40,7 @@ pub(super) fn is_decision(request: &Request) -> bool {
             | Request::ChangeWorker { .. }
             | Request::AddCron(..)
             | Request::ChangeCron { .. }
-    )
+    ) || workflows::is_request(request)
 }
 
 /// Takes back whatever was decided, so that every job has the time to end.
@@ -62,6 +65,7 @@ fn change(rng: &mut Rng) -> QueueChange {
         1 => QueueChange::Resume,
         2 => QueueChange::Limit(Some(rng.u32(1..4))),
         3 => QueueChange::Limit(None),
+        4 if rng.bool() => QueueChange::Rate(Some(Rate { count: 5, per_ms: 500 })),
         4 => QueueChange::Rate(Some(Rate { count: rng.u32(1..20), per_ms: rng.u64(100..1000) })),
         5 => QueueChange::Rate(None),
         // It makes nothing be forgotten: the model of a job would have to know when (see `settings`).

@@ -153,7 +153,7 @@ pub struct Asks {
     pub retries: u32,
     /// If it is not begun for long, or one that it is after does not end well, it fails.
     pub expires: bool,
-    /// It fails when it is taken from its worker too often, whichever attempt that is.
+    /// It fails when it is interrupted too often or the leader times it out, whichever attempt that is.
     pub is_limited: bool,
 }
 

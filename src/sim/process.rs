@@ -13,7 +13,9 @@ use crate::sim::conduct::Conduct;
 use crate::sim::guard::Guard;
 use crate::sim::habits::Habits;
 use crate::sim::violation::Violation;
+use crate::sim::workflows::hangs;
 use crate::types::{Fence, Incarnation, JobId};
+use crate::wire::message::Reply;
 use crate::wire::message::Request;
 use crate::worker::parting::Parting;
 use crate::worker::supervisor::{Action, Input, Supervisor};
@@ -94,7 +96,12 @@ impl Process {
         for input in inputs.drain(..) {
             if let Input::Stop(grace) = input {
                 duty.stop(Moment(now).after(grace));
-            } else if let Input::Answer(ask, answer) = input {
+            } else if let Input::Answer(ask, mut answer) = input {
+                if let Ok(Reply::Reserved(jobs)) = &mut answer {
+                    jobs.iter_mut()
+                        .filter(|job| hangs(job.id))
+                        .for_each(|job| job.timeout_ms = None);
+                }
                 duty.heard(ask, answer, Moment(now));
             }
         }
@@ -106,8 +113,10 @@ impl Process {
             match order {
                 Order::Call { ask, request, timeout } => calls.push((ask, request, timeout)),
                 Order::Start(job) => {
-                    handlers.insert(job.fence, (job.id, now + habits.takes(rng)));
+                    let ends = if hangs(job.id) { u64::MAX } else { now + habits.takes(rng) };
+                    handlers.insert(job.fence, (job.id, ends));
                 }
+                // Like the workers of earlier releases, it never confirms that a handler has stopped.
                 Order::Abandon(fence, _) => drop(handlers.remove(&fence)),
             }
         }

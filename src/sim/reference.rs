@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::jobs::after::AfterFailed;
 use crate::jobs::command::{Command, Event, Fired, Outcome};
 use crate::jobs::cron::CronChange;
 use crate::jobs::job::Status;
@@ -16,6 +15,7 @@ use crate::raft::message::EntryKind;
 use crate::replica::core::Replica;
 use crate::replica::level;
 use crate::sim::crons::CronWatch;
+use crate::sim::ordering::{Before, OrderWatch};
 use crate::sim::violation::Violation;
 use crate::sim::watcher::Told;
 use crate::types::{Fence, Index, JobId, NodeId, QueueName, Term, WorkerId};
@@ -106,6 +106,7 @@ pub struct Reference {
     members: BTreeMap<JobId, Vec<JobId>>,
     assignments: u64,
     crons: CronWatch,
+    order: OrderWatch,
 }
 
 impl Reference {
@@ -191,7 +192,11 @@ impl Reference {
                     let crons = self.machine.crons().clone();
                     let command = without_author(&stamped.command);
                     let together = Together::before(&self.machine, command);
+                    let before = Before::of(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
+                    self.order.applied(&self.machine, command, before)?;
+                    self.order.assigned(&self.machine, &applied.events, &self.members)?;
+                    self.place_named(command, entry.index);
                     self.told.push(entry.index, self.machine.now(), applied.changes);
                     self.release_held(entry.index);
                     self.look_at_waits()?;
@@ -217,9 +222,6 @@ impl Reference {
                             }
                         }
                     }
-                    if let Command::ChangeCron(_, CronChange::Trigger(job), _) = command {
-                        self.place(*job, entry.index);
-                    }
                     for event in applied.events {
                         match event {
                             Event::Assigned { job, .. } | Event::Withdrawn { job, .. } => {
@@ -240,6 +242,22 @@ impl Reference {
             self.digests.pop_first();
         }
         Ok(())
+    }
+
+    /// Places the jobs that a command can move without an event.
+    fn place_named(&mut self, command: &Command, index: Index) {
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "the others have events, or move no job"
+        )]
+        match command {
+            Command::ChangeCron(_, CronChange::Trigger(job), _) => self.place(*job, index),
+            Command::RetryJob(ids) | Command::RetryJobIgnoringAfter(ids) => {
+                ids.iter().for_each(|job| self.place(*job, index));
+            }
+            Command::AssignJob(pairs) => pairs.iter().for_each(|pair| self.place(pair.job, index)),
+            _ => {}
+        }
     }
 
     /// Looks whether a job that was submitted has its unique key alone.
@@ -269,41 +287,31 @@ impl Reference {
         if self.machine.dependencies().is_due() {
             return Ok(());
         }
+        let stopping = self.machine.stopping();
         for job in self.held.iter().filter_map(|id| self.machine.job(*id)) {
+            // Only a retried job waits for a retry of another one.
+            let was_retried = job.attempts_used() < job.attempt;
+            let is_over = |other: &Job| match was_retried {
+                true => other.status == Status::Completed,
+                false => other.status.is_final(),
+            };
             let after = job.options().after.as_slice().iter().enumerate();
             for (_, other) in after.filter(|(bit, _)| job.waits() >> bit & 1 == 1) {
-                if self.machine.job(*other).is_none_or(|other| other.status.is_final()) {
+                if self.machine.job(*other).is_none_or(|it| is_over(it))
+                    && stopping.get(*other).is_none()
+                {
                     return Err(format!("job {} waits for {other}, which is over", job.id));
                 }
             }
-            if job.members().is_some_and(|members| members.is_done() && !members.released) {
+            let has_reason = job.constraints().awaits_retries
+                || stopping.iter().any(|it| it.batch == Some(job.id));
+            if job.members().is_some_and(|members| members.is_done() && !members.released)
+                && !has_reason
+            {
                 return Err(format!("job {} waits for its batch, which is done", job.id));
             }
         }
         Ok(())
-    }
-
-    /// Looks whether a job that was given out waited for those that it is after, and for the jobs of its batch.
-    fn look_at_begin(&self, job: &Job) -> Result<(), Violation> {
-        let options = job.options();
-        for other in options.after.as_slice().iter().filter_map(|id| self.machine.job(*id)) {
-            let is_done = match options.if_failed() {
-                AfterFailed::Run => other.status.is_final(),
-                AfterFailed::Fail | AfterFailed::Cancel => other.status == Status::Completed,
-            };
-            if !is_done {
-                let status = other.status.as_str();
-                return Err(format!("job {} begins, and is after {}: {status}", job.id, other.id));
-            }
-        }
-        let members = self.members.get(&job.id).map_or(&[][..], Vec::as_slice);
-        let mut members = members.iter().filter_map(|id| self.machine.job(*id));
-        match members.find(|member| !member.status.is_final()) {
-            Some(open) => {
-                Err(format!("job {} begins, and {} of its batch is open", job.id, open.id))
-            }
-            None => Ok(()),
-        }
     }
 
     /// Takes a machine as it is.
@@ -314,6 +322,7 @@ impl Reference {
         self.line.clear();
         self.held.clear();
         self.members.clear();
+        self.order.jump();
         let mut filter = Filter { status: Some(Status::Pending), limit: PAGE, ..Filter::default() };
         loop {
             let (jobs, more) = self.machine.list(&filter);
@@ -381,7 +390,6 @@ impl Reference {
                 ));
             }
             let Some(job_now) = self.machine.job(*job) else { continue };
-            self.look_at_begin(job_now)?;
             let place = job_now.place();
             if let Some(knew) = knew
                 && let Some(passed) = self.passed_over(place, worker, knew)

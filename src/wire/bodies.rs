@@ -13,6 +13,7 @@ use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
 use crate::jobs::layout::Layout;
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::options::Tags;
 use crate::jobs::rules::QueueChange;
 use crate::pack::unpack::list;
@@ -85,6 +86,24 @@ pub(super) fn ids(name: &'static str, body: &[u8]) -> Result<Vec<JobId>, WireErr
     let IdsBody { ids } = named::decode(name, body)?;
     check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
     Ok(ids)
+}
+
+pub(super) fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let RetryBody { ids, ignore_after } = named::decode(name, body)?;
+    check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
+    Ok(if ignore_after {
+        Request::RetryJobsIgnoringAfter { ids }
+    } else {
+        Request::RetryJobs { ids }
+    })
+}
+
+pub(super) fn change_limits(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let LimitsBody { limits } = named::decode(name, body)?;
+    match limits.fault() {
+        None => Ok(Request::ChangeLimits(limits)),
+        Some(reason) => Err(WireError::Invalid { name, reason }),
+    }
 }
 
 pub(super) fn list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
@@ -308,6 +327,19 @@ pub(super) struct IdBody {
 pub(super) struct IdsBody {
     #[serde(deserialize_with = "list")]
     pub(super) ids: Vec<JobId>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct RetryBody {
+    #[serde(deserialize_with = "list")]
+    pub(super) ids: Vec<JobId>,
+    #[serde(default)]
+    pub(super) ignore_after: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct LimitsBody {
+    pub(super) limits: LimitsChange,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -115,13 +115,15 @@ impl Request {
             Self::CloseBatch { .. } => const { &row((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, CHANGES | SIGNED, "close the batch of") },
             Self::CancelJobs { .. } => const { &row((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, CHANGES | SIGNED, "cancel") },
             // A job that was tried again and failed since would be tried once more.
-            Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "try again") },
+            Self::RetryJobs { .. } | Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "try again") },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "forget") },
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "decide about worker") },
             Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
             Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change cron") },
+            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, CHANGES | SIGNED, "change the limits") },
             // What reads it.
+            Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits") },
             Self::GetJob { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
@@ -140,6 +142,7 @@ impl Request {
             Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the end of") },
             Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the end of") },
             Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "note the progress of") },
+            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of") },
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "give back the jobs of") },
             // What is about keys.
             Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the keys") },
@@ -236,8 +239,10 @@ impl Request {
             Self::WaitJobs { ids, .. }
             | Self::CancelJobs { ids }
             | Self::RetryJobs { ids }
+            | Self::RetryJobsIgnoringAfter { ids }
             | Self::PurgeJobs { ids } => ids.clone(),
             Self::UpdateJobStatus(update) => vec![update.job],
+            Self::ExtendAttempt(extension) => vec![extension.job],
             Self::ReportProgress(report) => vec![report.job],
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.job).collect()

@@ -68,6 +68,8 @@ kinds! {
 
     /// A batch that is complete.
     CLOSE_BATCH = 0x26,
+    /// A running attempt adds time to its timeout.
+    EXTEND_ATTEMPT = 0x27,
 
     /// A cron to add.
     ADD_CRON = 0x30,
@@ -95,6 +97,10 @@ kinds! {
 
     /// A node to join the cluster, or to be removed.
     CHANGE_MEMBERS = 0x3a,
+    /// Asks for the limits of the cluster.
+    GET_LIMITS = 0x3b,
+    /// Changes limits of the cluster.
+    CHANGE_LIMITS = 0x3c,
 
     /// Raft: pre-vote.
     PRE_VOTE = 0x40,
@@ -185,7 +191,7 @@ kinds! {
     CRONS = 0xb2,
     /// Answers [`CHANGE_WORKER`].
     WORKER_CHANGED = 0xb3,
-    /// Answers [`REPORT_PROGRESS`].
+    /// Answers [`REPORT_PROGRESS`] and [`EXTEND_ATTEMPT`].
     PROGRESS_NOTED = 0xb4,
     /// Answers [`WHY_JOB`].
     EXPLAINED = 0xb5,
@@ -199,6 +205,8 @@ kinds! {
     TOKENS = 0xb9,
     /// Answers [`CHANGE_MEMBERS`].
     MEMBERS_CHANGED = 0xba,
+    /// Answers [`GET_LIMITS`] and [`CHANGE_LIMITS`].
+    LIMITS = 0xbb,
 }
 
 /// The highest bit of an answer's kind.

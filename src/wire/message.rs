@@ -5,10 +5,11 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::{By, KeyChange, TokenView};
 use crate::jobs::after::Members;
 use crate::jobs::change::{Event, Position};
-use crate::jobs::command::{Registration, Release, StatusUpdate};
+use crate::jobs::command::{Limits, Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
-use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{Assignment, JobView, NewJob, Serves, Status};
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::options::Tags;
 use crate::jobs::reason::Explanation;
 use crate::jobs::rules::{QueueChange, Rate, Retain, in_words};
@@ -158,6 +159,18 @@ pub enum Request {
         /// Which; at most [`WAIT_JOBS_MAX`].
         ids: Vec<JobId>,
     },
+    /// Like [`Request::RetryJobs`], but the jobs start regardless of their prerequisites and batches.
+    /// It also releases a job that has waited for those since its last retry.
+    RetryJobsIgnoringAfter {
+        /// At most [`WAIT_JOBS_MAX`] jobs.
+        ids: Vec<JobId>,
+    },
+    /// Postpones the timeout of a running attempt: [`Reply::ProgressNoted`]. Leader only.
+    ExtendAttempt(Extension),
+    /// The limits of the cluster, linearizable on any node: [`Reply::Limits`].
+    GetLimits,
+    /// Changes limits of the cluster: [`Reply::Limits`]. Leader only.
+    ChangeLimits(LimitsChange),
     /// Forgets jobs that have ended: [`Reply::Purged`]. Leader only.
     PurgeJobs {
         /// Which; at most [`WAIT_JOBS_MAX`].
@@ -353,6 +366,8 @@ pub enum Reply {
         /// The chosen node.
         to: NodeId,
     },
+    /// The limits in force.
+    Limits(Box<Limits>),
     /// The cluster's level stays as it is from now on, or may rise.
     LevelHeld {
         /// It stays.

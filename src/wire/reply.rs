@@ -65,6 +65,7 @@ impl Reply {
             Self::Transferred { .. } => kind::TRANSFERRED,
             Self::MembersChanged(_) => kind::MEMBERS_CHANGED,
             Self::LevelHeld { .. } => kind::LEVEL_HELD,
+            Self::Limits(_) => kind::LIMITS,
             Self::KeysChanged => kind::KEYS_CHANGED,
             Self::Tokens { .. } => kind::TOKENS,
             Self::Queues { .. } => kind::QUEUES,
@@ -261,6 +262,7 @@ impl Reply {
                 named::decode(name, body).map(|ToBody { to }| Self::Transferred { to })
             }
             kind::MEMBERS_CHANGED => named::decode(name, body).map(Self::MembersChanged),
+            kind::LIMITS => named::decode(name, body).map(Self::Limits),
             kind::LEVEL_HELD => {
                 named::decode(name, body).map(|HoldBody { hold }| Self::LevelHeld { hold })
             }
@@ -342,6 +344,7 @@ impl Reply {
             Self::Log(entries) => named::encode(&List { key: "entries", items: entries }),
             Self::Transferred { to } => named::encode(&ToBody { to: *to }),
             Self::MembersChanged(done) => named::encode(done),
+            Self::Limits(limits) => named::encode(limits),
             Self::LevelHeld { hold } => named::encode(&HoldBody { hold: *hold }),
             Self::Watched(watched) => named::encode(watched),
             Self::BatchClosed(members) => named::encode(members),

@@ -9,10 +9,10 @@ use crate::jobs::options::Options;
 use crate::types::Level;
 use crate::wire::bodies::{
     ChangeBody, ChangeCronBody, HeartbeatBody, Held, HoldBody, IdBody, IdsBody, IntakeBody,
-    JobsOut, KeysBody, ListLogBody, Nothing, ProgressBody, RegisterBody, ReleaseBody, ReserveBody,
-    StatusBody, TransferBody, UpdateBody, UpdatesBody, WaitBody, add_cron, batch_update,
-    change_cron, change_keys, ids, list_crons, list_jobs, list_queues, progress, read_output,
-    register, reserve, submit, submit_batch, wait_jobs, watch,
+    JobsOut, KeysBody, LimitsBody, ListLogBody, Nothing, ProgressBody, RegisterBody, ReleaseBody,
+    ReserveBody, RetryBody, StatusBody, TransferBody, UpdateBody, UpdatesBody, WaitBody, add_cron,
+    batch_update, change_cron, change_keys, change_limits, ids, list_crons, list_jobs, list_queues,
+    progress, read_output, register, reserve, retry_jobs, submit, submit_batch, wait_jobs, watch,
 };
 use crate::wire::crons::PlacedCron;
 use crate::wire::error::{WireError, check_count, check_header, not};
@@ -85,6 +85,12 @@ impl Request {
             Level::KEYS
         } else if let Self::ChangeMembers(_) = self {
             Level::MEMBERS
+        } else if let Self::RetryJobsIgnoringAfter { .. }
+        | Self::ExtendAttempt(_)
+        | Self::GetLimits
+        | Self::ChangeLimits(_) = self
+        {
+            Level::ORDERING
         } else {
             Level::FIRST
         }
@@ -116,7 +122,12 @@ impl Request {
     /// Appends its body.
     fn write(&self, out: &mut BytesMut) {
         match self {
-            Self::Ping | Self::ListWorkers | Self::ListTokens => {}
+            Self::Ping | Self::ListWorkers | Self::ListTokens | Self::GetLimits => {}
+            Self::ChangeLimits(limits) => named::append(&LimitsBody { limits: *limits }, out),
+            Self::ExtendAttempt(extension) => named::append(extension, out),
+            Self::RetryJobsIgnoringAfter { ids } => {
+                named::append(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
+            }
             Self::SubmitJob(job) => named::append(job, out),
             Self::SubmitBatch(jobs) => named::append(&JobsOut { jobs, atomic: false }, out),
             Self::SubmitAtomic(jobs) => named::append(&JobsOut { jobs, atomic: true }, out),
@@ -231,7 +242,10 @@ impl Request {
             kind::LIST_JOBS => list_jobs(name, body),
             kind::WAIT_JOBS => wait_jobs(name, body),
             kind::CANCEL_JOBS => ids(name, body).map(|ids| Self::CancelJobs { ids }),
-            kind::RETRY_JOBS => ids(name, body).map(|ids| Self::RetryJobs { ids }),
+            kind::RETRY_JOBS => retry_jobs(name, body),
+            kind::EXTEND_ATTEMPT => named::decode(name, body).map(Self::ExtendAttempt),
+            kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
+            kind::CHANGE_LIMITS => change_limits(name, body),
             kind::PURGE_JOBS => ids(name, body).map(|ids| Self::PurgeJobs { ids }),
             kind::LIST_QUEUES => list_queues(name, body),
             kind::CHANGE_QUEUE => {

@@ -20,9 +20,13 @@ use crate::wire::request::RELEASE_JOBS_MAX;
 /// not ended by then, because the kernel cannot end it, keeps its slot.
 const ENDING_TIME: Duration = Duration::from_secs(8);
 
+/// Withdrawn attempts whose stop is still to be confirmed, at most. The leader expires any others.
+const STOPPING_MAX: usize = 4096;
+
 impl Duty {
     /// Hears that an attempt has ended with a verdict.
     pub(crate) fn ended(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
+        self.stopped(fence);
         // A command may have done all its work just before the worker gave it up. If the job still has this fencing
         // token, that counts, and it need not run again.
         let given_up = self.ending.remove(&fence).flatten().filter(|_| verdict.completed);
@@ -35,6 +39,7 @@ impl Duty {
 
     /// Hears that an attempt has ended, and that this says nothing about its job: it waits again, for the same attempt.
     pub(crate) fn gave_back(&mut self, fence: Fence) {
+        self.stopped(fence);
         self.ending.remove(&fence);
         if let Some(Running { job, .. }) = self.running.remove(&fence) {
             self.abandoned += 1;
@@ -45,11 +50,24 @@ impl Duty {
 
     /// Hears that the cluster has taken a job away. What has ended here meanwhile is reported, and refused then.
     pub(crate) fn withdraw(&mut self, fence: Fence, why: Abandoned) {
-        self.session.waiting.retain(|waiting| waiting.fence != fence);
-        if self.running.remove(&fence).is_some() {
+        if let Some(at) = self.session.waiting.iter().position(|waiting| waiting.fence == fence) {
+            self.session.released.extend(self.session.waiting.remove(at).map(|it| (it.id, fence)));
+        }
+        if let Some(Running { job, .. }) = self.running.remove(&fence) {
             self.notes.forget(fence);
             self.abandon(fence, None, why);
+            if self.session.stopping.len() == STOPPING_MAX {
+                self.session.stopping.pop_first();
+            }
+            self.session.stopping.insert(fence, job);
         }
+    }
+
+    /// Hears that nothing of an attempt runs any more. If it was withdrawn, giving it back confirms
+    /// the stop, and releases the jobs that wait for that.
+    pub(crate) fn stopped(&mut self, fence: Fence) {
+        let job = self.session.stopping.remove(&fence);
+        self.session.released.extend(job.map(|job| (job, fence)));
     }
 
     /// Ends the handlers that have taken as long as their jobs allow.

@@ -124,6 +124,7 @@ impl Duty {
         let request = Request::Heartbeat { worker, incarnation, draining, held };
         let ask = Ask::Heartbeat { incarnation, sent: now, draining };
         self.call(ask, request, self.profile.timing.lease);
+        self.tell_extensions();
     }
 
     /// Has the next heartbeat sent no later than this.

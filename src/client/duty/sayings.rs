@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use crate::client::clock;
 use crate::client::duty::{Ask, CALL_TIME, Duty};
 use crate::client::error::Error;
 use crate::client::moment::Moment;
-use crate::jobs::intake::ProgressReport;
+use crate::jobs::intake::{Extension, ProgressReport};
 use crate::types::Fence;
 use crate::wire::message::{Code, Reply, Request};
 
@@ -17,6 +18,31 @@ impl Duty {
         {
             *at = at.after(more);
             *timeout = timeout.saturating_add(more);
+            running.extension = running.extension.saturating_add(more);
+            let extension = Extension::new(running.job, fence, clock::whole_ms(running.extension));
+            self.session.extensions.insert(fence, extension);
+        }
+    }
+
+    /// Sends the unacknowledged extensions. They go with each heartbeat: the leader's deadline is at
+    /// least one lease after the timeout.
+    pub(super) fn tell_extensions(&mut self) {
+        self.session.extensions.retain(|fence, _| self.running.contains_key(fence));
+        let extensions: Vec<Extension> = self.session.extensions.values().copied().collect();
+        for extension in extensions {
+            self.call(
+                Ask::Extend(extension),
+                Request::ExtendAttempt(extension),
+                self.profile.timing.lease,
+            );
+        }
+    }
+
+    /// Hears what became of an extension. A cluster that rejects it does not enforce that timeout.
+    pub(super) fn extended(&mut self, extension: Extension, answer: &Result<Reply, Error>) {
+        let is_settled = !answer.as_ref().is_err_and(Error::is_retryable);
+        if is_settled && self.session.extensions.get(&extension.fence) == Some(&extension) {
+            self.session.extensions.remove(&extension.fence);
         }
     }
 

@@ -88,7 +88,10 @@ impl Duty {
             let timeout = assignment.timeout_ms.filter(|_| self.profile.runs == Runs::Handlers);
             let timeout = timeout.map(Duration::from_millis);
             let times_out = timeout.map(|timeout| (now.after(timeout), timeout));
-            self.running.insert(assignment.fence, Running { job: assignment.id, times_out });
+            self.running.insert(
+                assignment.fence,
+                Running { job: assignment.id, times_out, extension: Duration::ZERO },
+            );
             self.orders.push(Order::Start(assignment));
         }
     }

@@ -428,7 +428,7 @@ fn any_life_keeps_the_rules() {
                     }
                     Ask::Report => Ok(Reply::Updated(vec![Ok(()); duty.reported.len()])),
                     Ask::Leave { .. } | Ask::GiveBack { .. } => Ok(Reply::Released { count: 0 }),
-                    Ask::Progress { .. } => Ok(Reply::ProgressNoted),
+                    Ask::Progress { .. } | Ask::Extend(_) => Ok(Reply::ProgressNoted),
                 };
                 duty.heard(ask, answer, at(now));
             }

@@ -10,6 +10,8 @@ use crate::forms::{new_job, rules};
 use crate::jobs::cron::{CronChange, Missed, NewCron, UTC};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Body;
+use crate::jobs::options::Options;
+use crate::jobs::retry_order::prerequisites_first;
 use crate::jobs::rules::QueueChange;
 use crate::net::asking;
 use crate::net::page::Response;
@@ -27,6 +29,7 @@ use crate::web::pages::parts::act;
 use crate::web::pages::words::count;
 use crate::web::query::Query;
 use crate::wire::message::Refusal;
+use crate::wire::message::WAIT_JOBS_MAX;
 use crate::wire::reads::Consistency;
 
 /// Jobs that one button changes, at most.
@@ -258,6 +261,20 @@ fn confirm(
     frame::answer(&frame, "Sure?", &body)
 }
 
+/// Orders the jobs of a retry that takes more than one request.
+async fn in_retry_order(call: &Call, ids: &[JobId]) -> Result<Vec<JobId>, Refusal> {
+    let ids = ids.to_vec();
+    if ids.len() <= WAIT_JOBS_MAX {
+        return Ok(ids);
+    }
+    let ordered = move |machine: &Machine| {
+        let options = |id| machine.job(id).map_or(Options::NONE, |job| job.options());
+        let jobs: Vec<_> = ids.iter().map(|id| (*id, options(*id))).collect();
+        prerequisites_first(&jobs).into_iter().filter_map(|at| ids.get(at).copied()).collect()
+    };
+    asking::queue(&call.ctx, Consistency::Linearizable, ordered).await
+}
+
 async fn change(call: &Call, deed: Deed, ids: &[JobId]) -> Result<String, Refusal> {
     let client = call.client();
     let results: Result<Vec<Result<(), Refusal>>, _> = match deed {
@@ -265,7 +282,7 @@ async fn change(call: &Call, deed: Deed, ids: &[JobId]) -> Result<String, Refusa
             let results = client.cancel(ids).await;
             results.map(|results| results.into_iter().map(|result| result.map(drop)).collect())
         }
-        Deed::Retry => client.retry(ids).await,
+        Deed::Retry => client.retry(&in_retry_order(call, ids).await?).await,
         Deed::Purge => client.purge(ids).await,
     };
     let results = results.map_err(|error| Refusal::from(&error))?;

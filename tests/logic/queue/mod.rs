@@ -12,6 +12,7 @@ mod keys;
 mod level;
 mod lists;
 mod options;
+mod ordering;
 mod properties;
 mod queues;
 mod replay;

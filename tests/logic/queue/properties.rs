@@ -731,7 +731,7 @@ fn generated_commands_reach_every_kind_of_answer() {
                 Outcome::Assigned(count) => vec![format!("assigned {}", *count > 1)],
                 Outcome::Released(count) => vec![format!("released {}", *count > 1)],
                 Outcome::Lost(count) => vec![format!("lost {count}")],
-                Outcome::LimitsSet | Outcome::Ticked => vec![],
+                Outcome::LimitsSet | Outcome::LimitsChanged(_) | Outcome::Ticked => vec![],
                 Outcome::QueueChanged(outcome) => vec![format!("queue {outcome:?}")],
                 Outcome::Retried(outcomes) => {
                     outcomes.iter().map(|it| format!("retry {it:?}")).collect()

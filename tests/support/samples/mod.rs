@@ -716,6 +716,18 @@ fn views() -> Vec<(&'static str, u32, Any)> {
         ),
         ("TRANSFERRED", 12, Any::Reply(Reply::Transferred { to: NodeId(3) })),
         ("HOLD_LEVEL", 13, Any::Request(Request::HoldLevel { hold: true })),
+        ("GET_LIMITS", 14, Any::Request(Request::GetLimits)),
+        ("CHANGE_LIMITS", 14, {
+            let mut change = raftq::jobs::limits::LimitsChange::default();
+            change.finished_count_max = Some(5000);
+            Any::Request(Request::ChangeLimits(change))
+        }),
+        ("LIMITS", 14, Any::Reply(Reply::Limits(Box::default()))),
+        ("EXTEND_ATTEMPT", 15, {
+            let extension =
+                raftq::jobs::intake::Extension::new(JobId([7; 16]), Fence(53_248), 30_000);
+            Any::Request(Request::ExtendAttempt(extension))
+        }),
         ("LEVEL_HELD", 13, Any::Reply(Reply::LevelHeld { hold: true })),
         (
             "CHANGE_MEMBERS",

@@ -12,5 +12,6 @@ mod keys;
 mod logs;
 mod members;
 mod open_files;
+mod ordering;
 mod service;
 mod watching;

@@ -162,6 +162,9 @@ fn requests() -> Vec<Request> {
         Request::ChangeMembers(raftq::wire::members::MemberChange::Remove(NodeId(2))),
         Request::ChangeKeys(KeyChange::Required(false)),
         Request::ListTokens,
+        Request::ExtendAttempt(raftq::jobs::intake::Extension::new(id, fence, 1)),
+        Request::GetLimits,
+        Request::ChangeLimits(raftq::jobs::limits::LimitsChange::default()),
     ]
 }
 
@@ -209,7 +212,7 @@ fn every_request_in_every_role_is_let_through_or_refused_as_its_row_says() {
     );
     assert_eq!(
         needing(Right::Admin),
-        "TRANSFER_LEADERSHIP CHANGE_QUEUE PURGE_JOBS ADD_CRON CHANGE_CRON CHANGE_WORKER HOLD_LEVEL CHANGE_MEMBERS CHANGE_KEYS LIST_TOKENS"
+        "TRANSFER_LEADERSHIP CHANGE_QUEUE PURGE_JOBS ADD_CRON CHANGE_CRON CHANGE_WORKER HOLD_LEVEL CHANGE_MEMBERS CHANGE_KEYS LIST_TOKENS CHANGE_LIMITS"
     );
 }
 

@@ -430,6 +430,16 @@ fn requests() -> impl Strategy<Value = Request> {
         any::<bool>().prop_map(|hold| Request::HoldLevel { hold }),
         keys::changes().prop_map(Request::ChangeKeys),
         Just(Request::ListTokens),
+        Just(Request::GetLimits),
+        option::of(number()).prop_map(|count| {
+            let mut change = raftq::jobs::limits::LimitsChange::default();
+            change.finished_count_max = count;
+            Request::ChangeLimits(change)
+        }),
+        (job_id(), number(), number()).prop_map(|(job, fence, ms)| Request::ExtendAttempt(
+            raftq::jobs::intake::Extension::new(job, Fence(fence), ms)
+        )),
+        vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
         keys::on_behalf(vec(job_id(), 0..9)),
         (option::of(queue()), 1..=1000_u32)
             .prop_map(|(after, limit)| { Request::ListQueues(QueueFilter { after, limit }) }),
@@ -712,6 +722,7 @@ fn replies() -> impl Strategy<Value = Reply> {
         )),
         any::<bool>().prop_map(|hold| Reply::LevelHeld { hold }),
         Just(Reply::KeysChanged),
+        Just(Reply::Limits(Box::default())),
         keys::tokens(),
         refusal().prop_map(Reply::Refused),
     ]
