@@ -16,13 +16,16 @@ pub(crate) fn tests() -> Vec<Test> {
     }
 }
 
-/// For each line, submits a job of that many bytes, and says how many requests its connection has carried.
+/// For each line, submits a job of that many bytes, and prints how many requests its connection has
+/// carried.
 const SUBMITTER: &str = "
 import sys, raftq
+request, used = raftq.Connection.request, []
+raftq.Connection.request = lambda *args: used.append(args[0]) or request(*args)
 client = raftq.Client(sys.argv[1], 30)
 for line in sys.stdin:
     client.submit(payload=bytes(int(line)), queue='kept')
-    print(client._connections[client._leader].corr, flush=True)
+    print(used[-1].corr, flush=True)
 ";
 
 /// A program in Python; it ends with this.
