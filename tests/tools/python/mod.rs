@@ -1,6 +1,7 @@
 //! The Python client and worker, `scripts/raftq.py`.
 
 mod addresses;
+mod checks;
 mod client;
 mod released;
 mod worker;
@@ -8,5 +9,6 @@ mod worker;
 use crate::needs::Test;
 
 pub(crate) fn tests() -> Vec<Test> {
-    [addresses::tests(), client::tests(), released::tests(), worker::tests()].concat()
+    [addresses::tests(), checks::tests(), client::tests(), released::tests(), worker::tests()]
+        .concat()
 }

@@ -39,6 +39,14 @@ def hold(job):
     return "never"
 
 
+@worker.task("gate")
+def gate(job: raftq.Job) -> None:
+    """Runs until the file named in the payload exists."""
+    say("gate", job)
+    while not (os.path.exists(job.payload) or job.cancelled()):
+        time.sleep(0.1)
+
+
 @worker.task("busy")
 def busy(job):
     """Holds the interpreter for the seconds that the process named in the payload is to; others are done at once."""

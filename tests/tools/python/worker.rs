@@ -18,6 +18,7 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
             python_worker_completes_everything_while_the_leader_is_killed,
+            python_workers_keep_their_jobs_while_the_leader_is_frozen,
             python_worker_killed_with_jobs_in_hand_leaves_them_to_another,
             python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs,
             python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_job,
@@ -188,6 +189,30 @@ fn python_worker_completes_everything_while_the_leader_is_killed() {
     world.cluster.wait_whole();
     worker.signal("TERM");
     assert_eq!(worker.end(), "finished 300 abandoned 0");
+}
+
+/// There are several workers, because each chooses at random which node it tries next.
+fn python_workers_keep_their_jobs_while_the_leader_is_frozen() {
+    let world = World::new("python frozen leader");
+    let workers: Vec<Python> = (0..5).map(|number| world.worker(&format!("w{number}"))).collect();
+    let gate = world.cluster.dir().join("gate");
+    let ids = world.submit((0..20).map(|_| Job::payload("gate", gate.display().to_string())));
+    until("all jobs run", || workers.iter().all(|it| it.count("gate") == 4).then_some(()));
+
+    let leader = world.cluster.leader();
+    world.cluster.signal(leader, "STOP");
+    let frozen = Instant::now();
+    until("the pause is over", || (frozen.elapsed() >= Duration::from_millis(4500)).then_some(()));
+    world.cluster.signal(leader, "CONT");
+
+    fs::write(gate, "").unwrap();
+    for job in world.ended(&ids) {
+        assert_eq!((job.status, job.attempt), (Status::Completed, 1), "{job:?}");
+    }
+    workers.iter().for_each(|worker| worker.signal("TERM"));
+    for worker in workers {
+        assert_eq!(worker.end(), "finished 4 abandoned 0");
+    }
 }
 
 fn python_worker_killed_with_jobs_in_hand_leaves_them_to_another() {

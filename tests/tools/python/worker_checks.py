@@ -1,0 +1,158 @@
+"""Checks of raftq.Worker against the cluster in RAFTQ_ADDRS: worker_checks.py CHECK."""
+
+import os
+import signal
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import raftq
+from client_checks import ADDRS, FORK, PATIENCE, join, round_trip, until
+
+client = raftq.Client(ADDRS)
+
+
+def finish(queue, payloads=(b"",), **options):
+    ids = [client.submit(payload=payload, queue=queue, **options) for payload in payloads]
+    return list(client.wait(ids, PATIENCE).values())
+
+
+def run_beside(worker, check):
+    """Runs the worker in the main thread, where it handles signals, until the check returns."""
+    with ThreadPoolExecutor(1) as executor:
+        result = executor.submit(check)
+        result.add_done_callback(lambda _: worker.stop())
+        worker.run()
+    result.result()
+
+
+def child_processes():
+    """Handlers use multiprocessing, fork, and the program's client."""
+    worker = raftq.Worker(ADDRS, slots=2, grace=0)
+
+    @worker.task("terminate")
+    def terminate(job):
+        child = FORK.Process(target=time.sleep, args=(PATIENCE,))
+        child.start()
+        child.terminate()  # it may not have run a single instruction yet
+        child.join()
+        return str(child.exitcode)
+
+    @worker.task("pool")
+    def pool(job):
+        with FORK.Pool(2) as processes:
+            processes.apply_async(time.sleep, (PATIENCE,))
+            return str(sum(processes.map(abs, range(100))))
+
+    @worker.task("fork")
+    def fork(job):
+        child = os.fork()
+        round_trip(client)
+        if child == 0:
+            sys.exit(7)
+        return str(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+    def check():
+        for queue, count, output in [("terminate", 8, b"-15"), ("pool", 1, b"4950"),
+                                     ("fork", 4, b"7")]:
+            jobs = finish(queue, [b""] * count, timeout_ms=PATIENCE * 500)
+            assert [job["output"] for job in jobs] == [output] * count, jobs
+
+    run_beside(worker, check)
+
+
+def forked_workers():
+    """Copies of a worker that was created before the fork are separate workers."""
+    worker = raftq.Worker(ADDRS)
+    worker.task("mail")(lambda job: None)
+    children = [FORK.Process(target=worker.run, daemon=True) for _ in range(2)]
+    for child in children:
+        child.start()
+    until("both are registered", lambda: len(client.workers()) == 2)
+    for child in children:
+        child.terminate()
+    for child in children:
+        join(child)
+
+
+def doubled_sigterm():
+    """Two SIGTERMs in quick succession, as GNU timeout sends them, are one graceful stop."""
+    worker = raftq.Worker(ADDRS)
+
+    def send_twice(*_arguments):
+        # Pending signals would merge. In the main thread, each is handled before the call returns.
+        signal.raise_signal(signal.SIGTERM)
+        signal.raise_signal(signal.SIGTERM)
+
+    signal.signal(signal.SIGUSR1, send_twice)
+
+    @worker.task("mail")
+    def mail(job):
+        os.kill(os.getpid(), signal.SIGUSR1)
+        time.sleep(0.5)  # the work, which a second stop would abandon
+
+    job_id = client.submit(payload=b"", queue="mail")
+    worker.run()
+    assert (client.get(job_id)["status"], worker.abandoned) == ("completed", 0)
+
+
+def withdrawn_job():
+    """A cancelled job is reported once its handler has returned, and not before."""
+    worker = raftq.Worker(ADDRS)
+    started, cancelled, may_return = threading.Event(), threading.Event(), threading.Event()
+    reports, request = [], raftq.Connection.request
+
+    def note(connection, kind, body, deadline):
+        response = request(connection, kind, body, deadline)
+        reports.extend(body.get("updates", ()))
+        return response
+
+    @worker.task("slow")
+    def slow(job):
+        started.set()
+        until("the job is cancelled", job.cancelled)
+        cancelled.set()
+        may_return.wait(PATIENCE)
+        return "half a result"
+
+    worker.task("quick")(lambda job: None)
+
+    def check():
+        job_id = client.submit(payload=b"", queue="slow")
+
+        def own_reports():
+            return [(it["completed"], it["output"]) for it in reports if it["job"] == job_id]
+
+        assert started.wait(PATIENCE)
+        client.cancel([job_id])
+        assert cancelled.wait(PATIENCE)
+        finish("quick")  # reports are sent in order
+        assert own_reports() == []
+        may_return.set()
+        until("it is reported", own_reports)
+        assert own_reports() == [(False, b"")]
+        assert client.get(job_id)["status"] == "cancelled"
+
+    with mock.patch.object(raftq.Connection, "request", note):
+        run_beside(worker, check)
+    assert (worker.finished, worker.abandoned) == (1, 1)
+
+
+def stuck_handlers():
+    """Runs a worker whose handlers hang in an executor, which also blocks Python's shutdown."""
+    worker = raftq.Worker(ADDRS, slots=2, stuck_timeout=0.5)
+    raftq.STUCK_WARNING_SECONDS = raftq.EXIT_SECONDS = 0.1
+
+    @worker.task("hang")
+    def read_without_timeout(job):
+        ThreadPoolExecutor(1).submit(threading.Event().wait).result()
+
+    for _ in range(2):
+        client.submit(payload=b"", queue="hang", timeout_ms=50)
+    worker.run()
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
