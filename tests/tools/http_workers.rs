@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
 
 use serde_json::Value;
@@ -13,9 +14,14 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [NODE_JS] => {
             worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill,
+            worker_in_node_js_reports_results_faithfully,
+            worker_in_node_js_obeys_timeouts_cancellation_and_sigterm,
+            worker_in_node_js_exits_if_a_handler_ignores_its_timeout,
         }
         [CURL, JQ] => {
             worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead,
+            worker_in_a_shell_reports_results_faithfully,
+            worker_in_a_shell_obeys_timeouts_cancellation_and_sigterm,
         }
     }
 }
@@ -46,18 +52,104 @@ impl Drop for Running {
     }
 }
 
-/// Starts a worker of the page.
-fn start(cluster: &Cluster, program: &str, ending: &str, name: &str) -> Running {
-    use std::os::unix::process::CommandExt;
-    let file = cluster.dir().join(format!("worker.{ending}"));
-    fs::write(&file, code(&format!("`{program} worker.{ending} NAME QUEUE`"))).unwrap();
-    let child = Command::new(program)
-        .arg(&file)
-        .args([name, "mail"])
-        .env("RAFTQ_ADDRS", cluster.addrs())
-        .process_group(0)
-        .spawn();
-    Running(child.unwrap())
+/// An example of the page, and how tests replace its handler with one that the payload controls.
+///
+/// The replacement also logs requests to the file `requests`, and adds an unknown key to a report of
+/// the output `bad`, so that the node rejects it.
+struct Example {
+    program: &'static str,
+    extension: &'static str,
+    handler: &'static str,
+    test_handler: &'static str,
+}
+
+const NODE: Example = Example {
+    program: "node",
+    extension: "mjs",
+    handler: "  return `did ${job.payload}`;\n}",
+    test_handler: r#"
+  return eval(`(async () => ${job.payload})()`);
+}
+import fs from 'node:fs';
+const realFetch = fetch;
+globalThis.fetch = (url, request) => {
+  fs.appendFileSync('requests', `${url} ${request.body}\n`);
+  return realFetch(url, { ...request, body: request.body.replace('"YmFk"', '"", "unknown": 1') });
+};
+async function gate(name, signal) {
+  fs.writeFileSync(`${name}.started`, '');
+  while (!fs.existsSync(name)) await sleep(20, null, { signal });
+}"#,
+};
+
+const SHELL: Example = Example {
+    program: "sh",
+    extension: "sh",
+    handler: "work='tr a-z A-Z'",
+    test_handler: r#"
+curl() {
+  echo "$8 $7" >>requests
+  command curl "$1" "$2" "$3" "$4" "$5" "$6" "$(echo "$7" | sed 's/"YmFk"/"", "unknown": 1/')" "$8"
+}
+work='gate() { : >$1.started; until [ -e $1 ] || [ ! -e $1.started ]; do sleep 0.05; done; }
+eval "$(cat)"'"#,
+};
+
+impl Example {
+    fn source(&self) -> &'static str {
+        code(&format!("`{} worker.{} NAME QUEUE`", self.program, self.extension))
+    }
+
+    /// Starts the worker as it is written.
+    fn start(&self, cluster: &Cluster, name: &str) -> Running {
+        self.spawn(cluster, self.source(), name)
+    }
+
+    /// Starts a node, and the worker with the test handler.
+    fn start_scripted(&self) -> (Cluster, Running) {
+        let cluster = Cluster::start("web worker", 1, &["--slots", "0"]);
+        assert!(self.source().contains(self.handler), "the example's handler has changed");
+        let source = self.source().replace(self.handler, self.test_handler);
+        let worker = self.spawn(&cluster, &source, "scripted");
+        (cluster, worker)
+    }
+
+    fn spawn(&self, cluster: &Cluster, source: &str, name: &str) -> Running {
+        let file = cluster.dir().join(format!("worker.{}", self.extension));
+        fs::write(&file, source).unwrap();
+        let child = Command::new(self.program)
+            .arg(&file)
+            .args([name, "mail"])
+            .env("RAFTQ_ADDRS", cluster.addrs())
+            .env("TMPDIR", cluster.dir())
+            .current_dir(cluster.dir())
+            .process_group(0)
+            .spawn();
+        Running(child.unwrap())
+    }
+}
+
+fn submit_one(cluster: &Cluster, payload: &str, options: &[&str]) -> String {
+    let arguments = [&["submit", "--queue", "mail", "--payload", payload], options].concat();
+    cluster.ok(&arguments).trim().to_owned()
+}
+
+/// Waits until a job has finished, and returns it.
+fn finished(cluster: &Cluster, id: &str) -> Value {
+    cluster.raftq(&["wait", id]);
+    cluster.json(&["get", id])
+}
+
+#[track_caller]
+fn assert_completes(cluster: &Cluster, payload: &str, output: &str) {
+    let job = finished(cluster, &submit_one(cluster, payload, &[]));
+    assert!(job["status"] == "completed" && job["output"] == output, "{job}");
+}
+
+#[track_caller]
+fn assert_fails(cluster: &Cluster, payload: &str, options: &[&str], error: &str) {
+    let job = finished(cluster, &submit_one(cluster, payload, options));
+    assert!(job["status"] == "failed" && job["error"].to_string().contains(error), "{job}");
 }
 
 fn submit(cluster: &Cluster, count: usize) {
@@ -83,7 +175,7 @@ fn worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill() {
     let _turn = one_heavy_test();
     let mut cluster = Cluster::start("web node.js", 3, &["--slots", "0"]);
     submit(&cluster, 1000);
-    let mut worker = start(&cluster, "node", "mjs", "mailer");
+    let mut worker = NODE.start(&cluster, "mailer");
     until("some are done", || (completed(&cluster).len() > 100).then_some(()));
     let leader = cluster.leader();
     cluster.kill(leader);
@@ -101,7 +193,7 @@ fn worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead() {
     let mut cluster = Cluster::start("web shell", 3, &["--slots", "0"]);
     cluster.kill(1);
     submit(&cluster, 3);
-    let mut worker = start(&cluster, "sh", "sh", "sheller");
+    let mut worker = SHELL.start(&cluster, "sheller");
     let jobs = until("all are done", || {
         let jobs = completed(&cluster);
         (jobs.len() == 3).then_some(jobs)
@@ -109,4 +201,68 @@ fn worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead() {
     let done: BTreeSet<&str> = jobs.iter().map(|job| job["output"].as_str().unwrap()).collect();
     assert_eq!(done, BTreeSet::from(["JOB 0", "JOB 1", "JOB 2"]));
     leaves(&cluster, &mut worker, "sheller");
+}
+
+fn worker_in_node_js_reports_results_faithfully() {
+    let (cluster, _worker) = NODE.start_scripted();
+    assert_completes(&cluster, "({ sent: [1] })", r#"{"sent":[1]}"#);
+    assert_completes(&cluster, "undefined", "");
+    assert_completes(&cluster, "Buffer.from('bytes')", "bytes");
+    assert_completes(&cluster, "'thanks 🎉'.slice(0, 8)", "thanks \u{fffd}");
+    assert_completes(&cluster, "'é'.repeat(8192)", &"é".repeat(8192));
+    assert_fails(&cluster, "'é'.repeat(8192) + '!'", &[], "the result has 16385 bytes");
+    assert_fails(&cluster, "{ throw { code: 42 } }", &[], "code: 42");
+    assert_fails(&cluster, "{ throw 'thanks 🎉'.slice(0, 8) }", &[], "");
+    assert_fails(&cluster, "'bad'", &[], "the report was rejected with 400");
+}
+
+fn worker_in_a_shell_reports_results_faithfully() {
+    let (cluster, _worker) = SHELL.start_scripted();
+    assert_completes(&cluster, "printf %16383s; echo", &format!("{}\n", " ".repeat(16383)));
+    assert_fails(&cluster, "printf %16385s", &[], "the result has 16385 bytes");
+    assert_fails(&cluster, "printf bad", &[], "the report was rejected with 400");
+    assert_eq!(finished(&cluster, &submit_one(&cluster, "exit 3", &[]))["exit_code"], 3);
+}
+
+fn worker_in_node_js_obeys_timeouts_cancellation_and_sigterm() {
+    obeys_timeouts_cancellation_and_sigterm(&NODE, |name| format!("gate('{name}', signal)"));
+}
+
+fn worker_in_a_shell_obeys_timeouts_cancellation_and_sigterm() {
+    obeys_timeouts_cancellation_and_sigterm(&SHELL, |name| format!("gate {name}"));
+}
+
+/// `gate` makes a payload that runs until a file of the given name exists.
+fn obeys_timeouts_cancellation_and_sigterm(example: &Example, gate: fn(&str) -> String) {
+    let (cluster, mut worker) = example.start_scripted();
+    let file = |name: &str| cluster.dir().join(name);
+    let start = |name: &str| {
+        let id = submit_one(&cluster, &gate(name), &[]);
+        until("the job starts", || file(&format!("{name}.started")).exists().then_some(()));
+        id
+    };
+    assert_fails(&cluster, &gate("never"), &["--job-timeout", "200ms"], "timed out after");
+
+    let cancelled = start("cancelled");
+    cluster.ok(&["cancel", &cancelled]);
+    until("the worker confirms that the job stopped", || {
+        let requests = fs::read_to_string(file("requests")).unwrap();
+        requests.lines().any(|it| it.contains(":report") && it.contains(&cancelled)).then_some(())
+    });
+
+    let (running, next) = (start("running"), submit_one(&cluster, &gate("next"), &[]));
+    let group = format!("-{}", worker.0.id());
+    assert!(Command::new("kill").args(["-TERM", "--", &group]).status().unwrap().success());
+    fs::write(file("running"), "").unwrap();
+    let status = until("the worker exits", || worker.0.try_wait().unwrap());
+    assert!(status.success(), "{status}");
+    assert_eq!(cluster.json(&["get", &running])["status"], "completed");
+    assert_eq!(cluster.json(&["get", &next])["status"], "pending");
+}
+
+fn worker_in_node_js_exits_if_a_handler_ignores_its_timeout() {
+    let (cluster, mut worker) = NODE.start_scripted();
+    let options = ["--job-timeout", "100ms", "--kill-after", "100ms"];
+    assert_fails(&cluster, "new Promise(() => {})", &options, "timed out after 100 ms");
+    assert_eq!(until("the worker exits", || worker.0.try_wait().unwrap()).code(), Some(1));
 }
