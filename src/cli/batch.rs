@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use crate::cli::batch_lines::{Defaults, Form, Item, Items};
+use crate::cli::collector::Collector;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::keys::Keys;
@@ -35,7 +36,7 @@ const CHUNK_JOBS_MAX: usize = BATCH_JOBS_MAX;
 /// Bytes of one request, at most; a larger job goes alone, and still fits.
 const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX / 4;
 
-/// Jobs that `--wait` waits for, at most (24 bytes of memory each); the ids of those beyond are printed,
+/// Jobs that `--wait` waits for, at most (about 70 bytes of memory each); the ids of those beyond are printed,
 /// and nobody waits for them.
 const WAITED_MAX: usize = 10_000_000;
 
@@ -74,11 +75,11 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
         Failure::new(Exit::Failure, format!("cannot read the batch again: {error}"))
     })?;
     let deadline = Deadline::after(session.limit());
-    let mut sender = Sender::new(session, args.wait);
+    let mut sender = Sender::new(session, args.wait, deadline);
     sender.count = Count::begin(total, args.progress);
     let mut items = Items::new(&input.file, &defaults);
     match sender.send_all(&mut items, out) {
-        Ok(()) => sender.finish(deadline, args, out),
+        Ok(()) => sender.finish(args, out),
         Err(failure) => {
             sender.name_from(0);
             Err(failure)
@@ -100,9 +101,9 @@ fn run_atomic(
         return Ok(Exit::Ok);
     }
     let deadline = Deadline::after(session.limit());
-    let mut sender = Sender::new(session, args.wait);
+    let mut sender = Sender::new(session, args.wait, deadline);
     match sender.send_whole(items, out) {
-        Ok(()) => sender.finish(deadline, args, out),
+        Ok(()) => sender.finish(args, out),
         Err(failure) => {
             sender.name_from(0);
             Err(failure)
@@ -124,6 +125,9 @@ struct Sender<'a> {
     chunk_bytes: usize,
     /// What is waited for, in order: see [`WAITED_MAX`].
     waited: Vec<Waited>,
+    /// Runs from the first job that is waited for: it may finish long before the last is submitted.
+    collector: Option<Collector>,
+    deadline: Deadline,
     /// What workers must be or have: see [`NEEDS_TOLD_MAX`].
     needs: BTreeSet<Need>,
     /// What is said of lines whose unique keys others have.
@@ -140,13 +144,15 @@ struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    fn new(session: &'a Session, wait_all: bool) -> Self {
+    fn new(session: &'a Session, wait_all: bool, deadline: Deadline) -> Self {
         Self {
             session,
             wait_all,
             chunk: Vec::new(),
             chunk_bytes: 0,
             waited: Vec::new(),
+            collector: None,
+            deadline,
             needs: BTreeSet::new(),
             keys: Keys::default(),
             past: Past::default(),
@@ -219,6 +225,7 @@ impl<'a> Sender<'a> {
         }
         let last = chunk.last().map_or(0, |item| item.line);
         let mut shown = Vec::with_capacity(chunk.len());
+        let waited_before = self.waited.len();
         for (item, result) in chunk.iter().zip(results) {
             let is_waited = (self.wait_all || item.wait) && self.waited.len() < WAITED_MAX;
             match &result {
@@ -230,6 +237,14 @@ impl<'a> Sender<'a> {
                     item.line,
                     result.as_ref().map_err(|failure| failure.message.as_str()),
                 ));
+            }
+        }
+        let ids: Vec<JobId> = self.waited.iter().skip(waited_before).map(|job| job.id).collect();
+        match &self.collector {
+            Some(collector) => collector.add(&ids),
+            None if ids.is_empty() => {}
+            None => {
+                self.collector = Some(Collector::start(self.session, &ids, false, self.deadline))
             }
         }
         self.print(&shown, out).map_err(|failure| {
@@ -337,16 +352,16 @@ impl<'a> Sender<'a> {
     }
 
     /// Sums up, and waits for the jobs where that was asked.
-    fn finish(mut self, deadline: Deadline, args: &SubmitArgs, out: &mut Out) -> Outcome {
+    fn finish(mut self, args: &SubmitArgs, out: &mut Out) -> Outcome {
         if let Some(count) = self.count.take() {
             count.end(self.taken + self.refused, self.refused);
         }
         self.keys.sum_up();
         submit::tell_index(self.index, args);
-        workers::warn_unserved(&self.needs, deadline, self.session);
+        workers::warn_unserved(&self.needs, self.deadline, self.session);
         let mut exit = self.worst;
-        if !self.waited.is_empty() {
-            exit = worse(exit, self.wait(deadline, out)?);
+        if let Some(collector) = self.collector.take() {
+            exit = worse(exit, self.wait(&collector, out)?);
         }
         if self.refused > 0 {
             return Err(Failure::new(
@@ -359,11 +374,10 @@ impl<'a> Sender<'a> {
 
     /// Waits for the jobs in order, prints the output of each as a `submit --wait` of its own would, and
     /// names those that did not complete.
-    fn wait(&mut self, deadline: Deadline, out: &mut Out) -> Outcome {
-        let ids: Vec<JobId> = self.waited.iter().map(|waited| waited.id).collect();
+    fn wait(&mut self, collector: &Collector, out: &mut Out) -> Outcome {
         let mut shown = 0;
         let json = self.session.json();
-        let waited = jobs::wait_for_all(self.session, &ids, deadline, |id, result| {
+        let waited = jobs::show_all(collector, |id, result| {
             let line = self.waited.get(shown).map_or(0, |waited| waited.line);
             match result {
                 Ok(job) => {

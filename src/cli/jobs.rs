@@ -1,18 +1,16 @@
 //! The verbs that ask about jobs or end them: `get`, `list`, `wait`, `cancel`.
 
-use std::time::Duration;
-
 use clap::Args;
 
+use crate::cli::collector::Collector;
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::ids::{self, Purpose};
 use crate::cli::out::{Column, Out, Table};
 use crate::cli::reader::Reader;
 use crate::cli::reads::{ReadArgs, Seen};
-use crate::cli::session::{REQUEST_TIME, Session};
+use crate::cli::session::Session;
 use crate::cli::show;
-use crate::clock;
 use crate::forms::named::Named;
 use crate::forms::shape::{ChangedShape, FailedShape, JobShape};
 use crate::forms::timeline;
@@ -24,23 +22,8 @@ use crate::jobs::terminal::readable;
 use crate::types::{JobId, Millis, QueueName, Tag, WorkerId};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
-/// Jobs asked for in one request of a wait or a cancel, at most, so that the answer with all their
-/// outputs stays well below the limit of a frame.
+/// Maximum number of jobs in one request that cancels, retries or purges them.
 pub const ASKED_AT_ONCE_MAX: usize = 128;
-
-/// How long one request of a wait waits at the node, at most: well below the time that a request has.
-const WAIT_STEP: Duration = Duration::from_secs(6);
-
-/// The time from one such request to the next, at least, so that a node which answers at once without
-/// an end is not asked in a storm.
-const WAIT_PAUSE: Duration = Duration::from_millis(200);
-
-/// A request of a wait that had less time than this says nothing of the cluster when it fails: the end of
-/// the time was near.
-const OUTAGE_TOLD: Duration = Duration::from_millis(500);
-
-/// What is said when `--timeout` came before anything was seen of a job.
-const TIME_IS_UP: &str = "the time is up";
 
 /// Options of `get`.
 #[derive(Clone, Debug, Args)]
@@ -118,7 +101,7 @@ pub struct ListArgs {
 /// Options of `wait`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "A line for each job, in the order given, when they have ended or --timeout has come. \
+    after_help = "A line for each job, in the order given, once it has ended or --timeout has come. \
     Exit code 0 if all completed, 8 if one failed or was cancelled, 3 if one does not exist (its line \
     says so, and stderr why), 6 if --timeout came before one had ended, 4 if no node could be asked \
     (stderr names the jobs whose end was not seen). Of several jobs, the first of 6, 7, 4, 2, 3, 1, 8 \
@@ -369,18 +352,21 @@ pub fn wait_for_all(
     session: &Session,
     ids: &[JobId],
     deadline: Deadline,
+    show: impl FnMut(JobId, Result<&JobView, &Failure>) -> Result<(), Failure>,
+) -> Outcome {
+    show_all(&Collector::start(session, ids, true, deadline), show)
+}
+
+/// Like [`wait_for_all`], for the jobs of a running collector.
+pub(super) fn show_all(
+    collector: &Collector,
     mut show: impl FnMut(JobId, Result<&JobView, &Failure>) -> Result<(), Failure>,
 ) -> Outcome {
+    collector.complete();
     let mut exit = Exit::Ok;
-    for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
-        if deadline.has_passed() {
-            return Err(Failure::new(Exit::Unknown, TIME_IS_UP));
-        }
-        let results = wait_for_chunk(session, chunk, deadline)?;
-        for (id, result) in chunk.iter().zip(&results) {
-            show(*id, result.as_ref())?;
-            exit = worse(exit, exit_after(result.as_ref()));
-        }
+    while let Some((id, result)) = collector.next()? {
+        show(id, result.as_ref())?;
+        exit = worse(exit, exit_after(result.as_ref()));
     }
     Ok(exit)
 }
@@ -390,67 +376,15 @@ pub fn wait_for_all(
 /// # Errors
 /// A [`Failure`]: it does not exist, the request failed, or the time ran out.
 pub fn wait_for_one(session: &Session, id: JobId, deadline: Deadline) -> Result<JobView, Failure> {
-    let results = wait_for_chunk(session, &[id], deadline)?;
+    let collected = Collector::start(session, &[id], true, deadline).next()?;
     let nothing =
         || Failure::new(Exit::Failure, format!("the node answered nothing about job {id}"));
-    let job = results.into_iter().next().ok_or_else(nothing)??;
+    let job = collected.ok_or_else(nothing)?.1?;
     if job.status.is_final() { Ok(job) } else { Err(out_of_time(session, &job)) }
-}
-
-/// Waits for at most [`ASKED_AT_ONCE_MAX`] jobs until all have ended, or returns them as they were last
-/// seen when `deadline` comes; no request goes on beyond it. Once the cluster has answered, it goes
-/// on through an outage; if it never answers, that is an error after one request's time.
-fn wait_for_chunk(
-    session: &Session,
-    ids: &[JobId],
-    deadline: Deadline,
-) -> Result<Vec<Result<JobView, Failure>>, Failure> {
-    let was_answered = session.was_answered();
-    let mut was_told = false;
-    // The first look does not wait, so that something is known even if an outage takes the rest.
-    let mut step = Duration::ZERO;
-    let mut last_seen = None;
-    loop {
-        let begun = clock::monotonic();
-        let limit = deadline.left_at_most(step + REQUEST_TIME);
-        let late = match session.wait(ids, step, limit) {
-            Ok(results) => {
-                if !results.iter().any(may_end) {
-                    return Ok(results);
-                }
-                last_seen = Some(results);
-                None
-            }
-            Err(failure)
-                if failure.exit == Exit::Unreachable && (was_answered || last_seen.is_some()) =>
-            {
-                if !was_told && limit >= OUTAGE_TOLD {
-                    narrate(&format!("raftq: {}; still waiting", failure.message));
-                    was_told = true;
-                }
-                Some(failure)
-            }
-            Err(failure) => return Err(failure),
-        };
-        let took = clock::monotonic().saturating_sub(begun);
-        std::thread::sleep(deadline.left_at_most(WAIT_PAUSE.saturating_sub(took)));
-        if deadline.has_passed() {
-            let nothing = || late.unwrap_or_else(|| Failure::new(Exit::Unknown, TIME_IS_UP));
-            return last_seen.ok_or_else(nothing);
-        }
-        // A part of what is left: the answer has to come back in time, even if a leader has to be
-        // found first.
-        step = deadline.left_at_most(WAIT_STEP * 3) / 3;
-    }
 }
 
 fn is_open(job: &JobView) -> bool {
     !job.status.is_final()
-}
-
-/// Tells whether asking again may bring something new.
-fn may_end(result: &Result<JobView, Failure>) -> bool {
-    result.as_ref().map_or_else(|failure| failure.exit == Exit::Unreachable, is_open)
 }
 
 /// Says that a job had not ended when the time was up.

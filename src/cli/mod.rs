@@ -11,7 +11,7 @@
 //! - Shared: [`progress`], [`target`] (which nodes to ask), [`session`]
 //!   (the client library and what its errors mean for a user),
 //!   [`out`] (stdout, tables), [`exit`] (exit codes), [`deadline`] (time left),
-//!   [`reads`] (how a read is done), `ids` (which jobs are meant), [`saved`] (files that people bring), `reader` (terminal or pipe).
+//!   [`reads`] (how a read is done), `ids` (which jobs are meant), `collector` (results of a wait), [`saved`] (files that people bring), `reader` (terminal or pipe).
 //!
 //! Data goes to stdout, everything said to a person goes to stderr, and the exit code tells a
 //! script what happened ([`exit::Exit`]).
@@ -44,6 +44,7 @@ mod cert_rotate;
 pub mod cluster;
 mod cluster_certificates;
 pub mod cluster_limits;
+mod collector;
 pub mod config;
 mod config_file;
 mod config_flags;

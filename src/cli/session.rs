@@ -76,6 +76,12 @@ impl Session {
             .map_err(|error| failure_of(&error, Effect::Reads, target))
     }
 
+    /// Returns a session for another thread, which uses the same connections.
+    pub(super) fn share(&self) -> Self {
+        let (client, target) = (self.client.clone(), self.target.clone());
+        Self { client, target, was_answered: self.was_answered.clone(), ..*self }
+    }
+
     /// Makes an id for a new job.
     #[must_use]
     pub fn new_id() -> JobId {
@@ -220,13 +226,24 @@ impl Session {
         time: Duration,
         limit: Duration,
     ) -> Result<Vec<Result<JobView, Failure>>, Failure> {
+        let results = self.poll_jobs(ids, time, limit)?;
+        Ok(results.into_iter().map(|result| each(result, Effect::Reads)).collect())
+    }
+
+    /// Like [`Session::wait`], but returns the node's own refusal for a job.
+    pub(super) fn poll_jobs(
+        &self,
+        ids: &[JobId],
+        time: Duration,
+        limit: Duration,
+    ) -> Result<Vec<Result<JobView, Refusal>>, Failure> {
         let wait_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let request = Request::WaitJobs { ids: ids.to_vec(), wait_ms };
         let answer = self.client.call(request, CallOptions::timeout(limit));
         let Reply::Waited(results) = self.told(answer, Effect::Reads)? else {
             return Err(Failure::new(Exit::Failure, "a node gave an answer to another question"));
         };
-        Ok(results.into_iter().map(|result| each(result, Effect::Reads)).collect())
+        Ok(results)
     }
 
     /// Cancels jobs and returns the status each has now, in order.
@@ -485,7 +502,7 @@ impl Session {
     }
 }
 
-fn each<T>(result: Result<T, Refusal>, effect: Effect) -> Result<T, Failure> {
+pub(super) fn each<T>(result: Result<T, Refusal>, effect: Effect) -> Result<T, Failure> {
     result.map_err(|refusal| refused(&refusal, effect))
 }
 

@@ -18,6 +18,7 @@ use crate::client::in_flight::Lost;
 use crate::client::job::Job;
 use crate::client::moment::Moment;
 use crate::client::pool::Pool;
+use crate::client::waiting::{Poll, Waiting};
 use crate::dial::names::Names;
 use crate::dial::tls::Connector;
 use crate::jobs::access::{Pass, Secret};
@@ -44,9 +45,6 @@ const STATUS_PAUSE: Duration = Duration::from_millis(50);
 
 /// One long poll of [`Client::wait`], at most. Shorter than a node allows: a node that dies is left sooner.
 const POLL_MS_MAX: u64 = 20_000;
-
-/// The shortest time between two polls of [`Client::wait`] that found nothing new.
-const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// How long [`Client::cluster_status`] looks for a leader before a view without one will do.
 const LEADER_SOUGHT: Duration = Duration::from_secs(2);
@@ -288,6 +286,7 @@ impl Client {
     /// Waits until all of these jobs have ended, at most `limit` long (for ever without one), and returns
     /// them as they are then, in order; a job nobody knows is refused in its place. Leaders may change
     /// meanwhile. While no node answers, it goes on for the time of one request beyond `limit`.
+    /// A job is collected soon after it finishes, so it may be purged while the others still run.
     ///
     /// # Errors
     /// When no node answered for the time of one request.
@@ -297,51 +296,42 @@ impl Client {
         limit: Option<Duration>,
     ) -> Result<Vec<Result<JobView, Refusal>>, Error> {
         let deadline = limit.map_or(Moment(u64::MAX), |limit| clock::now().after(limit));
-        let mut results = Vec::with_capacity(ids.len());
-        for chunk in ids.chunks(WAIT_JOBS_MAX) {
-            results.extend(self.wait_chunk(chunk, deadline).await?);
+        let mut waiting = Waiting::new(usize::MAX);
+        ids.iter().for_each(|id| waiting.push(*id));
+        waiting.complete();
+        // The jobs before this position were in the latest response.
+        let mut fresh_until = 0;
+        while clock::now() < deadline
+            && let Some(poll) = waiting.next_poll(clock::now())
+        {
+            let end = self.poll_jobs(&mut waiting, &poll, deadline).await?;
+            fresh_until = if poll.is_sweep { 0 } else { end };
+            let resume = waiting.not_before().min(deadline);
+            if clock::now() < resume {
+                clock::sleep_until(resume).await;
+            }
         }
-        Ok(results)
+        while let Some(poll) = waiting.poll_from(fresh_until) {
+            fresh_until = self.poll_jobs(&mut waiting, &poll, deadline).await?;
+        }
+        Ok(std::iter::from_fn(|| waiting.pop_latest()).map(|(_, result)| result).collect())
     }
 
-    async fn wait_chunk(
+    /// Sends one request of a wait and records its response; see [`Waiting::record`].
+    async fn poll_jobs(
         &self,
-        ids: &[JobId],
+        waiting: &mut Waiting,
+        poll: &Poll,
         deadline: Moment,
-    ) -> Result<Vec<Result<JobView, Refusal>>, Error> {
-        let mut results: Vec<Option<Result<JobView, Refusal>>> = vec![None; ids.len()];
-        loop {
-            let open: Vec<usize> = results
-                .iter()
-                .enumerate()
-                .filter(|(_, result)| !result.as_ref().is_some_and(has_ended))
-                .map(|(at, _)| at)
-                .collect();
-            let now = clock::now();
-            // Once everything is known, the end of the time ends the wait; until then it ends a call.
-            let is_over = now >= deadline && results.iter().all(Option::is_some);
-            if open.is_empty() || is_over {
-                return Ok(results.into_iter().flatten().collect());
-            }
-            let left = u64::try_from(deadline.since(now).as_millis()).unwrap_or(u64::MAX);
-            let wait_ms = left.min(POLL_MS_MAX);
-            let wanted = open.iter().filter_map(|at| ids.get(*at)).copied().collect();
-            let until =
-                now.after(Duration::from_millis(wait_ms).saturating_add(self.request_timeout));
-            let request = Request::WaitJobs { ids: wanted, wait_ms };
-            let Reply::Waited(answered) = self.call_until(request, None, until).await? else {
-                return Err(misplaced());
-            };
-            for (at, result) in open.into_iter().zip(answered) {
-                if let Some(place) = results.get_mut(at) {
-                    *place = Some(result);
-                }
-            }
-            let soon = now.after(POLL_PAUSE);
-            if wait_ms > 0 && clock::now() < soon {
-                clock::sleep_until(soon).await;
-            }
-        }
+    ) -> Result<usize, Error> {
+        let now = clock::now();
+        let wait = poll.wait.unwrap_or(Duration::from_millis(POLL_MS_MAX)).min(deadline.since(now));
+        let request = Request::WaitJobs { ids: poll.ids.clone(), wait_ms: clock::whole_ms(wait) };
+        let until = now.after(wait.saturating_add(self.request_timeout));
+        let Reply::Waited(results) = self.call_until(request, None, until).await? else {
+            return Err(misplaced());
+        };
+        Ok(waiting.record(poll, results, now))
     }
 
     /// Asks something of any number of jobs, in as many requests as it takes.
@@ -654,13 +644,6 @@ impl Client {
                 reply => rights::shown(pass, reply?),
             };
         if let Reply::Refused(refusal) = reply { Err(refused(refusal)) } else { Ok(reply) }
-    }
-}
-
-fn has_ended(result: &Result<JobView, Refusal>) -> bool {
-    match result {
-        Ok(job) => job.status.is_final(),
-        Err(refusal) => !refusal.is_retryable(),
     }
 }
 

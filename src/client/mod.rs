@@ -118,5 +118,6 @@ mod pool;
 pub mod reads;
 pub(crate) mod retry;
 pub(crate) mod tls_failure;
+pub(crate) mod waiting;
 pub mod watch;
 pub mod worker;

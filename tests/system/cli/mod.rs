@@ -14,4 +14,5 @@ mod queue;
 mod script;
 mod sim;
 mod tutorial;
+mod waiting;
 mod why;
