@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::cli::args::{Cli, Verb};
 use crate::cli::exit::{Exit, Failure, narrate};
@@ -40,8 +40,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(failure.exit.code());
         }
     };
-    let cli = match Cli::try_parse_from(args) {
-        Ok(cli) => cli,
+    let (cli, partial) = match parse(args) {
+        Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(misread(&error).code()),
     };
     let code = match &cli.verb {
@@ -105,7 +105,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             // A worker that runs goes on for long: what troubles it is said meanwhile.
             let is_worker = matches!(&cli.verb, Verb::Worker(args) if args.verb.is_none());
             start_logging(if is_worker { "warn" } else { "off" });
-            match ask(&cli) {
+            match ask(&cli, partial) {
                 Ok(exit) => i32::from(exit.code()),
                 // Who closes the pipe of `raftq list | head -1` has what it wanted.
                 Err(failure) if failure.is_unread && is_shown(&cli.verb) => {
@@ -116,6 +116,14 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     ExitCode::from(u8::try_from(code).unwrap_or(Exit::Failure.code()))
+}
+
+/// Parses a command line, and returns whether it is `result --partial`.
+fn parse(args: Vec<OsString>) -> Result<(Cli, bool), clap::Error> {
+    let mut matches = Cli::command().try_get_matches_from(args)?;
+    let partial = saying::wants_partial(&matches);
+    let cli = Cli::from_arg_matches_mut(&mut matches);
+    Ok((cli.map_err(|error| error.format(&mut Cli::command()))?, partial))
 }
 
 /// Tells whether a verb only shows what can be shown again. What the others print may be all that is
@@ -192,7 +200,7 @@ fn misread(error: &clap::Error) -> Exit {
 }
 
 /// Runs a verb that asks a cluster, or a directory.
-fn ask(cli: &Cli) -> Result<Exit, Failure> {
+fn ask(cli: &Cli, partial: bool) -> Result<Exit, Failure> {
     if let Verb::Doctor(args) = &cli.verb {
         return doctor::run(args, cli.global.json, &mut Out::stdout());
     }
@@ -229,7 +237,7 @@ fn ask(cli: &Cli) -> Result<Exit, Failure> {
         Verb::Workers(args) => workers::run(args, &session, &mut out),
         Verb::Worker(args) => worker::run(args, &session, &mut out),
         Verb::Progress(args) => saying::progress(args, &session),
-        Verb::Result(args) => saying::result(args, &session, &mut out),
+        Verb::Result(args) => saying::result_with(args, partial, &session, &mut out),
         Verb::Cluster(args) => cluster::run(args, &session, &mut out),
         Verb::Token(args) => token::run(args, &session, &mut out),
         Verb::Auth(args) => token::auth(args, &session, &mut out),

@@ -1,6 +1,6 @@
 //! The verbs `progress` and `result`: what a running job says of itself, and what it leaves when it is done.
 
-use clap::Args;
+use clap::{Arg, ArgAction, ArgMatches, Args};
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::ids;
@@ -35,14 +35,28 @@ pub struct ProgressArgs {
 /// Options of `result`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "The bytes are printed as they are, and nothing else. Exit code 0 if the job has completed, 8 if it failed or \
-    was cancelled, 6 if it has not ended (raftq wait ID waits for it), 3 if it does not exist. Of a command's \
-    output it is stdout alone, and above 16 KiB its beginning and its end; a result of a worker's handler is whole or none."
+    after_help = "The bytes are printed as they are, and nothing else. Of a command's output it is stdout alone. Exit code 0 \
+    if the job has completed, 8 if it failed or was cancelled, 6 if it has not ended (raftq wait ID waits for it), 3 if it \
+    does not exist. A job keeps 16 KiB of output: if its result was truncated, nothing is printed and the exit code is 1, \
+    unless --partial is given.",
+    // Not a field, because released programs may build this struct with a literal.
+    arg = Arg::new(PARTIAL)
+        .long(PARTIAL)
+        .action(ArgAction::SetTrue)
+        .help("Print a result even if it was truncated, with a warning on stderr")
 )]
 pub struct ResultArgs {
     /// The job: its id, or the first or last digits of that.
     #[arg(value_name = "ID")]
     pub id: Named,
+}
+
+/// The flag of `result` that accepts a truncated result.
+const PARTIAL: &str = "partial";
+
+/// Returns whether a command line is `result --partial`.
+pub(super) fn wants_partial(matches: &ArgMatches) -> bool {
+    matches.subcommand_matches("result").is_some_and(|result| result.get_flag(PARTIAL))
 }
 
 /// Runs `progress`.
@@ -74,10 +88,28 @@ fn from_environment<T>(name: &str, parse: impl Fn(&str) -> Option<T>) -> Result<
 /// Runs `result`.
 ///
 /// # Errors
-/// A [`Failure`] of the request or of stdout, or that there is no result.
+/// A [`Failure`] of the request or of stdout, or that the result is missing or truncated.
 pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {
+    result_with(args, false, session, out)
+}
+
+/// Runs `result`, with or without `--partial`.
+pub(super) fn result_with(
+    args: &ResultArgs,
+    partial: bool,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let job = session.get(ids::to_see(&args.id, session)?)?;
     match job.status {
+        Status::Completed if job.is_stdout_cut() && !partial => {
+            let hint = format!(
+                "To print the part that was kept: {} result --partial {}",
+                session.program(),
+                job.id
+            );
+            Err(Failure::new(Exit::Failure, job.truncation_message()).hint(hint))
+        }
         Status::Completed => {
             print_result(&job, session.json(), out)?;
             out.flush().map(|()| Exit::Ok)

@@ -282,6 +282,14 @@ impl Client {
         task::block_on(self.inner.result(id))
     }
 
+    /// See [`client::Client::partial_result`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn partial_result(&self, id: JobId) -> Result<Bytes, Error> {
+        task::block_on(self.inner.partial_result(id))
+    }
+
     /// See [`client::Client::queues`].
     ///
     /// # Errors

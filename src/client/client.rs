@@ -447,16 +447,35 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the result of a job that has completed: what its worker's handler returned, or what is kept of
-    /// its command's stdout.
+    /// Returns the result of a job that has completed: what its worker's handler returned, or its
+    /// command's stdout.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if there is no such job (any more), and with `FAILED_PRECONDITION` if it
-    /// has not ended or has no result, for it failed or was cancelled: [`Client::wait`] waits and tells which.
+    /// has not ended, failed or was cancelled ([`Client::wait`] waits and tells which), or if the result
+    /// was truncated ([`Client::partial_result`] accepts that).
     pub async fn result(&self, id: JobId) -> Result<Bytes, Error> {
+        let job = self.completed(id).await?;
+        if job.is_stdout_cut() {
+            let text = format!("{}; use partial_result to get that part", job.truncation_message());
+            return Err(failed_precondition(text));
+        }
+        Ok(job.stdout())
+    }
+
+    /// Like [`Client::result`], but returns the part that was kept of a truncated result.
+    ///
+    /// # Errors
+    /// As [`Client::result`], except for truncation.
+    pub async fn partial_result(&self, id: JobId) -> Result<Bytes, Error> {
+        Ok(self.completed(id).await?.stdout())
+    }
+
+    /// Returns a job if it has completed.
+    pub(crate) async fn completed(&self, id: JobId) -> Result<JobView, Error> {
         let job = self.get(id).await?;
         let text = match (job.status, &job.error) {
-            (Status::Completed, _) => return Ok(job.stdout()),
+            (Status::Completed, _) => return Ok(job),
             (Status::Pending | Status::Running, _) => {
                 format!("job {id} has no result yet: it is {}", job.status.as_str())
             }
@@ -465,8 +484,7 @@ impl Client {
                 format!("job {id} has no result: it is {}: {why}", job.status.as_str())
             }
         };
-        let refusal = Box::new(Refusal::new(Code::FailedPrecondition, text));
-        Err(Error::Refused { refusal, story: Box::<Story>::default() })
+        Err(failed_precondition(text))
     }
 
     /// Asks for every queue that has jobs or rules, in order of name.
@@ -645,6 +663,11 @@ impl Client {
             };
         if let Reply::Refused(refusal) = reply { Err(refused(refusal)) } else { Ok(reply) }
     }
+}
+
+fn failed_precondition(text: String) -> Error {
+    let refusal = Box::new(Refusal::new(Code::FailedPrecondition, text));
+    Error::Refused { refusal, story: Box::<Story>::default() }
 }
 
 fn newer(best: Option<ClusterStatus>, status: ClusterStatus) -> Option<ClusterStatus> {

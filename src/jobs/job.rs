@@ -285,6 +285,12 @@ impl JobView {
         self.output_cut
             && (self.layout.has_gap(Stream::Stdout) || !self.layout.has_gap(Stream::Stderr))
     }
+
+    /// Returns the error message for a result that [`JobView::is_stdout_cut`].
+    pub(crate) fn truncation_message(&self) -> String {
+        let kib = OUTPUT_BYTES_MAX >> 10;
+        format!("the result of job {} is truncated: a job keeps {kib} KiB of output", self.id)
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]

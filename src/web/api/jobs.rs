@@ -23,7 +23,7 @@ use crate::web::answer::misplaced;
 use crate::web::call::{Call, WAIT_MAX, new_id};
 use crate::web::query::Query;
 use crate::web::{answer, see};
-use crate::wire::message::{LIST_JOBS_MAX, Refusal, Reply, Request};
+use crate::wire::message::{Code, LIST_JOBS_MAX, Refusal, Reply, Request};
 use crate::wire::reads::Consistency;
 use crate::wire::rights;
 
@@ -121,12 +121,21 @@ pub(super) async fn why(mut call: Call) -> Result<Response, Refusal> {
     .await
 }
 
-pub(super) async fn result(call: Call) -> Result<Response, Refusal> {
+pub(super) async fn result(mut call: Call) -> Result<Response, Refusal> {
     let id: JobId = call.name()?;
+    let partial = call.query.get("partial")?.unwrap_or(false);
     call.query.end()?;
-    let result = call.client().result(id).await.map_err(|error| Refusal::from(&error))?;
+    let job = call.client().completed(id).await.map_err(|error| Refusal::from(&error))?;
+    if job.is_stdout_cut() && !partial {
+        let text = format!("{}; add ?partial=true to get that part", job.truncation_message());
+        return Err(Refusal::new(Code::FailedPrecondition, text));
+    }
     let kind = HeaderValue::from_static("application/octet-stream");
-    Ok(answer::bytes(StatusCode::OK, kind, result))
+    let mut response = answer::bytes(StatusCode::OK, kind, job.stdout());
+    if job.is_stdout_cut() {
+        response.headers_mut().insert("x-raftq-truncated", HeaderValue::from_static("true"));
+    }
+    Ok(response)
 }
 
 /// Makes a job of a body; `id` is its id, unless the body names one.

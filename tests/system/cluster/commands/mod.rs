@@ -32,7 +32,8 @@ fn by_library(cluster: &Cluster, job: Job) -> JobView {
     let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
     let id = client.submit(job).unwrap().id;
     let job = client.wait(&[id], Some(PATIENCE)).unwrap().remove(0).unwrap();
-    assert_eq!(client.result(id).unwrap(), job.stdout());
+    assert_eq!(client.partial_result(id).unwrap(), job.stdout());
+    assert_eq!(client.result(id).ok(), (!job.is_stdout_cut()).then(|| job.stdout()));
     job
 }
 

@@ -1,0 +1,72 @@
+//! Truncated results, and how the reports of HTTP workers are read.
+
+use serde_json::{Value, json};
+
+use crate::support::harness::{Cluster, until};
+use crate::support::http::{self, Answer, call, get};
+
+/// Submits a payload with these options, and returns its attempt once worker `w` has it.
+fn attempt(cluster: &Cluster, mut job: Value) -> (String, Value) {
+    let addr = cluster.addr(1);
+    let queue = raftq::client::job::new_id().to_string();
+    (job["queue"], job["payload"]) = (json!(queue), json!("x"));
+    assert_eq!(call(addr, "POST", "jobs", &job).status, 201);
+    let start = call(addr, "POST", "workers/w:register", &json!({"queues": [queue]})).json();
+    let reserve = json!({"incarnation": start["incarnation"], "wait": "5s"});
+    let job = until("the job is assigned", || {
+        call(addr, "POST", "workers/w:reserve", &reserve).json()["jobs"].get(0).cloned()
+    });
+    (job["id"].as_str().unwrap().into(), job["fence"].clone())
+}
+
+/// Reports on a new job with these raw JSON fields. Returns the response and the job.
+fn report(cluster: &Cluster, options: Value, fields: &[u8]) -> (Answer, Value) {
+    let (addr, (id, fence)) = (cluster.addr(1), attempt(cluster, options));
+    let start = format!(r#"{{"jobs":[{{"id":"{id}","fence":{fence},"#);
+    let body = [start.as_bytes(), fields, b"}]}"].concat();
+    let head = format!(
+        "POST /api/v1/workers/w:report HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\
+         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
+    let response = http::parse(&http::send(addr, &[head.as_bytes(), &body].concat())).0;
+    (response, get(addr, &format!("/api/v1/jobs/{id}")).json())
+}
+
+#[test]
+fn truncated_result_needs_partial() {
+    let cluster = Cluster::start("web partial", 1, &[]);
+    let by_command = |bytes: usize| {
+        let script = format!("head -c {bytes} /dev/zero");
+        let id = cluster.ok(&["submit", "--", "sh", "-c", &script]).trim().to_owned();
+        cluster.ok(&["wait", &id]);
+        id
+    };
+    let by_worker = |bytes: usize| {
+        let fields = format!(r#""output":"{}""#, "x".repeat(bytes));
+        report(&cluster, json!({}), fields.as_bytes()).1["id"].as_str().unwrap().to_owned()
+    };
+    let http = |id: &str, query| get(cluster.addr(1), &format!("/api/v1/jobs/{id}/result{query}"));
+    for id in [by_command(16_384), by_worker(16_384)] {
+        assert_eq!(cluster.ok(&["result", &id]).len(), 16_384);
+        let whole = http(&id, "?partial=true");
+        assert_eq!((whole.text().len(), whole.header("x-raftq-truncated")), (16_384, None));
+    }
+    for id in [by_command(16_385), by_worker(16_385)] {
+        for format in [&[][..], &["--json"]] {
+            let output = cluster.raftq(&[&["result", &id], format].concat());
+            assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
+            assert!(String::from_utf8_lossy(&output.stderr).contains("result --partial"));
+        }
+        for query in ["", "?partial=false"] {
+            let refused = http(&id, query);
+            assert!(refused.status == 409 && refused.text().contains("?partial=true"));
+        }
+        let part = http(&id, "?partial=true");
+        assert_eq!((part.status, part.header("x-raftq-truncated")), (200, Some("true")));
+        assert_eq!(cluster.ok(&["result", "--partial", &id]), part.text());
+    }
+    let waited = cluster.raftq(&["submit", "--wait", "--", "seq", "6000"]);
+    assert!(waited.status.success());
+    assert!(String::from_utf8_lossy(&waited.stderr).contains("only a part of the output"));
+}
