@@ -205,6 +205,16 @@ impl Verdict {
     }
 }
 
+/// Returns the error of an attempt that exits with this code; `None` if it has completed.
+#[cfg(feature = "server")]
+pub(crate) fn exit_error(code: i32, setup: &Setup) -> Option<String> {
+    (!setup.is_ok(code)).then(|| match code {
+        0 => "exited with code 0, which is not among its ok-codes".into(),
+        EXIT_TRY_LATER => format!("asked to be tried again later: exited with code {code}"),
+        _ => format!("exited with code {code}"),
+    })
+}
+
 /// A job as it is told to users: the whole of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobView {

@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open, test_kill_process_group};
 
-use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict};
+use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_error};
 use crate::jobs::layout::Layout;
 use crate::jobs::rules::in_words;
 use crate::jobs::setup::Setup;
@@ -269,12 +269,7 @@ impl Output<'_> {
 fn verdict_of(status: ExitStatus, setup: &Setup) -> Verdict {
     let exit_code = status.code();
     let error = match (exit_code, status.signal()) {
-        (Some(code), _) if setup.is_ok(code) => None,
-        (Some(0), _) => Some("exited with code 0, which is not among its ok-codes".into()),
-        (Some(EXIT_TRY_LATER), _) => {
-            Some(format!("asked to be tried again later: exited with code {EXIT_TRY_LATER}"))
-        }
-        (Some(code), _) => Some(format!("exited with code {code}")),
+        (Some(code), _) => exit_error(code, setup),
         (None, Some(signal)) => Some(killed_by(signal)),
         (None, None) => Some(format!("ended strangely: {status}")),
     };

@@ -20,6 +20,7 @@ use crate::queue::list::Filter;
 use crate::replica::reading::{no_payload, no_such_job};
 use crate::types::{Fence, JobId, QueueName};
 use crate::web::answer::misplaced;
+use crate::web::api::lossy_text::LossyText;
 use crate::web::call::{Call, WAIT_MAX, new_id};
 use crate::web::query::Query;
 use crate::web::{answer, see};
@@ -186,13 +187,13 @@ struct ProgressBody {
     fence: Number,
     percent: u8,
     #[serde(default)]
-    note: String,
+    note: LossyText,
 }
 
 pub(super) async fn progress(mut call: Call) -> Result<Response, Refusal> {
     let job: JobId = call.name()?;
     call.query.end()?;
-    let ProgressBody { fence, percent, note } = call.object().await?;
+    let ProgressBody { fence, percent, note: LossyText(note) } = call.object().await?;
     if percent > PERCENT_MAX {
         return Err(Refusal::invalid(format!("{percent} percent; 0 to {PERCENT_MAX}")));
     }

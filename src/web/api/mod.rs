@@ -7,6 +7,7 @@ mod cluster;
 mod crons;
 pub(crate) mod events;
 pub(crate) mod jobs;
+mod lossy_text;
 mod openapi;
 mod output;
 mod queues;

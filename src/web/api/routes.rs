@@ -56,7 +56,7 @@ pub(super) const ROUTES: &[Route] = &[
     route!("POST" "workers/{name}:reserve", Asked, "Wait for jobs to do; the node says meanwhile that the worker lives.", [], "Reserve" => "Reserved", workers::reserve),
     route!("POST" "workers/{name}:heartbeat", Asked, "Say that the worker lives, once a second while it works, and hear which jobs are its own no more.",
         [], "Heartbeat" => "Beaten", workers::heartbeat),
-    route!("POST" "workers/{name}:report", Asked, "Report how jobs have ended: completed, unless there is an error.", [], "Report" => "Reported", workers::report),
+    route!("POST" "workers/{name}:report", Asked, "Report how jobs have ended: completed, unless there is an error or a failing exit code.", [], "Report" => "Reported", workers::report),
     route!("POST" "workers/{name}:release", Asked, "Give jobs back; they wait again.", [], "Release" => "Released", workers::release),
     route!("GET" "crons", All, "List the crons.", ["consistency", "min_index", "at_index"], "" => "Crons", crons::list),
     route!("PUT" "crons/{name}", Asked, "Add a cron; the very same one again changes nothing.", [], "NewCron" => "CronAdded", crons::put),

@@ -16,15 +16,17 @@ use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{
     Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX,
-    WORKER_SLOTS_MAX,
+    WORKER_SLOTS_MAX, exit_error,
 };
 use crate::jobs::layout::Layout;
 use crate::jobs::options::Tags;
+use crate::jobs::setup::Setup;
 use crate::net::asking;
 use crate::net::page::Response;
 use crate::replica::reading::worker_view;
 use crate::types::{Fence, IdError, Incarnation, JobId, QueueName, Tag, WorkerId};
 use crate::web::answer::misplaced;
+use crate::web::api::lossy_text::LossyText;
 use crate::web::call::{Call, wait_ms};
 use crate::web::{answer, see};
 use crate::wire::message::{
@@ -32,6 +34,7 @@ use crate::wire::message::{
 };
 use crate::wire::reads::Consistency;
 use crate::wire::refusal::cut;
+use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 
 /// While a worker waits for jobs, the node that it waits at says that it lives, this often.
 const BEAT_MS: u64 = 1000;
@@ -288,16 +291,16 @@ pub(super) async fn heartbeat(mut call: Call) -> Result<Response, Refusal> {
     Ok(answer::json(StatusCode::OK, &beaten))
 }
 
-/// How an attempt has ended. It completed, unless it says why it did not.
+/// How an attempt has ended. It completed, unless it has an error or a failing exit code.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EndBody {
     id: String,
     fence: Number,
     #[serde(default)]
-    error: Option<String>,
+    error: Option<LossyText>,
     #[serde(default)]
-    output: Option<String>,
+    output: Option<LossyText>,
     #[serde(default)]
     output_base64: Option<String>,
     #[serde(default)]
@@ -310,7 +313,7 @@ impl EndBody {
         let output = match (self.output, self.output_base64) {
             (Some(_), Some(_)) => return Err(Refusal::invalid("one output, not two")),
             (None, Some(text)) => decoded(&text).map_err(Refusal::invalid)?,
-            (text, None) => text.map(Bytes::from).unwrap_or_default(),
+            (text, None) => text.map(|text| Bytes::from(text.0)).unwrap_or_default(),
         };
         let dropped = output.len().saturating_sub(OUTPUT_BYTES_MAX);
         let verdict = Verdict {
@@ -318,7 +321,7 @@ impl EndBody {
             exit_code: self.exit_code,
             output: output.slice(dropped..),
             output_cut: dropped > 0,
-            error: self.error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned()),
+            error: self.error.map(|text| cut(&text.0, ERROR_BYTES_MAX).to_owned()),
             layout: Layout::NONE,
         };
         Ok(StatusUpdate { job, fence, verdict })
@@ -336,6 +339,9 @@ struct ReportedShape {
     id: String,
     /// The report counts; to send it again is safe.
     taken: bool,
+    /// Only the end of the output was kept.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    output_cut: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -352,21 +358,65 @@ pub(super) async fn report(mut call: Call) -> Result<Response, Refusal> {
         return Err(Refusal::invalid(text));
     }
     let updates = jobs.into_iter().map(EndBody::update).collect::<Result<Vec<_>, _>>()?;
-    let ids: Vec<JobId> = updates.iter().map(|update| update.job).collect();
     if updates.is_empty() {
         return Err(Refusal::invalid("a report on no job"));
     }
-    let Reply::Updated(results) = call.ask(Request::BatchUpdateJobStatus(updates)).await? else {
-        return Err(misplaced());
-    };
-    let each = ids.iter().zip(&results).map(|(id, result)| ReportedShape {
-        id: id.to_string(),
+    let updates = judge_exit_codes(&call, updates).await?;
+    let results = send_updates(&call, &updates).await?;
+    let each = updates.iter().zip(&results).map(|(update, result)| ReportedShape {
+        id: update.job.to_string(),
+        output_cut: update.verdict.output_cut,
         taken: result.is_ok(),
         code: result.as_ref().err().map(|refusal| refusal.code.as_str()),
         error: result.as_ref().err().map(|refusal| refusal.message.clone()),
     });
     let each: Vec<ReportedShape> = each.collect();
     Ok(answer::json(StatusCode::OK, &serde_json::json!({ "jobs": each })))
+}
+
+/// Fails the attempts whose exit code is not among the ok-codes of their job.
+async fn judge_exit_codes(
+    call: &Call,
+    mut updates: Vec<StatusUpdate>,
+) -> Result<Vec<StatusUpdate>, Refusal> {
+    let undecided = |verdict: &Verdict| verdict.exit_code.filter(|_| verdict.completed);
+    if updates.iter().all(|update| undecided(&update.verdict).is_none()) {
+        return Ok(updates);
+    }
+    // Linearizable, because the worker may have reserved the job at a node that is ahead of this one.
+    let judged = asking::queue(&call.ctx, Consistency::Linearizable, move |machine| {
+        for StatusUpdate { job, verdict, .. } in &mut updates {
+            let Some(code) = undecided(verdict) else { continue };
+            let setup = machine.job(*job).and_then(|job| job.options().setup.as_deref());
+            verdict.error = exit_error(code, setup.unwrap_or(Setup::NONE));
+            verdict.completed = verdict.error.is_none();
+        }
+        updates
+    });
+    judged.await
+}
+
+/// Sends reports in as many requests as their size requires. Repeating a report is safe.
+async fn send_updates(
+    call: &Call,
+    mut updates: &[StatusUpdate],
+) -> Result<Vec<Result<(), Refusal>>, Refusal> {
+    let mut results = Vec::with_capacity(updates.len());
+    while !updates.is_empty() {
+        let mut bytes = 0;
+        let fitting = updates.iter().take_while(|update| {
+            bytes += update_bytes_max(update);
+            bytes < BATCH_BYTES_MAX
+        });
+        let (part, rest) = updates.split_at(fitting.count().max(1));
+        let Reply::Updated(more) = call.ask(Request::BatchUpdateJobStatus(part.to_vec())).await?
+        else {
+            return Err(misplaced());
+        };
+        results.extend(more);
+        updates = rest;
+    }
+    Ok(results)
 }
 
 #[derive(Deserialize)]

@@ -44,7 +44,9 @@ fn truncated_result_needs_partial() {
     };
     let by_worker = |bytes: usize| {
         let fields = format!(r#""output":"{}""#, "x".repeat(bytes));
-        report(&cluster, json!({}), fields.as_bytes()).1["id"].as_str().unwrap().to_owned()
+        let (response, job) = report(&cluster, json!({}), fields.as_bytes());
+        assert_eq!(response.json()["jobs"][0]["output_cut"] == true, bytes > 16_384);
+        job["id"].as_str().unwrap().to_owned()
     };
     let http = |id: &str, query| get(cluster.addr(1), &format!("/api/v1/jobs/{id}/result{query}"));
     for id in [by_command(16_384), by_worker(16_384)] {
@@ -69,4 +71,52 @@ fn truncated_result_needs_partial() {
     let waited = cluster.raftq(&["submit", "--wait", "--", "seq", "6000"]);
     assert!(waited.status.success());
     assert!(String::from_utf8_lossy(&waited.stderr).contains("only a part of the output"));
+}
+
+#[test]
+fn exit_code_of_a_report_decides_as_for_a_command() {
+    let cluster = Cluster::start("web exit codes", 1, &["--slots", "0"]);
+    for (options, fields, status, error) in [
+        (json!({}), r#""exit_code":0"#, "completed", None),
+        (json!({}), r#""exit_code":null"#, "completed", None),
+        (json!({}), r#""exit_code":1"#, "failed", Some("exited with code 1")),
+        (json!({}), r#""exit_code":256"#, "failed", Some("exited with code 256")),
+        (json!({}), r#""exit_code":-9"#, "failed", Some("exited with code -9")),
+        (json!({}), r#""exit_code":0,"error":"no""#, "failed", Some("no")),
+        (json!({"retries": 1, "backoff": "1h"}), r#""exit_code":2"#, "pending", None),
+        (json!({"backoff": "1h"}), r#""exit_code":75"#, "pending", None),
+        (json!({"ok-codes": [3, 75]}), r#""exit_code":3"#, "completed", None),
+        (json!({"ok-codes": [3, 75]}), r#""exit_code":75"#, "completed", None),
+        (json!({"ok-codes": [3]}), r#""output":"no code""#, "completed", None),
+        (
+            json!({"ok-codes": [3]}),
+            r#""exit_code":0"#,
+            "failed",
+            Some("exited with code 0, which is not among its ok-codes"),
+        ),
+    ] {
+        let (response, job) = report(&cluster, options.clone(), fields.as_bytes());
+        assert_eq!(response.json()["jobs"][0]["taken"], true, "{options} {fields}");
+        assert_eq!((&job["status"], job["error"].as_str()), (&json!(status), error), "{fields}");
+        assert_eq!(job["attempt"], if status == "pending" { 2 } else { 1 }, "{fields}");
+    }
+}
+
+#[test]
+fn malformed_text_in_a_report_is_replaced() {
+    let cluster = Cluster::start("web malformed", 1, &["--slots", "0"]);
+    for (sent, kept) in [
+        (&br"thanks \ud83c"[..], "thanks \u{fffd}"),
+        (br"\udf89 \ud83cx \ud83c\n \ud83c\u0041.", "\u{fffd} \u{fffd}x \u{fffd}\n \u{fffd}A."),
+        (br"\ud83c\ud83c\udf89 \\ud83c", "\u{fffd}\u{1f389} \\ud83c"),
+        (b"caf\xe9 \xf0\x9f\x8e", "caf\u{fffd} \u{fffd}"),
+    ] {
+        for (key, status) in [("output", "completed"), ("error", "failed")] {
+            let fields = [format!(r#""{key}":""#).as_bytes(), sent, b"\""].concat();
+            let (response, job) = report(&cluster, json!({}), &fields);
+            assert_eq!(response.status, 200, "{}", response.text());
+            assert_eq!((&job["status"], &job[key]), (&json!(status), &json!(kept)));
+        }
+    }
+    assert_eq!(report(&cluster, json!({}), br#""output":[1]"#).0.status, 400);
 }

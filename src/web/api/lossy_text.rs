@@ -1,0 +1,44 @@
+//! A JSON string that is accepted even if it is not valid Unicode.
+
+use std::fmt;
+
+use serde::de::{Error, Visitor};
+use serde::{Deserialize, Deserializer};
+
+/// A string in which each lone surrogate and each invalid UTF-8 sequence has become U+FFFD.
+///
+/// Workers produce such text when they cut a string inside a character. Rejecting the report would
+/// have them run the job again, with the same outcome.
+#[derive(Debug, Default)]
+pub(super) struct LossyText(pub(super) String);
+
+impl<'de> Deserialize<'de> for LossyText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Text;
+        impl Visitor<'_> for Text {
+            type Value = LossyText;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a string")
+            }
+
+            fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<LossyText, E> {
+                Ok(LossyText(decode(bytes)))
+            }
+        }
+        // Asked for bytes, serde_json does not validate a string, and encodes a surrogate as WTF-8.
+        deserializer.deserialize_bytes(Text)
+    }
+}
+
+fn decode(mut bytes: &[u8]) -> String {
+    let is_surrogate = |three: &[u8]| matches!(three, [0xED, 0xA0..=0xBF, 0x80..=0xBF]);
+    let mut text = String::with_capacity(bytes.len());
+    while let Some(at) = bytes.windows(3).position(is_surrogate) {
+        let (before, rest) = bytes.split_at(at);
+        text.push_str(&String::from_utf8_lossy(before));
+        text.push(char::REPLACEMENT_CHARACTER);
+        bytes = rest.split_at(3).1;
+    }
+    text + &String::from_utf8_lossy(bytes)
+}
