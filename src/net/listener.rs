@@ -19,6 +19,7 @@ use crate::net::handshake::Entry;
 use crate::net::inbox::PeerEvent;
 use crate::net::places::Place;
 use crate::net::shared::{Ctx, FULL, RESERVED_FIRST_BYTE};
+use crate::net::silence::{FirstByte, Silent};
 use crate::net::sniff::{self, Opening};
 use crate::net::text::dialogue;
 use crate::net::tls::Tls;
@@ -31,6 +32,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// Accepts connections until the node drains. Every connection's task holds a clone of `alive`.
 pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
     let draining = ctx.stop.draining();
+    let silent = Arc::new(Silent::new());
     loop {
         let accepted = futures::select_biased! {
             _ = draining.recv().fuse() => return,
@@ -38,7 +40,7 @@ pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
         };
         match accepted {
             Ok((stream, _)) => {
-                admit(&ctx, stream, &alive);
+                admit(&ctx, stream, &silent, &alive);
             }
             Err(error) => {
                 ctx.metrics().accept_errors.raise();
@@ -53,19 +55,19 @@ pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
 }
 
 /// Gives a connection a task, or closes it at once when there is no room.
-fn admit(ctx: &Arc<Ctx>, stream: TcpStream, alive: &Sender<()>) {
+fn admit(ctx: &Arc<Ctx>, stream: TcpStream, silent: &Arc<Silent>, alive: &Sender<()>) {
     let Some(place) = ctx.connections.take() else {
         ctx.metrics().connections_refused.raise();
         return;
     };
     ctx.metrics().connections_accepted.raise();
-    let (ctx, alive) = (Arc::clone(ctx), alive.clone());
+    let (ctx, silent, alive) = (Arc::clone(ctx), Arc::clone(silent), alive.clone());
     task::spawn(async move {
         let cutting = ctx.stop.cutting();
         ctx.metrics().connections_open.raise();
         futures::select_biased! {
             _ = cutting.recv().fuse() => {}
-            () = serve(&ctx, stream, &place).fuse() => {}
+            () = serve(&ctx, stream, &silent, &place).fuse() => {}
         }
         ctx.metrics().connections_open.lower();
         drop(place);
@@ -74,19 +76,13 @@ fn admit(ctx: &Arc<Ctx>, stream: TcpStream, alive: &Sender<()>) {
 }
 
 /// Serves one connection from its first byte to its end.
-async fn serve(ctx: &Arc<Ctx>, stream: TcpStream, place: &Place) {
+async fn serve(ctx: &Arc<Ctx>, stream: TcpStream, silent: &Silent, place: &Place) {
     let is_reserved = place.ordinal > ctx.config.connections_max;
-    let patience = &ctx.config.patience;
-    let silence = if is_reserved {
-        patience.first_byte.min(RESERVED_FIRST_BYTE)
-    } else {
-        patience.first_byte
-    };
     let stream = Stream::from(stream);
-    let Some(first) = first_byte(ctx, &stream, silence).await else { return };
+    let Some(first) = first_byte(ctx, &stream, silent, is_reserved).await else { return };
     match &ctx.shared.tls {
-        Some(tls) if sniff::opening(first) == Opening::Tls => {
-            Box::pin(serve_encrypted(ctx, tls, stream, silence, is_reserved)).await;
+        Some(tls) if sniff::opening(first.byte) == Opening::Tls => {
+            Box::pin(serve_encrypted(ctx, tls, stream, silent, is_reserved)).await;
         }
         Some(_) | None => dispatch(ctx, stream, first, is_reserved).await,
     }
@@ -97,7 +93,7 @@ async fn serve_encrypted(
     ctx: &Arc<Ctx>,
     tls: &Tls,
     plain: Stream,
-    silence: Duration,
+    silent: &Silent,
     is_reserved: bool,
 ) {
     let version = tls.ca_version();
@@ -112,7 +108,7 @@ async fn serve_encrypted(
         }
     };
     let serving = async {
-        if let Some(first) = first_byte(ctx, &stream, silence).await {
+        if let Some(first) = first_byte(ctx, &stream, silent, is_reserved).await {
             dispatch(ctx, stream.clone(), first, is_reserved).await;
         }
     };
@@ -133,16 +129,17 @@ async fn serve_encrypted(
 }
 
 /// Serves the protocol that the first byte announces.
-async fn dispatch(ctx: &Arc<Ctx>, stream: Stream, first: u8, is_reserved: bool) {
-    match sniff::opening(first) {
+async fn dispatch(ctx: &Arc<Ctx>, stream: Stream, first: FirstByte, is_reserved: bool) {
+    match sniff::opening(first.byte) {
         // Boxed, so that a silent connection costs no more than what it takes to wait for it.
         Opening::Frames => Box::pin(frames(ctx, stream, is_reserved)).await,
+        Opening::Text if first.is_typed => Box::pin(dialogue::serve_typed(ctx, stream)).await,
         Opening::Text if !is_reserved => Box::pin(dialogue::serve(ctx, stream, false)).await,
         Opening::Text => match ctx.text_reserved.take() {
             Some(_place) => Box::pin(dialogue::serve(ctx, stream, true)).await,
             None => Box::pin(dialogue::refuse(ctx, stream, FULL, RESERVED_FIRST_BYTE)).await,
         },
-        Opening::Tls | Opening::Noise => noise(ctx, first),
+        Opening::Tls | Opening::Noise => noise(ctx, first.byte),
     }
 }
 
@@ -152,8 +149,20 @@ fn noise(ctx: &Ctx, first: u8) {
 }
 
 /// Waits for the first byte of a connection; `None`: it ended before, or was silent for too long.
-async fn first_byte(ctx: &Ctx, stream: &Stream, silence: Duration) -> Option<u8> {
-    match within(silence, stream.first_byte()).await {
+async fn first_byte(
+    ctx: &Ctx,
+    stream: &Stream,
+    silent: &Silent,
+    is_reserved: bool,
+) -> Option<FirstByte> {
+    let patience = &ctx.config.patience;
+    let first = if is_reserved {
+        let byte = within(patience.first_byte.min(RESERVED_FIRST_BYTE), stream.first_byte()).await;
+        byte.map(|byte| byte.map(|byte| FirstByte { byte, is_typed: false }))
+    } else {
+        silent.first_byte(stream, patience).await
+    };
+    match first {
         Ok(first) => return first,
         Err(error) if error.kind() == io::ErrorKind::TimedOut => {
             ctx.metrics().connections_silent.raise();

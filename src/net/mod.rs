@@ -50,6 +50,7 @@ pub mod server;
 pub mod session;
 pub mod shared;
 pub mod shortage;
+mod silence;
 pub mod sniff;
 pub mod target;
 pub mod text;

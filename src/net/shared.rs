@@ -122,7 +122,7 @@ impl NetConfig {
 /// How long each kind of waiting lasts. Tests shorten them; users have no reason to.
 #[derive(Clone, Debug)]
 pub struct Patience {
-    /// Silence before a connection's first byte.
+    /// Silence before a connection's first byte, if many connections are silent.
     pub first_byte: Duration,
     /// From the first byte to the end of the handshake.
     pub handshake: Duration,
@@ -145,7 +145,7 @@ pub struct Patience {
     pub look: Duration,
     /// Silence on a text connection after its last answer, before it is closed.
     pub text_pause: Duration,
-    /// Silence on an interactive text connection.
+    /// Silence on an interactive text connection, and before the first byte if few are silent.
     pub shell: Duration,
     /// For a text client to close its side after the last answer.
     pub linger: Duration,

@@ -165,6 +165,9 @@ fn help(ctx: &Ctx, verb: Option<&str>) -> String {
     }
     text.push_str(&table.render());
     text.push_str("The beginning of a command will do: nc HOST PORT <<< stat\n");
+    text.push_str(
+        "Type shell to stay connected with a prompt, until quit or 5 minutes of silence.\n",
+    );
     text
 }
 

@@ -261,6 +261,12 @@ fn find(word: &str) -> Result<&'static str, Fault> {
     let begun: Vec<&'static str> = verbs().filter(|verb| verb.starts_with(word)).collect();
     match begun.as_slice() {
         [verb] => Ok(verb),
+        [] if word == "submit" => {
+            Err("text mode is read-only; to submit a job, run: raftq submit -- COMMAND".into())
+        }
+        [] if word == "cancel" => {
+            Err("text mode is read-only; to cancel a job, run: raftq cancel ID".into())
+        }
         [] => Err(match nearest(word) {
             Some(verb) => format!("no command {}; did you mean {verb}? try: help", shown(word)),
             None => format!("no command {}; try: help", shown(word)),

@@ -35,6 +35,8 @@ struct Dialogue<'a> {
     received: Vec<u8>,
     is_eof: bool,
     is_shell: bool,
+    /// A person types: the connection stays open as after `shell`, but has no prompt.
+    is_typed: bool,
     lines: u32,
     caller: Caller,
     /// What was shown with `auth`.
@@ -62,7 +64,16 @@ enum Spoken {
 
 /// Serves one text connection, or HTTP on it. With `is_reserved` the node is full, and spares what it can.
 pub async fn serve(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
-    let mut dialogue = Dialogue::new(ctx, stream);
+    serve_dialogue(Dialogue::new(ctx, stream), is_reserved).await;
+}
+
+/// Like [`serve`], for a connection whose first line was typed and not piped.
+pub(in crate::net) async fn serve_typed(ctx: &Arc<Ctx>, stream: Stream) {
+    serve_dialogue(Dialogue { is_typed: true, ..Dialogue::new(ctx, stream) }, false).await;
+}
+
+async fn serve_dialogue(mut dialogue: Dialogue<'_>, is_reserved: bool) {
+    let ctx = dialogue.ctx;
     let place = ctx.text.take();
     let spoken = match place {
         Some(_) => dialogue.run().await,
@@ -100,7 +111,7 @@ impl<'a> Dialogue<'a> {
     fn new(ctx: &'a Arc<Ctx>, stream: Stream) -> Self {
         let (caller, received) = (ctx.shared.auth.identify(&stream), Vec::new());
         let (is_eof, is_shell, lines, token) = (false, false, 0, None);
-        Self { ctx, stream, received, is_eof, is_shell, lines, caller, token }
+        Self { ctx, stream, received, is_eof, is_shell, is_typed: false, lines, caller, token }
     }
 
     async fn turn_away(&mut self, why: &str, patience: Duration) -> io::Result<Spoken> {
@@ -119,6 +130,10 @@ impl<'a> Dialogue<'a> {
             let line = match self.next().await? {
                 First::Http => return Ok(Spoken::Http(std::mem::take(&mut self.received))),
                 First::Line(Next::Line(line)) => line,
+                First::Line(Next::Nothing) if self.is_typed && !self.is_eof => {
+                    self.say("ERR DEADLINE_EXCEEDED closing this idle connection\n").await?;
+                    break;
+                }
                 First::Line(Next::Nothing) => break,
                 First::Line(Next::TooLong) => {
                     self.say(&format!(
@@ -216,7 +231,8 @@ impl<'a> Dialogue<'a> {
     /// end with the input instead of a newline: `printf status | nc` is understood.
     async fn next(&mut self) -> io::Result<First> {
         let patience = &self.ctx.config.patience;
-        let pause = if self.is_shell {
+        let is_interactive = self.is_shell || self.is_typed;
+        let pause = if is_interactive {
             patience.shell
         } else if self.lines == 0 {
             patience.first_byte
@@ -225,7 +241,7 @@ impl<'a> Dialogue<'a> {
         };
         // The pause is for the first byte of a line; once one is there, the line has its own time. A
         // terminal sends lines whole, so that a place among the few is not held with half of one.
-        let line = if self.is_shell { patience.frame } else { patience.first_byte };
+        let line = if is_interactive { patience.frame } else { patience.first_byte };
         if self.received.is_empty() && !self.is_eof && !self.receive(pause).await? {
             return Ok(First::Line(Next::Nothing));
         }

@@ -22,7 +22,10 @@ fn hasty(change: impl FnOnce(&mut Patience)) -> Node {
 
 #[test]
 fn silent_connection_is_closed_at_the_deadline() {
-    let node = hasty(|patience| patience.first_byte = Duration::from_millis(50));
+    let node = hasty(|patience| {
+        patience.first_byte = Duration::from_millis(50);
+        patience.shell = Duration::from_millis(200);
+    });
     let mut silent: Vec<_> = (0..20).map(|_| connect(node.addr)).collect();
     for stream in &mut silent {
         assert_eq!(rest(stream), b"");

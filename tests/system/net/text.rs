@@ -1,6 +1,7 @@
 //! Text mode as `nc` and people use it: lines, ends, limits, and answers that need no quorum.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use raftq::jobs::command::{Command, Registration, Stamped};
@@ -412,4 +413,62 @@ fn one_text_connection_too_many_is_told_so_and_frames_are_not_disturbed() {
     crate::support::net_client::Client::connect(node.addr).ping();
     drop(held);
     until("places are given back", || say(&node, "ping\n").starts_with("pong"));
+}
+
+/// Types a line and reads its answer.
+fn type_line(stream: &mut TcpStream, line: &str) -> String {
+    stream.write_all(format!("{line}\n").as_bytes()).unwrap();
+    let mut answer = String::new();
+    for line in BufReader::new(stream).lines().map(Result::unwrap) {
+        answer.push_str(&format!("{line}\n"));
+        if line == "OK" || line.starts_with("ERR") {
+            break;
+        }
+    }
+    answer
+}
+
+/// Connects and stays silent for longer than the node waits for the first byte of a crowd.
+fn connect_and_think(patience: Patience) -> (Node, TcpStream) {
+    let first_byte = Duration::from_millis(100);
+    let node = Plan { patience: Patience { first_byte, ..patience }, ..Plan::default() }.start();
+    let stream = connect(node.addr);
+    until("it is accepted", || node.metrics().connections_open.value() == 1);
+    // The silence is the input of the test.
+    std::thread::sleep(first_byte * 10);
+    (node, stream)
+}
+
+#[test]
+fn person_who_connects_and_then_types_stays_connected() {
+    let (node, mut stream) = connect_and_think(Patience::default());
+    let help = type_line(&mut stream, "help");
+    assert!(help.lines().nth_back(1).unwrap().starts_with("Type shell"), "{help}");
+    std::thread::sleep(Patience::default().text_pause * 3);
+    assert_eq!(type_line(&mut stream, "ping"), "pong\nOK\n");
+    assert!(type_line(&mut stream, "submit echo hi").contains("raftq submit -- "));
+    stream.shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(rest(&mut stream), b"");
+    assert_eq!(node.metrics().connections_silent.value(), 0);
+}
+
+#[test]
+fn idle_person_is_told_why_the_connection_ends() {
+    let shell = Duration::from_secs(3);
+    let (_node, mut stream) = connect_and_think(Patience { shell, ..Patience::default() });
+    stream.write_all(b"ping\n").unwrap();
+    let said = String::from_utf8(rest(&mut stream)).unwrap();
+    assert!(said.starts_with("pong\nOK\nERR DEADLINE_EXCEEDED"), "{said}");
+}
+
+#[test]
+fn seventeenth_silent_connection_ends_the_patience_with_all() {
+    let (node, first) = connect_and_think(Patience::default());
+    let mut silent: Vec<_> = (1..16).map(|_| connect(node.addr)).chain([first]).collect();
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!(node.metrics().connections_silent.value(), 0);
+    silent.push(connect(node.addr));
+    for stream in &mut silent {
+        assert_eq!(rest(stream), b"");
+    }
 }
