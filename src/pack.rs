@@ -20,9 +20,9 @@ pub const DEPTH_MAX: usize = 32;
 /// A value costs a reader up to some 60 bytes beside its own (a word of a command does), so this bounds its memory.
 pub const ELEMENTS_MAX: usize = 1 << 20;
 
-/// Entries of one map, at most; more are refused. Our largest has 14. It keeps the search for a
-/// duplicate key short.
-pub const MAP_ENTRIES_MAX: usize = 64;
+/// Entries of one map, at most; more are refused. The largest holds the variables of a job. The
+/// bound keeps the search for a duplicate key short.
+pub const MAP_ENTRIES_MAX: usize = 128;
 
 /// Why bytes are not the MessagePack that was wanted. Always the fault of whoever wrote them; reading
 /// them changed nothing.

@@ -35,8 +35,8 @@ use crate::wire::reads::{Consistency, told_index};
 /// How long one request may take with all its retries, unless `--timeout` says otherwise.
 pub const REQUEST_TIME: Duration = Duration::from_secs(10);
 
-/// What the program says it is, in the logs of the nodes.
-const AGENT: &str = concat!("raftq cli/", env!("CARGO_PKG_VERSION"));
+/// What the program says it is. The suffix tells nodes that it reads maps of more than 64 entries.
+const AGENT: &str = concat!("raftq cli/", env!("CARGO_PKG_VERSION"), " (level 7)");
 
 /// The cluster asked, and the global options.
 pub struct Session {

@@ -235,7 +235,8 @@ impl Client {
     pub fn builder() -> Builder {
         Builder {
             seeds: Vec::new(),
-            agent: concat!("raftq client/", env!("CARGO_PKG_VERSION")).into(),
+            // The suffix tells nodes that this client reads maps of more than 64 entries.
+            agent: concat!("raftq client/", env!("CARGO_PKG_VERSION"), " (level 7)").into(),
             connect_timeout: CONNECT_TIMEOUT,
             request_timeout: REQUEST_TIMEOUT,
             seed: None,

@@ -8,7 +8,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::after::{AFTER_MAX, AfterFailed, JobIds};
-use crate::jobs::setup::{Setup, known_setup};
+use crate::jobs::setup::{ENV_COUNT_MAX_LEVEL_6, Setup, known_setup};
 use crate::pack::unpack::list;
 use crate::types::{JobId, Level, Millis, Tag, UniqueKey};
 
@@ -229,7 +229,9 @@ impl Options {
     /// Returns the level from which on they mean something.
     #[must_use]
     pub fn level(&self) -> Level {
-        if self.replace {
+        if self.has_large_env() {
+            Level::ACCESS
+        } else if self.replace {
             Level::CORRECTIONS
         } else if self.setup.is_some() {
             Level::COMMANDS
@@ -238,6 +240,11 @@ impl Options {
         } else {
             Level::FIRST
         }
+    }
+
+    /// Returns whether there are more variables than programs up to level 6 can read in a frame.
+    pub(crate) fn has_large_env(&self) -> bool {
+        self.setup.as_ref().is_some_and(|setup| setup.env.len() > ENV_COUNT_MAX_LEVEL_6)
     }
 
     /// Tells whether the job has to do with other ones.

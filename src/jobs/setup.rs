@@ -15,6 +15,11 @@ pub const CHDIR_BYTES_MAX: usize = 4095;
 /// Variables of one job, at most.
 pub const ENV_COUNT_MAX: usize = 128;
 
+const _: () = assert!(ENV_COUNT_MAX <= crate::pack::MAP_ENTRIES_MAX);
+
+/// The same limit up to level 6: programs of those releases reject frames with larger maps.
+pub(crate) const ENV_COUNT_MAX_LEVEL_6: usize = 64;
+
 /// Bytes of their names and values together, at most.
 pub const ENV_BYTES_MAX: usize = 32 << 10;
 

@@ -12,6 +12,7 @@ use crate::net::conn;
 use crate::net::in_flight::InFlight;
 use crate::net::inbox::{FastPath, ReplyTo};
 use crate::net::metrics::Metrics;
+use crate::net::old_clients;
 use crate::replica::view::Answer;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec};
 use crate::wire::message::Reply;
@@ -127,6 +128,8 @@ impl Direct {
 impl FastPath for Direct {
     fn write(&self, answers: &[(ReplyTo, Answer)]) -> bool {
         let bytes = answers.iter().try_fold(0_usize, |sum, (_, answer)| match answer {
+            // Only the session knows whether its client is an old one.
+            Answer::Reply(reply) if old_clients::is_unreadable(reply) => None,
             Answer::Reply(reply) => sum.checked_add(reply.bytes_max()),
             Answer::Image { .. } | Answer::Look(_) | Answer::Changes(_) => None,
         });

@@ -40,6 +40,7 @@ pub(crate) mod login;
 pub mod meeting;
 pub mod metrics;
 mod metrics_state;
+mod old_clients;
 pub mod output;
 pub mod page;
 pub mod peer_user;

@@ -29,6 +29,7 @@ use crate::net::inbox::{
     Ask, Back, FastPath, NotTaken, ReplyTo, SUBMITS_SHARED_BYTES_MAX, SUBMITS_SHARED_MAX,
 };
 use crate::net::job_token::Attempt;
+use crate::net::old_clients;
 use crate::net::session::access::{Authorized, authorize, is_confirmation};
 use crate::net::session::cost::{jobs_in, memory_of_answer, wait};
 use crate::net::shared::{Ctx, Hold, ticks_in};
@@ -102,6 +103,7 @@ pub async fn serve(
         submits: Submits::default(),
         frames_left: 0,
         has_asked: false,
+        is_old_client: old_clients::is_old(&guest.agent),
         questions: VecDeque::new(),
         reading: BTreeMap::new(),
         out: Vec::new(),
@@ -281,6 +283,7 @@ struct Session {
     frames_left: usize,
     /// Something was asked of the Raft thread in this turn.
     has_asked: bool,
+    is_old_client: bool,
     /// What is to be read from an image, when its turn has come.
     questions: VecDeque<Question>,
     /// What is being read, or waits here as an answer, with the memory counted for it.
@@ -425,6 +428,9 @@ impl Session {
     fn reply(&mut self, corr: u32, reply: &Reply) {
         if let Reply::Refused(refusal) = reply {
             self.ctx.metrics().refused(refusal.code);
+        }
+        if self.is_old_client && old_clients::is_unreadable(reply) {
+            return self.out.push(old_clients::shortened(reply).to_frame(corr));
         }
         self.out.push(reply.to_frame(corr));
     }

@@ -19,6 +19,7 @@ mod certificates;
 mod cli;
 mod client;
 mod cluster;
+mod limits;
 mod net;
 mod web;
 mod worker;
