@@ -9,21 +9,23 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use serde::Serialize;
 
-use crate::cli::cron_plan::{self, Likeness};
+use crate::cli::cron_command::name_from;
+use crate::cli::cron_options::{self, Settings, Stated};
+use crate::cli::cron_plan::{self, CronLine, Likeness};
 use crate::cli::deadline::Deadline;
 use crate::cli::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::out::Out;
 use crate::cli::session::Session;
 use crate::cli::workers::{self, Need};
 use crate::clock;
-use crate::forms::crontab::{self, Entry, Item, Line, UserColumn};
+use crate::forms::crontab::{self, Item, Line, UserColumn};
 use crate::forms::number::Number;
 use crate::forms::words::{plain, quote};
 use crate::forms::{new_job, saved_text, schedule, times};
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::{Options, Tags};
+use crate::jobs::options::Tags;
 use crate::queue::cron_slots::{Zones, following};
 use crate::types::{CronName, JobId, Millis, QueueName, Tag};
 
@@ -34,6 +36,12 @@ const HELP: &str = "\
 Each line runs by `/bin/sh -c` (or SHELL), with the variables above it. A cron is called after its program, \
 or as a comment `# name: backup` above its line says. Crons remember the name of their file: `apply` changes \
 and removes only those.
+
+A comment `# options: --retries 3 --job-timeout 1h --unique sync` above a line gives its cron the options of \
+`cron add`, and no others. Without it, a cron keeps the options that it has; `# options: none` removes them.
+
+An edited line keeps its cron, with its pause. If it is unclear which cron a line was, and a pause, tag, queue or \
+option depends on that, `apply` changes nothing and asks for `# name:`.
 
 Examples:
   crontab -l | raftq cron import -
@@ -59,8 +67,8 @@ pub struct FileArgs {
     #[arg(long, value_name = "ZONE")]
     pub tz: Option<String>,
 
-    /// Whether a user stands before each command [default: yes in /etc/crontab and cron.d; else where it is root or the
-    /// like].
+    /// Whether a user stands before each command [default: yes in /etc/crontab and /etc/cron.d; else where it is root or
+    /// the like].
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub user_column: Option<bool>,
 
@@ -123,11 +131,7 @@ pub(super) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outco
     let text = read(&args.read.file)?;
     let mut plan =
         Plan::new(&text, &args.read, if args.all { Reach::All } else { Reach::Own }, session)?;
-    if plan.refused().next().is_some() {
-        plan.refused().try_for_each(|step| step.tell(None, false, session, out))?;
-        return Err(Failure::usage("nothing was changed: not every line can be taken")
-            .hint("Correct those lines. One with # before it is left out, and its cron removed."));
-    }
+    stop_at_refusals(plan.refused(), session, out)?;
     let (gone, others) = (plan.without_line(true), plan.without_line(false));
     let lost = [gone.as_slice(), &plan.rewritten].concat();
     let doubt = if lost.len() == plan.crons.values().filter(|cron| plan.owns(cron)).count() {
@@ -144,6 +148,7 @@ pub(super) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outco
         return Err(Failure::usage(message)
             .hint("If that is meant, add --force. If it is another file of the same name, add --source NAME."));
     }
+    stop_at_refusals(plan.guesses.iter(), session, out)?;
     // Last, so that a run that fails half-way has removed nothing.
     let removals = gone.into_iter().map(|name| Step {
         line: None,
@@ -160,6 +165,21 @@ pub(super) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outco
         ));
     }
     Ok(Exit::Ok)
+}
+
+/// Reports refused lines, and fails if there are any.
+fn stop_at_refusals<'a>(
+    refused: impl Iterator<Item = &'a Step>,
+    session: &Session,
+    out: &mut Out,
+) -> Result<(), Failure> {
+    let mut refused = refused.peekable();
+    if refused.peek().is_none() {
+        return Ok(());
+    }
+    refused.try_for_each(|step| step.tell(None, false, session, out))?;
+    Err(Failure::usage("nothing was changed: not every line can be taken")
+        .hint("Correct those lines. One with # before it is left out, and its cron removed."))
 }
 
 /// Which crons a file may change.
@@ -183,6 +203,47 @@ struct Plan<'a> {
     /// The crons that have nothing but the program in common with their line.
     rewritten: Vec<CronName>,
     steps: Vec<Step>,
+    /// Refusals of the lines whose cron is a guess on which a pause or setting depends.
+    guesses: Vec<Step>,
+}
+
+/// A line that is neither refused nor a comment.
+enum Parsed {
+    Variable(String),
+    Cron(Box<CronLine>),
+}
+
+/// Reads the lines of a file: the number of each, what it is, and its notes.
+fn parse(text: &str, args: &FileArgs) -> Vec<(usize, Result<Parsed, String>, Vec<String>)> {
+    // Both, because either the argument or /etc/crontab itself may be a symbolic link.
+    let paths =
+        [std::path::absolute(&args.file), args.file.canonicalize()].map(Result::unwrap_or_default);
+    let is_of_system = |path: &PathBuf| {
+        path == Path::new("/etc/crontab") || path.parent() == Some(Path::new("/etc/cron.d"))
+    };
+    let users = args.user_column.or(paths.iter().any(is_of_system).then_some(true));
+    let users = users.map_or(UserColumn::Unknown(&is_program), UserColumn::Known);
+    let is_in_cron_d =
+        paths.iter().any(|path| path.parent().is_some_and(|dir| dir.ends_with("cron.d")));
+    let flags = Stated {
+        queue: args.queue.clone(),
+        missed: args.missed,
+        tags: (!args.tags.is_empty()).then(|| Tags::new(args.tags.iter().cloned())),
+        options: None,
+    };
+    let lines = crontab::parse_with_options(text, users, is_in_cron_d).into_iter();
+    let lines = lines.map(|(Line { number, read, notes }, comment)| {
+        let parsed = read.and_then(|item| match item {
+            Item::Variable(name) => Ok(Parsed::Variable(name)),
+            Item::Entry(entry) => {
+                let stated = comment.as_deref().map(Stated::parse).transpose()?;
+                let stated = stated.unwrap_or_default().or(&flags);
+                Ok(Parsed::Cron(Box::new(CronLine { entry: *entry, stated, doubt: None })))
+            }
+        });
+        (number, parsed, notes)
+    });
+    lines.collect()
 }
 
 struct Step {
@@ -207,15 +268,9 @@ impl<'a> Plan<'a> {
         reach: Reach,
         session: &Session,
     ) -> Result<Self, Failure> {
-        let path = args.file.canonicalize().unwrap_or_default();
-        let is_of_system = path.ends_with("etc/crontab")
-            || path.parent().is_some_and(|dir| dir.ends_with("cron.d"));
-        let users = args.user_column.or(is_of_system.then_some(true));
-        let mut lines =
-            crontab::parse(text, users.map_or(UserColumn::Unknown(&is_program), UserColumn::Known));
+        let mut lines = parse(text, args);
         let file = args.file.file_name().filter(|name| *name != "-");
-        let file =
-            cron_plan::name_from(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
+        let file = name_from(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
         let mut plan = Self {
             args,
             reach,
@@ -225,23 +280,27 @@ impl<'a> Plan<'a> {
             named: BTreeSet::new(),
             rewritten: Vec::new(),
             steps: Vec::new(),
+            guesses: Vec::new(),
         };
-        let entries = lines.iter_mut().filter_map(|line| match &mut line.read {
-            Ok(Item::Entry(entry)) => Some(&mut **entry),
-            Ok(Item::Variable(_)) | Err(_) => None,
+        let entries = lines.iter_mut().filter_map(|(_, parsed, _)| match parsed {
+            Ok(Parsed::Cron(line)) => Some(&mut **line),
+            Ok(Parsed::Variable(_)) | Err(_) => None,
         });
-        let mut entries: Vec<&mut Entry> = entries.collect();
-        let specs: BTreeSet<_> = entries.iter().map(|entry| entry.spec.clone()).collect();
+        let mut entries: Vec<&mut CronLine> = entries.collect();
+        let specs: BTreeSet<_> = entries.iter().map(|line| line.entry.spec.clone()).collect();
         for cron in session.crons()? {
             let is_needed = plan.owns(&cron) || specs.contains(&cron.spec);
             let cron = if is_needed { session.cron(&cron.name)? } else { cron };
             plan.crons.insert(cron.name.clone(), cron);
         }
         plan.name(&mut entries);
-        for Line { number, read, mut notes } in lines {
-            let action = read.and_then(|item| match item {
-                Item::Variable(name) => Ok(Action::Set(name)),
-                Item::Entry(entry) => plan.decide(&entry, &mut notes),
+        for (number, parsed, mut notes) in lines {
+            let action = parsed.and_then(|parsed| match parsed {
+                Parsed::Variable(name) => Ok(Action::Set(name)),
+                Parsed::Cron(line) => {
+                    plan.guesses.extend(plan.refusal_of_guess(number, &line));
+                    plan.decide(&line, &mut notes)
+                }
             });
             plan.steps.push(Step {
                 line: Some(number),
@@ -256,34 +315,49 @@ impl<'a> Plan<'a> {
         self.reach == Reach::All || cron.source.as_ref() == Some(&self.source)
     }
 
-    /// Gives each entry the name of its cron, by the closest likeness first.
-    fn name(&mut self, entries: &mut [&mut Entry]) {
+    /// Gives each line the name of its cron, by the closest likeness first.
+    fn name(&mut self, lines: &mut [&mut CronLine]) {
         let (own, mut others): (Vec<_>, Vec<_>) =
             self.crons.values().partition(|cron| self.owns(cron));
-        cron_plan::pair(entries, &own, Likeness::CommandAndSchedule);
+        cron_plan::pair(lines, &own, Likeness::CommandAndSchedule);
         // The lines of a file that was renamed must not run twice.
-        others.retain(|cron| entries.iter().all(|entry| entry.name.as_ref() != Some(&cron.name)));
-        for entry in entries.iter_mut().filter(|entry| entry.name.is_none()) {
-            let body = Some(Body::Command(entry.command.to_vec()));
+        others.retain(|cron| lines.iter().all(|line| line.entry.name.as_ref() != Some(&cron.name)));
+        for line in lines.iter_mut().filter(|line| line.entry.name.is_none()) {
+            let body = Some(Body::Command(line.entry.command.to_vec()));
             let is_twin = |known: &&CronView| {
                 known.body == body
                     && self
-                        .cron(entry, &known.name)
+                        .cron(line, &known.name)
                         .is_ok_and(|cron| differences(&cron, known).is_empty())
             };
-            entry.name =
+            line.entry.name =
                 others.iter().position(is_twin).map(|place| others.remove(place).name.clone());
         }
-        cron_plan::pair(entries, &own, Likeness::Command);
+        cron_plan::pair(lines, &own, Likeness::Command);
         if self.reach != Reach::Nothing {
-            cron_plan::pair(entries, &own, Likeness::ProgramAndSchedule);
-            self.rewritten = cron_plan::pair(entries, &own, Likeness::Program);
+            cron_plan::pair(lines, &own, Likeness::Edit);
+            self.rewritten = cron_plan::pair(lines, &own, Likeness::Program);
         }
-        cron_plan::name_the_rest(entries, self.crons.keys());
+        cron_plan::name_the_rest(lines, self.crons.keys());
     }
 
-    /// Makes the cron of an entry, and checks it as the leader will.
-    fn cron(&self, entry: &Entry, name: &CronName) -> Result<NewCron, String> {
+    fn refusal_of_guess(&self, number: usize, line: &CronLine) -> Option<Step> {
+        let known = self.crons.get(line.doubt.as_ref()?)?;
+        let name = &known.name;
+        let why = format!(
+            "it is unclear whether this line is cron {name}, and a pause, tag, queue or option depends on that: put \
+             `# name: {name}` above it if so, or else `# name:` with another name"
+        );
+        Some(Step {
+            line: Some(number),
+            action: Action::Refuse(why),
+            notes: vec![as_it_was(known)],
+        })
+    }
+
+    /// Makes the cron of a line, and checks it as the leader will.
+    fn cron(&self, line: &CronLine, name: &CronName) -> Result<NewCron, String> {
+        let entry = &line.entry;
         // The same file applied from a laptop and from a server must not move its crons by hours.
         let known = self.crons.get(name);
         let kept = known.map(|known| &known.tz);
@@ -291,33 +365,27 @@ impl<'a> Plan<'a> {
         let tz = tz.ok_or(
             "the time zone of this machine has no name: give it with --tz, such as Europe/Berlin",
         )?;
-        // Nor must a flag that was forgotten move them to other machines.
-        let tags = match known.and_then(|known| known.options.as_ref()) {
-            Some(options) if self.args.tags.is_empty() => options.tags.clone(),
-            _ => Tags::new(self.args.tags.iter().cloned()),
-        };
-        let queue = self.args.queue.as_ref().or(known.map(|known| &known.queue));
-        let setup = entry.setup.clone().shared();
+        let Settings { queue, missed, options } = line.settings(known);
         let cron = NewCron {
             name: name.clone(),
             spec: entry.spec.clone(),
             tz: tz.clone(),
-            missed: self.args.missed.or(known.map(|known| known.missed)).unwrap_or(Missed::Skip),
-            queue: queue.cloned().unwrap_or_default(),
+            missed,
+            queue,
             body: Body::Command(entry.command.to_vec()),
-            options: Options::shared(Options { tags, setup, ..Options::default() }),
+            options,
         };
         first_slot(&cron)?;
         new_job::fault(&cron.body).or_else(|| cron.fault()).map_or(Ok(cron), Err)
     }
 
-    fn decide(&mut self, entry: &Entry, notes: &mut Vec<String>) -> Result<Action, String> {
+    fn decide(&mut self, line: &CronLine, notes: &mut Vec<String>) -> Result<Action, String> {
         let rename = "put `# name: NAME` with a new name above this line";
-        let name = entry.name.as_ref().ok_or(rename)?;
+        let name = line.entry.name.as_ref().ok_or(rename)?;
         if !self.named.insert(name.clone()) {
             return Err(format!("an earlier line is called {name} too: {rename}"));
         }
-        let cron = self.cron(entry, name)?;
+        let cron = self.cron(line, name)?;
         let Some(known) = self.crons.get(name) else { return Ok(Action::Add(cron)) };
         let changes = differences(&cron, known).join(", ");
         let origin = known.source.as_ref().map_or("cron add", CronName::as_str);
@@ -503,7 +571,14 @@ fn as_it_was(cron: &CronView) -> String {
         }
         _ => format!("a payload for queue {}", cron.queue),
     };
-    format!("it was: '{}'  {what}", cron.spec)
+    let mut text = format!("it was: '{}'  {what}", cron.spec);
+    if let Some(options) = cron.options.as_deref().and_then(cron_options::describe) {
+        text.push_str(&format!("  with {options}"));
+    }
+    if cron.paused_ms.is_some() {
+        text.push_str("  (paused)");
+    }
+    text
 }
 
 fn listed(names: &[CronName]) -> String {

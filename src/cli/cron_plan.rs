@@ -1,88 +1,202 @@
-//! Which cron a line of a crontab stands for. Lines have no names, yet one that is edited or moved should stay the
-//! same cron, with its pause and its counts.
+//! Pairs the lines of a crontab with existing crons.
+//!
+//! Lines have no names, yet one that is edited or moved should stay the same cron. Its pause and
+//! settings must never pass to another line, so a pairing that is a guess is reported as such.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cli::cron_command::ShellCommand;
+use crate::cli::cron_options::{Settings, Stated};
 use crate::forms::crontab::Entry;
 use crate::jobs::cron::CronView;
 use crate::jobs::job::Body;
+use crate::jobs::setup::Setup;
 use crate::types::CronName;
 
-/// The letters of a name that is made from a text, at most; a number may follow.
-const MADE_NAME_CHARS_MAX: usize = 56;
+/// A line that has a schedule.
+#[derive(Debug)]
+pub(super) struct CronLine {
+    pub(super) entry: Entry,
+    pub(super) stated: Stated,
+    /// It may be an edit of this cron or another line, and a pause or setting depends on which.
+    pub(super) doubt: Option<CronName>,
+}
 
-/// Programs that only run another one, which makes the better name.
-const RUNNERS: [&str; 14] = [
-    "bash", "env", "exec", "flock", "ionice", "nice", "node", "perl", "php", "python", "python3",
-    "sh", "sudo", "timeout",
-];
+impl CronLine {
+    pub(super) fn settings(&self, known: Option<&CronView>) -> Settings {
+        self.stated.settings(&self.entry.setup, known)
+    }
 
-/// What a line and a cron have in common.
-#[derive(Clone, Copy, Debug)]
+    /// Returns the pause and the settings that it has if it is this cron, or a new one.
+    fn outcome(&self, known: Option<&CronView>) -> (bool, Settings) {
+        (known.is_some_and(|known| known.paused_ms.is_some()), self.settings(known))
+    }
+}
+
+/// What a line and a cron have in common, from most to least.
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Likeness {
     CommandAndSchedule,
     Command,
-    ProgramAndSchedule,
+    /// The program and its first operand; words were only added or only removed.
+    Edit,
+    /// Only the program. This is always a guess.
     Program,
 }
 
 impl Likeness {
-    fn key(self, spec: &str, command: &str) -> (String, String) {
+    fn key<'a>(self, spec: &'a str, command: &ShellCommand<'a>) -> (&'a str, Option<&'a str>) {
         match self {
-            Self::CommandAndSchedule => (command.into(), spec.into()),
-            Self::Command => (command.into(), String::new()),
-            Self::ProgramAndSchedule => (program(command).into(), spec.into()),
-            Self::Program => (program(command).into(), String::new()),
+            Self::CommandAndSchedule => (command.text, Some(spec)),
+            Self::Command => (command.text, None),
+            Self::Edit => (command.path, command.operand()),
+            Self::Program => (command.program, None),
         }
     }
 }
 
-/// Gives each entry without a name that of a cron which is alike and which no other entry has. Returns the names given.
+/// How a line differs from a cron: in how many words, and whether in schedule, setup and options.
+type Distance = [usize; 4];
+
+/// A line, with its index among all lines.
+type Candidate<'a> = (usize, &'a CronLine, ShellCommand<'a>);
+
+/// A cron whose command is a shell line.
+type Known<'a> = (&'a CronView, ShellCommand<'a>);
+
+/// A line by its index, the cron that it gets, and its doubt.
+type Pairing<'a> = (usize, &'a CronView, Option<CronName>);
+
+/// Gives each unnamed line the name of the closest free cron that is alike. Returns the names of
+/// those crons whose schedule changes.
 pub(super) fn pair(
-    entries: &mut [&mut Entry],
+    lines: &mut [&mut CronLine],
     crons: &[&CronView],
     likeness: Likeness,
 ) -> Vec<CronName> {
-    let taken: BTreeSet<_> = entries.iter().filter_map(|entry| entry.name.clone()).collect();
-    let mut free: BTreeMap<_, VecDeque<&CronView>> = BTreeMap::new();
-    for cron in crons.iter().filter(|cron| !taken.contains(&cron.name)) {
+    let taken: BTreeSet<_> = lines.iter().filter_map(|line| line.entry.name.as_ref()).collect();
+    let mut groups: BTreeMap<_, (Vec<Candidate<'_>>, Vec<Known<'_>>)> = BTreeMap::new();
+    for &cron in crons.iter().filter(|cron| !taken.contains(&cron.name)) {
         if let Some(Body::Command(words)) = &cron.body
             && let [_, flag, command] = words.as_slice()
             && flag == "-c"
         {
-            free.entry(likeness.key(&cron.spec, command)).or_default().push_back(cron);
+            let command = ShellCommand::new(command);
+            groups.entry(likeness.key(&cron.spec, &command)).or_default().1.push((cron, command));
         }
     }
-    let mut given = Vec::new();
-    // The same line may stand twice, under other variables: those whose variables are the same choose first.
-    for is_exact in [true, false] {
-        for entry in entries.iter_mut().filter(|entry| entry.name.is_none()) {
-            let [.., command] = &entry.command;
-            let Some(alike) = free.get_mut(&likeness.key(&entry.spec, command)) else { continue };
-            let setup = entry.setup.clone().shared();
-            let fits = |cron: &&CronView| {
-                !is_exact
-                    || cron.options.as_ref().and_then(|it| it.setup.as_ref()) == setup.as_ref()
-            };
-            let found = alike.iter().position(fits).and_then(|place| alike.remove(place));
-            entry.name = found.map(|cron| cron.name.clone());
-            given.extend(entry.name.clone());
-        }
+    for (index, line) in lines.iter().enumerate().filter(|(_, line)| line.entry.name.is_none()) {
+        let [.., command] = &line.entry.command;
+        let command = ShellCommand::new(command);
+        let key = likeness.key(&line.entry.spec, &command);
+        groups.entry(key).or_default().0.push((index, &**line, command));
     }
-    given
+    let pairings: Vec<_> = groups
+        .into_values()
+        .flat_map(|(lines, crons)| pair_group(lines, crons, likeness))
+        .map(|(index, cron, doubt)| (index, cron.name.clone(), cron.spec.clone(), doubt))
+        .collect();
+    let mut rescheduled = Vec::new();
+    for (index, name, spec, doubt) in pairings {
+        let Some(line) = lines.get_mut(index) else { continue };
+        rescheduled.extend((line.entry.spec != spec).then(|| name.clone()));
+        (line.entry.name, line.doubt) = (Some(name), doubt);
+    }
+    rescheduled
 }
 
-/// Calls each entry that still has no name after its program: `backup`, `backup-2`.
+/// Pairs lines and crons that have the same key, the closest first.
+fn pair_group<'a>(
+    mut lines: Vec<Candidate<'a>>,
+    mut crons: Vec<Known<'a>>,
+    likeness: Likeness,
+) -> Vec<Pairing<'a>> {
+    let closest = |line: &Candidate<'_>, crons: &[Known<'_>]| {
+        let crons = crons.iter().enumerate();
+        crons.filter_map(|(at, cron)| Some((distance(line, cron, likeness)?, at))).min()
+    };
+    lines.sort_by_cached_key(|line| {
+        std::cmp::Reverse((closest(line, &crons).map(|it| it.0), line.0))
+    });
+    let mut pairings = Vec::new();
+    while let Some(line) = lines.pop() {
+        let Some((best, at)) = closest(&line, &crons) else { continue };
+        let cron = crons.remove(at);
+        let doubt = if likeness == Likeness::Program {
+            let new = line.1.outcome(None);
+            let mut all = std::iter::once(&cron).chain(&crons).map(|(cron, _)| *cron);
+            all.find(|cron| line.1.outcome(Some(cron)) != new).map(|cron| cron.name.clone())
+        } else {
+            let is_rival = |other: Option<Distance>| {
+                other.is_some_and(|other| {
+                    other == best || other.iter().zip(best).any(|(other, best)| *other < best)
+                })
+            };
+            let rival_lines =
+                lines.iter().filter(|other| is_rival(distance(other, &cron, likeness)));
+            let rival_crons =
+                crons.iter().filter(|other| is_rival(distance(&line, other, likeness)));
+            let rival_lines: Vec<&CronLine> = rival_lines.map(|other| other.1).collect();
+            let rival_crons: Vec<&CronView> = rival_crons.map(|other| other.0).collect();
+            is_ambiguous(line.1, cron.0, &rival_lines, &rival_crons).then(|| cron.0.name.clone())
+        };
+        pairings.push((line.0, cron.0, doubt));
+    }
+    pairings
+}
+
+/// Returns `None` if the line cannot be this cron.
+fn distance(
+    (_, line, command): &Candidate<'_>,
+    (cron, known): &Known<'_>,
+    likeness: Likeness,
+) -> Option<Distance> {
+    if likeness == Likeness::Edit && !command.is_edit_of(known) {
+        return None;
+    }
+    let Entry { spec, zone, setup, .. } = &line.entry;
+    let options = cron.options.as_deref();
+    let known_setup = options.and_then(|options| options.setup.as_deref()).unwrap_or(Setup::NONE);
+    let changes_settings = line.stated.options.is_some() && {
+        let settings = line.stated.settings(known_setup, Some(cron));
+        settings.options != cron.options || settings.queue != cron.queue
+    };
+    Some([
+        command.distance(known),
+        usize::from(*spec != cron.spec || zone.as_ref().is_some_and(|zone| *zone != cron.tz)),
+        usize::from((&setup.env, &setup.stdin) != (&known_setup.env, &known_setup.stdin)),
+        usize::from(changes_settings),
+    ])
+}
+
+/// Returns whether pairing with one of the rivals, which are as close, would move a pause or setting.
+fn is_ambiguous(
+    line: &CronLine,
+    cron: &CronView,
+    rival_lines: &[&CronLine],
+    rival_crons: &[&CronView],
+) -> bool {
+    let is_copy = |other: &&CronLine| other.entry == line.entry && other.stated == line.stated;
+    if rival_lines.len() >= rival_crons.len() && rival_lines.iter().all(is_copy) {
+        // Each of the crons gets one of several equal lines.
+        return false;
+    }
+    let outcome = line.outcome(Some(cron));
+    rival_crons.iter().any(|other| line.outcome(Some(other)) != outcome)
+        || rival_lines.len() > rival_crons.len() && outcome != line.outcome(None)
+}
+
+/// Gives each line that still has no name a default one: `backup`, `backup-2`.
 pub(super) fn name_the_rest<'a>(
-    entries: &mut [&mut Entry],
+    lines: &mut [&mut CronLine],
     in_use: impl Iterator<Item = &'a CronName>,
 ) {
     let mut taken: BTreeSet<_> = in_use.cloned().collect();
-    taken.extend(entries.iter().filter_map(|entry| entry.name.clone()));
+    taken.extend(lines.iter().filter_map(|line| line.entry.name.clone()));
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for entry in entries.iter_mut().filter(|entry| entry.name.is_none()) {
+    for entry in lines.iter_mut().map(|line| &mut line.entry).filter(|entry| entry.name.is_none()) {
         let [.., command] = &entry.command;
-        let stem = name_from(program(command)).to_string();
+        let stem = ShellCommand::new(command).name().to_string();
         let count = counts.entry(stem.clone()).or_default();
         let mut names = std::iter::from_fn(|| {
             *count += 1;
@@ -90,30 +204,4 @@ pub(super) fn name_the_rest<'a>(
         });
         entry.name = names.find(|name| taken.insert(name.clone()));
     }
-}
-
-/// Makes a name of any text.
-pub(super) fn name_from(text: &str) -> CronName {
-    let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
-    let name: String =
-        text.trim_start_matches('-').chars().map(plain).take(MADE_NAME_CHARS_MAX).collect();
-    CronName::new(if name.is_empty() { "cron" } else { &name }).expect("these letters make a name")
-}
-
-/// Finds the program that does the work of a shell line, without its directory and ending.
-fn program(command: &str) -> &str {
-    let is_preparation = |step: &&str| {
-        matches!(
-            step.split_whitespace().next(),
-            Some("cd" | "test" | "[" | "." | "source" | "sleep" | "export" | "command")
-        )
-    };
-    let words = command.split([';', '&', '|']).map(|step| step.trim_start_matches([' ', '(', '{']));
-    let words = words.filter(|step| !is_preparation(step)).flat_map(str::split_whitespace);
-    let mut files = words
-        .filter(|word| !word.contains('=') && !word.ends_with(".lock"))
-        .filter_map(|word| word.trim_matches(['"', '\'']).rsplit('/').next()?.split('.').next());
-    files
-        .find(|file| file.starts_with(char::is_alphabetic) && !RUNNERS.contains(file))
-        .unwrap_or("cron")
 }

@@ -21,6 +21,30 @@ const SHELL_WORDS: [&str; 18] = [
     "set", "source", "time", "trap", "ulimit", "umask", "while",
 ];
 
+/// Programs that often start a command, and that are never the name of a user.
+const COMMAND_STARTERS: [&str; 20] = [
+    "bash",
+    "cat",
+    "chronic",
+    "curl",
+    "env",
+    "find",
+    "flock",
+    "ionice",
+    "nice",
+    "nohup",
+    "perl",
+    "php",
+    "python",
+    "python3",
+    "run-parts",
+    "sh",
+    "sleep",
+    "sudo",
+    "test",
+    "timeout",
+];
+
 /// What only a cron daemon acts on, beside `MAILTO`.
 const OF_THE_DAEMON: [&str; 5] =
     ["MAILFROM", "CONTENT_TYPE", "CONTENT_TRANSFER_ENCODING", "RANDOM_DELAY", "MLS_LEVEL"];
@@ -72,38 +96,59 @@ pub enum UserColumn<'a> {
 /// Reads a whole crontab.
 #[must_use]
 pub fn parse(text: &str, users: UserColumn<'_>) -> Vec<Line> {
+    parse_with_options(text, users, false).into_iter().map(|(line, _)| line).collect()
+}
+
+/// Like [`parse`], and returns with each entry the text of its `# options:` comments. With
+/// `expects_users`, a first word that may be a user is refused, as when other lines name one.
+pub(crate) fn parse_with_options(
+    text: &str,
+    users: UserColumn<'_>,
+    expects_users: bool,
+) -> Vec<(Line, Option<String>)> {
     let has_user =
         |line| split_schedule(line).is_ok_and(|(_, rest)| USERS.contains(&first_word(rest).0));
-    let has_users = text.lines().any(has_user);
-    let mut reader =
-        Reader { users, has_users, env: BTreeMap::new(), name: None, notes: Vec::new() };
-    let lines = (1..).zip(text.lines()).filter_map(|(number, line)| {
-        let read = reader.line(line.trim()).transpose()?;
-        Some(Line { number, read, notes: std::mem::take(&mut reader.notes) })
-    });
-    lines.collect()
+    let has_users = expects_users || text.lines().any(has_user);
+    let (env, notes) = (BTreeMap::new(), Vec::new());
+    let mut reader = Reader { users, has_users, env, name: None, options: None, notes };
+    let mut lines = Vec::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let Some(read) = reader.line(number, line.trim()).transpose() else { continue };
+        let options = reader.options.take_if(|_| !matches!(read, Ok(Item::Variable(_))));
+        let line = Line { number, read, notes: std::mem::take(&mut reader.notes) };
+        lines.push((line, options.map(|(_, text)| text)));
+    }
+    if let Some((number, _)) = reader.options {
+        let read = Err("no schedule follows `# options:`: put the comment above its line".into());
+        lines.push((Line { number, read, notes: Vec::new() }, None));
+    }
+    lines
 }
 
 struct Reader<'a> {
     users: UserColumn<'a>,
-    /// Some line names one of [`USERS`].
+    /// Some line names one of [`USERS`], or the path of the file suggests users.
     has_users: bool,
     env: BTreeMap<String, String>,
     /// For the next entry.
     name: Option<String>,
+    /// For the next entry: the number of the first such comment, and the text of all.
+    options: Option<(usize, String)>,
     /// Of the line that is being read.
     notes: Vec<String>,
 }
 
 impl Reader<'_> {
-    fn line(&mut self, line: &str) -> Result<Option<Item>, String> {
+    fn line(&mut self, number: usize, line: &str) -> Result<Option<Item>, String> {
         if line.is_empty() || line.starts_with('#') {
             let comment = line.trim_start_matches('#').trim_start();
             if let Some(name) = comment.strip_prefix("name:") {
                 self.name = Some(name.trim().into());
+            } else if let Some(text) = comment.strip_prefix("options:") {
+                self.options_comment(number, text.trim());
             } else if split_schedule(comment).is_ok() {
-                // The name of an entry that is commented out must not pass to the next one.
-                self.name = None;
+                // Those of an entry that is commented out must not pass to the next one.
+                (self.name, self.options) = (None, None);
             }
             return Ok(None);
         }
@@ -126,6 +171,18 @@ impl Reader<'_> {
             }
         };
         item.map(Some)
+    }
+
+    fn options_comment(&mut self, number: usize, text: &str) {
+        // Older files may have prose that starts with this word.
+        if !text.starts_with("--") && text != "none" {
+            let note = "is only a comment: options are flags, as in `# options: --retries 3`";
+            return self.notes.push(format!("line {number} {note}"));
+        }
+        match &mut self.options {
+            Some((_, all)) => all.push_str(&format!(" {text}")),
+            None => self.options = Some((number, text.into())),
+        }
     }
 
     fn variable(&mut self, name: &str, value: &str) -> Result<Item, String> {
@@ -187,7 +244,9 @@ impl Reader<'_> {
     fn after_user<'t>(&mut self, text: &'t str) -> Result<&'t str, String> {
         let (word, rest) = first_word(text);
         let is_name = word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-            && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+            && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+            && !SHELL_WORDS.contains(&word)
+            && !COMMAND_STARTERS.contains(&word);
         match self.users {
             UserColumn::Known(false) => return Ok(text),
             UserColumn::Known(true) if is_name => {}
@@ -199,14 +258,14 @@ impl Reader<'_> {
             UserColumn::Unknown(_) if USERS.contains(&word) => {}
             UserColumn::Unknown(is_program) => {
                 let has_command = !rest.is_empty() && !rest.starts_with(['-', '>', '<', '|', '&']);
-                if !is_name || !has_command || SHELL_WORDS.contains(&word) {
+                if !is_name || !has_command {
                     return Ok(text);
                 }
                 let doubt = format!("if `{word}` is a user, say --user-column yes");
                 match (self.has_users, is_program(word)) {
                     (true, false) => {
                         return Err(format!(
-                            "other lines name a user: {doubt}; if it is a program, write its path"
+                            "this file seems to have a user column: {doubt}; if it is a program, write its path"
                         ));
                     }
                     (false, true) => {}

@@ -167,6 +167,17 @@ fn lines_that_cannot_work_are_refused_with_the_way_out() {
 }
 
 #[test]
+fn shell_words_and_wrappers_are_never_users() {
+    for command in ["cd /app && ./run", "env A=1 /run", "nice /run", "php artisan x", "test -x /a"]
+    {
+        let line = format!("@daily {command}");
+        let error = crontab::parse(&line, UserColumn::Known(true)).remove(0).read.unwrap_err();
+        assert!(error.contains("is no user"), "{command}: {error}");
+        assert_eq!(entry(&format!("@daily root /a\n{line}")).command[2], command);
+    }
+}
+
+#[test]
 fn variables_hold_for_the_lines_after_them() {
     let read = entry(
         "A=1\nA = ' x=y '\nSHELL=/bin/bash\nHOME=/srv\nCRON_TZ=\"Europe/Zurich\"\n# name: n\n@daily /a",

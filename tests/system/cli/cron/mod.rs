@@ -1,5 +1,6 @@
 //! The verb `cron` against a node that answers as a test wants.
 
+mod apply;
 mod crontabs;
 mod times;
 
