@@ -147,7 +147,8 @@ pub struct NodeArgs {
     #[arg(help_heading = "Storage")]
     pub segment: Option<u64>,
 
-    /// Log on disk that makes a snapshot due, or the size of the last snapshot, if that is more
+    /// Log after which a snapshot file is due at the latest, unless the last one is larger. Up to 128MiB, one is also
+    /// written after 1,000 entries, as soon as it is no larger than they are
     /// [default: twice --log-keep, 1MiB at least, 128MiB at most].
     #[arg(long, value_name = "SIZE", value_parser = values::size, allow_hyphen_values = true)]
     #[arg(help_heading = "Storage")]

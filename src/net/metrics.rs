@@ -484,7 +484,7 @@ impl Metrics {
         page.gauge("log_memory_entries", "Entries of the log in memory.", &self.log_memory_entries);
         page.gauge("log_memory_bytes", "Bytes of the log in memory.", &self.log_memory_bytes);
         page.gauge("snapshot_bytes", "Bytes of the newest snapshot file.", &self.snapshot_bytes);
-        page.gauge("snapshot_index", "Index of the newest snapshot.", &self.snapshot_index);
+        page.gauge("snapshot_index", "Index of the newest snapshot file.", &self.snapshot_index);
         page.counter("snapshots_written_total", "Snapshots written here.", &self.snapshots_written);
     }
 

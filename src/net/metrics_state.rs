@@ -39,6 +39,9 @@ pub(super) async fn render(ctx: &Ctx) -> String {
     page.count("voters", "Members that vote.", known.voters.len());
     page.count("learners", "Members that do not: learners and observers.", known.learners.len());
     certificates(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
+    if let Some(status) = ctx.shared.snapshots.status() {
+        status.render(&mut page);
+    }
     // Only the leader hears all members, and a queue that every node told of would be counted several times.
     if !view.leads {
         return page.text;

@@ -53,6 +53,7 @@ pub mod shared;
 pub mod shortage;
 mod silence;
 pub mod sniff;
+pub mod storage_status;
 pub mod target;
 pub mod text;
 pub mod tls;

@@ -19,6 +19,7 @@ use crate::net::metrics::Metrics;
 use crate::net::page::{Request, Response};
 use crate::net::places::{Places, Readers};
 use crate::net::printed::Outputs;
+use crate::net::storage_status::StorageStatus;
 use crate::net::tls::Tls;
 use crate::queue::machine::Machine;
 use crate::raft::message::SnapshotMeta;
@@ -223,6 +224,11 @@ pub trait SnapshotFiles: Send + Sync + 'static {
     /// # Errors
     /// What is wrong with it.
     fn finish(&self, id: [u8; 16]) -> Result<(SnapshotMeta, Box<Machine>), String>;
+
+    /// Returns the state of the stored data, if it is tracked. This call never blocks.
+    fn status(&self) -> Option<&StorageStatus> {
+        None
+    }
 }
 
 /// What a node serves beside the pages for machines.
@@ -454,6 +460,12 @@ impl Ctx {
     pub fn nodes(&self) -> Vec<(NodeId, String)> {
         let routes = self.config.routes(&self.shared.view.load());
         routes.into_iter().map(|route| (route.id, route.addr)).collect()
+    }
+
+    /// Returns the index of the newest snapshot, whether or not it was written to a file.
+    pub(super) fn memory_snapshot_index(&self) -> u64 {
+        let status = self.shared.snapshots.status();
+        status.map_or(&self.metrics().snapshot_index, |it| &it.memory_snapshot_index).value()
     }
 
     /// Returns the metrics.

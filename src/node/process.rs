@@ -214,6 +214,8 @@ fn start_replica(
         seed: random(),
     };
     let mut replica = Replica::new(replica_config, boot, machine, turn);
+    let [former_bytes, _newest] = storage.snapshots().sizes();
+    replica.found_former_snapshot(former_bytes);
     if let Some(space) = memory::look_at_disk(&config.data) {
         replica.look_at_disk(space);
     }
@@ -277,7 +279,7 @@ impl Node {
             inbox,
             clock: clock::ticks,
             wall: clock::wall,
-            snapshots: Arc::new(Files(storage.snapshots())),
+            snapshots: Arc::new(Files::new(storage.snapshots(), Arc::default())),
             info: info(&config),
             metrics,
             outputs: (config.slots > 0)

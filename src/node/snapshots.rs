@@ -2,10 +2,12 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock;
 use crate::net::shared::{SnapshotFile, SnapshotFiles};
+use crate::net::storage_status::StorageStatus;
 use crate::queue::machine::Machine;
 use crate::queue::restore::Restore;
 use crate::queue::stored::Placed;
@@ -23,35 +25,53 @@ const LOOK_BYTES: u64 = 256 << 10;
 const REST_MAX: Duration = Duration::from_millis(10);
 
 /// The snapshots of this node's data directory.
-pub(super) struct Files(pub(super) Snapshots);
+pub(super) struct Files {
+    snapshots: Snapshots,
+    status: Arc<StorageStatus>,
+}
+
+impl Files {
+    pub(super) fn new(snapshots: Snapshots, status: Arc<StorageStatus>) -> Self {
+        Self { snapshots, status }
+    }
+}
 
 impl SnapshotFiles for Files {
     fn newest(&self) -> Option<SnapshotFile> {
-        self.0.newest().map(|file| SnapshotFile { meta: file.meta, id: file.id, bytes: file.bytes })
+        self.snapshots.newest().map(|file| SnapshotFile {
+            meta: file.meta,
+            id: file.id,
+            bytes: file.bytes,
+        })
     }
 
     fn read_chunk(&self, id: [u8; 16], offset: u64, max: usize) -> io::Result<Option<Vec<u8>>> {
-        self.0.read_chunk(id, offset, max)
+        self.snapshots.read_chunk(id, offset, max)
     }
 
     fn begin(&self, file: &SnapshotFile) -> Result<u64, String> {
         let file = DiskFile { meta: file.meta.clone(), id: file.id, bytes: file.bytes };
-        self.0.begin(&file).map_err(|error| error.to_string())
+        self.snapshots.begin(&file).map_err(|error| error.to_string())
     }
 
     fn write_chunk(&self, id: [u8; 16], offset: u64, data: &[u8]) -> Result<u64, String> {
         let began = clock::monotonic();
-        let written = self.0.write_chunk(id, offset, data).map_err(|error| error.to_string());
+        let written =
+            self.snapshots.write_chunk(id, offset, data).map_err(|error| error.to_string());
         // For half of the time the disk is the log's alone.
         std::thread::sleep(clock::monotonic().saturating_sub(began).min(REST_MAX));
         written
     }
 
     fn finish(&self, id: [u8; 16]) -> Result<(SnapshotMeta, Box<Machine>), String> {
-        let snapshots = self.0.clone();
+        let snapshots = self.snapshots.clone();
         // To decode millions of jobs takes seconds of a core, which others need.
         in_background("restore", move || receive(&snapshots, id))
             .map_err(|error| error.to_string())?
+    }
+
+    fn status(&self) -> Option<&StorageStatus> {
+        Some(&self.status)
     }
 }
 

@@ -367,6 +367,9 @@ impl RaftThread {
         metrics.stored_bytes.set(self.replica.machine().stored_bytes());
         metrics.stale_reports.set(self.replica.stale_reports());
         metrics.snapshot_bytes.set(self.replica.snapshot_bytes());
+        if let Some(status) = self.shared.snapshots.status() {
+            status.memory_snapshot_index.set(self.replica.memory_snapshot_index().0);
+        }
         metrics.log_disk_bytes.set(self.storage.log_bytes());
         let stats = self.storage.stats();
         metrics.log_written_bytes.set(stats.written_bytes.load(Ordering::Relaxed));

@@ -15,6 +15,7 @@ use crate::raft::message::{Configuration, Entry, EntryKind, Message, SnapshotMet
 use crate::replica::blame::deaths_of;
 use crate::replica::clock::LogClock;
 use crate::replica::deadlines::Deadlines;
+use crate::replica::compaction::Compaction;
 use crate::replica::disk_room::DiskRoom;
 use crate::replica::founding::Acquaintances;
 use crate::replica::history::History;
@@ -54,8 +55,7 @@ pub struct Config {
     pub level_max: Level,
     /// Limits the first leader proposes; a node whose limits differ from the cluster's says so.
     pub limits: Limits,
-    /// Log written since the last snapshot that makes the next one due, in bytes; the last
-    /// snapshot's own size wins when that is more.
+    /// Bytes of log after which a snapshot file is due at the latest, unless the last one is larger.
     pub snapshot_bytes_min: u64,
     /// The size of the snapshot it starts from, in bytes; 0 without one.
     pub snapshot_bytes: u64,
@@ -142,11 +142,7 @@ pub struct Replica<W> {
     /// The last turn has left to this one what there was to apply; never two in a row do.
     applies_next: bool,
     given: BTreeSet<WorkerId>,
-    bytes_since_snapshot: u64,
-    snapshot_bytes: u64,
-    /// The size of the snapshot before the last one, which may be there still.
-    former_snapshot_bytes: u64,
-    pub(super) snapshot_writing: bool,
+    pub(super) compaction: Compaction,
     pub(super) readiness: Readiness,
     pub(super) view: Option<View>,
     pub(super) stopping: bool,
@@ -178,6 +174,7 @@ impl<W> Replica<W> {
         let past = Past::new(&machine, config.history_bytes_max);
         Self {
             clock: LogClock::new(machine.now(), turn.now),
+            compaction: Compaction::new(&machine, config.snapshot_bytes),
             raft,
             machine,
             applied_term,
@@ -224,10 +221,6 @@ impl<W> Replica<W> {
             has_changed: false,
             applies_next: false,
             given: BTreeSet::new(),
-            bytes_since_snapshot: 0,
-            snapshot_bytes: config.snapshot_bytes,
-            former_snapshot_bytes: 0,
-            snapshot_writing: false,
             readiness: Readiness::default(),
             view: None,
             stopping: false,
@@ -294,7 +287,7 @@ impl<W> Replica<W> {
         if has_news {
             self.serve_parked();
             self.expire();
-            self.begin_snapshot();
+            self.compact();
             self.seek_readiness();
             self.tell_founding();
             if !self.arriving_reads.is_empty() {
@@ -334,12 +327,6 @@ impl<W> Replica<W> {
         &self.machine
     }
 
-    /// Returns the size of the newest snapshot here, in bytes; 0 without one.
-    #[must_use]
-    pub fn snapshot_bytes(&self) -> u64 {
-        self.snapshot_bytes
-    }
-
     /// Returns consensus as it stands.
     #[must_use]
     pub fn raft(&self) -> &Raft {
@@ -356,9 +343,8 @@ impl<W> Replica<W> {
                 self.out.discard.extend(self.past.released(first_index));
             }
             Input::SnapshotWritten { meta, bytes } => {
-                self.snapshot_writing = false;
                 self.disk_room.written();
-                self.former_snapshot_bytes = std::mem::replace(&mut self.snapshot_bytes, bytes);
+                self.compaction.written(bytes);
                 self.raft.snapshot_written(&meta);
                 self.out.release = Some(meta.index);
             }
@@ -465,8 +451,7 @@ impl<W> Replica<W> {
         self.applied_term = meta.term;
         self.applied_configuration = meta.configuration.clone();
         self.clock.observe(self.machine.now(), self.now);
-        self.bytes_since_snapshot = 0;
-        self.snapshot_bytes = bytes;
+        self.out.discard.extend(self.compaction.installed(&self.machine, bytes));
         self.proposed.clear();
         self.proposed_at.clear();
         for waiting in self.waiters.take_to(meta.index) {
@@ -489,7 +474,7 @@ impl<W> Replica<W> {
             entry.index
         );
         self.applied_term = entry.term;
-        self.bytes_since_snapshot += entry.weight() as u64;
+        self.compaction.applied(entry.weight());
         let mut changed = 0;
         let outcome = match entry.kind {
             EntryKind::Noop | EntryKind::Configuration => {
@@ -655,28 +640,6 @@ impl<W> Replica<W> {
                 }
             }
         }
-    }
-
-    /// Starts a snapshot when enough log has been written since the last one.
-    fn begin_snapshot(&mut self) {
-        let has_grown =
-            self.bytes_since_snapshot > self.config.snapshot_bytes_min.max(self.snapshot_bytes);
-        let snapshots = self.snapshot_bytes.saturating_add(self.former_snapshot_bytes);
-        let on_disk = snapshots.saturating_add(self.bytes_since_snapshot);
-        let is_due = has_grown || self.frees_disk(on_disk);
-        let knows_members = !self.applied_configuration.voters.is_empty();
-        if !is_due || !knows_members || self.snapshot_writing || !self.fits_on_disk() {
-            return;
-        }
-        self.snapshot_writing = true;
-        self.bytes_since_snapshot = 0;
-        let is_termless = is_planted(Bug::SnapshotWithoutTerm);
-        let meta = SnapshotMeta {
-            index: self.machine.applied_index(),
-            term: if is_termless { Term(0) } else { self.applied_term },
-            configuration: self.applied_configuration.clone(),
-        };
-        self.out.write_snapshot = Some((meta, self.machine.clone()));
     }
 
     /// Transfers leadership before the end. Tried in each turn: a transfer that runs is left to run,

@@ -23,11 +23,13 @@
 //! - `past`, `old_entries`: the queue as it was at an entry long applied;
 //! - `room`, `disk_room`, `shortage`: whether there is memory and disk for more jobs;
 //! - `payloads`: large ones, of which memory can let go;
+//! - `compaction`: when snapshots are taken and written;
 //! - `reading`, `status`, `view`: what a replica shows of itself.
 
 mod answering;
 pub mod blame;
 pub mod clock;
+mod compaction;
 pub mod core;
 pub(crate) mod credentials;
 mod crons;

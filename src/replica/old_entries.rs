@@ -64,7 +64,7 @@ impl<W> Replica<W> {
 
     /// Answers a read from the queue as it was at an index before now.
     pub(super) fn read_past(&mut self, index: Index, request: Request, waiter: W) {
-        let Some(machine) = self.past.before(index) else {
+        let Some(machine) = self.image_before(index) else {
             return self.refuse_past(index, waiter);
         };
         let image = Box::new(Image::from(machine.clone()));

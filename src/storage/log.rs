@@ -473,6 +473,13 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
+    /// Removes one parked file, and returns whether there was one. The directory is not synced,
+    /// because a start removes such files anyway.
+    pub(super) fn remove_parked(&mut self) -> io::Result<bool> {
+        let Some(parked) = self.parked.pop() else { return Ok(false) };
+        self.disk.remove(&parked.name).map(|()| true)
+    }
+
     /// Returns the files that wait to be segments again.
     pub fn parked(&mut self) -> &mut Vec<Parked<D::File>> {
         &mut self.parked

@@ -13,7 +13,8 @@
 //!   damage, and `read_only`, a disk that cannot be changed;
 //! - `backup`: the bytes of a backup; `backup_file`: one on its way into a file; `survivor`: all that a stopped node
 //!   has; `new_cluster`: the directory that a restore or a forced recovery makes of either;
-//! - `threads`: the handle the Raft thread holds, and what works behind it.
+//! - `threads`: the handle the Raft thread holds, and what works behind it; `next_segment`: the thread that prepares
+//!   segments.
 
 pub mod autopsy;
 pub mod backup;
@@ -29,6 +30,7 @@ pub mod identity;
 pub mod log;
 pub mod memory;
 pub mod new_cluster;
+mod next_segment;
 pub mod payloads;
 pub mod read_only;
 pub mod recover;

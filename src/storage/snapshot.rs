@@ -317,6 +317,12 @@ impl<D: Disk> Snapshots<D> {
         self.state().known.last().cloned()
     }
 
+    /// Returns the sizes of the file before the newest and of the newest; 0 where there is none.
+    pub(crate) fn sizes(&self) -> [u64; 2] {
+        let state = self.state();
+        [1, 0].map(|age| state.known.iter().rev().nth(age).map_or(0, |file| file.bytes))
+    }
+
     /// Writes an image as a snapshot; it is durable under its name when this returns its size.
     ///
     /// # Errors

@@ -17,9 +17,8 @@ use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, Hears};
 use crate::storage::error::OpenError;
 use crate::storage::healing;
 use crate::storage::identity::{self, Identity, Keeper, Mark};
-use crate::storage::log::{
-    Gone, Log, Options, Pace, Parked, Segments, Shared, lock, make_segment, read_entries,
-};
+use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries};
+use crate::storage::next_segment::Background;
 use crate::storage::recover::{Recovery, open_log};
 use crate::storage::snapshot::{SnapshotError, Snapshots, Source};
 use crate::types::{DirId, Index, NodeId, Term};
@@ -36,6 +35,10 @@ const SNAPSHOTS_WAITING_MAX: usize = 4;
 
 /// An idle log is sealed after this long, so that damage to its last batch can be told from a torn end.
 const SEAL_AFTER: Duration = Duration::from_millis(200);
+
+/// When a snapshot of at least this size is followed by one of less than half of it, the log's
+/// parked files are removed.
+const TRIM_BYTES_MIN: u64 = 4 << 20;
 
 /// What the disk has done.
 #[derive(Debug)]
@@ -154,7 +157,11 @@ pub struct Stats {
 
 enum LogTask {
     Persist(Persist),
-    Release(Index),
+    Release {
+        up_to: Index,
+        /// The queue has shrunk, so the files of released segments are not kept for reuse.
+        trims: bool,
+    },
     SetInline(InlineHandler),
 }
 
@@ -375,7 +382,9 @@ impl<D: Disk> Storage<D> {
 
     /// Lets go of entries that a durable snapshot covers; answered by [`Event::Released`].
     pub fn release(&self, up_to: Index) {
-        if self.log.try_send(LogTask::Release(up_to)).is_err() {
+        let trims = matches!(self.snapshots.sizes(), [former, newest]
+            if former >= TRIM_BYTES_MIN && newest < former / 2);
+        if self.log.try_send(LogTask::Release { up_to, trims }).is_err() {
             log::debug!("the log is busy; it is released another time");
         }
     }
@@ -441,9 +450,9 @@ impl<D: Disk> LogThread<D> {
     /// batches or when there are none: thousands of them may go at once, and no batch waits for more
     /// than one.
     fn serve(&mut self) -> Result<(), String> {
-        let mut releasing = None;
+        let (mut releasing, mut is_trimming) = (None, false);
         loop {
-            let task = if releasing.is_some() {
+            let task = if releasing.is_some() || is_trimming {
                 match self.tasks.try_recv() {
                     Ok(task) => Some(task),
                     Err(TryRecvError::Empty) => None,
@@ -464,7 +473,10 @@ impl<D: Disk> LogThread<D> {
                         releasing = None;
                     }
                 }
-                Some(LogTask::Release(up_to)) => releasing = releasing.max(Some(up_to)),
+                Some(LogTask::Release { up_to, trims }) => {
+                    releasing = releasing.max(Some(up_to));
+                    is_trimming |= trims;
+                }
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
                 None => {}
             }
@@ -477,6 +489,10 @@ impl<D: Disk> LogThread<D> {
                     log::debug!("old snapshots are forgotten another time");
                 }
                 self.life.tell(Event::Released { first_index });
+            } else if is_trimming && releasing.is_none() {
+                let removed = self.log.remove_parked();
+                is_trimming =
+                    removed.map_err(|error| format!("old log files cannot be removed: {error}"))?;
             }
         }
     }
@@ -515,7 +531,7 @@ impl<D: Disk> LogThread<D> {
         self.stats.sync_micros.fetch_add(micros, Ordering::Relaxed);
         self.stats.written_bytes.fetch_add(cost.bytes, Ordering::Relaxed);
         self.stats.log_bytes.store(self.log.used_bytes(), Ordering::Relaxed);
-        self.background.filled.store(self.log.filled(), Ordering::Relaxed);
+        self.background.set_filled(self.log.filled());
         self.background.prepare(self.log.segment() + 1, self.log.parked());
         let persisted = Event::Persisted { seq: batch.seq, sync: cost.sync };
         let left = match &self.inline {
@@ -526,63 +542,6 @@ impl<D: Disk> LogThread<D> {
             self.life.tell(persisted);
         }
         Ok(())
-    }
-}
-
-/// Prepares the next segment before it is needed, on a thread of its own.
-struct Background<F> {
-    asks: Sender<(u64, Option<Parked<F>>)>,
-    made: Receiver<io::Result<F>>,
-    /// The number asked for and not fetched yet.
-    asked: Option<u64>,
-    spare: Option<F>,
-    /// How far the log has come in its segment ([`Pace::Ahead`]).
-    filled: Arc<AtomicU64>,
-}
-
-impl<F: DiskFile> Background<F> {
-    fn start<D: Disk<File = F>>(
-        disk: D,
-        bytes: u64,
-        spare: Option<F>,
-        life: Life,
-    ) -> io::Result<Self> {
-        let (asks, asked) = bounded::<(u64, Option<Parked<F>>)>(1);
-        let (hand, made) = bounded(1);
-        let filled = Arc::new(AtomicU64::new(0));
-        let seen = Arc::clone(&filled);
-        D::spawn("disk-prepare", move || {
-            let _alive = life;
-            for (number, parked) in asked {
-                let made = make_segment(&disk, number, bytes, Pace::Ahead(&seen), parked);
-                if hand.send(made).is_err() {
-                    return;
-                }
-            }
-        })?;
-        Ok(Self { asks, made, asked: None, spare, filled })
-    }
-
-    /// Asks for a segment, of a parked file if there is one, if none is ready or on its way.
-    fn prepare(&mut self, number: u64, parked: &mut Vec<Parked<F>>) {
-        if self.spare.is_none()
-            && self.asked.is_none()
-            && self.asks.try_send((number, parked.pop())).is_ok()
-        {
-            self.asked = Some(number);
-        }
-    }
-}
-
-impl<F: DiskFile> Segments<F> for Background<F> {
-    fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
-        if let Some(file) = self.spare.take() {
-            return Ok(file);
-        }
-        self.filled.store(u64::MAX, Ordering::Relaxed);
-        self.prepare(number, parked);
-        self.asked = None;
-        self.made.recv().map_err(io::Error::other)?
     }
 }
 

@@ -1,5 +1,6 @@
 //! The log, snapshots and data directory, under crashes, damage and disk errors.
 
+mod compaction;
 mod crashes;
 mod directory;
 mod faults;

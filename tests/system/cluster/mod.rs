@@ -5,6 +5,7 @@ mod backup;
 mod basics;
 mod commands;
 mod crons;
+mod disk_space;
 mod founding;
 pub(crate) mod healing;
 mod joining;

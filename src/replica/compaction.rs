@@ -1,0 +1,219 @@
+//! When a replica takes a snapshot, and when it writes one to a file.
+//!
+//! A snapshot in memory shares its structure with the queue, so one is taken whenever the log since
+//! the last one exceeds 1,000 entries (specification, "Log Compaction"). A file costs as much as the
+//! queue is large, so it is delayed while it would be larger than the log that it replaces.
+
+use crate::planted::{Bug, is_planted};
+use crate::queue::forgotten::FORGOTTEN_BYTES;
+use crate::queue::machine::Machine;
+use crate::queue::resident::{ENDING_BYTES, JOB_OVERHEAD_BYTES, RUN_BYTES};
+use crate::raft::config::WINDOW_ENTRIES_MAX;
+use crate::raft::message::SnapshotMeta;
+use crate::replica::core::Replica;
+use crate::types::{Index, Term};
+
+/// The default of `--snapshot-at`. A higher value asks for fewer files, so the number of entries
+/// then makes none due.
+const SNAPSHOT_BYTES_DEFAULT: u64 = 128 << 20;
+
+/// From this size of a snapshot on, each member writes its file at another position in the log.
+const STAGGER_BYTES_MIN: u64 = 8 << 20;
+
+/// The number of different positions. Each is a sixteenth earlier than the one before.
+const STAGGER_STEPS: u64 = 8;
+
+/// The two files on disk are replaced once they are this many times as large as the queue. While
+/// a backlog drains, this writes about half of its size in total.
+const RECLAIM_RATIO: u64 = 8;
+
+/// A smaller queue counts as this large, so that small files are not replaced to save space.
+const RECLAIM_BYTES_MIN: u64 = 1 << 20;
+
+/// Typical bytes in a file of a job without its body, of its assignment, of its result without the
+/// output, and of a forgotten id.
+const JOB_RECORD_BYTES: u64 = 48;
+const RUN_RECORD_BYTES: u64 = 36;
+const ENDING_RECORD_BYTES: u64 = 24;
+const FORGOTTEN_RECORD_BYTES: u64 = 48;
+
+/// The snapshots of a replica, and the log since them.
+#[derive(Debug)]
+pub(super) struct Compaction {
+    /// The newest snapshot, until the replica keeps a later image of the queue.
+    snapshot: Option<Machine>,
+    snapshot_index: Index,
+    /// The index of the newest file, which may still be being written.
+    file_index: Index,
+    /// Bytes of the entries applied since `file_index`.
+    log_bytes: u64,
+    file_bytes: u64,
+    /// The size of the file before the newest, which may still exist.
+    former_file_bytes: u64,
+    /// The most bytes of large payloads in a file that old images of the queue may still hold open.
+    held_bytes: u64,
+    is_writing: bool,
+}
+
+impl Compaction {
+    /// Starts from the state of a snapshot file of `file_bytes`, or from an empty one.
+    pub(super) fn new(machine: &Machine, file_bytes: u64) -> Self {
+        Self {
+            snapshot: None,
+            snapshot_index: machine.applied_index(),
+            file_index: machine.applied_index(),
+            log_bytes: 0,
+            file_bytes,
+            former_file_bytes: 0,
+            held_bytes: machine.stored_bytes(),
+            is_writing: false,
+        }
+    }
+
+    pub(super) fn applied(&mut self, entry_bytes: usize) {
+        self.log_bytes += entry_bytes as u64;
+    }
+
+    pub(super) fn written(&mut self, file_bytes: u64) {
+        self.is_writing = false;
+        self.former_file_bytes = std::mem::replace(&mut self.file_bytes, file_bytes);
+    }
+
+    /// Continues from a peer's snapshot. Returns the image that is now obsolete.
+    pub(super) fn installed(&mut self, machine: &Machine, file_bytes: u64) -> Option<Machine> {
+        let installed = Self {
+            former_file_bytes: self.file_bytes,
+            is_writing: self.is_writing,
+            ..Self::new(machine, file_bytes)
+        };
+        std::mem::replace(self, installed).snapshot
+    }
+
+    fn entries_since(machine: &Machine, index: Index) -> u64 {
+        machine.applied_index().0 - index.0
+    }
+
+    fn bytes_in_files(&self) -> u64 {
+        self.file_bytes.saturating_add(self.former_file_bytes)
+    }
+}
+
+/// Estimates the size of a queue's snapshot file. Options, workers and crons count as much as in
+/// memory, which is too much.
+fn estimate_file_bytes(machine: &Machine) -> u64 {
+    let counts = machine.counts();
+    let ended = counts.completed + counts.failed + counts.cancelled;
+    let assigned = counts.running + counts.completed + counts.failed;
+    let only_in_memory = (counts.pending + counts.running + ended)
+        * (JOB_OVERHEAD_BYTES - JOB_RECORD_BYTES)
+        + assigned * (RUN_BYTES - RUN_RECORD_BYTES)
+        + ended * (ENDING_BYTES - ENDING_RECORD_BYTES)
+        + counts.forgotten * (FORGOTTEN_BYTES - FORGOTTEN_RECORD_BYTES);
+    machine.bytes().saturating_sub(only_in_memory)
+}
+
+/// Lowers a threshold by a member's number of steps.
+fn earlier(threshold: u64, steps: u64) -> u64 {
+    threshold - threshold / (2 * STAGGER_STEPS) * steps
+}
+
+impl<W> Replica<W> {
+    /// Returns the size of the newest snapshot file, in bytes; 0 without one.
+    #[must_use]
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.compaction.file_bytes
+    }
+
+    /// Returns the index of the newest snapshot, whether or not it was written to a file.
+    #[must_use]
+    pub fn memory_snapshot_index(&self) -> Index {
+        self.compaction.snapshot_index
+    }
+
+    /// Records the size of an older snapshot file that was found at the start.
+    pub(crate) fn found_former_snapshot(&mut self, bytes: u64) {
+        self.compaction.former_file_bytes = bytes;
+    }
+
+    /// Returns the latest image of the queue from which the log leads to `index`.
+    pub(super) fn image_before(&self, index: Index) -> Option<&Machine> {
+        let snapshot = self.compaction.snapshot.iter().filter(|it| it.applied_index() <= index);
+        let past = self.past.before(index)?;
+        snapshot.chain([past]).max_by_key(|image| image.applied_index())
+    }
+
+    /// Takes a snapshot, and starts its file, if they are due.
+    pub(super) fn compact(&mut self) {
+        let entries_max = WINDOW_ENTRIES_MAX as u64;
+        let index = self.machine.applied_index();
+        if Compaction::entries_since(&self.machine, self.compaction.snapshot_index) > entries_max {
+            self.compaction.snapshot_index = index;
+            self.out.discard.extend(self.compaction.snapshot.replace(self.machine.clone()));
+        }
+        self.begin_file();
+        // Images of the past are bounded in bytes, and this one must not outlive that bound.
+        let is_superseded = |snapshot: &mut Machine| {
+            self.past.before(index).is_some_and(|it| it.applied_index() >= snapshot.applied_index())
+        };
+        self.out.discard.extend(self.compaction.snapshot.take_if(is_superseded));
+    }
+
+    fn begin_file(&mut self) {
+        let knows_members = !self.applied_configuration.voters.is_empty();
+        if self.compaction.is_writing || !knows_members {
+            return;
+        }
+        let estimate = estimate_file_bytes(&self.machine);
+        let steps = if estimate < STAGGER_BYTES_MIN { 0 } else { self.stagger_steps() };
+        let has_shrunk = self.has_shrunk(steps);
+        let on_disk = self.compaction.bytes_in_files().saturating_add(self.compaction.log_bytes);
+        let is_due = has_shrunk || self.has_grown(estimate, steps) || self.frees_disk(on_disk);
+        if !is_due || !self.fits_on_disk() {
+            return;
+        }
+        let (index, stored_bytes) = (self.machine.applied_index(), self.machine.stored_bytes());
+        let compaction = &mut self.compaction;
+        if has_shrunk && compaction.held_bytes > stored_bytes.saturating_add(RECLAIM_BYTES_MIN) {
+            // A removed file keeps its disk space as long as an image has a payload in it.
+            self.out.discard.extend(self.past.begin_anew(&self.machine));
+            compaction.held_bytes = 0;
+        }
+        compaction.held_bytes = compaction.held_bytes.max(stored_bytes);
+        compaction.is_writing = true;
+        (compaction.snapshot_index, compaction.file_index) = (index, index);
+        compaction.log_bytes = 0;
+        self.out.discard.extend(compaction.snapshot.replace(self.machine.clone()));
+        let is_termless = is_planted(Bug::SnapshotWithoutTerm);
+        let meta = SnapshotMeta {
+            index,
+            term: if is_termless { Term(0) } else { self.applied_term },
+            configuration: self.applied_configuration.clone(),
+        };
+        self.out.write_snapshot = Some((meta, self.machine.clone()));
+    }
+
+    /// Returns how much earlier than the first member this one writes a large file. If all wrote at
+    /// once, no majority would have a free disk, and all would meet latent damage together.
+    fn stagger_steps(&self) -> u64 {
+        let members = self.applied_configuration.members();
+        members.filter(|member| member.id < self.config.raft.id).count() as u64 % STAGGER_STEPS
+    }
+
+    /// Returns whether the log is long enough to be replaced by a file of about `estimate` bytes.
+    fn has_grown(&self, estimate: u64, steps: u64) -> bool {
+        let Compaction { file_index, log_bytes, file_bytes, .. } = self.compaction;
+        let entries_max = earlier(WINDOW_ENTRIES_MAX as u64, steps);
+        let has_many_entries = Compaction::entries_since(&self.machine, file_index) > entries_max
+            && self.config.snapshot_bytes_min <= SNAPSHOT_BYTES_DEFAULT;
+        // The log never catches up with a queue that only grows, so it is also compared with the
+        // last file.
+        let bytes_max = earlier(self.config.snapshot_bytes_min.max(file_bytes), steps);
+        has_many_entries && log_bytes >= earlier(estimate, steps) || log_bytes > bytes_max
+    }
+
+    /// Returns whether the files are much larger than the queue.
+    fn has_shrunk(&self, steps: u64) -> bool {
+        let queue_bytes = earlier(self.machine.bytes(), steps).max(RECLAIM_BYTES_MIN);
+        self.compaction.bytes_in_files() / RECLAIM_RATIO > queue_bytes
+    }
+}
