@@ -1,7 +1,8 @@
 //! What a session decides by itself, before anything is asked of the Raft thread: who leads, and what nobody could run.
 
+use crate::net::inbox::{Inbox, PROPOSALS_MAX, PendingProposal};
 use crate::replica::view::View;
-use crate::wire::calls::AnsweredBy;
+use crate::wire::calls::{AnsweredBy, Lane};
 use crate::wire::message::{Refusal, Request};
 
 /// How long a caller is asked to wait when a lane is full, in ms: some turns of the Raft thread.
@@ -48,6 +49,19 @@ pub fn admit(request: &Request, view: &View) -> Result<(), Refusal> {
         return Err(stopping());
     }
     fault(request).map_or(Ok(()), |fault| Err(Refusal::invalid(fault)))
+}
+
+/// Counts a request as a pending proposal, if it is one. Workers' requests and those that make room
+/// have lanes of their own and are not counted.
+pub(super) fn count_proposal(
+    request: &Request,
+    inbox: &Inbox,
+) -> Result<Option<PendingProposal>, Refusal> {
+    if request.call().lane != Lane::Proposals {
+        return Ok(None);
+    }
+    let rejection = || full(&format!("{PROPOSALS_MAX} proposals are pending; retry with backoff"));
+    inbox.admit_proposal().map(Some).ok_or_else(rejection)
 }
 
 fn check_leader(answered_by: AnsweredBy, view: &View) -> Result<(), Refusal> {

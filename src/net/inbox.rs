@@ -1,7 +1,7 @@
 //! The lanes from the sessions into the Raft thread, each with its bound and its priority.
 
 use std::fmt::Debug;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_std::channel;
@@ -20,8 +20,11 @@ use crate::wire::calls::Lane;
 use crate::wire::message::Request;
 use crate::wire::peer::PeerMessage;
 
-/// Submits that wait for the Raft thread. Full: `RESOURCE_EXHAUSTED` at once
-/// (specification, "Proposal backpressure").
+/// Maximum number of pending proposals, and the capacity of their lane. The next one is rejected
+/// with `RESOURCE_EXHAUSTED` immediately (specification, "Proposal backpressure").
+///
+/// A proposal is one request of [`Lane::Proposals`], however many jobs it has. It is pending until
+/// the replica responds, whether it waits in the lane or for its entry to commit.
 pub const PROPOSALS_MAX: usize = 256;
 
 /// Reports and heartbeats of workers that wait. Full: `RESOURCE_EXHAUSTED`; they have a lane of
@@ -63,6 +66,25 @@ pub struct ReplyTo {
     pub corr: u32,
     /// The credential of the caller, if it can be revoked.
     credential: Option<TokenId>,
+    /// Kept here and not by the session, because a proposal stays pending if its client disconnects.
+    proposal: Option<PendingProposal>,
+}
+
+/// Counts towards [`PROPOSALS_MAX`] until it is dropped.
+#[derive(Debug)]
+pub(super) struct PendingProposal(Arc<AtomicUsize>);
+
+impl Clone for PendingProposal {
+    fn clone(&self) -> Self {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl Drop for PendingProposal {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The ways back to one connection.
@@ -90,7 +112,7 @@ impl ReplyTo {
     /// Answers to one request go back by the ways of its connection.
     #[must_use]
     pub fn new(back: Arc<Back>, corr: u32) -> Self {
-        Self { back, corr, credential: None }
+        Self { back, corr, credential: None, proposal: None }
     }
 
     /// Names the caller's credential, which the replica then checks.
@@ -98,19 +120,27 @@ impl ReplyTo {
         Self { credential, ..self }
     }
 
+    /// Keeps a proposal pending until the request is answered.
+    pub(super) fn with_proposal(self, proposal: Option<PendingProposal>) -> Self {
+        Self { proposal, ..self }
+    }
+
     pub(crate) fn credential(&self) -> Option<TokenId> {
         self.credential
     }
 
     /// Hands the answer to the session, or drops it with the session.
-    pub fn answer(self, answer: Answer) {
+    pub fn answer(mut self, answer: Answer) {
+        // A client that sends its next submit on this response must find the place free.
+        self.proposal = None;
         if let Err(refused) = self.back.session.try_send((self.corr, answer)) {
             log::debug!("an answer found no session: {}", refused.is_closed());
         }
     }
 
     /// Hands over the answers of one turn. A few take the fast path.
-    pub fn answer_all(answers: Vec<(Self, Answer)>) {
+    pub fn answer_all(mut answers: Vec<(Self, Answer)>) {
+        answers.iter_mut().for_each(|(to, _)| to.proposal = None);
         let are_few = answers.len() <= ANSWERS_DIRECT_MAX;
         let mut answers = answers.into_iter();
         while let Some((first, _)) = answers.as_slice().first() {
@@ -288,6 +318,7 @@ pub struct Inbox {
     peers: Sender<PeerEvent>,
     events: Sender<PeerEvent>,
     bell: Bell,
+    pending: Arc<AtomicUsize>,
     inline: Arc<OnceLock<Box<dyn InlineRunner>>>,
 }
 
@@ -382,6 +413,7 @@ pub fn lanes() -> (Inbox, Outlets) {
             peers,
             events,
             bell: bell.clone(),
+            pending: Arc::default(),
             inline: Arc::default(),
         },
         Outlets {
@@ -478,6 +510,19 @@ impl Inbox {
     #[must_use]
     pub fn peer_event(&self, event: PeerEvent) -> bool {
         self.events.try_send(event).is_ok()
+    }
+
+    /// Counts one more pending proposal, or returns `None` if there are [`PROPOSALS_MAX`].
+    pub(super) fn admit_proposal(&self) -> Option<PendingProposal> {
+        let one_more = |count| (count < PROPOSALS_MAX).then_some(count + 1);
+        self.pending.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        Some(PendingProposal(Arc::clone(&self.pending)))
+    }
+
+    /// Returns the number of proposals that are in their lane or not committed yet.
+    #[must_use]
+    pub fn proposals_pending(&self) -> usize {
+        self.pending.load(Ordering::Relaxed)
     }
 
     /// How many proposals wait now.

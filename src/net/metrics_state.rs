@@ -39,6 +39,8 @@ pub(super) async fn render(ctx: &Ctx) -> String {
     page.count("voters", "Members that vote.", known.voters.len());
     page.count("learners", "Members that do not: learners and observers.", known.learners.len());
     certificates(ctx.shared.tls.as_ref().map(|tls| tls.expiry()), &mut page);
+    let help = "Proposals that are queued or uncommitted; at 256, submits are rejected.";
+    page.count("proposals_pending", help, ctx.shared.inbox.proposals_pending());
     if let Some(status) = ctx.shared.snapshots.status() {
         status.render(&mut page);
     }

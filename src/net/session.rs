@@ -455,9 +455,13 @@ impl Session {
             Err(refusal) => return self.refuse(frame.corr, refusal),
         };
         self.ctx.metrics().submits.add(jobs_in(&request));
-        let is_relayed = match admission::admit(&request, view) {
-            Ok(()) => false,
-            Err(no) if no.code == Code::NotLeader && is_own && is_forwarded(&frame.body) => true,
+        let admitted = admission::admit(&request, view)
+            .and_then(|()| admission::count_proposal(&request, &self.ctx.shared.inbox));
+        let (is_relayed, proposal) = match admitted {
+            Ok(proposal) => (false, proposal),
+            Err(no) if no.code == Code::NotLeader && is_own && is_forwarded(&frame.body) => {
+                (true, None)
+            }
             Err(refusal) => return self.refuse(frame.corr, refusal),
         };
         let Some(hold) = cost::hold(&self.ctx, &request, frame.body.len()) else {
@@ -481,7 +485,7 @@ impl Session {
             let message = format!("{IN_FLIGHT_MAX} requests are in flight on this connection");
             return self.refuse(frame.corr, admission::full(&message));
         };
-        let reply = self.reply_to(number).with_credential(credential);
+        let reply = self.reply_to(number).with_credential(credential).with_proposal(proposal);
         if is_relayed {
             self.forwarder.send(&self.ctx, &self.pass, request, reply);
         } else if let Request::SubmitJob(job) = request {

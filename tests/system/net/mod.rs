@@ -1,6 +1,7 @@
 //! The sockets of a node over real loopback connections, with the test in the Raft thread's place.
 
 mod auth;
+mod backpressure;
 mod bulk;
 mod direct;
 mod http;

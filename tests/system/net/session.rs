@@ -54,11 +54,11 @@ fn submit_is_answered_when_the_raft_thread_says_so_and_not_before() {
 fn submits_read_together_share_places_within_their_bounds_and_in_order() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
-    let count = 600_u32;
+    let count = u32::try_from(PROPOSALS_MAX).unwrap();
     let frames = (0..count).map(|corr| encoded(&Request::SubmitJob(job(corr)).to_frame(corr)));
     client.stream.write_all(&frames.flatten().collect::<Vec<u8>>()).unwrap();
     let (mut places, mut ids) = (0, Vec::new());
-    while ids.len() < 600 {
+    while ids.len() < PROPOSALS_MAX {
         let Ask::Submits { jobs, .. } = node.proposal() else { panic!("only submits were sent") };
         assert!(jobs.len() <= SUBMITS_SHARED_MAX);
         places += 1;
@@ -72,7 +72,10 @@ fn submits_read_together_share_places_within_their_bounds_and_in_order() {
     assert_eq!(ids, (0..count).map(|number| job(number).id).collect::<Vec<_>>());
     assert!(places < 100, "{places} places for {count} submits");
     let replies: BTreeMap<u32, Reply> = (0..count).map(|_| client.reply()).collect();
-    assert!(replies.iter().all(|(corr, reply)| *reply == taken(*corr)) && replies.len() == 600);
+    assert!(
+        replies.iter().all(|(corr, reply)| *reply == taken(*corr))
+            && replies.len() == PROPOSALS_MAX
+    );
     client.ping();
 }
 
