@@ -49,7 +49,7 @@ pub struct ClusterArgs {
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterVerb {
     /// Show every node as the leader sees it. Exit code 4 without a leader: then one node's own view
-    /// is shown. Exit code 5 if two nodes differ where they must be alike.
+    /// is shown. Exit code 5 if two nodes differ where they must be alike, or one has damaged data.
     Status(StatusArgs),
     /// Print the number of the leader, alone. Exit code 4 if there is none.
     Leader,
@@ -175,6 +175,12 @@ pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, 
         let text = format!(
             "node {id} runs on an older copy of its data directory: stop it, and start it with an empty one and --id {id} --join ADDR --replace"
         );
+        return Some((Exit::Unhealthy, text));
+    }
+    let damaged = status.nodes.iter().filter(|node| node.role == "damaged");
+    if damaged.clone().next().is_some() {
+        let nodes = NodeId::list(damaged.map(|node| node.id));
+        let text = format!("damaged data is not repaired yet on node {nodes}: see the log there");
         return Some((Exit::Unhealthy, text));
     }
     let alive = status.nodes.iter().filter(|node| node.is_alive).count();

@@ -640,7 +640,7 @@ impl Page {
         }
     }
 
-    fn counter(&mut self, name: &str, help: &str, number: &Number) {
+    pub(super) fn counter(&mut self, name: &str, help: &str, number: &Number) {
         self.head(name, help, "counter");
         self.line(format_args!("raftq_{name} {}", number.value()));
     }

@@ -225,6 +225,18 @@ pub trait SnapshotFiles: Send + Sync + 'static {
     /// What is wrong with it.
     fn finish(&self, id: [u8; 16]) -> Result<(SnapshotMeta, Box<Machine>), String>;
 
+    /// Checks a file before it is sent, unless that was done recently. [`Self::newest`] skips a file
+    /// that has failed the check.
+    ///
+    /// # Errors
+    /// What is wrong with the file.
+    fn verify(&self, _id: [u8; 16]) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Makes the next [`Self::verify`] check a file again, because a transfer of it has failed.
+    fn distrust(&self, _id: [u8; 16]) {}
+
     /// Returns the state of the stored data, if it is tracked. This call never blocks.
     fn status(&self) -> Option<&StorageStatus> {
         None

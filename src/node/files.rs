@@ -28,9 +28,17 @@ const GUARD_FILES: usize = 8;
 /// connection, the second attempt of each, and what the system opens to look its name up.
 const NODE_FILES: usize = 10;
 
+/// The file that is being scrubbed, the one with fetched payloads, and an abandoned snapshot.
+const REPAIR_FILES: usize = 3;
+
 /// What a node needs beside its connections and what it has for each other node.
-const OWN_FILES: usize =
-    PROCESS_FILES + GUARD_FILES + LOG_FILES_MAX + SNAPSHOT_FILES_MAX + RESERVE_FILES + RESERVE;
+const OWN_FILES: usize = PROCESS_FILES
+    + GUARD_FILES
+    + LOG_FILES_MAX
+    + SNAPSHOT_FILES_MAX
+    + REPAIR_FILES
+    + RESERVE_FILES
+    + RESERVE;
 
 /// With fewer connections for clients a node is of no use.
 const CONNECTIONS_MIN: usize = 16;

@@ -8,6 +8,7 @@
 //! - `thread`: the Raft thread's loop;
 //! - `turn_slot`: where it leaves its state, so that others can run a turn inline;
 //! - `snapshots`, `host`, `outputs`: what the sockets and the built-in worker need of the rest;
+//! - `repair`: scrubbing of stored data, and repair of what is damaged;
 //! - `notify`: what a service manager is told;
 //! - `process`: start, signals, stop; `stop`: why it ended by itself.
 
@@ -23,6 +24,7 @@ mod outputs;
 pub mod place;
 pub(crate) mod prerequisites;
 pub mod process;
+mod repair;
 pub(crate) mod snapshots;
 pub mod stop;
 mod thread;

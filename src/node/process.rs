@@ -32,6 +32,7 @@ use crate::node::memory::{self, Lookout};
 use crate::node::notify::Notifier;
 use crate::node::outputs::LiveOutputs;
 use crate::node::place::{Finding, Place, boot, first_view};
+use crate::node::repair::Repairs;
 use crate::node::snapshots::{Files, load};
 use crate::node::stop::Stop;
 use crate::node::thread::{Control, RaftThread};
@@ -270,7 +271,7 @@ impl Node {
 
         let (inbox, outlets) = lanes();
         let metrics = Arc::new(Metrics::default());
-        let live = Live::default();
+        let (live, storage_status) = (Live::default(), Arc::default());
         let site = SiteConfig::of(&place.addrs, &config.ui_hosts);
         let site = Pages::new(SiteConfig { tls: connector.clone(), ..site })?;
         let shared = Arc::new(Shared {
@@ -279,7 +280,7 @@ impl Node {
             inbox,
             clock: clock::ticks,
             wall: clock::wall,
-            snapshots: Arc::new(Files::new(storage.snapshots(), Arc::default())),
+            snapshots: Arc::new(Files::new(storage.snapshots(), Arc::clone(&storage_status))),
             info: info(&config),
             metrics,
             outputs: (config.slots > 0)
@@ -296,6 +297,7 @@ impl Node {
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let raft_thread = RaftThread {
             replica,
+            repairs: Repairs::start(net.ctx(), &storage, storage_status)?,
             storage,
             storage_events,
             outlets,

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::clock;
@@ -24,21 +24,27 @@ const LOOK_BYTES: u64 = 256 << 10;
 /// How long the disk rests after a piece of a snapshot that is received, at most: one that hangs is no reason to wait longer still.
 const REST_MAX: Duration = Duration::from_millis(10);
 
+/// How long a verified file is sent without another verification.
+const VERIFIED_FOR: Duration = Duration::from_secs(60);
+
 /// The snapshots of this node's data directory.
 pub(super) struct Files {
     snapshots: Snapshots,
     status: Arc<StorageStatus>,
+    /// The file that was last verified for sending, and when. It stays locked during a verification,
+    /// so that several transfers share one.
+    verified: Mutex<Option<([u8; 16], Duration)>>,
 }
 
 impl Files {
     pub(super) fn new(snapshots: Snapshots, status: Arc<StorageStatus>) -> Self {
-        Self { snapshots, status }
+        Self { snapshots, status, verified: Mutex::new(None) }
     }
 }
 
 impl SnapshotFiles for Files {
     fn newest(&self) -> Option<SnapshotFile> {
-        self.snapshots.newest().map(|file| SnapshotFile {
+        self.snapshots.newest_intact().map(|file| SnapshotFile {
             meta: file.meta,
             id: file.id,
             bytes: file.bytes,
@@ -68,6 +74,20 @@ impl SnapshotFiles for Files {
         // To decode millions of jobs takes seconds of a core, which others need.
         in_background("restore", move || receive(&snapshots, id))
             .map_err(|error| error.to_string())?
+    }
+
+    fn verify(&self, id: [u8; 16]) -> Result<(), String> {
+        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if verified.is_some_and(|(file, at)| file == id && clock::monotonic() < at + VERIFIED_FOR) {
+            return Ok(());
+        }
+        self.snapshots.verify(id, &mut |_bytes| true).map_err(|error| error.to_string())?;
+        *verified = Some((id, clock::monotonic()));
+        Ok(())
+    }
+
+    fn distrust(&self, id: [u8; 16]) {
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(it, _)| *it == id);
     }
 
     fn status(&self) -> Option<&StorageStatus> {

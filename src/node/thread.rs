@@ -19,6 +19,7 @@ use crate::net::server::Net;
 use crate::net::shared::Shared;
 use crate::node::command_credentials;
 use crate::node::memory::{Looks, too_little};
+use crate::node::repair::Repairs;
 use crate::node::stop::Stop;
 use crate::node::turn_slot::{Panicked, TurnSlot};
 use crate::queue::machine::Machine;
@@ -73,6 +74,8 @@ pub(super) struct RaftThread {
     pub(super) replica: Replica<ReplyTo>,
     /// The disk.
     pub(super) storage: Storage,
+    /// The repair of damaged data.
+    pub(super) repairs: Arc<Repairs>,
     /// What the disk has done.
     pub(super) storage_events: Receiver<Event>,
     /// The sessions' lanes.
@@ -317,7 +320,9 @@ impl RaftThread {
             }
         }
         for read in output.read_log {
-            self.storage.read_log(read);
+            // Applied entries are read only for peers and clients, who can do without them.
+            let is_optional = read.from <= self.replica.machine().applied_index();
+            self.storage.read_entries(read, is_optional);
         }
         if let Some((meta, machine)) = output.write_snapshot {
             // The image is dropped on the thread that writes it.
@@ -430,6 +435,7 @@ impl Desk {
             Ok(Control::Stop) => state.inputs.push(Input::Stop),
             Err(_) => {}
         }
+        given.repairs.synchronize(&mut given.replica);
         given.turns(state, worked);
         if let Some(what) = state.failed.take() {
             return Err(what);

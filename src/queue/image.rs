@@ -334,6 +334,11 @@ impl Part {
 }
 
 impl Machine {
+    /// Returns the jobs whose payloads are kept on disk.
+    pub(crate) fn jobs_with_stored_payloads(&self) -> impl Iterator<Item = &Arc<Job>> {
+        self.jobs.values().filter(|job| matches!(job.body, Kept::Stored(_)))
+    }
+
     /// Holds open the files that its large payloads lie in. An image that is read slowly needs that: the node may forget a job
     /// meanwhile, and release the log that has its payload.
     #[must_use]

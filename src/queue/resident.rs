@@ -288,9 +288,13 @@ impl Job {
     /// damaged.
     #[must_use]
     pub fn whole(&self) -> Option<Whole<'_>> {
+        self.body.whole(|body| self.has_body(body))
+    }
+
+    /// Returns whether `body` is the one that was submitted, by its hash.
+    pub(crate) fn has_body(&self, body: &[u8]) -> bool {
         let asked = self.asked().map(|options| &**options);
-        let content = |body: &[u8]| job_content(&self.queue, self.kind, body, asked);
-        self.body.whole(|body| content(body) == self.content)
+        job_content(&self.queue, self.kind, body, asked) == self.content
     }
 
     /// Returns what the job is, as it was submitted; `None` as [`Job::whole`] does.

@@ -28,6 +28,11 @@ pub trait Shelf: fmt::Debug + Send + Sync {
     /// Hears that what lies there is not what was written.
     fn accuse(&self, at: u64);
 
+    /// Returns whether it was released, so that a failed read is not a sign of damage.
+    fn is_released(&self) -> bool {
+        false
+    }
+
     /// Keeps it readable, even after it is let go of, as long as the result lives. `None`: there is no need, or no way.
     fn pin(&self) -> Option<Pinned> {
         None
@@ -247,6 +252,11 @@ impl Kept {
             Self::Here(_) => 0,
             Self::Stored(stored) => stored_bytes(stored.len),
         }
+    }
+
+    /// Returns whether its file was released, which happens only after its job is forgotten.
+    pub(crate) fn is_released(&self) -> bool {
+        matches!(self, Self::Stored(stored) if stored.shelf().is_some_and(|it| it.is_released()))
     }
 
     /// Returns all of it, if no disk has to be asked for it.

@@ -53,6 +53,8 @@ pub(super) struct Compaction {
     /// The most bytes of large payloads in a file that old images of the queue may still hold open.
     held_bytes: u64,
     is_writing: bool,
+    /// A repair needs a new file.
+    is_requested: bool,
 }
 
 impl Compaction {
@@ -67,6 +69,7 @@ impl Compaction {
             former_file_bytes: 0,
             held_bytes: machine.stored_bytes(),
             is_writing: false,
+            is_requested: false,
         }
     }
 
@@ -84,6 +87,7 @@ impl Compaction {
         let installed = Self {
             former_file_bytes: self.file_bytes,
             is_writing: self.is_writing,
+            is_requested: self.is_requested,
             ..Self::new(machine, file_bytes)
         };
         std::mem::replace(self, installed).snapshot
@@ -135,6 +139,17 @@ impl<W> Replica<W> {
         self.compaction.former_file_bytes = bytes;
     }
 
+    /// Makes a snapshot file due. With `has_abandoned`, the one that was begun last will never be
+    /// reported as written.
+    pub(crate) fn request_snapshot(&mut self, has_abandoned: bool) {
+        self.compaction.is_requested = true;
+        self.compaction.is_writing &= !has_abandoned;
+    }
+
+    pub(crate) fn is_writing_snapshot(&self) -> bool {
+        self.compaction.is_writing
+    }
+
     /// Returns the latest image of the queue from which the log leads to `index`.
     pub(super) fn image_before(&self, index: Index) -> Option<&Machine> {
         let snapshot = self.compaction.snapshot.iter().filter(|it| it.applied_index() <= index);
@@ -167,7 +182,10 @@ impl<W> Replica<W> {
         let steps = if estimate < STAGGER_BYTES_MIN { 0 } else { self.stagger_steps() };
         let has_shrunk = self.has_shrunk(steps);
         let on_disk = self.compaction.bytes_in_files().saturating_add(self.compaction.log_bytes);
-        let is_due = has_shrunk || self.has_grown(estimate, steps) || self.frees_disk(on_disk);
+        let is_due = self.compaction.is_requested
+            || has_shrunk
+            || self.has_grown(estimate, steps)
+            || self.frees_disk(on_disk);
         if !is_due || !self.fits_on_disk() {
             return;
         }
@@ -179,7 +197,7 @@ impl<W> Replica<W> {
             compaction.held_bytes = 0;
         }
         compaction.held_bytes = compaction.held_bytes.max(stored_bytes);
-        compaction.is_writing = true;
+        (compaction.is_writing, compaction.is_requested) = (true, false);
         (compaction.snapshot_index, compaction.file_index) = (index, index);
         compaction.log_bytes = 0;
         self.out.discard.extend(compaction.snapshot.replace(self.machine.clone()));

@@ -143,6 +143,8 @@ pub struct Replica<W> {
     applies_next: bool,
     given: BTreeSet<WorkerId>,
     pub(super) compaction: Compaction,
+    /// The nodes that are known to have unrepaired damage, which may include this one.
+    pub(super) damaged: BTreeSet<NodeId>,
     pub(super) readiness: Readiness,
     pub(super) view: Option<View>,
     pub(super) stopping: bool,
@@ -221,6 +223,7 @@ impl<W> Replica<W> {
             has_changed: false,
             applies_next: false,
             given: BTreeSet::new(),
+            damaged: BTreeSet::new(),
             readiness: Readiness::default(),
             view: None,
             stopping: false,

@@ -105,7 +105,11 @@ impl<W> Replica<W> {
 
     fn refuse_busy(&mut self, wanted: Wanted<W>) {
         let (Wanted::Lines(waiter) | Wanted::Past { waiter, .. }) = wanted;
-        self.refuse(waiter, Refusal::exhausted("too many reads of the log on disk", 1000));
+        let refusal = match self.damaged.contains(&self.config.raft.id) {
+            true => Refusal::unavailable("this node is repairing its log; ask another node"),
+            false => Refusal::exhausted("too many reads of the log on disk", 1000),
+        };
+        self.refuse(waiter, refusal);
     }
 
     fn fetched(&mut self, wanted: Wanted<W>, entries: Vec<Entry>) {

@@ -1,5 +1,7 @@
 //! Answers made from an image of the queue, outside the Raft thread, and lines of the log for people.
 
+use std::ops::Bound::{Excluded, Unbounded};
+
 use crate::jobs::find::{IdPart, Text};
 use crate::queue::codec;
 use crate::queue::keys::Token;
@@ -48,13 +50,17 @@ pub fn answer(machine: &Machine, request: &Request) -> Reply {
         },
         Request::Reserve { worker, incarnation, after, max, .. } => {
             let max = usize::try_from(*max).unwrap_or(RESERVE_JOBS_MAX);
-            Reply::Reserved(machine.assignments_within(
-                worker,
-                *incarnation,
-                *after,
-                max,
-                RESERVE_BYTES_MAX,
-            ))
+            let assignments =
+                machine.assignments_within(worker, *incarnation, *after, max, RESERVE_BYTES_MAX);
+            let holder = machine.worker(worker).filter(|it| it.incarnation == *incarnation);
+            let first =
+                holder.and_then(|it| it.running.range((Excluded(*after), Unbounded)).next());
+            match first {
+                Some((_, id)) if assignments.is_empty() && max > 0 => {
+                    Reply::Refused(unreadable_payload(*id))
+                }
+                Some(_) | None => Reply::Reserved(assignments),
+            }
         }
         Request::WaitJobs { ids, .. } => waited(machine, ids),
         Request::WhyJob { id } => match machine.why(*id) {
@@ -89,9 +95,18 @@ pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
 /// Says that the payload of a job is not here: it was forgotten since, or the disk has failed.
 #[must_use]
 pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
+    if machine.job(id).is_some_and(|job| !job.body.is_released()) {
+        return unreadable_payload(id);
+    }
     let index = machine.applied_index();
     let text = format!("the payload that job {id} had at entry {index} is not kept here any more");
     Refusal::new(Code::FailedPrecondition, text)
+}
+
+fn unreadable_payload(id: JobId) -> Refusal {
+    Refusal::unavailable(format!(
+        "the payload of job {id} is damaged on this node; ask another node, or retry after the repair"
+    ))
 }
 
 /// Says that a job is not here.

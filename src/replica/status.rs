@@ -1,5 +1,7 @@
 //! The cluster as this replica sees it.
 
+use std::collections::BTreeSet;
+
 use crate::raft::configuration::Member;
 use crate::raft::core::{Role, Status};
 use crate::replica::core::Replica;
@@ -75,6 +77,11 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Sets the nodes that the status shows as damaged. It has no effect on consensus.
+    pub(crate) fn set_damaged_nodes(&mut self, nodes: BTreeSet<NodeId>) {
+        self.damaged = nodes;
+    }
+
     fn role_of(&self, member: Member<'_>, status: &Status) -> &'static str {
         let is_own = member.id == status.id;
         let heals = match is_own {
@@ -84,6 +91,7 @@ impl<W> Replica<W> {
         match status.role {
             _ if heals => "healing",
             _ if self.raft.is_rolled_back(member.id) => "rolled-back",
+            _ if self.damaged.contains(&member.id) => "damaged",
             _ if status.leader == Some(member.id) => "leader",
             _ if member.is_observer => "observer",
             _ if !member.is_voter => "learner",

@@ -153,9 +153,13 @@ impl Blocks {
     /// Returns the last entry in force that lies in a segment, if any does.
     #[must_use]
     pub fn last_in(&self, segment: u64) -> Option<Index> {
+        self.last_through(segment).filter(|block| block.segment == segment).map(|block| block.last)
+    }
+
+    /// Returns the last block in a segment or before it.
+    pub(super) fn last_through(&self, segment: u64) -> Option<Block> {
         let place = self.blocks.partition_point(|block| block.segment <= segment);
-        let block = self.blocks.get(place.checked_sub(1)?)?;
-        (block.segment == segment).then_some(block.last)
+        self.blocks.get(place.checked_sub(1)?).copied()
     }
 
     /// Returns the first of the last `entries_max` entries, or a later one: reading from there on reads

@@ -10,12 +10,17 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
+use crate::storage::damage::{Damage, DataFile};
+
 /// Hears that a disk takes nothing more, or does not give back what was durable: the node must stop then.
 pub type Hears = dyn Fn(String) + Send + Sync;
 
 /// The way there, for as long as somebody hears.
 #[derive(Clone, Default)]
-pub struct Alarm(Option<Weak<Hears>>);
+pub struct Alarm {
+    hears: Option<Weak<Hears>>,
+    damage: Arc<Damage>,
+}
 
 impl fmt::Debug for Alarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -27,15 +32,34 @@ impl Alarm {
     /// Leads to somebody.
     #[must_use]
     pub fn to(hears: &Arc<Hears>) -> Self {
-        Self(Some(Arc::downgrade(hears)))
+        Self { hears: Some(Arc::downgrade(hears)), damage: Arc::default() }
     }
 
     /// Tells what has happened.
     pub fn raise(&self, what: String) {
-        match self.0.as_ref().and_then(Weak::upgrade) {
+        match self.hears.as_ref().and_then(Weak::upgrade) {
             Some(hears) => hears(what),
             None => log::error!("{what}"),
         }
+    }
+
+    /// Reports a damaged file for repair, or raises the alarm if nothing repairs it.
+    pub(super) fn damaged(&self, file: DataFile, what: String) {
+        if !self.damage.report(file, &what) {
+            self.raise(what);
+        }
+    }
+
+    pub(super) fn damage(&self) -> &Arc<Damage> {
+        &self.damage
+    }
+}
+
+/// Removes a file unless it is missing already.
+pub(super) fn remove_if_present<D: Disk>(disk: &D, name: &str) -> io::Result<()> {
+    match disk.remove(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        outcome => outcome,
     }
 }
 

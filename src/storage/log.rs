@@ -14,7 +14,7 @@ use crate::raft::effects::{Persist, ReadLog};
 use crate::raft::message::{Entry, HardState};
 use crate::storage::blocks::Blocks;
 use crate::storage::clock::timed;
-use crate::storage::disk::{Alarm, Disk, DiskFile};
+use crate::storage::disk::{Alarm, Disk, DiskFile, remove_if_present};
 use crate::storage::format::{Found, HEADER_BYTES, Item, Place, RecordBuilder, items, read};
 use crate::storage::payloads::{Large, Payloads, Shelves, is_large};
 use crate::types::{Index, Term};
@@ -260,6 +260,8 @@ pub struct Log<D: Disk> {
     pub(super) large: Vec<Large>,
     /// At most [`PARKED_MAX`], each of the usual size and in nobody's hands.
     pub(super) parked: Vec<Parked<D::File>>,
+    /// The newest damaged segment. Up to it, no log is kept behind a snapshot and no file is reused.
+    pub(super) retired: Option<u64>,
 }
 
 /// What one batch cost.
@@ -446,7 +448,8 @@ impl<D: Disk> Log<D> {
             let covered = catalogue.blocks.last_in(number).is_none_or(|last| last <= up_to);
             let closed = catalogue.segments.range(number + 1..self.number);
             let younger = closed.map(|(_, (_, bytes))| bytes).sum::<u64>() + self.at;
-            if !covered || younger < self.options.log_keep_bytes {
+            let is_wanted = younger < self.options.log_keep_bytes && Some(number) > self.retired;
+            if !covered || is_wanted {
                 return Ok(false);
             }
             let Some((file, bytes)) = catalogue.segments.remove(&number) else { return Ok(false) };
@@ -458,19 +461,35 @@ impl<D: Disk> Log<D> {
         // name finds it or nothing: a file that is not open here is never parked, and so never written to again.
         let with_it = self.parked.len() + 1;
         let is_kept = bytes == self.options.segment_bytes
+            && Some(number) > self.retired
             && with_it <= PARKED_MAX
             && bytes.saturating_mul(with_it as u64) <= PARKED_BYTES_MAX;
         let parked = file.and_then(Arc::into_inner).filter(|_| is_kept);
         let parked = parked.map(|file| Parked { name: aside_name(number), file });
         match &parked {
             Some(parked) => self.disk.rename(&segment_name(number), &parked.name)?,
-            None => self.disk.remove(&segment_name(number))?,
+            None => remove_if_present(&self.disk, &segment_name(number))?,
         }
         // Synced before the next one goes: a cut must not leave a hole in the middle. And before the file is written
         // to again: a cut must not give it back its old name.
         self.disk.sync_dir()?;
         self.parked.extend(parked);
         Ok(true)
+    }
+
+    /// Stops writing to a damaged segment, and lets the next snapshot that covers it release it.
+    pub(super) fn retire(
+        &mut self,
+        number: u64,
+        segments: &mut dyn Segments<D::File>,
+    ) -> io::Result<()> {
+        self.retired = self.retired.max(Some(number));
+        if number == self.number {
+            self.roll(HEAD_BYTES, segments)?;
+            // The first record of a segment repeats term and vote, which must outlive the others.
+            self.append(&Persist::default(), segments)?;
+        }
+        Ok(())
     }
 
     /// Removes one parked file, and returns whether there was one. The directory is not synced,
@@ -553,6 +572,16 @@ pub fn read_entries<F: DiskFile>(
     salt: u64,
     read_log: &ReadLog,
 ) -> io::Result<Result<Vec<Entry>, Gone>> {
+    read_entries_in(shared, salt, read_log, &mut None)
+}
+
+/// Does the same, and leaves the number of the last segment that it tried to read in `segment`.
+pub(super) fn read_entries_in<F: DiskFile>(
+    shared: &Shared<F>,
+    salt: u64,
+    read_log: &ReadLog,
+    segment: &mut Option<u64>,
+) -> io::Result<Result<Vec<Entry>, Gone>> {
     let mut plan = Vec::new();
     let opener;
     {
@@ -574,6 +603,7 @@ pub fn read_entries<F: DiskFile>(
     let mut buffer = Vec::new();
     let mut opened: Option<(u64, Arc<F>)> = None;
     for (block, file) in plan {
+        *segment = Some(block.segment);
         let kept = opened.take().filter(|(number, _)| *number == block.segment);
         let file = match file.or(kept.map(|(_, file)| file)) {
             Some(file) => file,

@@ -8,6 +8,7 @@
 //! - `snapshot`: snapshot files, written, received, sent, loaded; `snapshot_file`: the bytes of one;
 //! - `payloads`: where the log has the large payloads of jobs; `shelf`: the files they are read from;
 //! - `healing`: damaged files set aside, so that a node can heal from its peers;
+//! - `damage`: what a running node has found damaged; `scrub`: verifying its log;
 //! - `identity`: whose directory it is, and the lock on it;
 //! - `doctor`: what a directory holds and what of it is broken, with `autopsy`, which reads a log past its
 //!   damage, and `read_only`, a disk that cannot be changed;
@@ -21,6 +22,7 @@ pub mod backup;
 pub mod backup_file;
 pub mod blocks;
 mod clock;
+pub(crate) mod damage;
 pub mod disk;
 pub mod doctor;
 pub mod error;
@@ -34,6 +36,7 @@ mod next_segment;
 pub mod payloads;
 pub mod read_only;
 pub mod recover;
+pub(crate) mod scrub;
 pub mod shelf;
 pub mod snapshot;
 pub mod snapshot_file;

@@ -235,6 +235,7 @@ impl<D: Disk> Survey<D> {
             builder: RecordBuilder::default(),
             large: Vec::new(),
             parked: Vec::new(),
+            retired: None,
         };
         let tail = tail(&log, &story.blocks)?;
         Ok(Recovery {

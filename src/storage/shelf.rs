@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use crate::queue::stored::{Pinned, Shelf};
+use crate::storage::damage::DataFile;
 use crate::storage::disk::{Alarm, DiskFile};
 use crate::storage::log::{Catalogue, lock, segment_name};
 
@@ -48,7 +49,8 @@ impl<F: DiskFile> Segment<F> {
     fn tell(&self, at: u64, what: &str) {
         let Some(catalogue) = self.catalogue.upgrade() else { return };
         let alarm = lock(&catalogue).alarm.clone();
-        alarm.raise(format!("a payload in {self:?} at byte {at} cannot be read: {what}"));
+        let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
+        alarm.damaged(DataFile::Segment(self.number), what);
     }
 }
 
@@ -67,14 +69,19 @@ impl<F: DiskFile> Shelf for Segment<F> {
         let _turn = file.is_none().then(|| old.lock().unwrap_or_else(PoisonError::into_inner));
         let file = match file.map_or_else(|| opener.open(self.number).map(Arc::new), Ok) {
             Ok(file) => file,
-            // It was let go of just now.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.is_released() => {
+                return None;
+            }
             Err(error) => {
                 self.tell(at, &error.to_string());
                 return None;
             }
         };
         read(&*file, at, bytes, |what| self.tell(at, what))
+    }
+
+    fn is_released(&self) -> bool {
+        self.catalogue.upgrade().is_none_or(|it| !lock(&it).segments.contains_key(&self.number))
     }
 
     /// Only the newest segments, which are open anyway: a long log has thousands.
@@ -111,7 +118,8 @@ impl<F: DiskFile> Snapshot<F> {
     }
 
     fn tell(&self, at: u64, what: &str) {
-        self.alarm.raise(format!("a payload in {self:?} at byte {at} cannot be read: {what}"));
+        let what = format!("a payload in {self:?} at byte {at} cannot be read: {what}");
+        self.alarm.damaged(DataFile::Snapshot(self.name.clone()), what);
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! What travels to another node are the bytes of the file as they are.
 
+pub(crate) mod integrity;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
@@ -13,7 +15,7 @@ use crate::queue::machine::Machine;
 use crate::queue::stored::{InRecord, Placed, Shelf, Stored};
 use crate::raft::message::SnapshotMeta;
 use crate::storage::clock::now;
-use crate::storage::disk::{Alarm, Directory, Disk, DiskFile};
+use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, remove_if_present};
 use crate::storage::format::NUMBER_MAX;
 use crate::storage::identity::Keeper;
 use crate::storage::shelf;
@@ -86,6 +88,18 @@ pub enum SnapshotError {
     /// The system said no.
     #[error("a snapshot file: {0}")]
     Io(#[from] io::Error),
+}
+
+/// The source of a snapshot could not be read. Nothing is wrong with the file that was being written.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Abandoned(String);
+
+impl SnapshotError {
+    /// Returns whether a snapshot was not written because its source could not be read.
+    pub(super) fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Io(error) if error.get_ref().is_some_and(|it| it.is::<Abandoned>()))
+    }
 }
 
 /// A transfer into this directory.
@@ -350,7 +364,11 @@ impl<D: Disk> Snapshots<D> {
         if let Some(error) = fault {
             return Err(error.into());
         }
-        handed_out.map_err(io::Error::other)?;
+        if let Err(why) = handed_out {
+            // Payloads have moved into this file, so the next snapshot must not truncate it.
+            self.disk.remove(UNFINISHED)?;
+            return Err(io::Error::other(Abandoned(why)).into());
+        }
         written.bytes = writer.trailer()?;
         moving.settle(written.bytes);
         file.sync()?;
@@ -412,7 +430,7 @@ impl<D: Disk> Snapshots<D> {
 
     fn remove(&self, files: &[SnapshotFile]) -> Result<(), SnapshotError> {
         for old in files {
-            self.disk.remove(&name_of(old))?;
+            remove_if_present(&self.disk, &name_of(old))?;
         }
         if !files.is_empty() {
             self.disk.sync_dir()?;

@@ -13,13 +13,15 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, TrySen
 use crate::queue::stored::InEntry;
 use crate::raft::effects::{Persist, ReadLog};
 use crate::raft::message::{Entry, HardState, SnapshotMeta};
+use crate::storage::damage::{Damage, DataFile};
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, Hears};
 use crate::storage::error::OpenError;
 use crate::storage::healing;
 use crate::storage::identity::{self, Identity, Keeper, Mark};
-use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries};
+use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_in};
 use crate::storage::next_segment::Background;
 use crate::storage::recover::{Recovery, open_log};
+use crate::storage::scrub::LogScrubber;
 use crate::storage::snapshot::{SnapshotError, Snapshots, Source};
 use crate::types::{DirId, Index, NodeId, Term};
 
@@ -39,6 +41,9 @@ const SEAL_AFTER: Duration = Duration::from_millis(200);
 /// When a snapshot of at least this size is followed by one of less than half of it, the log's
 /// parked files are removed.
 const TRIM_BYTES_MIN: u64 = 4 << 20;
+
+/// The pause before the empty response to a read that met damage, which consensus repeats at once.
+const DAMAGED_READ_PAUSE: Duration = Duration::from_millis(50);
 
 /// What the disk has done.
 #[derive(Debug)]
@@ -162,7 +167,14 @@ enum LogTask {
         /// The queue has shrunk, so the files of released segments are not kept for reuse.
         trims: bool,
     },
+    Retire(u64),
     SetInline(InlineHandler),
+}
+
+struct Read {
+    read: ReadLog,
+    /// The node can continue without these entries.
+    is_optional: bool,
 }
 
 /// Is told of each durable batch ([`Event::Persisted`]) by the thread that has just written it, and must not wait.
@@ -170,10 +182,10 @@ enum LogTask {
 pub type InlineHandler = Box<dyn Fn(Event) -> Option<Event> + Send>;
 
 /// The Raft thread's handle. Every method hands something to a thread and returns at once.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Storage<D: Disk = Directory> {
     log: Sender<LogTask>,
-    reads: Sender<ReadLog>,
+    reads: Sender<Read>,
     images: Sender<SnapshotTask>,
     events: Sender<Event>,
     snapshots: Snapshots<D>,
@@ -181,6 +193,23 @@ pub struct Storage<D: Disk = Directory> {
     stats: Arc<Stats>,
     log_first: Index,
     keeper: Keeper<D>,
+}
+
+/// A derived implementation would require the files to be `Clone`.
+impl<D: Disk> Clone for Storage<D> {
+    fn clone(&self) -> Self {
+        Self {
+            log: self.log.clone(),
+            reads: self.reads.clone(),
+            images: self.images.clone(),
+            events: self.events.clone(),
+            snapshots: self.snapshots.clone(),
+            catalogue: Arc::clone(&self.catalogue),
+            stats: Arc::clone(&self.stats),
+            log_first: self.log_first,
+            keeper: self.keeper.clone(),
+        }
+    }
 }
 
 /// What the snapshot thread is to do.
@@ -321,7 +350,8 @@ fn start<D: Disk>(parts: Parts<D>, life: &Life) -> io::Result<Storage<D>> {
     let catalogue = Arc::clone(&shared);
     D::spawn("disk-read", move || read_thread(&shared, salt, &read_tasks, &alive))?;
     let (alive, files) = (life.clone(), parts.snapshots.clone());
-    D::spawn("disk-snapshot", move || snapshot_thread(files, image_tasks, &alive))?;
+    let damage = Arc::clone(lock(&catalogue).alarm.damage());
+    D::spawn("disk-snapshot", move || snapshot_thread(files, &damage, image_tasks, &alive))?;
     Ok(Storage {
         log,
         reads,
@@ -367,7 +397,14 @@ impl<D: Disk> Storage<D> {
 
     /// Reads old entries; answered by [`Event::LogRead`].
     pub fn read_log(&self, read: ReadLog) {
-        if let Err(TrySendError::Full(read)) = self.reads.try_send(read) {
+        self.read_entries(read, false);
+    }
+
+    /// Does the same. If the read is optional, a damaged segment is reported for repair and the
+    /// response is empty.
+    pub(crate) fn read_entries(&self, read: ReadLog, is_optional: bool) {
+        let sent = self.reads.try_send(Read { read, is_optional });
+        if let Err(TrySendError::Full(Read { read, .. })) = sent {
             let event = Event::LogRead { token: read.token, result: Ok(Vec::new()) };
             if self.events.try_send(event).is_err() {
                 log::warn!("a read of the log found no room");
@@ -387,6 +424,21 @@ impl<D: Disk> Storage<D> {
         if self.log.try_send(LogTask::Release { up_to, trims }).is_err() {
             log::debug!("the log is busy; it is released another time");
         }
+    }
+
+    /// Lets the next release remove a damaged segment, however little log remains.
+    pub(crate) fn retire_segment(&self, number: u64) {
+        if self.log.try_send(LogTask::Retire(number)).is_err() {
+            log::debug!("the log is busy; the repair is retried");
+        }
+    }
+
+    pub(crate) fn damage(&self) -> Arc<Damage> {
+        Arc::clone(lock(&self.catalogue).alarm.damage())
+    }
+
+    pub(crate) fn log_scrubber(&self) -> LogScrubber<D::File> {
+        LogScrubber::new(Arc::clone(&self.catalogue), self.keeper.now().salt)
     }
 
     /// Writes an image as a snapshot and drops it there; answered by [`Event::SnapshotWritten`].
@@ -477,6 +529,10 @@ impl<D: Disk> LogThread<D> {
                     releasing = releasing.max(Some(up_to));
                     is_trimming |= trims;
                 }
+                Some(LogTask::Retire(number)) => {
+                    let retired = self.log.retire(number, &mut self.background);
+                    retired.map_err(|error| format!("the log cannot be written: {error}"))?;
+                }
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
                 None => {}
             }
@@ -545,15 +601,23 @@ impl<D: Disk> LogThread<D> {
     }
 }
 
-fn read_thread<F: DiskFile>(shared: &Shared<F>, salt: u64, tasks: &Receiver<ReadLog>, life: &Life) {
-    for read in tasks {
-        match read_entries(shared, salt, &read) {
-            Ok(result) => life.tell(Event::LogRead { token: read.token, result }),
+fn read_thread<F: DiskFile>(shared: &Shared<F>, salt: u64, tasks: &Receiver<Read>, life: &Life) {
+    for Read { read, is_optional } in tasks {
+        let mut segment = None;
+        let result = match read_entries_in(shared, salt, &read, &mut segment) {
+            Ok(result) => result,
             Err(error) => {
                 let what = format!("synced entries cannot be read: {error}");
-                return life.tell(Event::Failed { what });
+                let alarm = lock(shared).alarm.clone();
+                let report = |number| alarm.damage().report(DataFile::Segment(number), &what);
+                if !is_optional || !segment.is_some_and(report) {
+                    return life.tell(Event::Failed { what });
+                }
+                std::thread::sleep(DAMAGED_READ_PAUSE);
+                Ok(Vec::new())
             }
-        }
+        };
+        life.tell(Event::LogRead { token: read.token, result });
     }
 }
 
@@ -583,7 +647,12 @@ pub fn in_background<T: Send + 'static>(
     working.join().map_err(|_panic| io::Error::other(format!("the thread {name} panicked")))
 }
 
-fn snapshot_thread<D: Disk>(snapshots: Snapshots<D>, tasks: Receiver<SnapshotTask>, life: &Life) {
+fn snapshot_thread<D: Disk>(
+    snapshots: Snapshots<D>,
+    damage: &Damage,
+    tasks: Receiver<SnapshotTask>,
+    life: &Life,
+) {
     step_back();
     for task in tasks {
         let (meta, source) = match task {
@@ -600,6 +669,9 @@ fn snapshot_thread<D: Disk>(snapshots: Snapshots<D>, tasks: Receiver<SnapshotTas
             Ok(bytes) => {
                 log::info!("a snapshot at {} is written: {bytes} bytes", meta.index);
                 life.tell(Event::SnapshotWritten { meta, bytes });
+            }
+            Err(error) if error.is_abandoned() && damage.abandon_snapshot() => {
+                log::warn!("the snapshot at {} is postponed until a repair: {error}", meta.index);
             }
             Err(error) => {
                 let what = format!("a snapshot cannot be written: {error}");

@@ -135,6 +135,12 @@ kinds! {
     WINDOW = 0x54,
     /// Bulk: the snapshot is whole and durable.
     DONE = 0x55,
+    /// Repair: a request for the payload of a job.
+    FETCH_PAYLOAD = 0x56,
+    /// Repair: the payload, or that there is no copy.
+    PAYLOAD = 0x57,
+    /// Repair: whether the sender has damaged data.
+    DAMAGE = 0x58,
 
     /// No. The other answers carry the request's number with the highest bit set.
     REFUSED = 0x80,
@@ -248,6 +254,12 @@ pub fn is_bulk(kind: u8) -> bool {
     matches!(kind, OFFER..=DONE)
 }
 
+/// Returns whether frames of this kind belong to the repair of damaged data.
+#[must_use]
+pub fn is_repair(kind: u8) -> bool {
+    matches!(kind, FETCH_PAYLOAD..=DAMAGE)
+}
+
 /// Tells whether frames of this kind answer a request.
 #[must_use]
 pub fn is_reply(kind: u8) -> bool {
@@ -272,8 +284,14 @@ mod tests {
     #[test]
     fn kinds_belong_to_one_family_each() {
         for (kind, name) in ALL {
-            let families =
-                [is_request(kind), is_peer(kind), is_bulk(kind), is_reply(kind), kind <= NODES];
+            let families = [
+                is_request(kind),
+                is_peer(kind),
+                is_bulk(kind),
+                is_repair(kind),
+                is_reply(kind),
+                kind <= NODES,
+            ];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
         assert!(!is_request(0x27) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));

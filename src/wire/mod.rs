@@ -2,7 +2,7 @@
 //!
 //! [`frame`] cuts a stream into frames and checks them; [`kind`] numbers them. The body of a frame is read
 //! by the room of its kind: [`hello`] the handshake, [`request`] and [`reply`] what clients and workers
-//! say and hear ([`rights`] who may, [`reads`] how a read is done, [`reasons`] why a job waits, [`output`] what it prints), [`refusal`] every no, [`peer`] Raft, [`bulk`] snapshots.
+//! say and hear ([`rights`] who may, [`reads`] how a read is done, [`reasons`] why a job waits, [`output`] what it prints), [`refusal`] every no, [`peer`] Raft, [`bulk`] snapshots, [`repair`] damaged data.
 //! [`calls`] has a row for each request: its answer, who may give it, and so on. All of them read with [`named`]
 //! (maps, evolvable) or [`positional`] (arrays, hot), and answer with [`error::WireError`].
 
@@ -27,6 +27,7 @@ pub mod positional;
 pub mod reads;
 pub mod reasons;
 pub mod refusal;
+pub mod repair;
 pub mod reply;
 pub mod request;
 pub mod rights;

@@ -80,6 +80,21 @@ groups:
           summary: "Nodes of {{ $labels.job }} have made different states of the same log."
           description: This is a bug or bad hardware. Keep the data directories, and report it.
 
+      - alert: RaftqDataDamaged
+        expr: raftq_storage_damaged == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot repair its damaged data."
+          description: Its log names the file or the job, and says what to do.
+
+      - alert: RaftqDataRepaired
+        expr: increase(raftq_repaired_files_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged data."
+          description: No job was lost, but the disk may be failing. Check it.
+
       - alert: RaftqNearLimit
         expr: max by (job) (raftq_machine_bytes / raftq_machine_limit_bytes) > 0.8
         for: 5m

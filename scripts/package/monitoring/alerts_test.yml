@@ -125,6 +125,26 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
 
+  - name: RaftqDataDamaged
+    interval: 1m
+    input_series:
+      - {series: 'raftq_storage_damaged{job="raftq-bad"}', values: 1x9}
+      - {series: 'raftq_storage_damaged{job="raftq-good"}', values: 1 1 1 0x6}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqDataDamaged",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqDataRepaired
+    interval: 1m
+    input_series:
+      - {series: 'raftq_repaired_files_total{job="raftq-bad"}', values: 0 0 1 1}
+      - {series: 'raftq_repaired_files_total{job="raftq-good"}', values: 0x3}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqDataRepaired",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
   - name: RaftqNearLimit
     interval: 1m
     input_series:

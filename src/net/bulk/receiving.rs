@@ -10,6 +10,7 @@ use async_std::task;
 use bytes::Bytes;
 use futures::FutureExt;
 
+use crate::net::bulk::repair;
 use crate::net::conn::{self, Frames};
 use crate::net::inbox::PeerEvent;
 use crate::net::shared::{Ctx, Lane, SnapshotFile};
@@ -18,13 +19,41 @@ use crate::raft::effects::Offer;
 use crate::raft::message::SnapshotMeta;
 use crate::types::{DirId, NodeId, Term};
 use crate::wire::bulk::{BulkMessage, CHUNK_BYTES};
+use crate::wire::error::WireError;
+use crate::wire::frame::Frame;
+use crate::wire::kind;
+use crate::wire::repair::RepairMessage;
 
 /// The pause between two words of life to the sender, while a received file is checked and decoded.
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
 
-/// Takes what one bulk connection offers: one snapshot, then the connection is done.
+/// The first message of a bulk connection.
+enum Opening {
+    Snapshot(BulkMessage),
+    Repair(RepairMessage),
+}
+
+impl Opening {
+    fn read(frame: &Frame) -> Result<Self, WireError> {
+        match kind::is_repair(frame.kind) {
+            true => RepairMessage::from_frame(frame).map(Self::Repair),
+            false => BulkMessage::from_frame(frame).map(Self::Snapshot),
+        }
+    }
+}
+
+/// Serves one bulk connection, which carries one snapshot or one repair message.
 pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
-    let ended = receive(ctx, &mut frames, node, dir).await;
+    let ended = match next_frame(ctx, &mut frames, ctx.config.patience.bulk, Opening::read).await {
+        Ok(Opening::Snapshot(first)) => receive(ctx, &mut frames, first, node, dir).await,
+        Ok(Opening::Repair(message)) => {
+            return match repair::serve(ctx, &mut frames, node, message).await {
+                Ok(()) => conn::linger_frames(frames, ctx.config.patience.linger).await,
+                Err(error) => log::info!("a repair request of node {node} failed: {error}"),
+            };
+        }
+        Err(error) => Err(error),
+    };
     let last_word = match ended {
         Ok(last_word) => last_word,
         Err(error) => {
@@ -46,12 +75,11 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
 async fn receive(
     ctx: &Ctx,
     frames: &mut Frames,
+    first: BulkMessage,
     node: NodeId,
     dir: DirId,
 ) -> io::Result<BulkMessage> {
-    let BulkMessage::Offer { term, meta, id, bytes } =
-        hear(ctx, frames, ctx.config.patience.bulk).await?
-    else {
+    let BulkMessage::Offer { term, meta, id, bytes } = first else {
         return Ok(decline(Term(0), "a bulk connection begins with an offer"));
     };
     match ask(ctx, node, dir, term, meta.clone()).await {
@@ -179,10 +207,19 @@ async fn say(ctx: &Ctx, frames: &mut Frames, message: &BulkMessage) -> io::Resul
 /// # Errors
 /// The end of the connection, a frame that is none, or nothing in time.
 pub async fn hear(ctx: &Ctx, frames: &mut Frames, patience: Duration) -> io::Result<BulkMessage> {
+    next_frame(ctx, frames, patience, BulkMessage::from_frame).await
+}
+
+async fn next_frame<T>(
+    ctx: &Ctx,
+    frames: &mut Frames,
+    patience: Duration,
+    read: fn(&Frame) -> Result<T, WireError>,
+) -> io::Result<T> {
     conn::within(patience, async {
         loop {
             let frame = conn::next(frames).await.map_err(conn::io_error)?;
-            match BulkMessage::from_frame(&frame) {
+            match read(&frame) {
                 Ok(message) => return Ok(message),
                 Err(error) if error.is_skippable() => {}
                 Err(error) => {

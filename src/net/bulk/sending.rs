@@ -101,7 +101,6 @@ async fn deliver(ctx: &Ctx, transfer: &Transfer) -> Result<Index, String> {
             }
         }
         attempt += 1;
-        ctx.metrics().snapshots_resumed.raise();
         task::sleep(ATTEMPT_PAUSE).await;
     }
 }
@@ -116,17 +115,26 @@ async fn attempt_once(ctx: &Ctx, transfer: &Transfer) -> Result<Index, Failure> 
     })?;
     let mut frames = conn::call(ctx, to, addr, Role::Bulk).await?.frames;
     let SnapshotFile { meta, id, bytes } = file.clone();
+    // Verified after the call, so that nothing is read for a peer that is down. If the peer hangs up
+    // meanwhile, the next attempt finds the file verified; if it is damaged, it takes another one.
+    let files = Arc::clone(&ctx.shared.snapshots);
+    task::spawn_blocking(move || files.verify(id)).await.map_err(io::Error::other)?;
     say(ctx, &mut frames, BulkMessage::Offer { term, meta, id, bytes }).await?;
     match hear(ctx, &mut frames, ctx.config.patience.verdict + ctx.config.patience.bulk).await? {
         BulkMessage::Accept { id, offset } if id == file.id && offset <= file.bytes => {
             if offset > 0 {
+                ctx.metrics().snapshots_resumed.raise();
                 log::info!(
                     "node {to} has {offset} of {} bytes of the snapshot already",
                     file.bytes
                 );
             }
-            stream(ctx, &mut frames, &file, offset).await?;
-            Ok(file.meta.index)
+            let streamed = stream(ctx, &mut frames, &file, offset).await;
+            if matches!(streamed, Err(Failure::Final(_))) {
+                let files = Arc::clone(&ctx.shared.snapshots);
+                task::spawn_blocking(move || files.distrust(id)).await;
+            }
+            streamed.map(|()| file.meta.index)
         }
         BulkMessage::Decline { held: true, .. } => Ok(file.meta.index),
         BulkMessage::Decline { term, reason, .. } => {

@@ -56,6 +56,11 @@ pub(super) fn nodes(status: &ClusterStatus, frame: &Frame) -> Vec<Finding> {
             a href=(frame.link("cluster")) { "Nodes" }
         }));
     }
+    for node in status.nodes.iter().filter(|node| node.role == "damaged") {
+        found.push(bad(
+            html! { "Node " (node.id) " has damaged data that is not repaired yet. See its log." },
+        ));
+    }
     if digests_differ(status) {
         found.push(bad(html! {
             "The nodes hold different queues, which must never happen: keep their data directories, and report it."

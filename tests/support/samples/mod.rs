@@ -33,6 +33,7 @@ use raftq::wire::message::{
     QueueView, Refusal, Reply, Request, Submitted, Watch, Watched, Withdrawn, WorkerView,
 };
 use raftq::wire::peer::PeerMessage;
+use raftq::wire::repair::RepairMessage;
 use tokio_util::codec::Encoder;
 
 /// A message of any kind.
@@ -46,6 +47,7 @@ pub enum Any {
     Reply(Reply),
     Peer(PeerMessage),
     Bulk(BulkMessage),
+    Repair(RepairMessage),
 }
 
 impl Any {
@@ -59,6 +61,7 @@ impl Any {
             Self::Reply(reply) => reply.to_frame(corr),
             Self::Peer(message) => message.to_frame(),
             Self::Bulk(message) => message.to_frame(),
+            Self::Repair(message) => message.to_frame(),
         }
     }
 
@@ -71,6 +74,7 @@ impl Any {
             kind::NODES => Nodes::from_frame(frame).map(Self::Nodes),
             kind if kind::is_peer(kind) => PeerMessage::from_frame(frame).map(Self::Peer),
             kind if kind::is_bulk(kind) => BulkMessage::from_frame(frame).map(Self::Bulk),
+            kind if kind::is_repair(kind) => RepairMessage::from_frame(frame).map(Self::Repair),
             kind if kind::is_reply(kind) => Reply::from_frame(frame).map(Self::Reply),
             _ => Request::from_frame(frame).map(Self::Request),
         }
@@ -984,5 +988,9 @@ fn bulk() -> Vec<(&'static str, u32, Any)> {
         ),
         ("WINDOW", 0, Any::Bulk(BulkMessage::Window { id, offset: 262_147 })),
         ("DONE", 0, Any::Bulk(BulkMessage::Done { id })),
+        ("FETCH_PAYLOAD", 0, Any::Repair(RepairMessage::FetchPayload(JobId(id)))),
+        ("PAYLOAD", 0, Any::Repair(RepairMessage::Payload(Some(Bytes::from_static(b"\x00\x01"))))),
+        ("PAYLOAD: no copy", 0, Any::Repair(RepairMessage::Payload(None))),
+        ("DAMAGE", 0, Any::Repair(RepairMessage::Damage(true))),
     ]
 }

@@ -14,5 +14,6 @@ mod logs;
 mod members;
 mod open_files;
 mod ordering;
+mod repair;
 mod service;
 mod watching;

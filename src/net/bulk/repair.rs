@@ -1,0 +1,104 @@
+//! Fetching a payload from a peer, and telling the leader about damage: one connection each.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_std::task;
+use bytes::Bytes;
+
+use crate::net::asking;
+use crate::net::conn::{self, Frames};
+use crate::net::shared::{Ctx, ticks_in};
+use crate::net::storage_status::REPORT_LIFETIME;
+use crate::queue::stored::Whole;
+use crate::types::{JobId, Level, NodeId, Ticks};
+use crate::wire::hello::Role;
+use crate::wire::repair::RepairMessage;
+
+/// How often a node checks whether it has something to tell its leader.
+const REPORT_POLL: Duration = Duration::from_millis(250);
+
+/// Returns whether every member understands [`RepairMessage`].
+pub(crate) fn is_supported(ctx: &Ctx) -> bool {
+    ctx.shared.view.load().configuration.level >= Level::ACCESS
+}
+
+/// Handles the first message of a bulk connection from `node`.
+pub(super) async fn serve(
+    ctx: &Ctx,
+    frames: &mut Frames,
+    node: NodeId,
+    message: RepairMessage,
+) -> io::Result<()> {
+    match message {
+        RepairMessage::FetchPayload(id) => {
+            let read = asking::look(ctx, move |look| {
+                look.machine.job(id).and_then(|job| job.whole().map(Whole::into_bytes))
+            });
+            let response = RepairMessage::Payload(read.await.ok().flatten());
+            conn::write(frames, [response.to_frame()], ctx.config.patience.bulk).await
+        }
+        RepairMessage::Damage(is_damaged) => {
+            let is_member = ctx.shared.view.load().configuration.member(node).is_some();
+            if let Some(status) = ctx.shared.snapshots.status().filter(|_| is_member) {
+                status.peer_reported(node, is_damaged, (ctx.shared.clock)());
+            }
+            Ok(())
+        }
+        RepairMessage::Payload(_) => Err(io::Error::other("a payload that was not requested")),
+    }
+}
+
+async fn send(ctx: &Ctx, to: NodeId, addr: &str, message: RepairMessage) -> io::Result<Frames> {
+    let called = conn::call(ctx, to, addr, Role::Bulk).await;
+    let mut frames = called.map_err(|error| io::Error::other(error.to_string()))?.frames;
+    conn::write(&mut frames, [message.to_frame()], ctx.config.patience.bulk).await?;
+    Ok(frames)
+}
+
+/// Asks a peer for its copy of a job's payload. The caller must verify the copy.
+pub(crate) async fn fetch(
+    ctx: &Ctx,
+    from: NodeId,
+    addr: &str,
+    job: JobId,
+) -> io::Result<Option<Bytes>> {
+    let mut frames = send(ctx, from, addr, RepairMessage::FetchPayload(job)).await?;
+    let response = async { conn::next(&mut frames).await.map_err(conn::io_error) };
+    let frame = conn::within(ctx.config.patience.bulk, response).await?;
+    match RepairMessage::from_frame(&frame).map_err(io::Error::other)? {
+        RepairMessage::Payload(payload) => Ok(payload),
+        RepairMessage::FetchPayload(_) | RepairMessage::Damage(_) => {
+            Err(io::Error::other("the response is not a payload"))
+        }
+    }
+}
+
+/// Tells the leader while this node has unrepaired damage, and once when it has none any more.
+pub(crate) async fn report_damage(ctx: Arc<Ctx>) {
+    let Some(status) = ctx.shared.snapshots.status() else { return };
+    // The leader that believes this node to be damaged, and when it must be told again.
+    let mut told: Option<(NodeId, Ticks)> = None;
+    while !ctx.stop.is_draining() {
+        task::sleep(REPORT_POLL).await;
+        let is_damaged = status.is_damaged.value() > 0;
+        if !is_damaged && told.is_none() || !is_supported(&ctx) {
+            continue;
+        }
+        let leader = ctx.shared.view.load().leader.clone();
+        let Some(leader) = leader.filter(|leader| leader.id != ctx.config.node) else { continue };
+        let now = (ctx.shared.clock)();
+        if is_damaged && told.is_some_and(|(id, due)| id == leader.id && now < due) {
+            continue;
+        }
+        match send(&ctx, leader.id, &leader.addr, RepairMessage::Damage(is_damaged)).await {
+            Ok(frames) => {
+                conn::linger_frames(frames, ctx.config.patience.linger).await;
+                let due = Ticks(now.0 + ticks_in(REPORT_LIFETIME) / 3);
+                told = is_damaged.then_some((leader.id, due));
+            }
+            Err(error) => log::debug!("cannot report damage to node {}: {error}", leader.id),
+        }
+    }
+}

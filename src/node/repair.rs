@@ -1,0 +1,341 @@
+//! The thread that scrubs a node's stored data and repairs what is damaged.
+//!
+//! A running node has its whole state in memory, except for large payloads. A repair therefore has
+//! two steps. First, every payload that cannot be read is fetched from a peer and checked against
+//! the hash in the state. Then a new snapshot is written, which makes the damaged files obsolete.
+//! No file is modified in place.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use async_std::task::{self, block_on};
+
+use crate::clock;
+use crate::net::asking;
+use crate::net::bulk::repair::{fetch, is_supported, report_damage};
+use crate::net::shared::Ctx;
+use crate::net::storage_status::StorageStatus;
+use crate::queue::machine::Machine;
+use crate::queue::resident::Job;
+use crate::queue::stored::Kept;
+use crate::replica::core::Replica;
+use crate::storage::damage::{Damage, DataFile};
+use crate::storage::log::segment_name;
+use crate::storage::scrub::LogScrubber;
+use crate::storage::snapshot::integrity::FetchedPayloads;
+use crate::storage::threads::{Storage, in_background};
+use crate::types::{JobId, NodeId};
+
+/// Maximum read rate of a scrub, in bytes per second.
+const SCRUB_RATE: u64 = 16 << 20;
+
+/// The pause after a scrub is this many times as long as the scrub, and at least
+/// [`SCRUB_PAUSE_MIN`].
+const SCRUB_PAUSE_FACTOR: u32 = 9;
+const SCRUB_PAUSE_MIN: Duration = Duration::from_secs(5);
+
+/// Maximum read rate of the search for damaged payloads, in bytes per second.
+const SEARCH_RATE: u64 = 256 << 20;
+
+/// Bytes read between two checks of the rate.
+const THROTTLE_BYTES: u64 = 256 << 10;
+
+/// The pause after a failed repair doubles from the first of these to the second.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// How long a step of a repair may make no progress before the repair counts as failed.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a step checks its progress, and how often a pause checks whether the node stops.
+const STEP_POLL: Duration = Duration::from_millis(20);
+const STOP_POLL: Duration = Duration::from_secs(1);
+
+/// What the repair thread and the Raft thread share.
+#[derive(Debug)]
+pub(super) struct Repairs {
+    damage: Arc<Damage>,
+    status: Arc<StorageStatus>,
+    wants_snapshot: AtomicBool,
+    is_writing_snapshot: AtomicBool,
+}
+
+impl Repairs {
+    /// Starts the repair thread, which ends when the node stops. From now on, damage that is found
+    /// in `storage` does not stop the node.
+    pub(super) fn start(
+        ctx: &Arc<Ctx>,
+        storage: &Storage,
+        status: Arc<StorageStatus>,
+    ) -> Result<Arc<Self>, String> {
+        let repairs = Arc::new(Self {
+            damage: storage.damage(),
+            status,
+            wants_snapshot: AtomicBool::new(false),
+            is_writing_snapshot: AtomicBool::new(false),
+        });
+        repairs.damage.enable_repair();
+        let repairer = Repairer {
+            shared: Arc::clone(&repairs),
+            ctx: Arc::clone(ctx),
+            storage: storage.clone(),
+            log: storage.log_scrubber(),
+            fetched: None,
+        };
+        let run = move || in_background("repair", move || repairer.run());
+        let started = thread::Builder::new().name("scrub".into()).spawn(run);
+        started.map_err(|error| format!("cannot start a thread: {error}"))?;
+        task::spawn(report_damage(Arc::clone(ctx)));
+        Ok(repairs)
+    }
+
+    /// Exchanges the state of the repairs with the replica. It does not block.
+    pub(super) fn synchronize<W>(&self, replica: &mut Replica<W>) {
+        let mut damaged = self.status.damaged_peers(clock::ticks());
+        let is_damaged = self.damage.is_damaged();
+        damaged.extend(is_damaged.then(|| replica.raft().id()));
+        replica.set_damaged_nodes(damaged);
+        self.status.is_damaged.set(u64::from(is_damaged));
+        self.status.files_damaged.set(self.damage.found());
+        if self.wants_snapshot.load(Ordering::SeqCst) {
+            replica.request_snapshot(self.damage.take_abandoned_snapshot());
+            self.wants_snapshot.store(false, Ordering::SeqCst);
+        }
+        self.is_writing_snapshot.store(replica.is_writing_snapshot(), Ordering::Relaxed);
+    }
+}
+
+/// Limits the rate of a sequence of reads.
+struct Throttle {
+    bytes_per_second: u64,
+    bytes: u64,
+    since: Duration,
+}
+
+impl Throttle {
+    fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, bytes: 0, since: clock::monotonic() }
+    }
+
+    /// Counts bytes that were read, and sleeps if they were read too fast.
+    fn count(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        if self.bytes >= THROTTLE_BYTES {
+            let due = Duration::from_micros(self.bytes * 1_000_000 / self.bytes_per_second);
+            thread::sleep((self.since + due).saturating_sub(clock::monotonic()));
+            *self = Self::new(self.bytes_per_second);
+        }
+    }
+}
+
+struct Repairer {
+    shared: Arc<Repairs>,
+    ctx: Arc<Ctx>,
+    storage: Storage,
+    log: LogScrubber<File>,
+    fetched: Option<FetchedPayloads<File>>,
+}
+
+impl Repairer {
+    fn run(mut self) {
+        let mut scrub_at = clock::monotonic() + SCRUB_PAUSE_MIN;
+        while !self.is_stopping() {
+            if self.shared.damage.wait(scrub_at.saturating_sub(clock::monotonic()).min(STOP_POLL)) {
+                self.repair();
+                continue;
+            }
+            let began = clock::monotonic();
+            if began >= scrub_at && self.scrub() {
+                self.shared.status.scrubs.raise();
+                let now = clock::monotonic();
+                scrub_at = now + ((now - began) * SCRUB_PAUSE_FACTOR).max(SCRUB_PAUSE_MIN);
+            }
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.ctx.stop.is_draining()
+    }
+
+    /// Verifies all snapshot files and segments. Returns `false` if damage has interrupted it.
+    fn scrub(&self) -> bool {
+        let may_continue = || !self.shared.damage.is_damaged() && !self.is_stopping();
+        let mut throttle = Throttle::new(SCRUB_RATE);
+        let mut progress = |bytes| {
+            self.shared.status.scrubbed_bytes.add(bytes);
+            throttle.count(bytes);
+            may_continue()
+        };
+        let snapshots = self.storage.snapshots();
+        for file in snapshots.all().into_iter().rev().take_while(|_| may_continue()) {
+            if let Err(error) = snapshots.verify(file.id, &mut progress) {
+                log::debug!("a snapshot was not verified: {error}");
+            }
+        }
+        for segment in self.log.segments().into_iter().take_while(|_| may_continue()) {
+            if let Err(error) = self.log.verify(segment, &mut progress) {
+                log::warn!("{} was not verified: {error}", segment_name(segment));
+            }
+        }
+        may_continue()
+    }
+
+    /// Retries until no damage is left or the node stops.
+    fn repair(&mut self) {
+        let mut pause = RETRY_PAUSE_MIN;
+        while self.shared.damage.is_damaged() && !self.is_stopping() {
+            let began = clock::monotonic();
+            let Err(why) = self.fetch_damaged_payloads().and_then(|()| self.replace_files()) else {
+                continue;
+            };
+            // Each attempt reads every payload, so attempts take at most half of the time.
+            let now = clock::monotonic();
+            let retry_at = now + pause.max(now - began);
+            log::error!("damaged data is not repaired yet, and the node will retry: {why}");
+            while clock::monotonic() < retry_at && !self.is_stopping() {
+                thread::sleep(retry_at.saturating_sub(clock::monotonic()).min(STOP_POLL));
+            }
+            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        }
+        self.fetched = None;
+    }
+
+    fn image(&self) -> Result<Machine, String> {
+        block_on(asking::look(&self.ctx, |look| look.machine.clone())).map_err(|no| no.message)
+    }
+
+    /// Reads every large payload, and replaces those that cannot be read with a peer's copy.
+    fn fetch_damaged_payloads(&mut self) -> Result<(), String> {
+        let mut throttle = Throttle::new(SEARCH_RATE);
+        let mut unreachable = BTreeSet::new();
+        let mut missing: Option<(JobId, u64)> = None;
+        let image = self.image()?;
+        for job in image.jobs_with_stored_payloads() {
+            if self.is_stopping() {
+                return Err("the node is stopping".into());
+            }
+            throttle.count(job.body.len() as u64);
+            if job.whole().is_some() {
+                continue;
+            }
+            // The job may have been purged since the image was taken, and its segment released.
+            let current = self.image()?.job(job.id).cloned();
+            let Some(job) = current.filter(|job| job.whole().is_none()) else { continue };
+            if !self.fetch_payload(&job, &mut unreachable)? {
+                missing.get_or_insert((job.id, 0)).1 += 1;
+            }
+        }
+        let Some((first, count)) = missing else { return Ok(()) };
+        let advice = match is_supported(&self.ctx) {
+            true => "no reachable node has a copy. Start one that has, or cancel and purge the job",
+            false => "the cluster's level is too low to fetch it. Restart this node with --heal",
+        };
+        Err(format!("the payload of job {first} is damaged ({count} in total), and {advice}"))
+    }
+
+    /// Asks one peer after another for a payload. Returns whether one had it.
+    fn fetch_payload(
+        &mut self,
+        job: &Job,
+        unreachable: &mut BTreeSet<NodeId>,
+    ) -> Result<bool, String> {
+        let Kept::Stored(payload) = &job.body else { return Ok(true) };
+        if !is_supported(&self.ctx) {
+            return Ok(false);
+        }
+        for (peer, addr) in self.ctx.nodes() {
+            if peer == self.ctx.config.node || unreachable.contains(&peer) {
+                continue;
+            }
+            let copy = block_on(fetch(&self.ctx, peer, &addr, job.id)).unwrap_or_else(|error| {
+                log::warn!("cannot fetch a payload from node {peer}: {error}");
+                unreachable.insert(peer);
+                None
+            });
+            let Some(copy) = copy.filter(|copy| job.has_body(copy)) else { continue };
+            let failed = |error| format!("a fetched payload cannot be written: {error}");
+            let fetched = match self.fetched.take() {
+                Some(fetched) => fetched,
+                None => self.storage.snapshots().create_fetched().map_err(failed)?,
+            };
+            self.fetched.insert(fetched).replace(payload, &copy).map_err(failed)?;
+            self.shared.status.payloads_fetched.raise();
+            log::warn!("fetched the damaged payload of job {} from node {peer}", job.id);
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Has a snapshot written, and removes the damaged files that it makes obsolete.
+    fn replace_files(&self) -> Result<(), String> {
+        let Repairs { damage, wants_snapshot, .. } = &*self.shared;
+        let mut files = damage.files();
+        self.remove_obsolete(&mut files)?;
+        if files.is_empty() && !damage.has_abandoned_snapshot() {
+            return Ok(());
+        }
+        for file in &files {
+            let DataFile::Segment(segment) = *file else { continue };
+            self.storage.retire_segment(segment);
+            self.wait_until("the entries of a damaged segment are not applied", || {
+                let applied = self.ctx.metrics().applied_index.value();
+                Ok(self.log.release_index(segment).is_some_and(|index| index.0 <= applied))
+            })?;
+        }
+        wants_snapshot.store(true, Ordering::SeqCst);
+        self.wait_until("no snapshot has replaced the damaged files; is the disk full?", || {
+            if wants_snapshot.load(Ordering::SeqCst) {
+                return Ok(false);
+            }
+            if damage.has_abandoned_snapshot() {
+                return Err("the new snapshot met another damaged payload".into());
+            }
+            self.remove_obsolete(&mut files)?;
+            Ok(files.is_empty())
+        })
+    }
+
+    /// Removes the files that are no longer needed from the disk and from `files`.
+    fn remove_obsolete(&self, files: &mut BTreeSet<DataFile>) -> Result<(), String> {
+        for file in files.clone() {
+            let (name, is_gone) = match &file {
+                DataFile::Segment(segment) => (segment_name(*segment), !self.log.has(*segment)),
+                DataFile::Snapshot(name) => {
+                    let discarded = self.storage.snapshots().discard(name);
+                    (name.clone(), discarded.map_err(|error| error.to_string())?)
+                }
+            };
+            if is_gone {
+                log::warn!("the damage in {name} is repaired, and the file is no longer used");
+                self.shared.status.files_repaired.raise();
+                self.shared.damage.resolve(&file);
+                files.remove(&file);
+            }
+        }
+        Ok(())
+    }
+
+    /// Polls a step of a repair. The time in which a snapshot is written counts as progress.
+    fn wait_until(
+        &self,
+        failure: &str,
+        mut is_done: impl FnMut() -> Result<bool, String>,
+    ) -> Result<(), String> {
+        let mut progress_at = clock::monotonic();
+        while !is_done()? {
+            let is_writing = self.shared.is_writing_snapshot.load(Ordering::Relaxed);
+            if is_writing && !self.shared.damage.has_abandoned_snapshot() {
+                progress_at = clock::monotonic();
+            }
+            if clock::monotonic() - progress_at > STEP_TIMEOUT || self.is_stopping() {
+                return Err(failure.into());
+            }
+            thread::sleep(STEP_POLL);
+        }
+        Ok(())
+    }
+}

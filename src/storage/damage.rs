@@ -1,0 +1,105 @@
+//! The damaged files of a running node, reported by whoever reads them and kept until they are gone.
+
+use std::collections::BTreeSet;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A file of the data directory.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DataFile {
+    /// A segment of the log, by its number.
+    Segment(u64),
+    /// A snapshot, by its name.
+    Snapshot(String),
+}
+
+/// The damage that is known in one data directory.
+#[derive(Debug, Default)]
+pub(crate) struct Damage {
+    /// Never locked while the disk works.
+    state: Mutex<State>,
+    reported: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_repairable: bool,
+    /// At most the files that the node has open or in its directory.
+    files: BTreeSet<DataFile>,
+    /// The last snapshot was abandoned, because one of its payloads could not be read.
+    has_abandoned_snapshot: bool,
+    found: u64,
+}
+
+impl State {
+    fn is_damaged(&self) -> bool {
+        !self.files.is_empty() || self.has_abandoned_snapshot
+    }
+}
+
+impl Damage {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Declares that the caller repairs what is reported. Until then, damage stops the node.
+    pub(crate) fn enable_repair(&self) {
+        self.state().is_repairable = true;
+    }
+
+    /// Records that a file is damaged. Returns `false` if nothing will repair it.
+    pub(super) fn report(&self, file: DataFile, what: &str) -> bool {
+        let mut state = self.state();
+        if !state.is_repairable {
+            return false;
+        }
+        if state.files.insert(file) {
+            state.found += 1;
+            drop(state);
+            log::error!("stored data is damaged and will be repaired: {what}");
+            self.reported.notify_all();
+        }
+        true
+    }
+
+    /// Records that a snapshot was abandoned. Returns `false` if nothing will start another.
+    pub(super) fn abandon_snapshot(&self) -> bool {
+        let mut state = self.state();
+        state.has_abandoned_snapshot = state.is_repairable;
+        self.reported.notify_all();
+        state.is_repairable
+    }
+
+    pub(crate) fn has_abandoned_snapshot(&self) -> bool {
+        self.state().has_abandoned_snapshot
+    }
+
+    /// Returns whether a snapshot was abandoned since the last call.
+    pub(crate) fn take_abandoned_snapshot(&self) -> bool {
+        std::mem::take(&mut self.state().has_abandoned_snapshot)
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.state().is_damaged()
+    }
+
+    /// Returns how many damaged files were found since the start.
+    pub(crate) fn found(&self) -> u64 {
+        self.state().found
+    }
+
+    pub(crate) fn files(&self) -> BTreeSet<DataFile> {
+        self.state().files.clone()
+    }
+
+    /// Forgets a file that the node no longer uses.
+    pub(crate) fn resolve(&self, file: &DataFile) {
+        self.state().files.remove(file);
+    }
+
+    /// Waits until there is damage, for at most `timeout`. Returns whether there is.
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
+        let waited = self.reported.wait_timeout_while(self.state(), timeout, |it| !it.is_damaged());
+        waited.unwrap_or_else(PoisonError::into_inner).0.is_damaged()
+    }
+}

@@ -1,0 +1,101 @@
+//! Verifying the snapshot files of a running node, and removing the damaged ones.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{SnapshotError, SnapshotFile, Snapshots, name_of};
+use crate::queue::stored::{Placed, Shelf, Stored};
+use crate::storage::damage::DataFile;
+use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::error::is_unreadable;
+use crate::storage::shelf;
+use crate::storage::snapshot_file::{read_head, scan};
+
+/// The name that a [`FetchedPayloads`] file has for a moment.
+const FETCHED: &str = "snap.fetched";
+
+/// Holds payloads that were fetched from peers until a snapshot has them. The file has no name and
+/// is not synced: after a crash, the directory is as damaged as it was before.
+pub(crate) struct FetchedPayloads<F> {
+    file: Arc<F>,
+    shelf: Arc<dyn Shelf>,
+    end: u64,
+}
+
+impl<F: DiskFile> FetchedPayloads<F> {
+    /// Stores a verified copy of a payload, and directs all reads of the payload to it.
+    pub(crate) fn replace(&mut self, payload: &Stored, copy: &[u8]) -> io::Result<()> {
+        self.file.write_at(copy, self.end)?;
+        payload.move_to(&self.shelf, self.end);
+        self.end += copy.len() as u64;
+        Ok(())
+    }
+}
+
+impl<D: Disk> Snapshots<D> {
+    /// Returns all snapshot files, the oldest first.
+    pub(crate) fn all(&self) -> Vec<SnapshotFile> {
+        self.state().known.clone()
+    }
+
+    /// Returns the newest file that is not known to be damaged.
+    pub(crate) fn newest_intact(&self) -> Option<SnapshotFile> {
+        let damaged = self.alarm.damage().files();
+        self.all().into_iter().rfind(|file| !damaged.contains(&DataFile::Snapshot(name_of(file))))
+    }
+
+    /// Checks every byte of a file and reports damage. `progress` gets the size of each record and
+    /// returns whether to continue. A file that was removed meanwhile is not an error.
+    pub(crate) fn verify(
+        &self,
+        id: [u8; 16],
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<(), SnapshotError> {
+        let find = || self.state().known.iter().find(|file| file.id == id).map(name_of);
+        let is_current = || self.state().known.iter().any(|file| file.id == id);
+        let Some(name) = find() else { return Ok(()) };
+        let mut push = |record: &Placed<'_>| match is_current() && progress(record.len() as u64) {
+            true => Ok(()),
+            false => Err("its verification was interrupted".to_owned()),
+        };
+        let verified = self.disk.open(&name).map_err(SnapshotError::Io).and_then(|file| {
+            let (_, start) = read_head(&file, &name)?;
+            scan(&file, &name, start, None, &mut push)
+        });
+        let Some(error) = verified.err().filter(|_| is_current()) else { return Ok(()) };
+        let what = match &error {
+            SnapshotError::Damaged { .. } => error.to_string(),
+            SnapshotError::Io(io) if is_unreadable(io) || io.kind() == io::ErrorKind::NotFound => {
+                format!("{name} cannot be read: {io}")
+            }
+            SnapshotError::Io(_)
+            | SnapshotError::Refused { .. }
+            | SnapshotError::OutOfOrder { .. }
+            | SnapshotError::NoTransfer => return Err(error),
+        };
+        self.alarm.damaged(DataFile::Snapshot(name), what);
+        Err(error)
+    }
+
+    /// Removes a damaged file unless it is the newest. Returns whether it is gone.
+    pub(crate) fn discard(&self, name: &str) -> Result<bool, SnapshotError> {
+        let removed = {
+            let mut state = self.state();
+            match state.known.iter().position(|file| name_of(file) == name) {
+                None => return Ok(true),
+                Some(position) if position + 1 == state.known.len() => return Ok(false),
+                Some(position) => state.known.remove(position),
+            }
+        };
+        self.state().sending.retain(|(id, _)| *id != removed.id);
+        self.remove(&[removed]).map(|()| true)
+    }
+
+    /// Creates an empty file for fetched payloads.
+    pub(crate) fn create_fetched(&self) -> io::Result<FetchedPayloads<D::File>> {
+        let file = Arc::new(self.disk.create(FETCHED)?);
+        self.disk.remove(FETCHED)?;
+        let shelf = Arc::new(shelf::Snapshot::new(&file, FETCHED.into(), &self.alarm));
+        Ok(FetchedPayloads { file, shelf, end: 0 })
+    }
+}
