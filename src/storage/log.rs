@@ -442,7 +442,7 @@ impl<D: Disk> Log<D> {
             let mut catalogue = lock(&self.shared);
             let Some((number, _)) = catalogue.segments.first_key_value() else { return Ok(false) };
             let number = *number;
-            if number >= self.number {
+            if number >= self.number || catalogue.payloads.is_held(number) {
                 return Ok(false);
             }
             let covered = catalogue.blocks.last_in(number).is_none_or(|last| last <= up_to);
@@ -475,6 +475,12 @@ impl<D: Disk> Log<D> {
         self.disk.sync_dir()?;
         self.parked.extend(parked);
         Ok(true)
+    }
+
+    /// Returns whether a reader, such as a backup, keeps the oldest segment from being released.
+    pub(super) fn is_held(&self) -> bool {
+        let catalogue = lock(&self.shared);
+        catalogue.segments.keys().next().is_some_and(|oldest| catalogue.payloads.is_held(*oldest))
     }
 
     /// Stops writing to a damaged segment, and lets the next snapshot that covers it release it.

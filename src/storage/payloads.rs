@@ -1,10 +1,10 @@
 //! Where the log has the large payloads of jobs, so that memory need not have them too.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use crate::queue::stored::{InEntry, STORED_BYTES_MIN, Shelf};
+use crate::queue::stored::{InEntry, Pinned, STORED_BYTES_MIN, Shelf};
 use crate::raft::message::Entry;
 use crate::types::{Index, Term};
 
@@ -49,6 +49,8 @@ pub struct Payloads {
     entries: VecDeque<Large>,
     /// The segment looked into last.
     shelf: Option<(u64, Arc<dyn Shelf>)>,
+    /// Segments that must not be released while a reader holds their guard.
+    holds: BTreeMap<u64, Weak<()>>,
 }
 
 impl Payloads {
@@ -64,12 +66,24 @@ impl Payloads {
 
     /// Drops all: a snapshot has taken the place of the log.
     pub fn reset(&mut self) {
-        *self = Self::default();
+        (self.entries, self.shelf) = (VecDeque::new(), None);
+    }
+
+    /// Keeps a segment from being released as long as the result lives.
+    pub(super) fn hold(&mut self, segment: u64) -> Pinned {
+        let guard = self.holds.get(&segment).and_then(Weak::upgrade).unwrap_or_default();
+        self.holds.insert(segment, Arc::downgrade(&guard));
+        guard
+    }
+
+    pub(super) fn is_held(&self, segment: u64) -> bool {
+        self.holds.get(&segment).is_some_and(|guard| guard.strong_count() > 0)
     }
 
     /// Drops what lies in segments below `segment`.
     pub fn release(&mut self, segment: u64) {
         while self.entries.pop_front_if(|large| large.segment < segment).is_some() {}
+        self.holds = self.holds.split_off(&segment);
         if self.shelf.as_ref().is_some_and(|(number, _)| *number < segment) {
             self.shelf = None;
         }

@@ -84,10 +84,14 @@ impl<F: DiskFile> Shelf for Segment<F> {
         self.catalogue.upgrade().is_none_or(|it| !lock(&it).segments.contains_key(&self.number))
     }
 
-    /// Only the newest segments, which are open anyway: a long log has thousands.
+    /// The newest segments are open anyway, and stay readable after their release. A long log has
+    /// thousands of others, so these are not opened, and their release waits.
     fn pin(&self) -> Option<Pinned> {
         let catalogue = self.catalogue.upgrade()?;
-        let file = lock(&catalogue).segments.get(&self.number)?.0.clone()?;
+        let mut catalogue = lock(&catalogue);
+        let Some(file) = catalogue.segments.get(&self.number)?.0.clone() else {
+            return Some(catalogue.payloads.hold(self.number));
+        };
         self.pinned.get_or_init(|| Arc::downgrade(&file));
         Some(file)
     }

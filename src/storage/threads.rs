@@ -503,7 +503,10 @@ impl<D: Disk> LogThread<D> {
     /// than one.
     fn serve(&mut self) -> Result<(), String> {
         let (mut releasing, mut is_trimming) = (None, false);
+        // A release that waits for a reader. It resumes with the first task after the reader ends.
+        let mut deferred = None;
         loop {
+            releasing = releasing.max(deferred.take_if(|_| !self.log.is_held()));
             let task = if releasing.is_some() || is_trimming {
                 match self.tasks.try_recv() {
                     Ok(task) => Some(task),
@@ -522,7 +525,7 @@ impl<D: Disk> LogThread<D> {
                         .map_err(|error| format!("the log cannot be written: {error}"))?;
                     if batch.reset.is_some() {
                         // A snapshot may still be written of what the log had before.
-                        releasing = None;
+                        (releasing, deferred) = (None, None);
                     }
                 }
                 Some(LogTask::Release { up_to, trims }) => {
@@ -539,7 +542,7 @@ impl<D: Disk> LogThread<D> {
             if let Some(up_to) = releasing
                 && !self.release_oldest(up_to)?
             {
-                releasing = None;
+                deferred = releasing.take().filter(|_| self.log.is_held());
                 let first_index = self.log.first_index();
                 if self.snapshots.try_send(SnapshotTask::Forget(first_index)).is_err() {
                     log::debug!("old snapshots are forgotten another time");

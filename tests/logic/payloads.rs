@@ -14,6 +14,7 @@ use raftq::raft::message::{Configuration, Voter};
 use raftq::replica::core::{Config, Replica};
 use raftq::replica::disk_room::DiskSpace;
 use raftq::replica::input::{Input, Output, Turn};
+use raftq::replica::reading;
 use raftq::replica::view::Answer;
 use raftq::storage::log::{Log, MakeNow, Options, lock};
 use raftq::storage::memory::Memory;
@@ -202,6 +203,26 @@ fn payload_outlives_the_log_that_brought_it() {
     }
     check(&mut node);
     assert!((1..20).all(|number| before.view(id(number)).unwrap().body.is_some()));
+}
+
+/// A backup reads such an image. Only the newest 32 segments are open.
+#[test]
+fn pinned_image_keeps_the_payloads_of_purged_jobs_in_a_long_log() {
+    let mut node = Node::new(3 * MIB);
+    (1..46).for_each(|number| node.submit(number, 60 << 10));
+    let image = node.replica.machine().clone();
+    let pinned = image.pin_payloads();
+    node.ask(Request::CancelJobs { ids: (1..46).map(id).collect() });
+    node.ask(Request::PurgeJobs { ids: (1..46).map(id).collect() });
+    (46..56).for_each(|number| node.submit(number, 60 << 10));
+    assert_eq!(node.written, 1);
+    assert!(image.parts().all(|part| part.is_ok()));
+    drop(pinned);
+    while node.log.release_oldest(image.applied_index()).unwrap() {}
+    let Reply::Refused(gone) = reading::answer(&image, &Request::GetJob { id: id(1) }) else {
+        panic!("its segment was not released")
+    };
+    assert_eq!(gone.code, Code::FailedPrecondition);
 }
 
 /// What a start reads: the newest snapshot leaves large payloads where they are, and the log is applied on top.
