@@ -16,4 +16,5 @@ mod open_files;
 mod ordering;
 mod repair;
 mod service;
+mod specification;
 mod watching;
