@@ -11,6 +11,10 @@ pub const FULL_RETRY_MS: u64 = 20;
 /// How long a caller is asked to wait when there is no leader, in ms: about one election.
 pub const NO_LEADER_RETRY_MS: u64 = 150;
 
+/// How long a caller is asked to wait when too many proposals are pending, in ms. With a shorter
+/// wait, the leader spends its time on rejections.
+const PROPOSAL_RETRY_MS: u64 = 100;
+
 /// Makes the refusal for a full lane.
 #[must_use]
 pub fn full(message: &str) -> Refusal {
@@ -60,7 +64,10 @@ pub(super) fn count_proposal(
     if request.call().lane != Lane::Proposals {
         return Ok(None);
     }
-    let rejection = || full(&format!("{PROPOSALS_MAX} proposals are pending; retry with backoff"));
+    let rejection = || {
+        let message = format!("{PROPOSALS_MAX} proposals are pending; retry with backoff");
+        Refusal::exhausted(message, PROPOSAL_RETRY_MS)
+    };
     inbox.admit_proposal().map(Some).ok_or_else(rejection)
 }
 
