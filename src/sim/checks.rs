@@ -20,7 +20,7 @@ use crate::sim::tokens::is_token_queue;
 use crate::sim::violation::Violation;
 use crate::sim::watcher::Told;
 use crate::sim::workflows::is_workflow;
-use crate::types::{Fence, JobId, NodeId};
+use crate::types::{Fence, JobId, Level, NodeId};
 
 /// Who looks at every job at the end of a round.
 const AUDITOR: u64 = u64::MAX;
@@ -44,6 +44,10 @@ impl Checks {
     /// # Errors
     /// The promise it broke.
     pub fn after_turn<W>(&mut self, node: NodeId, replica: &Replica<W>) -> Result<(), Violation> {
+        let machine = replica.machine();
+        if machine.level() >= Level::ORDERING {
+            self.holders.require_exclusion(Fence::new(machine.applied_index(), 0));
+        }
         self.reference.follow(node, replica)
     }
 

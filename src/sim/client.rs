@@ -74,6 +74,8 @@ pub struct Client {
     reads: u64,
     /// It may have decided about queues, workers or crons what still stands.
     rules_changed: bool,
+    /// The cluster has accepted a request of the level at which it enforces timeouts.
+    enforces_timeouts: bool,
     /// Since when it begins nothing new.
     quiet_since: Option<u64>,
 }
@@ -95,6 +97,7 @@ impl Client {
             acknowledged: 0,
             reads: 0,
             rules_changed: false,
+            enforces_timeouts: false,
             quiet_since: None,
         }
     }
@@ -176,7 +179,7 @@ impl Client {
     }
 
     fn begin(&mut self, now: u64, recorder: &mut Recorder) {
-        if let Some(request) = decisions::draw(now, &mut self.rng) {
+        if let Some(request) = decisions::draw(now, self.enforces_timeouts, &mut self.rng) {
             let began = recorder.moment(now);
             self.rules_changed = true;
             return self.calling.begin_at((), request, None, now, PATIENCE, began);
@@ -306,6 +309,8 @@ impl Client {
     fn settle(&mut self, now: u64, recorder: &mut Recorder) {
         for done in self.calling.take_done() {
             if decisions::is_decision(&done.request) {
+                self.enforces_timeouts |= done.result.is_ok()
+                    && matches!(*done.request, Request::RetryJobsIgnoringAfter { .. });
                 self.rules_changed |= done.result.as_ref().is_err_and(|error| !is_answered(error));
                 continue;
             }

@@ -14,9 +14,9 @@ use crate::wire::message::Request;
 const WORKERS_MAX: u64 = 10;
 
 /// Draws one, now and then.
-pub(super) fn draw(now: u64, rng: &mut Rng) -> Option<Request> {
+pub(super) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Request> {
     if rng.u32(0..25) == 0 {
-        return Some(workflows::draw(now, rng));
+        return Some(workflows::draw(now, may_hang, rng));
     }
     if rng.u32(0..60) == 0 {
         return Some(crons::draw(rng));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::violation::Violation;
+use crate::sim::workflows::is_workflow;
 use crate::types::{Fence, JobId};
 
 /// Handlers that run, of workers that are awake.
@@ -14,6 +15,8 @@ pub struct Holders {
     held: BTreeMap<JobId, (u64, Fence)>,
     begun: BTreeSet<Fence>,
     begun_ever: u64,
+    /// The first fence of the level at which a retry waits for the cancelled attempt to stop.
+    exclusive_from: Option<Fence>,
 }
 
 impl Holders {
@@ -37,12 +40,19 @@ impl Holders {
     /// If another worker does too, or the same one under another token.
     pub fn hold(&mut self, worker: u64, job: JobId, fence: Fence) -> Result<(), Violation> {
         let (holder, held) = *self.held.entry(job).or_insert((worker, fence));
-        if (holder, held) != (worker, fence) {
+        let is_exclusive =
+            !is_workflow(job) || self.exclusive_from.is_some_and(|from| held.min(fence) >= from);
+        if is_exclusive && (holder, held) != (worker, fence) {
             return Err(format!(
                 "two workers run job {job}: {holder} under fence {held}, {worker} under fence {fence}"
             ));
         }
         Ok(())
+    }
+
+    /// Notes that the attempts of retried jobs must not overlap either, from this fence on.
+    pub(super) fn require_exclusion(&mut self, from: Fence) {
+        self.exclusive_from.get_or_insert(from);
     }
 
     /// Notes that a worker runs a job no more.

@@ -43,12 +43,16 @@ pub(super) fn is_request(request: &Request) -> bool {
     request.jobs().into_iter().any(is_workflow)
 }
 
-pub(super) fn draw(now: u64, rng: &mut Rng) -> Request {
+/// Draws a request. With `may_hang`, the cluster is known to enforce timeouts.
+pub(super) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Request {
     let mut ids: Vec<JobId> = (0..HANGING).map(|number| id(now, number)).collect();
     rng.shuffle(&mut ids);
     ids.truncate(rng.usize(1..=5));
     match rng.u32(0..16) {
-        0..4 => Request::SubmitBatch((0..=HANGING).map(|number| job(now, number)).collect()),
+        0..4 => {
+            let count = HANGING + u8::from(may_hang);
+            Request::SubmitBatch((0..count).map(|number| job(now, number)).collect())
+        }
         4..8 => Request::CancelJobs { ids },
         8..13 => Request::RetryJobs { ids },
         13 => Request::CloseBatch { id: id(now, CALLBACK) },

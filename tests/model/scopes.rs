@@ -280,6 +280,11 @@ pub(crate) fn planted(bug: raftq::planted::Bug) -> Option<Scope> {
         | Bug::OutputCutOff
         | Bug::NeighbourBlamed
         | Bug::CommandWithoutLease
+        | Bug::RetrySkipsFailed
+        | Bug::RetryStartsEarly
+        | Bug::CancelFreesAtOnce
+        | Bug::TimeoutUnenforced
+        | Bug::RateRestarts
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly
