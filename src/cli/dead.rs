@@ -53,7 +53,7 @@ pub enum DeadVerb {
     /// Retry jobs, in their old place and with all their attempts. A job still waits for its start time, and for the
     /// jobs that it is --after: if one of those has failed, until that one is retried and completes.
     #[command(
-        override_usage = "raftq dead retry [--ignore-after] ID...\n       raftq dead retry [--ignore-after] --all [--queue Q] [--after ID]"
+        override_usage = "raftq dead retry ID... [--ignore-after]\n       raftq dead retry --all [--queue Q] [--after ID] [--ignore-after]"
     )]
     Retry(PickArgs),
     /// Forget jobs, with what they printed.

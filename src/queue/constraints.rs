@@ -3,9 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::job::Status;
 use crate::queue::digest::Fold;
-use crate::queue::resident::Job;
 use crate::types::Millis;
 
 /// When a job may start, and by when its attempt must end. Most jobs have none of these.
@@ -44,41 +42,5 @@ impl Constraints {
         for flag in [ignores_after, counts_members, awaits_retries, has_lost_member] {
             fold.u8(u8::from(flag));
         }
-    }
-}
-
-impl Job {
-    pub(crate) fn constraints(&self) -> Constraints {
-        self.extra.as_ref().and_then(|it| it.constraints.as_deref().copied()).unwrap_or_default()
-    }
-
-    pub(in crate::queue) fn with_constraints(&mut self, change: impl FnOnce(&mut Constraints)) {
-        let before = self.constraints();
-        let mut after = before;
-        change(&mut after);
-        if after != before {
-            let kept = (after != Constraints::default()).then(|| Box::new(after));
-            self.with_extra(|extra| extra.constraints = kept);
-        }
-    }
-
-    /// Drops the constraints that do not apply to the job's status.
-    pub(in crate::queue) fn drop_stale_constraints(&mut self) {
-        let status = self.status;
-        self.with_constraints(|it| {
-            if status != Status::Pending {
-                (it.blocked_until_ms, it.awaits_retries) = (None, false);
-            }
-            if status != Status::Running {
-                (it.deadline_ms, it.extension_ms) = (None, 0);
-            }
-        });
-    }
-
-    /// Returns the time after which the leader fails the running attempt.
-    pub(in crate::queue) fn deadline_ms(&self) -> Option<Millis> {
-        let constraints = self.extra.as_ref()?.constraints.as_deref()?;
-        let deadline = constraints.deadline_ms.filter(|_| self.status == Status::Running)?;
-        Some(Millis(deadline.0.saturating_add(constraints.extension_ms)))
     }
 }

@@ -26,15 +26,12 @@ use crate::queue::machine::Machine;
 use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
 use crate::queue::registry::{Worker, WorkerState};
 use crate::queue::resident::{self, Job, Kind};
-use crate::queue::restore_job::{SharedNames, ending_in, fits};
+use crate::queue::restore_job::{SharedNames, contradiction, ending_in, fence_is_past, fits};
 use crate::queue::stopping::StoppingAttempt;
 use crate::queue::stored::{Kept, Placed};
 use crate::queue::unique::{Lock, Place};
 use crate::queue::{codec, locking, registration};
-use crate::types::{
-    ASSIGNMENTS_PER_ENTRY_MAX, CronName, Fence, Incarnation, Index, JobId, Level, Millis,
-    QueueName, WorkerId,
-};
+use crate::types::{CronName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
 
 /// Builds a machine from the records of an image. Nothing in them is believed: whatever a record
 /// says is checked before it is written into a book, so that the worst of bytes is an error.
@@ -511,10 +508,6 @@ fn machine(machine: &mut Option<Machine>) -> Result<&mut Machine, ImageError> {
     machine.as_mut().ok_or(ImageError::Order("the header comes first"))
 }
 
-pub(super) fn contradiction(what: &str) -> ImageError {
-    ImageError::Contradiction(what.into())
-}
-
 /// Checks that a key comes after the last one of its kind: so none comes twice.
 fn rising<K: Ord>(last: &mut Option<K>, key: K, what: &'static str) -> Result<(), ImageError> {
     if last.as_ref().is_some_and(|last| *last >= key) {
@@ -522,9 +515,4 @@ fn rising<K: Ord>(last: &mut Option<K>, key: K, what: &'static str) -> Result<()
     }
     *last = Some(key);
     Ok(())
-}
-
-/// Tells whether a token can have been given by an entry applied already.
-pub(super) fn fence_is_past(machine: &Machine, fence: Fence) -> bool {
-    fence.0 / ASSIGNMENTS_PER_ENTRY_MAX <= machine.applied.0
 }

@@ -13,8 +13,7 @@ use crate::queue::image::{
 use crate::queue::machine::Machine;
 use crate::queue::ordered::Ordered;
 use crate::queue::resident::{self, Ending, Job, Run};
-use crate::queue::restore::{contradiction, fence_is_past};
-use crate::types::{JobId, Level, WorkerId};
+use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, JobId, Level, WorkerId};
 
 /// Says why the machine cannot have such a job beside what it has.
 pub(super) fn fits(machine: &Machine, job: &Job) -> Result<(), &'static str> {
@@ -187,4 +186,13 @@ pub(super) fn ending_in(it: &EndingRecord<'_>) -> Result<Ending, ImageError> {
         printed,
         layout_bytes,
     })
+}
+
+pub(super) fn contradiction(what: &str) -> ImageError {
+    ImageError::Contradiction(what.into())
+}
+
+/// Tells whether a token can have been given by an entry applied already.
+pub(super) fn fence_is_past(machine: &Machine, fence: Fence) -> bool {
+    fence.0 / ASSIGNMENTS_PER_ENTRY_MAX <= machine.applied.0
 }

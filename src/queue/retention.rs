@@ -1,6 +1,8 @@
 //! What is forgotten, and when: finished jobs by count, age and bytes, by the rules of their queues, their ids by time.
 
+use crate::jobs::command::Limits;
 use crate::jobs::job::Status;
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::rules::RULE_KEEPS_MS;
 use crate::queue::forgotten::Forgotten;
 use crate::queue::machine::Machine;
@@ -20,6 +22,29 @@ const LOOKED_AT_MAX: usize = 4096;
 /// Jobs that ended which one entry looks at, at most, to build the indexes of queues that were given a rule; the rest
 /// follows in the next ones.
 const SCANNED_PER_ENTRY_MAX: usize = 512;
+
+impl LimitsChange {
+    /// Returns the limits with this change.
+    pub(crate) fn applied_to(&self, limits: Limits) -> Limits {
+        Limits {
+            finished_count_max: self.finished_count_max.unwrap_or(limits.finished_count_max),
+            finished_age_ms_max: self.finished_age_ms_max.unwrap_or(limits.finished_age_ms_max),
+            finished_bytes_max: self.finished_bytes_max.unwrap_or(limits.finished_bytes_max),
+            dead_age_ms_max: self.dead_age_ms_max.unwrap_or(limits.dead_age_ms_max),
+            dead_bytes_max: self.dead_bytes_max.unwrap_or(limits.dead_bytes_max),
+            resident_bytes_max: self.resident_bytes_max.unwrap_or(limits.resident_bytes_max),
+            ..limits
+        }
+    }
+}
+
+impl Limits {
+    /// Returns the memory that finished jobs may take, and also failed ones: a quarter of the limit
+    /// on resident bytes each, so that they never keep new jobs out.
+    pub(crate) fn ended_memory_bytes_max(&self) -> u64 {
+        self.resident_bytes_max / 4
+    }
+}
 
 impl Machine {
     /// Forgets what the limits no longer keep, after an entry in which `ended` jobs ended.

@@ -23,7 +23,9 @@ pub(super) struct Deadlines {
     /// Both clocks just after the last step, or when this node started.
     step: (Millis, Ticks),
     /// The last entry proposed here in this term. The next one waits until it is applied.
-    pub(super) proposed: Index,
+    proposed: Index,
+    /// When this node last became the leader.
+    elected: Ticks,
 }
 
 impl Deadlines {
@@ -38,11 +40,17 @@ impl Deadlines {
         self.previous = Some((log_ms, now));
     }
 
+    pub(super) fn begin_term(&mut self, now: Ticks) {
+        (self.proposed, self.elected) = (Index(0), now);
+    }
+
     /// Returns whether an attempt has really had its time. After a step, that time starts again.
+    /// After an election, workers have one lease to report what ended while there was no leader.
     fn has_had_its_time(&self, attempt: &Overdue, now: Ticks) -> bool {
         let (step_ms, step) = self.step;
-        attempt.since_ms >= step_ms
-            || elapsed_ms(step, now) >= attempt.deadline_ms.since(attempt.since_ms)
+        let has_elapsed = attempt.since_ms >= step_ms
+            || elapsed_ms(step, now) >= attempt.deadline_ms.since(attempt.since_ms);
+        has_elapsed && elapsed_ms(self.elected, now) >= LEASE_MS
     }
 }
 
@@ -83,6 +91,14 @@ mod tests {
     fn attempt(since_ms: u64, deadline_ms: u64) -> Overdue {
         let (since_ms, deadline_ms) = (Millis(since_ms), Millis(deadline_ms));
         Overdue { job: JobId([1; 16]), fence: Fence(1), since_ms, deadline_ms }
+    }
+
+    #[test]
+    fn new_leader_waits_one_lease_for_reports() {
+        let mut deadlines = Deadlines::default();
+        deadlines.begin_term(Ticks(1000));
+        assert!(!deadlines.has_had_its_time(&attempt(0, 1), Ticks(1000 + LOST_TICKS - 1)));
+        assert!(deadlines.has_had_its_time(&attempt(0, 1), Ticks(1000 + LOST_TICKS)));
     }
 
     #[test]

@@ -53,7 +53,8 @@ impl<W> Replica<W> {
             self.liveness.clear();
             self.proposed.clear();
             self.proposed_at.clear();
-            (self.placed_at, self.deadlines.proposed) = (Index(0), Index(0));
+            self.placed_at = Index(0);
+            self.deadlines.begin_term(self.now);
             (self.fired_at, self.cron_replaced_at) = (None, None);
             self.configured_at = None;
             self.begin_rising();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::jobs::access::KeyChange;
 use crate::jobs::change::Position;
 use crate::jobs::command::{Command, NotTaken, Registration, StatusUpdate, SubmitOutcome};
 use crate::jobs::job::{Body, NewJob};
@@ -195,16 +196,20 @@ impl<W> Replica<W> {
             Request::TransferLeadership { to } => self.transfer(to, waiter),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
             Request::HoldLevel { hold } => self.hold_level(hold, waiter, arrived),
-            Request::ChangeKeys(change) => match self.below_level(change.level()) {
-                Some(refusal) => self.refuse(waiter, refusal),
-                None => self.propose_whole(Command::ChangeKeys(change), waiter, arrived),
-            },
+            Request::ChangeKeys(change) => self.change_keys(change, waiter, arrived),
             Request::By { .. } => self.authorized_request(request, waiter, arrived),
             Request::Watch(asked) => self.begin_watch(asked, waiter, arrived),
             // Sessions see to it themselves.
             Request::ReadOutput(_) => {
                 self.refuse(waiter, Refusal::internal("the replica has no output of commands"));
             }
+        }
+    }
+
+    fn change_keys(&mut self, change: KeyChange, waiter: W, arrived: Ticks) {
+        match self.below_level(change.level()) {
+            Some(refusal) => self.refuse(waiter, refusal),
+            None => self.propose_whole(Command::ChangeKeys(change), waiter, arrived),
         }
     }
 

@@ -239,7 +239,7 @@ const fn names() -> [Option<&'static str>; 256] {
 /// exactly one answer.
 #[must_use]
 pub fn is_request(kind: u8) -> bool {
-    matches!(kind, PING..=WATCH | REGISTER_WORKER..=CLOSE_BATCH | ADD_CRON..=CHANGE_MEMBERS)
+    matches!(kind, PING..=WATCH | REGISTER_WORKER..=EXTEND_ATTEMPT | ADD_CRON..=CHANGE_LIMITS)
 }
 
 /// Tells whether frames of this kind travel on the Raft lane.
@@ -294,13 +294,14 @@ mod tests {
             ];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
-        assert!(!is_request(0x27) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
+        assert!(!is_request(0x28) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
     }
 
     #[test]
     fn replies_carry_their_requests_number() {
+        let shares_a_reply = [BATCH_UPDATE_JOB_STATUS, EXTEND_ATTEMPT, CHANGE_LIMITS];
         for (kind, name) in ALL {
-            if is_request(kind) && kind != BATCH_UPDATE_JOB_STATUS {
+            if is_request(kind) && !shares_a_reply.contains(&kind) {
                 assert!(is_reply(kind | REPLY_BIT), "{name}");
             }
         }

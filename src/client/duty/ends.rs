@@ -87,6 +87,10 @@ impl Duty {
             self.abandon(fence, Some(job), Abandoned::TakenAway);
             self.ends_wait = (!self.ending.is_empty()).then(|| now.after(ENDING_TIME));
         }
+        // The end of the incarnation also confirms that its cancelled commands have stopped.
+        if !std::mem::take(&mut self.session.stopping).is_empty() && !self.ending.is_empty() {
+            self.ends_wait = Some(now.after(ENDING_TIME));
+        }
         self.notes.clear();
     }
 

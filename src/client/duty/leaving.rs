@@ -49,7 +49,10 @@ impl Duty {
         let Some(Stop { grace_end, cutoff, .. }) = self.stop else { return };
         if cutoff <= now {
             self.abandon_all(now);
-        } else if !self.running.is_empty() || !self.ending.is_empty() {
+        } else if !self.running.is_empty()
+            || !self.ending.is_empty()
+            || !self.session.stopping.is_empty()
+        {
             return;
         }
         let Some(stop) = self.stop.as_mut().filter(|_| self.ends_wait.is_none()) else { return };

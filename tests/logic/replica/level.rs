@@ -197,7 +197,7 @@ fn report_is_proposed_without_its_layout_until_the_level_has_risen() {
         world.turn(vec![world.ask(waiter, Request::UpdateJobStatus(report(layout.clone())))]);
         world.turns(5);
         let entry = codec::decode(&world.log.last().unwrap().data).unwrap();
-        assert_eq!(entry.command, Command::BatchUpdateJobStatus(vec![report(proposed)]));
+        assert_eq!(entry.command, Command::UpdateJobStatus(report(proposed)));
         world.turns(4500);
     }
 }

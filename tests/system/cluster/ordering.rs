@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use raftq::client::blocking::{Client, run_worker};
+use raftq::client::client::CallOptions;
 use raftq::client::job::Job;
 use raftq::client::worker::Worker;
-use raftq::jobs::job::Status;
-use serde_json::{Value, json};
+use raftq::jobs::command::Registration;
+use raftq::jobs::job::{Serves, Status};
+use raftq::jobs::options::Tags;
+use raftq::types::{Incarnation, QueueName, WorkerId};
+use raftq::wire::message::Request;
 
 use crate::support::harness::{Cluster, quoted, until};
-use crate::support::http;
 
 fn submit(cluster: &Cluster, args: &[&str]) -> String {
     cluster.ok(&[&["submit"], args].concat()).trim().to_owned()
@@ -69,27 +72,36 @@ fn next_job_starts_when_the_cancelled_command_has_ended() {
 #[test]
 fn leader_times_out_a_worker_that_does_not_and_why_knows_that_it_drains() {
     let cluster = Cluster::start("leader timeout", 1, &["--slots", "0"]);
-    let post = |verb: &str, body: Value| -> Value {
-        let path = format!("/api/v1/workers/h:{verb}");
-        let headers = [("Content-Type", "application/json")];
-        http::request(cluster.addr(1), "POST", &path, &headers, &body.to_string()).json()
-    };
     let id = submit(&cluster, &["--queue", "h", "--job-timeout", "1s", "--payload", "x"]);
-    let incarnation = post("register", json!({"queues": ["h"]}))["incarnation"].clone();
-    let beat =
-        |draining| post("heartbeat", json!({"incarnation": incarnation, "draining": draining}));
+    let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();
+    let call =
+        |request| client.call(request, CallOptions::timeout(Duration::from_secs(10))).unwrap();
+    let (worker, incarnation) = (WorkerId::new("h").unwrap(), Incarnation(1));
+    call(Request::RegisterWorker(Registration {
+        worker: worker.clone(),
+        incarnation,
+        slots: 1,
+        serves: Serves::Payloads(vec![QueueName::new("h").unwrap()]),
+        tags: Tags::default(),
+        gave_up: None,
+    }));
+    let beat = |draining| {
+        call(Request::Heartbeat { worker: worker.clone(), incarnation, draining, held: Vec::new() })
+    };
     let error = until("the timeout", || {
         beat(false);
-        cluster.json(&["get", &id])["error"].as_str().map(str::to_owned)
+        client.get(id.parse().unwrap()).unwrap().error
     });
     assert!(error.starts_with("timed out after 1s"), "{error}");
 
     beat(true);
-    let next = submit(&cluster, &["--queue", "h", "--payload", "x"]);
+    let next = client.submit(Job::payload("h", &b"x"[..])).unwrap().id;
     until("the explanation", || {
         beat(true);
-        cluster.ok(&["why", &next]).contains("stopping, or stuck").then_some(())
+        let why = client.why(next).unwrap();
+        (why.reasons[0].name() == "workers_stopping").then_some(())
     });
+    client.close();
 }
 
 #[test]

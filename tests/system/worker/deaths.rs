@@ -118,7 +118,7 @@ fn guard_frozen_with_a_command_to_end_is_ended_in_time_and_replaced() {
     world.end(2);
     world.gone(cancelled);
     assert!(Moment::now().since(frozen_at) < Duration::from_millis(2900));
-    world.until("the other job is given back", |state| state.released() == [1]);
+    world.until("the other job is given back", |state| state.released().contains(&1));
     assert!(!lives(pid) && !lives(guard));
 
     // It comes back, and is there again when the next guard stops answering: now it pays.
@@ -129,7 +129,10 @@ fn guard_frozen_with_a_command_to_end_is_ended_in_time_and_replaced() {
     kill_process(world.pid_in("next"), Signal::STOP).unwrap();
     world.end(4);
     world.until("it registers anew", |state| state.registrations.len() >= 2);
-    assert_eq!(world.leader.state().released(), [1]);
+    // Giving back the cancelled attempts 2 and 4 only confirms that they have stopped.
+    let mut released = world.leader.state().released();
+    released.retain(|fence| ![2, 4].contains(fence));
+    assert_eq!(released, [1]);
     world.begins_as_new(5, former, None);
 }
 

@@ -36,10 +36,11 @@ fn job_beyond_the_slots_waits_until_a_cancelled_one_has_ended() {
     let orders = duty.step(at(101));
     assert!(orders.contains(&Order::Abandon(Fence(7), Abandoned::Cancelled)), "{orders:?}");
     assert_eq!(starts(&orders), 0, "its command still ends");
+    assert!(find(&orders, "RELEASE_JOBS").is_none(), "it has not stopped yet");
     duty.gave_back(Fence(7));
     let orders = duty.step(at(1500));
     assert_eq!(starts(&orders), 1, "{orders:?}");
-    assert!(find(&orders, "RELEASE_JOBS").is_none(), "nobody wants the cancelled one");
+    assert!(find(&orders, "RELEASE_JOBS").is_some(), "the stop is confirmed");
 }
 
 #[test]

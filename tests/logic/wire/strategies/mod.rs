@@ -430,16 +430,7 @@ fn requests() -> impl Strategy<Value = Request> {
         any::<bool>().prop_map(|hold| Request::HoldLevel { hold }),
         keys::changes().prop_map(Request::ChangeKeys),
         Just(Request::ListTokens),
-        Just(Request::GetLimits),
-        option::of(number()).prop_map(|count| {
-            let mut change = raftq::jobs::limits::LimitsChange::default();
-            change.finished_count_max = count;
-            Request::ChangeLimits(change)
-        }),
-        (job_id(), number(), number()).prop_map(|(job, fence, ms)| Request::ExtendAttempt(
-            raftq::jobs::intake::Extension::new(job, Fence(fence), ms)
-        )),
-        vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
+        level_7_request(),
         keys::on_behalf(vec(job_id(), 0..9)),
         (option::of(queue()), 1..=1000_u32)
             .prop_map(|(after, limit)| { Request::ListQueues(QueueFilter { after, limit }) }),
@@ -946,5 +937,20 @@ pub(crate) fn any_message() -> impl Strategy<Value = Any> {
         replies().prop_map(Any::Reply),
         peer_messages().prop_map(Any::Peer),
         bulk().prop_map(Any::Bulk),
+    ]
+}
+
+fn level_7_request() -> impl Strategy<Value = Request> {
+    prop_oneof![
+        Just(Request::GetLimits),
+        option::of(number()).prop_map(|count| {
+            let mut change = raftq::jobs::limits::LimitsChange::default();
+            change.finished_count_max = count;
+            Request::ChangeLimits(change)
+        }),
+        (job_id(), number(), number()).prop_map(|(job, fence, ms)| Request::ExtendAttempt(
+            raftq::jobs::intake::Extension::new(job, Fence(fence), ms)
+        )),
+        vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
     ]
 }
