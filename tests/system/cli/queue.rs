@@ -46,6 +46,7 @@ fn node() -> FakeNode {
             let pending = known.map_or(0, |it| it.pending);
             Some(Reply::QueueChanged(QueueChanged { pending, running: 0 }))
         }
+        Request::GetLimits => Some(Reply::Limits(Box::default())),
         _ => None,
     })
 }
@@ -100,7 +101,9 @@ fn changes_are_sent_as_they_were_written() {
         assert_eq!(stdout(&output), format!("mail  {did}  5 pending, 0 running\n"));
         assert_eq!(stderr(&output), "", "{args:?}");
         let queue = QueueName::new("mail").unwrap();
-        assert_eq!(node.asked(), [Request::ChangeQueue { queue, change }]);
+        let mut expected = vec![Request::ChangeQueue { queue, change }];
+        expected.extend((change == keep).then_some(Request::GetLimits));
+        assert_eq!(node.asked(), expected);
     }
     let object = json(&node().raftq(&["queue", "rate", "mail", "5/1s", "--json"]));
     assert_eq!(
