@@ -62,6 +62,8 @@ impl Container {
             .arg(program.get_program())
             .args(program.get_args())
             .envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))))
+            // In a user namespace the node is root, and cannot enter the real root's home.
+            .env("RAFTQ_COMMAND_DIR", cluster.dir())
             .stderr(File::create(cluster.dir().join("container.log")).unwrap())
             .spawn()
             .unwrap();
