@@ -138,6 +138,8 @@ fn damaged_snapshot_is_replaced_before_it_is_sent() {
     let leader = cluster.leader();
     until("a snapshot with the payload", || flip(&cluster, leader, "snap-", 0).then_some(()));
     cluster.spawn(behind);
+    // The leader may still count it as alive from before the kill.
+    until("the node listens", || std::net::TcpStream::connect(cluster.addr(behind)).ok());
     cluster.wait_whole();
     assert_intact(&cluster, behind, &ids);
     assert_intact(&cluster, leader, &ids);

@@ -213,7 +213,8 @@ fn full_node_still_takes_workers_of_nodes_and_a_few_people() {
         held.borrow_mut().push(stream);
         say("ping\n") == refusal
     });
-    assert!(held.borrow().len() >= TEXT_RESERVED, "{} people", held.borrow().len());
+    // The previous ping may still hold one of the places.
+    assert!(held.borrow().len() + 1 >= TEXT_RESERVED, "{} people", held.borrow().len());
     let page = say("GET /healthz HTTP/1.1\r\nHost: n\r\n\r\n");
     assert!(page.starts_with("HTTP/1.1 503 ") && page.ends_with(&format!("{FULL}\n")), "{page}");
 
