@@ -254,8 +254,8 @@ fn output_of(ending: &Arc<Ending>) -> Bytes {
     Bytes::from_owner(Output(Arc::clone(ending)))
 }
 
-/// The conversion is lossless, because a valid command has at least one word and no NUL. This is
-/// lossless, because a valid command has at least one word and no NUL.
+/// Converts a body to its stored form. This is lossless, because a valid command has at least one
+/// word and no NUL.
 #[must_use]
 pub fn pack(body: &Body) -> (Kind, Kept) {
     match body {

@@ -203,9 +203,8 @@ impl Machine {
         }
     }
 
-    /// The job's status changes immediately. A running attempt remains *stopping* until the worker
-    /// ends the attempt. The status changes immediately, but a running attempt is *stopping* until
-    /// its worker has ended it.
+    /// Cancels a job. Its status changes immediately, but a running attempt is *stopping* until its
+    /// worker has ended it.
     pub(in crate::queue) fn cancel(&mut self, id: JobId, events: &mut Vec<Event>) -> CancelOutcome {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
         let Some(job) = job else { return CancelOutcome::NotFound };

@@ -219,7 +219,7 @@ impl Machine {
         self.purge(id)
     }
 
-    /// The job's id is still remembered for a while. As usual, its id is remembered for a while.
+    /// Purges a finished job. Its id is remembered for a while.
     pub(in crate::queue) fn purge(&mut self, id: JobId) -> PurgeOutcome {
         match self.jobs.get(&id) {
             None => PurgeOutcome::NotFound,
