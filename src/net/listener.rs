@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, select};
 use crate::net::bulk::receiving;
 use crate::net::connection;
 use crate::net::connection::{Greeted, within};
+use crate::net::event_loop::EventLoop;
 use crate::net::first_byte::{FirstByte, Silent};
 use crate::net::handshake::Entry;
 use crate::net::inbox::PeerEvent;
@@ -190,15 +191,32 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
         Err(error) => return log::debug!("a handshake was not finished: {error}"),
     };
     let Greeted { frames, guest, place: _place, claim: _claim, pass, ended } = greeted;
+    let stream = frames.get_ref().get_ref().clone();
     match guest.entry {
-        Entry::Client => session::serve(Arc::clone(ctx), frames, &guest, pass, ended).await,
-        Entry::Raft { node, dir } => until(ended, incoming::serve(ctx, frames, node, dir)).await,
+        Entry::Client => {
+            let ctx = Arc::clone(ctx);
+            let serving = async move { session::serve(ctx, frames, &guest, pass, ended).await };
+            on_event_loop(stream, serving).await;
+        }
+        Entry::Raft { node, dir } => {
+            let ctx = Arc::clone(ctx);
+            let serving = async move { incoming::serve(&ctx, frames, node, dir).await };
+            on_event_loop(stream, until(ended, serving)).await;
+        }
         Entry::Short { node, of } => {
             if !ctx.shared.inbox.peer_event(PeerEvent::Short(node, of)) {
                 log::debug!("cannot notify the Raft thread of the shortage on node {node}");
             }
         }
         Entry::Bulk { node, dir } => until(ended, receiving::serve(ctx, frames, node, dir)).await,
+    }
+}
+
+/// Moves an established connection to an event loop, and waits until it ends.
+async fn on_event_loop(stream: Stream, serving: impl Future<Output = ()> + Send + 'static) {
+    match EventLoop::next().and_then(|event_loop| event_loop.serve(stream, serving)) {
+        Ok(task) => task.await,
+        Err(error) => log::error!("closing a connection that cannot be served: {error}"),
     }
 }
 

@@ -14,6 +14,7 @@ use futures::FutureExt;
 
 use crate::net::bulk::sending;
 use crate::net::connection;
+use crate::net::event_loop::EventLoop;
 use crate::net::inbox::PeerEvent;
 use crate::net::listener;
 use crate::net::peer::outgoing;
@@ -40,6 +41,8 @@ pub struct Net {
     ctx: Arc<Ctx>,
     local_addr: SocketAddr,
     links: Mutex<BTreeMap<NodeId, Link>>,
+    /// Runs the tasks of the outgoing links.
+    event_loop: &'static EventLoop,
     /// Every task holds a clone, so the channel closes when the last task ends. The field is `None`
     /// once shutdown has started.
     alive: Mutex<Option<Sender<()>>>,
@@ -59,6 +62,7 @@ pub fn start(config: NetConfig, shared: Arc<Shared>) -> io::Result<Net> {
 
 /// Like [`start`], with a custom name resolver.
 pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
+    let event_loop = EventLoop::next()?;
     let (first, mut others) = connection::listen_all(&config.listen)?;
     let local_addr = first.local_addr()?;
     let is_local = |listener: &std::net::TcpListener| {
@@ -79,8 +83,14 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
         task::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
     }
     spawn(&ctx, &alive, shortage::tell(Arc::clone(&ctx)));
-    let net =
-        Net { ctx, local_addr, links: Mutex::default(), alive: Mutex::new(Some(alive)), ended };
+    let net = Net {
+        ctx,
+        local_addr,
+        links: Mutex::default(),
+        event_loop,
+        alive: Mutex::new(Some(alive)),
+        ended,
+    };
     net.follow(&net.ctx.shared.view.load());
     Ok(net)
 }
@@ -123,11 +133,8 @@ impl Net {
             let kept = former.remove(&id).filter(|link| link.target.change(&wanted));
             let link = kept.unwrap_or_else(|| {
                 let (target, (queue, outbox)) = (Arc::new(Target::new(wanted)), outgoing::queue());
-                spawn(
-                    ctx,
-                    &alive,
-                    outgoing::keep_link(Arc::clone(ctx), id, Arc::clone(&target), outbox),
-                );
+                let link = outgoing::keep_link(Arc::clone(ctx), id, Arc::clone(&target), outbox);
+                spawn(ctx, &alive, self.event_loop.spawn(link));
                 Link { target, queue }
             });
             links.insert(id, link);

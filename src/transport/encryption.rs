@@ -25,6 +25,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::transport::plaintext::{Duplex, OrPlain};
+use crate::transport::readiness::{Readiness, Socket};
 use crate::types::NodeId;
 
 /// The suffix that follows a node's id in its certificate.
@@ -64,7 +65,7 @@ pub struct Session {
 }
 
 struct State {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Socket>,
     /// A peeked byte.
     ahead: Option<u8>,
 }
@@ -76,7 +77,7 @@ impl std::fmt::Debug for Session {
 }
 
 impl Session {
-    fn new(stream: TlsStream<TcpStream>) -> Self {
+    fn new(stream: TlsStream<Socket>) -> Self {
         let certificates = stream.get_ref().1.peer_certificates();
         let proven = certificates.and_then(<[_]>::first).map(names).unwrap_or_default();
         Self { state: Mutex::new(State { stream, ahead: None }), proven }
@@ -100,6 +101,10 @@ impl Session {
     #[cfg(feature = "server")]
     pub(in crate::transport) fn is_client(&self) -> bool {
         matches!(self.state().stream, TlsStream::Client(_))
+    }
+
+    pub(in crate::transport) fn readiness(&self) -> Arc<Readiness> {
+        Arc::clone(&self.state().stream.get_ref().0.readiness)
     }
 
     pub(in crate::transport) fn put_back(&self, byte: Option<u8>) {
@@ -283,7 +288,7 @@ impl Connector {
     /// Performs the client handshake with a node. `host` is a name or an IP address.
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Session> {
         let connector = TlsConnector::from(self.config());
-        let session = connector.connect(server_name(host)?, socket).await;
+        let session = connector.connect(server_name(host)?, Socket::from(socket)).await;
         Ok(Session::new(session.map_err(explained)?.into()))
     }
 
@@ -330,7 +335,7 @@ impl Acceptor {
 
     /// Performs the server handshake.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<Session> {
-        Ok(Session::new(self.0.accept(socket).await?.into()))
+        Ok(Session::new(self.0.accept(Socket::from(socket)).await?.into()))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{self, SocketAddr};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use async_std::net::TcpStream;
@@ -9,6 +10,7 @@ use async_std::net::TcpStream;
 #[cfg(feature = "server")]
 use crate::transport::expiry::Expiry;
 use crate::transport::plaintext::{Duplex, OrPlain};
+use crate::transport::readiness::Readiness;
 use crate::types::NodeId;
 
 const MISSING: &str = "this raftq was built without the `tls` feature";
@@ -18,6 +20,10 @@ pub enum Session {}
 
 impl Session {
     pub(in crate::transport) fn proven(&self) -> &[String] {
+        match *self {}
+    }
+
+    pub(in crate::transport) fn readiness(&self) -> Arc<Readiness> {
         match *self {}
     }
 

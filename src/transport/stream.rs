@@ -10,6 +10,7 @@ use async_std::net::TcpStream;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::transport::plaintext::is_hung_up;
+use crate::transport::readiness::Readiness;
 use crate::transport::tls::{Acceptor, Connector, Session};
 
 /// A connection. Clones share the socket, so one clone can read while another writes.
@@ -17,11 +18,12 @@ use crate::transport::tls::{Acceptor, Connector, Session};
 pub struct Stream {
     socket: TcpStream,
     tls: Option<Arc<Session>>,
+    readiness: Arc<Readiness>,
 }
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Self {
-        Self { socket, tls: None }
+        Self { socket, tls: None, readiness: Arc::default() }
     }
 }
 
@@ -47,13 +49,13 @@ impl Stream {
     /// Performs the client handshake with a node. `host` is a name or an IP address.
     pub async fn encrypt(tls: &Connector, host: &str, socket: TcpStream) -> io::Result<Self> {
         let session = tls.connect(host, socket.clone()).await?;
-        Ok(Self { socket, tls: Some(Arc::new(session)) })
+        Ok(Self { socket, readiness: session.readiness(), tls: Some(Arc::new(session)) })
     }
 
     /// Performs the server handshake.
     pub async fn accept(tls: &Acceptor, socket: TcpStream) -> io::Result<Self> {
         let session = tls.accept(socket.clone()).await?;
-        Ok(Self { socket, tls: Some(Arc::new(session)) })
+        Ok(Self { socket, readiness: session.readiness(), tls: Some(Arc::new(session)) })
     }
 
     /// Returns the underlying socket, for its addresses and options. Writing to it bypasses TLS.
@@ -79,6 +81,11 @@ impl Stream {
     #[cfg(feature = "server")]
     pub(crate) fn session(&self) -> Option<&Arc<Session>> {
         self.tls.as_ref()
+    }
+
+    #[cfg(feature = "server")]
+    pub(crate) fn readiness(&self) -> &Arc<Readiness> {
+        &self.readiness
     }
 
     /// Peeks at the first byte. Returns `None` at the end of the stream.
@@ -112,7 +119,7 @@ impl AsyncRead for &Stream {
         into: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         match &self.tls {
-            None => Pin::new(&mut &self.socket).poll_read(cx, into),
+            None => self.readiness.poll_read(&self.socket, cx, into),
             Some(tls) => tls.poll_read(cx, into),
         }
     }

@@ -36,7 +36,7 @@ pub const QUEUE_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of a direct write. If the queue is empty, the Raft thread writes small messages
 /// itself, which is cheaper than waking the link's task. The task encodes and writes larger
 /// messages.
-const DIRECT_BYTES_MAX: usize = 8 << 10;
+const DIRECT_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum messages per write.
 const BATCH_MESSAGES_MAX: usize = 256;

@@ -1,0 +1,268 @@
+//! The threads that serve established sessions and Raft links.
+//!
+//! Each thread waits for its own sockets and runs their tasks, so a message costs one wakeup and one
+//! read. async-std's reactor hands most events to a second thread, rearms the socket after every
+//! event, and then polls on a timer for 10 ms. It still serves timers, handshakes, HTTP and writes
+//! to full sockets.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use async_task::{Runnable, Task};
+use rustix::buffer::spare_capacity;
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::event::{EventfdFlags, Timespec, eventfd};
+use rustix::io::Errno;
+
+use crate::transport::readiness::Readiness;
+use crate::transport::stream::Stream;
+
+/// Maximum number of threads. The Raft thread limits throughput before this many are busy.
+const LOOPS_MAX: usize = 4;
+
+/// Maximum events per wait. Further events are reported by the next wait.
+const EVENTS_MAX: usize = 256;
+
+/// The key of the descriptor that interrupts a wait. Sockets have higher keys.
+const INTERRUPT_KEY: u64 = 0;
+
+/// Like async-std's executor, the threads are shared by all nodes in the process.
+static LOOPS: OnceLock<io::Result<Vec<Arc<EventLoop>>>> = OnceLock::new();
+
+#[derive(Debug)]
+pub(super) struct EventLoop {
+    epoll: OwnedFd,
+    interrupt: OwnedFd,
+    queue: Mutex<RunQueue>,
+    sockets: Mutex<BTreeMap<u64, Arc<Readiness>>>,
+    next_key: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct RunQueue {
+    /// A task is queued at most once, so the connection limit bounds this queue.
+    tasks: VecDeque<Runnable>,
+    is_waiting: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl EventLoop {
+    /// Returns each loop in turn. The first call starts one thread per two cores, which leaves the
+    /// other cores to the Raft thread and the disk.
+    pub(super) fn next() -> io::Result<&'static Self> {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let started = LOOPS.get_or_init(|| {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            (0..(cores / 2).clamp(1, LOOPS_MAX)).map(|_| Self::start()).collect()
+        });
+        let loops = started.as_ref().map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot start the event loop: {error}"))
+        })?;
+        let at = NEXT.fetch_add(1, Ordering::Relaxed) % loops.len();
+        Ok(loops.get(at).expect("the position is below the length"))
+    }
+
+    fn start() -> io::Result<Arc<Self>> {
+        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        let interrupt = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        // Every write is a new edge, so the counter is never read.
+        let flags = EventFlags::IN | EventFlags::ET;
+        epoll::add(&epoll, &interrupt, EventData::new_u64(INTERRUPT_KEY), flags)?;
+        let event_loop = Arc::new(Self {
+            epoll,
+            interrupt,
+            queue: Mutex::default(),
+            sockets: Mutex::default(),
+            next_key: AtomicU64::new(INTERRUPT_KEY + 1),
+        });
+        let served = Arc::clone(&event_loop);
+        std::thread::Builder::new().name("events".into()).spawn(move || served.run())?;
+        Ok(event_loop)
+    }
+
+    /// Runs `work` on this loop. Dropping the task cancels it.
+    pub(super) fn spawn(
+        &'static self,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Task<()> {
+        let builder = async_task::Builder::new().propagate_panic(true);
+        let (runnable, task) = builder.spawn(|()| work, |runnable| self.schedule(runnable));
+        runnable.schedule();
+        task
+    }
+
+    /// Like [`Self::spawn`], for a task that reads `stream`. No other task may read the stream from
+    /// now on, even after this task ends.
+    pub(super) fn serve(
+        &'static self,
+        stream: Stream,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<Task<()>> {
+        let registration = self.register(stream)?;
+        Ok(self.spawn(async move {
+            work.await;
+            drop(registration);
+        }))
+    }
+
+    fn register(&'static self, stream: Stream) -> io::Result<Registration> {
+        let key = self.next_key.fetch_add(1, Ordering::Relaxed);
+        let readiness = Arc::clone(stream.readiness());
+        lock(&self.sockets).insert(key, Arc::clone(&readiness));
+        let registration = Registration { event_loop: self, key, stream };
+        let flags = EventFlags::IN | EventFlags::PRI | EventFlags::RDHUP | EventFlags::ET;
+        epoll::add(&self.epoll, registration.stream.socket(), EventData::new_u64(key), flags)?;
+        readiness.notify(true);
+        Ok(registration)
+    }
+
+    fn schedule(&self, task: Runnable) {
+        let mut queue = lock(&self.queue);
+        queue.tasks.push_back(task);
+        let was_waiting = std::mem::take(&mut queue.is_waiting);
+        drop(queue);
+        if was_waiting {
+            let written = rustix::io::write(&self.interrupt, &1_u64.to_ne_bytes());
+            written.expect("an eventfd accepts 2^64 - 2 increments");
+        }
+    }
+
+    /// Alternates between sockets and tasks, so that a busy task cannot starve the others.
+    fn run(&self) {
+        let mut events = Vec::with_capacity(EVENTS_MAX);
+        let mut tasks = VecDeque::new();
+        loop {
+            let is_idle = {
+                let mut queue = lock(&self.queue);
+                queue.is_waiting = queue.tasks.is_empty();
+                queue.is_waiting
+            };
+            let timeout = (!is_idle).then(Timespec::default);
+            match epoll::wait(&self.epoll, spare_capacity(&mut events), timeout.as_ref()) {
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(error) => unreachable!("epoll_wait rejected valid arguments: {error}"),
+            }
+            lock(&self.queue).is_waiting = false;
+            let sockets = lock(&self.sockets);
+            for epoll::Event { flags, data, .. } in events.drain(..) {
+                if let Some(readiness) = sockets.get(&data.u64()) {
+                    readiness.notify(flags == EventFlags::IN);
+                }
+            }
+            drop(sockets);
+            std::mem::swap(&mut tasks, &mut lock(&self.queue).tasks);
+            for task in tasks.drain(..) {
+                task.run();
+            }
+        }
+    }
+}
+
+/// Keeps a socket open while the loop watches it, so that its descriptor is not reused.
+struct Registration {
+    event_loop: &'static EventLoop,
+    key: u64,
+    stream: Stream,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        if let Err(error) = epoll::delete(&self.event_loop.epoll, self.stream.socket()) {
+            log::debug!("a socket was not registered: {error}");
+        }
+        let readiness = lock(&self.event_loop.sockets).remove(&self.key);
+        // Dropping a waker may schedule its task, so the lock must be released first.
+        drop(readiness);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{Shutdown, TcpStream};
+    use std::time::Duration;
+
+    use async_std::future::timeout;
+    use async_std::task::block_on;
+    use futures::AsyncReadExt;
+    use socket2::SockRef;
+
+    use super::*;
+    use crate::net::connection::listen;
+
+    const PATIENCE: Duration = Duration::from_secs(30);
+
+    fn pair() -> (Stream, TcpStream) {
+        let listener = listen("127.0.0.1:0").unwrap();
+        let far = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        far.set_read_timeout(Some(PATIENCE)).unwrap();
+        (async_std::net::TcpStream::from(listener.accept().unwrap().0).into(), far)
+    }
+
+    /// Reads one byte, and then the rest. `send` runs on the loop in between, so the loop gets all
+    /// of its input as one event.
+    fn received(send: fn(&mut TcpStream), count: u64) -> Vec<u8> {
+        let (mut near, mut far) = pair();
+        far.write_all(b"a").unwrap();
+        let (done, result) = async_std::channel::bounded(1);
+        let task = EventLoop::next().unwrap().serve(near.clone(), async move {
+            near.read(&mut [0; 8]).await.map(drop).unwrap();
+            // Let the loop take the event for the first byte.
+            async_std::task::yield_now().await;
+            send(&mut far);
+            let (mut all, mut chunk) = (Vec::new(), [0; 64]);
+            while (all.len() as u64) < count {
+                match near.read(&mut chunk).await.unwrap() {
+                    0 => break,
+                    read => all.extend(&chunk[..read]),
+                }
+            }
+            done.send(all).await.unwrap();
+        });
+        let all = block_on(timeout(PATIENCE, result.recv())).expect("the reader stalled");
+        drop(task);
+        all.unwrap()
+    }
+
+    #[test]
+    fn end_of_stream_is_seen_after_a_short_read() {
+        let send = |far: &mut TcpStream| {
+            far.write_all(b"bc").unwrap();
+            far.shutdown(Shutdown::Write).unwrap();
+        };
+        assert_eq!(received(send, u64::MAX), b"bc");
+    }
+
+    #[test]
+    fn input_after_an_urgent_byte_is_read() {
+        let send = |far: &mut TcpStream| {
+            far.set_nodelay(true).unwrap();
+            far.write_all(b"b").unwrap();
+            SockRef::from(&*far).send_out_of_band(b"c").unwrap();
+            far.write_all(b"d").unwrap();
+        };
+        assert_eq!(received(send, 3), b"bcd");
+    }
+
+    #[test]
+    fn input_larger_than_the_buffer_is_read() {
+        assert_eq!(received(|far| far.write_all(&[7; 640]).unwrap(), 640), [7; 640]);
+    }
+
+    #[test]
+    fn dropping_a_task_closes_its_socket() {
+        let (mut near, mut far) = pair();
+        let reading = near.clone();
+        let task = EventLoop::next().unwrap().serve(reading, async move {
+            near.read_exact(&mut [0]).await.unwrap();
+        });
+        drop(task);
+        assert_eq!(far.read(&mut [0]).unwrap(), 0);
+    }
+}
