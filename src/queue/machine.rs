@@ -8,7 +8,7 @@ use imbl::OrdMap;
 
 use crate::jobs::access::By;
 use crate::jobs::change::Change;
-use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
+use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped, StatusUpdate};
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::queue::apply::draining_workers::Draining;
 use crate::queue::apply::entry_jobs::EntryJobs;
@@ -200,6 +200,23 @@ impl Machine {
         self.take_digest();
         self.assert_invariants();
         Applied { outcome, events, changes: std::mem::take(&mut self.changes) }
+    }
+
+    /// Returns the expected state at `now`, once these reports are applied. The result is only for
+    /// scheduling: it has no index or digest of its own, and no job is purged.
+    pub(crate) fn predict<'a>(
+        &self,
+        now: Millis,
+        reports: impl Iterator<Item = &'a StatusUpdate>,
+    ) -> Self {
+        let (mut predicted, mut events) = (self.clone(), Vec::new());
+        predicted.now = self.now.max(now);
+        predicted.fire(&mut events);
+        for report in reports {
+            predicted.report(report, &mut events);
+        }
+        predicted.settle(&mut events);
+        predicted
     }
 
     fn carry_out(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {

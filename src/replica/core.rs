@@ -243,6 +243,7 @@ impl<W> Replica<W> {
 
     fn propose_requests(&mut self) {
         self.propose_drafts();
+        self.refill_slots();
         self.hand_over();
         self.ask_reads();
     }
@@ -506,6 +507,7 @@ impl<W> Replica<W> {
         self.out.discard.extend(self.reads.past.applied(entry.weight(), changed, &self.machine));
         if let Some(leader) = &mut self.leader {
             leader.assignments.applied(entry.index);
+            leader.reports.applied(entry.index);
         }
         while let Some(waiting) = self.waiters.take(entry.index) {
             if waiting.term == entry.term {

@@ -4,6 +4,7 @@ use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::output_layout::Layout;
 use crate::replica::core::Replica;
+use crate::replica::leader::refill::PendingReports;
 use crate::replica::waiters::{Report, Submit, Waits};
 use crate::types::Ticks;
 use crate::wire::message::Reply;
@@ -127,11 +128,16 @@ impl<W> Replica<W> {
         let draft = std::mem::take(&mut self.drafts.updates);
         if let Some(arrived) = draft.arrived {
             let waits = Waits::Reports(draft.requests);
+            let summaries = PendingReports::summarize(&draft.items);
             let command = match <[StatusUpdate; 1]>::try_from(draft.items) {
                 Ok([update]) => Command::UpdateJobStatus(update),
                 Err(updates) => Command::BatchUpdateJobStatus(updates),
             };
-            self.propose(command, arrived, waits);
+            if let Some(index) = self.propose(command, arrived, waits)
+                && let Some(leader) = &mut self.leader
+            {
+                leader.reports.add(index, summaries);
+            }
         }
     }
 }

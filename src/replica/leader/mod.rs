@@ -3,6 +3,7 @@
 pub mod crash_attribution;
 pub(super) mod crons;
 pub(super) mod deadlines;
+pub(super) mod refill;
 mod tasks;
 pub mod worker_liveness;
 
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use crate::jobs::command::Pair;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Proposed;
+use crate::replica::leader::refill::PendingReports;
 use crate::replica::leader::worker_liveness::Liveness;
 use crate::replica::membership::changes::MemberChecks;
 use crate::replica::membership::level::LevelRise;
@@ -27,6 +29,7 @@ pub(super) struct LeaderState {
     /// Set if a heartbeat has arrived since the scheduler last ran.
     pub(super) has_new_heartbeat: bool,
     pub(super) assignments: PendingAssignments,
+    pub(super) reports: PendingReports,
     /// The last entry that assigned jobs immediately after their submit.
     placed_index: Index,
     /// The last entry that fired crons.

@@ -3,6 +3,7 @@
 
 use crate::jobs::command::{Command, Pair};
 use crate::jobs::job::NewJob;
+use crate::queue::machine::Machine;
 use crate::queue::scheduler::{place, schedule};
 use crate::raft::configuration;
 use crate::raft::core::Role;
@@ -92,16 +93,19 @@ impl<W> Replica<W> {
     fn schedule_jobs(&mut self) {
         let Some(leader) = &mut self.leader else { return };
         leader.has_new_heartbeat = false;
-        let Some(leader) = &self.leader else { return };
-        let is_available = |worker: &_, incarnation| self.takes_jobs(leader, worker, incarnation);
-        let pairs =
-            schedule(&self.machine, &is_available, &leader.assignments.all, ASSIGNMENTS_MAX);
+        let pairs = self.choose_assignments(&self.machine);
         if !pairs.is_empty() {
             self.assign(pairs);
         }
     }
 
-    fn assign(&mut self, pairs: Vec<Pair>) -> Option<Index> {
+    pub(super) fn choose_assignments(&self, machine: &Machine) -> Vec<Pair> {
+        let Some(leader) = &self.leader else { return Vec::new() };
+        let is_available = |worker: &_, incarnation| self.takes_jobs(leader, worker, incarnation);
+        schedule(machine, &is_available, &leader.assignments.all, ASSIGNMENTS_MAX)
+    }
+
+    pub(super) fn assign(&mut self, pairs: Vec<Pair>) -> Option<Index> {
         let index = self.propose(Command::AssignJob(pairs.clone()), self.now, Waits::Nobody)?;
         self.leader.as_mut()?.assignments.add(index, pairs, &self.machine);
         Some(index)

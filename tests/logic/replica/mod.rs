@@ -5,6 +5,7 @@ mod level;
 mod members;
 mod placing;
 mod reads;
+mod refill;
 
 use bytes::Bytes;
 use raftq::jobs::change::{Position, What};

@@ -1,0 +1,109 @@
+//! A slot gets its next job in the same write as the report that frees it.
+
+use std::sync::Arc;
+
+use raftq::jobs::dependencies::JobIds;
+use raftq::jobs::intake::Intake;
+use raftq::jobs::options::Options;
+use raftq::jobs::queue_rules::QueueChange;
+
+use super::*;
+
+fn with(number: u16, options: Options) -> NewJob {
+    NewJob { options: Some(Arc::new(options)), ..job(number) }
+}
+
+fn in_queue(number: u16, queue: &str) -> NewJob {
+    NewJob { queue: QueueName::new(queue).unwrap(), ..job(number) }
+}
+
+impl World {
+    /// Starts a leader whose worker runs the first of these jobs.
+    fn with_backlog(slots: u32, setup: Vec<Request>, jobs: Vec<NewJob>) -> Self {
+        let mut world = Self::leader(3);
+        world.register(slots);
+        for request in setup.into_iter().chain(jobs.into_iter().map(Request::SubmitJob)) {
+            world.turn(vec![world.ask(9, request)]);
+        }
+        world
+    }
+
+    fn report_of(&self, number: u16, completed: bool) -> Input<u64> {
+        let (job, verdict) = (job(number).id, Verdict { completed, ..done(b"output") });
+        let fence = self.job(job).2.unwrap();
+        self.ask(8, Request::UpdateJobStatus(StatusUpdate { job, fence, verdict }))
+    }
+
+    /// Runs one turn without committing, and returns the jobs that it proposes to assign.
+    fn assigned_behind(&mut self, input: Input<u64>) -> Vec<u16> {
+        let first = self.replica.raft().last_index().next();
+        (self.is_slow, self.disk_stalls) = (true, true);
+        self.turn(vec![input]);
+        let raft = self.replica.raft();
+        assert!(raft.applied_index() < first);
+        let entries = raft.entries(first, raft.last_index(), usize::MAX).unwrap();
+        let pairs = entries.iter().flat_map(|entry| {
+            let Command::AssignJob(pairs) = codec::decode(&entry.data).unwrap().command else {
+                return Vec::new();
+            };
+            pairs
+        });
+        pairs.map(|pair| (0..99).find(|number| job(*number).id == pair.job).unwrap()).collect()
+    }
+
+    fn running_after_commit(&mut self) -> Vec<u16> {
+        (self.is_slow, self.disk_stalls) = (false, false);
+        self.turns(2);
+        let machine = self.replica.machine();
+        let runs = |number: &u16| {
+            machine.job(job(*number).id).is_some_and(|job| job.status == Status::Running)
+        };
+        (0..99).filter(runs).collect()
+    }
+}
+
+#[test]
+fn each_report_refills_one_slot_even_if_it_is_repeated() {
+    let mut world = World::with_backlog(2, Vec::new(), (1..=6).map(job).collect());
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [0; 0]);
+    assert_eq!(world.assigned_behind(world.report_of(2, false)), [4]);
+    assert_eq!(world.running_after_commit(), [3, 4]);
+}
+
+#[test]
+fn dependent_with_a_higher_priority_gets_the_slot_of_its_prerequisite() {
+    let urgent = Options { priority: 9, after: JobIds::new([job(1).id]), ..Options::default() };
+    let mut world = World::with_backlog(1, Vec::new(), vec![job(1), job(2), with(3, urgent)]);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
+    assert_eq!(world.running_after_commit(), [3]);
+}
+
+#[test]
+fn immediate_retry_keeps_its_position() {
+    let retried = Options { retries: 1, backoff_ms: 0, ..Options::default() };
+    let mut world = World::with_backlog(1, Vec::new(), vec![with(1, retried), job(2)]);
+    assert_eq!(world.assigned_behind(world.report_of(1, false)), [1]);
+    assert_eq!(world.running_after_commit(), [1]);
+    assert_eq!(world.job(job(1).id).1, 2);
+}
+
+#[test]
+fn queue_at_its_limit_is_refilled_only_behind_its_own_reports() {
+    let queue = QueueName::new("limited").unwrap();
+    let limit = Request::ChangeQueue { queue, change: QueueChange::Limit(Some(1)) };
+    let jobs = vec![in_queue(1, "limited"), in_queue(2, "limited"), job(3), job(4), job(5)];
+    let mut world = World::with_backlog(2, vec![limit], jobs);
+    assert_eq!(world.assigned_behind(world.report_of(3, true)), [4]);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [2]);
+    assert_eq!(world.running_after_commit(), [2, 4]);
+}
+
+#[test]
+fn quiet_worker_is_not_refilled() {
+    let mut world = World::with_backlog(1, Vec::new(), vec![job(1), job(2)]);
+    let quiet = Request::ChangeWorker { worker: worker_id(), intake: Intake::Quiet };
+    world.turn(vec![world.ask(9, quiet)]);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [0; 0]);
+    assert_eq!(world.running_after_commit(), [0; 0]);
+}
