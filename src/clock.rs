@@ -16,6 +16,11 @@ pub fn ticks() -> Ticks {
     Ticks(u64::try_from(elapsed).unwrap_or(u64::MAX))
 }
 
+/// Returns the time until a tick starts, or zero if it has started.
+pub(crate) fn until(tick: Ticks) -> Duration {
+    Duration::from_millis(tick.0.saturating_mul(TICK_MS)).saturating_sub(monotonic())
+}
+
 /// Returns the monotonic time since the first call in this process.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "only this module reads the clock")]

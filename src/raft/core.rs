@@ -167,6 +167,19 @@ impl Raft {
         self.tick_reads();
     }
 
+    /// Returns how many ticks may pass before [`Raft::tick`] must be called, from 1 to
+    /// [`TICK_ELAPSED_MAX`]. Timeouts of a second or more may be noticed that much later.
+    pub(crate) fn ticks_until_due(&self) -> u64 {
+        let due = match self.role {
+            Role::Leader => self.leader_due(),
+            Role::Follower if self.leader.is_some() && !self.is_healing() => {
+                Some(self.election_deadline)
+            }
+            Role::Follower | Role::PreCandidate | Role::Candidate => None,
+        };
+        due.map_or(1, |due| due.saturating_sub(self.now).clamp(1, TICK_ELAPSED_MAX))
+    }
+
     /// Handles a peer's message. A message that is invalid or fails [`Raft::admits`] is counted and
     /// ignored.
     pub fn step(&mut self, from: NodeId, message: Message) {

@@ -123,6 +123,12 @@ impl Raft {
         }
     }
 
+    /// Returns the time of the next heartbeat, or `None` if the leader needs every tick.
+    pub(super) fn leader_due(&self) -> Option<u64> {
+        let is_announced = self.leading.news >= self.log.last_index();
+        (is_announced && self.leading.transfer.is_none()).then_some(self.leading.heartbeat_due)
+    }
+
     /// Sends the commit index to followers immediately, because a client of a follower may be
     /// waiting. Otherwise followers learn it with the next entries, or within a tick.
     pub fn announce_commit(&mut self) {

@@ -7,7 +7,7 @@ use crate::jobs::command::{Command, Event, Limits, Stamped};
 use crate::queue::codec;
 use crate::queue::cron_slots::Zones;
 use crate::queue::machine::Machine;
-use crate::raft::core::{Boot, ProposeError, Raft};
+use crate::raft::core::{Boot, ProposeError, Raft, TICK_ELAPSED_MAX};
 use crate::raft::effects::Effects;
 use crate::raft::message::{Configuration, Entry, EntryKind, Message, SnapshotMeta};
 use crate::replica::access::authorization::Callers;
@@ -229,14 +229,21 @@ impl<W> Replica<W> {
         elapsed
     }
 
-    /// Processes the inputs before the tick. A node that was paused then sees the leader's queued
-    /// messages before its election timeout fires.
+    /// Processes the inputs and advances Raft's clock. The ticks in which nothing was due come
+    /// first, so that a heartbeat restarts the election timer at the time of its arrival. The other
+    /// ticks come last, so that a node that was paused sees the leader's queued messages before its
+    /// election timeout fires.
     fn receive(&mut self, inputs: impl IntoIterator<Item = Input<W>>, elapsed: Ticks) {
+        let elapsed = elapsed.0.min(TICK_ELAPSED_MAX);
+        let idle = elapsed.min(self.raft.ticks_until_due() - 1);
+        if idle > 0 {
+            self.raft.tick(Ticks(idle));
+        }
         for input in inputs {
             self.take(input);
         }
-        if elapsed.0 > 0 {
-            self.raft.tick(elapsed);
+        if elapsed > idle {
+            self.raft.tick(Ticks(elapsed - idle));
         }
         self.follow_leadership();
     }
@@ -301,6 +308,18 @@ impl<W> Replica<W> {
     /// Returns whether this node has caught up with its leader and is not healing.
     fn is_settled(&self) -> bool {
         self.readiness.is_ready() && !self.raft.is_healing()
+    }
+
+    /// Returns when the next turn must run if no input arrives. An idle node needs a turn only for
+    /// each heartbeat.
+    pub(crate) fn wake_at(&self) -> Ticks {
+        let ticks = self.raft.ticks_until_due();
+        let is_busy = !self.is_settled()
+            || self.stopping
+            || self.leader.is_some() && self.has_timer_within(ticks);
+        let at = Ticks(self.now.0 + if is_busy { 1 } else { ticks });
+        let next_tick = Ticks(self.now.0 + 1);
+        self.reads.parked.next_deadline().map_or(at, |deadline| deadline.clamp(next_tick, at))
     }
 
     /// Returns whether to read more proposals from their channel. The number and total size of

@@ -9,10 +9,10 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_std::channel;
-use crossbeam_channel::{Receiver, Select, Sender, TryRecvError, bounded, tick};
+use crossbeam_channel::{Receiver, Select, Sender, TryRecvError, bounded};
 
 use crate::clock;
 use crate::jobs::job::NewJob;
@@ -23,7 +23,7 @@ use crate::net::shared::Shared;
 use crate::node::command_credentials;
 use crate::node::fatal_errors::{Stop, spawn};
 use crate::node::memory::{ResourceSample, too_little};
-use crate::node::raft_thread::scheduling::{Backlog, FollowUp, Trigger};
+use crate::node::raft_thread::scheduling::{Alarm, Backlog, FollowUp, Trigger};
 use crate::node::repair::Repairs;
 use crate::node::turn_slot::{Panicked, TurnSlot};
 use crate::queue::machine::Machine;
@@ -37,7 +37,7 @@ use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::{Notice, View};
 use crate::storage::healing::ASIDE;
 use crate::storage::threads::{Event, Storage};
-use crate::types::{Incarnation, Index, NodeId, TICK_MS, Term, WorkerId};
+use crate::types::{Incarnation, Index, NodeId, TICK_MS, Term, Ticks, WorkerId};
 use crate::wire::calls::Lane;
 use crate::wire::message::Request;
 
@@ -107,19 +107,18 @@ struct LoopState {
     discard: Sender<Machine>,
     credentials: CredentialWatch,
     failed: Option<Stop>,
+    alarm: Alarm,
 }
 
 impl RaftThread {
     /// Runs until `Control::Quit`. After an error, such as a disk failure, the node must exit.
     pub(super) fn run(self) -> Result<(), Stop> {
-        let ticker = tick(Duration::from_millis(TICK_MS));
         let (discard, discarded) = bounded::<Machine>(DISCARDS_MAX);
         spawn("discard", move || discarded.iter().for_each(drop))?;
         let receivers = Receivers {
             storage: self.storage_events.clone(),
             outlets: self.outlets.clone(),
             control: self.control.clone(),
-            ticker,
         };
         let state = LoopState {
             metrics: Arc::clone(&self.shared.metrics),
@@ -134,6 +133,7 @@ impl RaftThread {
             discard,
             credentials: CredentialWatch::new(),
             failed: None,
+            alarm: Alarm::default(),
         };
         let slot = TurnSlot::new();
         let caller = InlineHandle(slot.clone());
@@ -365,13 +365,12 @@ struct Receivers {
     storage: Receiver<Event>,
     outlets: Outlets,
     control: Receiver<Control>,
-    ticker: Receiver<Instant>,
 }
 
 impl Receivers {
     /// Runs turns, and leaves the state in the slot while idle.
     fn serve(&self, slot: &TurnSlot<Runner>, mut runner: Box<Runner>) -> Result<(), Stop> {
-        let Self { storage, outlets, control, ticker } = self;
+        let Self { storage, outlets, control } = self;
         let mut lanes = Select::new();
         lanes.recv(storage);
         lanes.recv(&outlets.events);
@@ -379,15 +378,15 @@ impl Receivers {
         lanes.recv(&outlets.reads);
         lanes.recv(&outlets.rung);
         lanes.recv(control);
-        lanes.recv(ticker);
         let mut worked = clock::thread_cpu();
         loop {
             runner.listen();
+            let wake_at = runner.plan_wakeup();
             slot.put_back(runner);
-            let _which = lanes.ready();
+            let _which = lanes.ready_timeout(clock::until(wake_at));
             runner = slot.take().map_err(|Panicked| "a turn panicked".to_owned())?;
             // A hung disk can delay queued changes only until the next tick.
-            let is_called = ticker.try_iter().count() + outlets.rung.try_iter().count() > 0;
+            let is_called = outlets.rung.try_iter().count() > 0 || clock::ticks() >= wake_at;
             if runner.work(&mut worked, is_called)?.is_break() {
                 return Ok(());
             }
@@ -399,6 +398,11 @@ impl Runner {
     /// Sets which inputs wake the Raft thread. Call it before releasing the state.
     fn listen(&self) {
         self.thread.outlets.call_for(self.thread.calls());
+    }
+
+    /// Decides how long the Raft thread sleeps if no input arrives.
+    fn plan_wakeup(&mut self) -> Ticks {
+        self.state.alarm.set(clock::ticks(), self.thread.replica.wake_at())
     }
 
     /// Drains the channels and runs turns. Breaks on `Control::Quit`.
@@ -449,7 +453,8 @@ impl Runner {
             }
             has_work = thread.turn(state, &mut worked);
         }
-        if has_work || state.failed.is_some() {
+        let is_late = state.alarm.advance(|| thread.replica.wake_at());
+        if has_work || is_late || state.failed.is_some() {
             thread.outlets.ring();
         }
         self.listen();

@@ -5,9 +5,42 @@
 //! disk is writing. After the sync, the next turn puts those changes into one entry.
 
 use crate::net::inbox::Calls;
+use crate::types::Ticks;
 
 /// Above this many uncommitted entries, batching inputs is cheaper than running a turn for each.
 const INLINE_UNCOMMITTED_MAX: u64 = 64;
+
+/// After an inline turn has had to wake the Raft thread early, the thread wakes on every tick for
+/// this long. Otherwise a client with one request in flight would cause a wakeup per request.
+const BUSY_TICKS: u64 = 20;
+
+/// When the sleeping Raft thread will wake on its own.
+#[derive(Debug, Default)]
+pub(super) struct Alarm {
+    at: Ticks,
+    /// The thread wakes on the next tick, so no turn can need an earlier wakeup.
+    is_next_tick: bool,
+    busy_until: Ticks,
+}
+
+impl Alarm {
+    /// Sets the alarm for a replica that needs its next turn at `wanted`, and returns the time.
+    pub(super) fn set(&mut self, now: Ticks, wanted: Ticks) -> Ticks {
+        let next_tick = Ticks(now.0 + 1);
+        self.at = if now < self.busy_until { wanted.min(next_tick) } else { wanted };
+        self.is_next_tick = self.at <= next_tick;
+        self.at
+    }
+
+    /// Returns whether the thread must be woken, because an inline turn has made work due earlier.
+    pub(super) fn advance(&mut self, wanted: impl FnOnce() -> Ticks) -> bool {
+        let earlier = (!self.is_next_tick).then(wanted).filter(|wanted| *wanted < self.at);
+        if let Some(wanted) = earlier {
+            (self.busy_until, self.is_next_tick) = (Ticks(wanted.0 + BUSY_TICKS), true);
+        }
+        earlier.is_some()
+    }
+}
 
 /// The kind of input that triggers an inline turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +126,17 @@ mod tests {
         let with = |uncommitted_entries| Backlog { uncommitted_entries, ..Backlog::default() };
         assert_eq!(inline(wake_for(true, false), with(INLINE_UNCOMMITTED_MAX)), [true; 4]);
         assert_eq!(inline(wake_for(true, false), with(INLINE_UNCOMMITTED_MAX + 1)), [false; 4]);
+    }
+
+    #[test]
+    fn earlier_work_wakes_the_thread_once_and_keeps_it_ticking_for_a_while() {
+        let mut alarm = Alarm::default();
+        assert_eq!(alarm.set(Ticks(100), Ticks(105)), Ticks(105));
+        assert!(!alarm.advance(|| Ticks(105)));
+        assert!(alarm.advance(|| Ticks(102)));
+        assert!(!alarm.advance(|| Ticks(102)), "the thread is already awake");
+        assert_eq!(alarm.set(Ticks(101), Ticks(105)), Ticks(102));
+        assert_eq!(alarm.set(Ticks(102 + BUSY_TICKS), Ticks(200)), Ticks(200));
     }
 
     #[test]

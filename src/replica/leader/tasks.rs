@@ -13,7 +13,7 @@ use crate::replica::leader::LeaderState;
 use crate::replica::waiters::Waits;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{
-    ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, Index, NodeId, TICK_MS, Ticks, WorkerId,
+    ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, Index, Millis, NodeId, TICK_MS, Ticks, WorkerId,
 };
 
 /// Maximum assignments per entry, which keeps turns short. The rest wait for the next turn.
@@ -163,6 +163,13 @@ impl<W> Replica<W> {
         if at <= self.clock.peek(self.wall, self.now, voters) {
             self.propose(Command::Tick, self.now, Waits::Nobody);
         }
+    }
+
+    /// Returns whether a timer or a cron is due within `ticks`.
+    pub(in crate::replica) fn has_timer_within(&self, ticks: u64) -> bool {
+        let horizon = Millis(self.log_time().0.saturating_add(ticks * TICK_MS));
+        self.machine.next_wake_ms().is_some_and(|at| at <= horizon)
+            || self.machine.crons().due(horizon).next().is_some()
     }
 
     /// Returns the clock for worker leases, which is monotonic and never the time of day.

@@ -295,6 +295,10 @@ impl<W> Lot<W> {
         numbers.into_iter().filter_map(|number| self.remove(number)).collect()
     }
 
+    pub(super) fn next_deadline(&self) -> Option<Ticks> {
+        self.by_deadline.first().map(|(deadline, _)| *deadline)
+    }
+
     pub fn expired(&mut self, now: Ticks) -> Vec<(W, Parked)> {
         let numbers: Vec<u64> = self
             .by_deadline

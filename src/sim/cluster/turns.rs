@@ -1,6 +1,7 @@
 //! Runs a simulated node's turns and disk operations.
 
 use crate::raft::effects::ReadLog;
+use crate::replica::core::Replica;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::Answer;
 use crate::sim::checks::oracle::may_leave;
@@ -31,7 +32,11 @@ impl World {
             self.stop(id, &why);
             return Ok(());
         }
-        if sleeps {
+        let is_idle = self.node(id).is_some_and(|node| {
+            let wake_at = node.replica.as_ref().map(Replica::wake_at);
+            node.waiting.is_empty() && wake_at.is_some_and(|at| node.ticks(now) < at)
+        });
+        if sleeps || is_idle {
             return Ok(());
         }
         self.turns(id)?;

@@ -6,6 +6,7 @@ mod members;
 mod placing;
 mod reads;
 mod refill;
+mod timers;
 
 use bytes::Bytes;
 use raftq::jobs::change::{Position, What};
