@@ -10,17 +10,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use clap::Args;
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 use crate::format::display::quote;
 use crate::format::fields::{all_counted, command, counted, one_or_many, said, variables};
 use crate::format::job_references::Named;
+use crate::format::json::base64_unless_text;
 use crate::format::variable::Variable;
 use crate::format::{times, values};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::options::{
     BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, DURATION_MS_MAX, Options, PRIORITY_DEFAULT,
-    PRIORITY_MAX, RETRIES_MAX, Tags,
+    PRIORITY_MAX, RETRIES_MAX, Shown, Tags,
 };
 use crate::jobs::queue_rules::in_words;
 use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
@@ -337,6 +339,41 @@ fn shown<T: Display>(value: &Option<T>) -> Option<&dyn Display> {
     value.as_ref().map(|value| value as &dyn Display)
 }
 
+/// Returns the [`JobOptions`] keys that give a new job the same options. The copy has no absolute
+/// start time and no relation to other jobs.
+pub(crate) fn json_for_copy(options: &Options) -> Map<String, Value> {
+    let mut object = Map::new();
+    for (name, _, value) in options.rows().filter(|(_, is_set, _)| *is_set) {
+        let key = match name {
+            "at_ms" | "after_failed" | "hold" | "replace" | "stdin_bytes" => continue,
+            "delay_ms" => "in".into(),
+            "timeout_ms" => "job-timeout".into(),
+            "tags" => "tag".into(),
+            _ => name.trim_end_matches("_ms").replace('_', "-"),
+        };
+        let value = match value {
+            Shown::Flag(is_set) => is_set.into(),
+            Shown::Number(ms) if name.ends_with("_ms") => in_words(ms).into(),
+            Shown::Number(number) => number.into(),
+            Shown::Text(text) => text.into(),
+            Shown::Tags(tags) => tags.as_slice().iter().map(|tag| tag.as_str()).collect(),
+            Shown::Variables(env) => {
+                env.iter().map(|(name, value)| (name, value.as_str())).collect()
+            }
+            Shown::Codes(codes) => codes.iter().copied().collect(),
+            Shown::Nothing | Shown::Job(_) | Shown::Jobs(_) => continue,
+        };
+        object.insert(key, value);
+    }
+    if let Some(Setup { stdin: Some(stdin), .. }) = options.setup.as_deref() {
+        match base64_unless_text(stdin) {
+            Some(encoded) => object.insert("stdin-base64".into(), encoded.into()),
+            None => object.insert("stdin".into(), String::from_utf8_lossy(stdin).into()),
+        };
+    }
+    object
+}
+
 /// A priority, 0 to [`PRIORITY_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Priority(pub u8);
@@ -505,6 +542,9 @@ mod tests {
              --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a --after 0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
              --after-failed run --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"
         );
+        let copy = json_for_copy(&asked.options().unwrap().unwrap());
+        let copy: JobOptions = serde_json::from_value(copy.into()).unwrap();
+        assert_eq!(copy, JobOptions { after: None, after_failed: None, in_batch: None, ..asked });
         let at = JobOptions { at: Some(At(Millis(1_795_773_600_000))), ..JobOptions::default() };
         assert_eq!(at.flags(), " --at 2026-11-27T10:00:00Z");
     }

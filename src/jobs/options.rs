@@ -34,6 +34,9 @@ pub const TAGS_MAX: usize = 16;
 /// grows.
 const OPTIONS_BYTES: usize = 168;
 
+/// Upper bound on the keys and numbers of encoded options.
+const ENCODED_BYTES: usize = 320;
+
 /// Declares `Options` from each option's name, type and default.
 macro_rules! options {
     ($($(#[$doc:meta])* $name:ident: $type:ty = $none:expr,)*) => {
@@ -56,6 +59,17 @@ macro_rules! options {
             pub fn rows(&self) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
                 let own = [$((stringify!($name), self.$name != Self::NONE.$name, self.$name.shown()),)*];
                 own.into_iter().chain(self.setup.as_deref().into_iter().flat_map(setup_rows))
+            }
+
+            /// Returns the approximate size in memory, in bytes.
+            #[must_use]
+            pub fn memory(&self) -> usize {
+                OPTIONS_BYTES + self.setup_memory() $(+ self.$name.heap_bytes())*
+            }
+
+            /// Returns an upper bound on the encoded size.
+            pub(crate) fn encoded_bytes_max(&self) -> usize {
+                ENCODED_BYTES + self.setup_memory() $(+ self.$name.encoded_bytes())*
             }
         }
 
@@ -225,13 +239,6 @@ impl Options {
         rmp_serde::to_vec(self).expect("options can always be encoded as MessagePack")
     }
 
-    /// Returns the approximate size in memory, in bytes.
-    #[must_use]
-    pub fn memory(&self) -> usize {
-        let key = self.unique.as_ref().map_or(0, |key| key.as_str().len() + 16);
-        OPTIONS_BYTES + self.tags.memory() + key + self.after.memory() + self.setup_memory()
-    }
-
     /// Returns the part of `memory` that the setup accounts for.
     #[must_use]
     pub fn setup_memory(&self) -> usize {
@@ -308,37 +315,52 @@ pub enum Shown<'a> {
     Codes(&'a BTreeSet<u8>),
 }
 
-trait Show {
+/// The type of an option. The sizes count only the part of a value that varies in length.
+trait OptionValue {
     fn shown(&self) -> Shown<'_>;
+    fn heap_bytes(&self) -> usize;
+    fn encoded_bytes(&self) -> usize;
 }
 
-macro_rules! shown {
-    ($($type:ty: $it:ident => $shown:expr,)*) => {
-        $(impl Show for $type {
-            fn shown(&self) -> Shown<'_> {
-                let $it = self;
-                $shown
-            }
+macro_rules! option_values {
+    ($($type:ty: $it:ident => $shown:expr $(, heap $heap:expr, encoded $encoded:expr)?;)*) => {
+        $(impl OptionValue for $type {
+            fn shown(&self) -> Shown<'_> { let $it = self; $shown }
+            fn heap_bytes(&self) -> usize { 0 $(+ { let $it = self; $heap })? }
+            fn encoded_bytes(&self) -> usize { 0 $(+ { let $it = self; $encoded })? }
         })*
     };
 }
 
-shown! {
-    bool: it => Shown::Flag(*it),
-    u8: it => Shown::Number(u64::from(*it)),
-    u32: it => Shown::Number(u64::from(*it)),
-    u64: it => Shown::Number(*it),
-    Millis: it => Shown::Number(it.0),
+// A type of variable length must state both of its sizes.
+option_values! {
+    bool: it => Shown::Flag(*it);
+    u8: it => Shown::Number(u64::from(*it));
+    u32: it => Shown::Number(u64::from(*it));
+    u64: it => Shown::Number(*it);
+    Millis: it => Shown::Number(it.0);
+    AfterFailed: it => Shown::Text(it.as_str());
+    JobId: it => Shown::Job(*it);
     UniqueKey: it => Shown::Text(it.as_str()),
-    AfterFailed: it => Shown::Text(it.as_str()),
-    JobId: it => Shown::Job(*it),
-    Tags: it => Shown::Tags(it),
+        heap it.as_str().len() + 16, encoded it.as_str().len() + 3;
     JobIds: it => Shown::Jobs(it),
+        heap it.memory(), encoded it.as_slice().len() * (size_of::<JobId>() + 2);
+    Tags: it => Shown::Tags(it),
+        heap it.memory(),
+        encoded it.as_slice().iter().map(|tag| tag.as_str().len() + 2).sum::<usize>();
 }
 
-impl<T: Show> Show for Option<T> {
+impl<T: OptionValue> OptionValue for Option<T> {
     fn shown(&self) -> Shown<'_> {
         self.as_ref().map_or(Shown::Nothing, T::shown)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.as_ref().map_or(0, T::heap_bytes)
+    }
+
+    fn encoded_bytes(&self) -> usize {
+        self.as_ref().map_or(0, T::encoded_bytes)
     }
 }
 
@@ -464,25 +486,27 @@ mod tests {
         assert!(Options::NONE.to_bytes().is_empty());
         let options = Options {
             priority: 9,
-            delay_ms: Some(1),
-            at_ms: Some(Millis(2)),
-            ttl_ms: Some(3),
-            timeout_ms: Some(4),
-            retries: 5,
-            backoff_ms: 6,
-            backoff_max_ms: 7,
+            delay_ms: Some(u64::MAX - 1),
+            at_ms: Some(Millis(u64::MAX - 2)),
+            ttl_ms: Some(u64::MAX - 3),
+            timeout_ms: Some(u64::MAX - 4),
+            retries: u32::MAX - 5,
+            backoff_ms: u64::MAX - 6,
+            backoff_max_ms: u64::MAX - 7,
             tags: tags(&["gpu", "zone=a", "gpu"]),
             unique: Some(UniqueKey::new("invoice 4711").unwrap()),
-            unique_for_ms: Some(8),
+            unique_for_ms: Some(u64::MAX - 8),
             after: JobIds::new([JobId([9; 16]), JobId([8; 16]), JobId([9; 16])]),
             after_failed: Some(AfterFailed::Cancel),
             batch: Some(JobId([7; 16])),
             hold: true,
-            interruptions: Some(2),
+            interruptions: Some(u32::MAX),
             replace: true,
             setup: Setup { ok_codes: [0, 1].into(), ..Setup::default() }.shared(),
         };
         assert_eq!(rmp_serde::from_slice::<Options>(&options.to_bytes()).unwrap(), options);
+        let options = Options { setup: None, ..options };
+        assert!(options.to_bytes().len() <= options.encoded_bytes_max(), "raise ENCODED_BYTES");
         let one = Options { retries: 1, ..Options::default() };
         assert_eq!(one.to_bytes(), b"\x81\xa7retries\x01");
     }

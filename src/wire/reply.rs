@@ -20,7 +20,7 @@ use crate::wire::message::{
     ATOMIC_JOBS_MAX, Code, LogLine, QueueView, Refusal, Reply, WAIT_JOBS_MAX, Withdrawn, WorkerView,
 };
 use crate::wire::reasons::{self, REASON_BYTES_MAX};
-use crate::wire::request::{body_bytes_max, options_bytes_max};
+use crate::wire::request::body_bytes_max;
 use crate::wire::{kind, named, reads};
 
 /// Upper bound on the fixed part of a list item: its keys, names and numbers.
@@ -383,7 +383,7 @@ fn job_bytes_max(job: &JobView) -> usize {
     let note = job.progress.as_ref().map_or(0, |progress| progress.note.len());
     let texts =
         job.output.len() + job.layout.memory() + job.error.as_ref().map_or(0, String::len) + note;
-    let options = job.options.as_ref().map_or(0, |options| options_bytes_max(options));
+    let options = job.options.as_ref().map_or(0, |options| options.encoded_bytes_max());
     let past: usize = job.past.iter().map(|past| ITEM_OVERHEAD_BYTES + past.error.len()).sum();
     let texts =
         texts + job.preview.as_ref().map_or(0, |preview| preview.len() + "preview".len() + 4);
@@ -615,6 +615,6 @@ struct CronsBody {
 }
 
 fn cron_bytes_max(cron: &CronView) -> usize {
-    let options = cron.options.as_ref().map_or(0, |options| options_bytes_max(options));
+    let options = cron.options.as_ref().map_or(0, |options| options.encoded_bytes_max());
     CRON_BYTES + options + cron.body.as_ref().map_or(0, body_bytes_max)
 }

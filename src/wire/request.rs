@@ -5,7 +5,6 @@ use bytes::{Bytes, BytesMut};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::Options;
 use crate::types::Level;
 use crate::wire::bodies::{
     ChangeBody, ChangeCronBody, HeartbeatBody, Held, HoldBody, IdBody, IdsBody, IntakeBody,
@@ -27,24 +26,11 @@ pub use crate::wire::bodies::{BATCH_BYTES_MAX, LIST_LOG_MAX, RELEASE_JOBS_MAX};
 /// Upper bound on an encoded job's keys, headers and names.
 const JOB_OVERHEAD_BYTES: usize = 160;
 
-/// Upper bound on the keys and numbers of encoded options.
-const OPTIONS_BYTES: usize = 320;
-
-/// A 16-byte `bin` with its header.
-const JOB_ID_BYTES: usize = 18;
-
 /// Returns an upper bound on a job's encoded size. Callers fill a batch up to [`BATCH_BYTES_MAX`].
 #[must_use]
 pub fn job_bytes_max(job: &NewJob) -> usize {
-    let options = job.options.as_ref().map_or(0, |options| options_bytes_max(options));
+    let options = job.options.as_ref().map_or(0, |options| options.encoded_bytes_max());
     JOB_OVERHEAD_BYTES + body_bytes_max(&job.body) + options
-}
-
-pub(crate) fn options_bytes_max(options: &Options) -> usize {
-    let tags: usize = options.tags.as_slice().iter().map(|tag| tag.as_str().len() + 2).sum();
-    let key = options.unique.as_ref().map_or(0, |key| key.as_str().len() + 3);
-    let after = options.after.as_slice().len() * JOB_ID_BYTES;
-    OPTIONS_BYTES + tags + key + after + options.setup_memory()
 }
 
 /// Returns an upper bound on a body's encoded size, including string headers.

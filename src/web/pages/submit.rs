@@ -3,35 +3,15 @@
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
-use crate::format::json::{BodyShape, base64_unless_text};
-use crate::jobs::command_setup::Setup;
+use crate::format::job_options::json_for_copy;
+use crate::format::json::BodyShape;
 use crate::jobs::job::JobView;
-use crate::jobs::options::{Options, Shown};
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
 use crate::types::JobId;
 use crate::web::pages::layout::{Tab, draw};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
-
-/// The job options, as (name in a job view, name in a submit, is a duration).
-const ASKED: [(&str, &str, bool); 15] = [
-    ("priority", "priority", false),
-    ("delay_ms", "in", true),
-    ("ttl_ms", "ttl", true),
-    ("timeout_ms", "job-timeout", true),
-    ("retries", "retries", false),
-    ("backoff_ms", "backoff", true),
-    ("backoff_max_ms", "backoff-max", true),
-    ("interruptions", "interruptions", false),
-    ("tags", "tag", false),
-    ("unique", "unique", false),
-    ("unique_for_ms", "unique-for", true),
-    ("chdir", "chdir", false),
-    ("env", "env", false),
-    ("kill_after_ms", "kill-after", true),
-    ("ok_codes", "ok-codes", false),
-];
 
 pub(super) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let like: Option<JobId> = call.query.get("like")?;
@@ -80,31 +60,6 @@ fn again(job: &JobView) -> Value {
     if job.queue.as_str() != "default" {
         object.insert("queue".into(), job.queue.as_str().into());
     }
-    let options = job.options.as_deref().unwrap_or(Options::NONE);
-    for (name, differs, value) in options.rows() {
-        let Some((_, key, is_time)) =
-            ASKED.into_iter().find(|(known, ..)| *known == name && differs)
-        else {
-            continue;
-        };
-        let value = match value {
-            Shown::Number(ms) if is_time => in_words(ms).into(),
-            Shown::Number(number) => number.into(),
-            Shown::Text(text) => text.into(),
-            Shown::Tags(tags) => tags.as_slice().iter().map(|tag| tag.as_str()).collect(),
-            Shown::Variables(env) => {
-                env.iter().map(|(name, value)| (name, value.as_str())).collect()
-            }
-            Shown::Codes(codes) => codes.iter().copied().collect(),
-            Shown::Nothing | Shown::Flag(_) | Shown::Job(_) | Shown::Jobs(_) => continue,
-        };
-        object.insert(key.into(), value);
-    }
-    if let Some(Setup { stdin: Some(stdin), .. }) = options.setup.as_deref() {
-        match base64_unless_text(stdin) {
-            Some(encoded) => object.insert("stdin-base64".into(), encoded.into()),
-            None => object.insert("stdin".into(), String::from_utf8_lossy(stdin).into()),
-        };
-    }
+    object.extend(json_for_copy(job.options.as_deref().unwrap_or(Options::NONE)));
     Value::Object(object)
 }
