@@ -1,8 +1,8 @@
-//! Request bodies and their validation.
+//! Encodes, decodes and validates the bodies of requests (`wire-spec.md` §11, §12).
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::KeyChange;
@@ -18,29 +18,219 @@ use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::QueueChange;
 use crate::msgpack::unpack::list;
 use crate::types::{CronName, Fence, Incarnation, Index, JobId, NodeId, QueueName, WorkerId};
-use crate::wire::batch_decoding;
-use crate::wire::crons::{CronFilter, LIST_CRONS_MAX};
-use crate::wire::error::{WireError, check_count};
-use crate::wire::message::{
-    ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX,
-    QueueFilter, RESERVE_JOBS_MAX, Request, WAIT_JOBS_MAX, WAIT_MS_MAX, Watch,
-};
-use crate::wire::named;
+use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
+use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
+use crate::wire::frame::{Frame, FrameCodec, FrameError};
+use crate::wire::members::ChangeMembersBody;
 use crate::wire::output::ReadOutput;
 use crate::wire::refusal::cut;
+use crate::wire::request::{
+    ATOMIC_JOBS_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, HELD_MAX,
+    LIST_JOBS_MAX, LIST_LOG_MAX, LIST_QUEUES_MAX, QueueFilter, RELEASE_JOBS_MAX, RESERVE_JOBS_MAX,
+    Request, WAIT_JOBS_MAX, WAIT_MS_MAX, Watch,
+};
+use crate::wire::{batch_decoding, fast_path, kind, named, reads, rights};
 
-/// Maximum body size of a `SUBMIT_BATCH` or `BATCH_UPDATE_JOB_STATUS`. The batch becomes part of
-/// one log entry, and that entry must fit in one frame. The limit is therefore half the maximum
-/// frame size.
-pub const BATCH_BYTES_MAX: usize = 2 << 20;
+impl Request {
+    /// Builds the frame. If the frame is too large, the codec rejects it and sends nothing. Use
+    /// `job_bytes_max` and `update_bytes_max` to stay within the limit.
+    #[must_use]
+    pub fn to_frame(&self, corr: u32) -> Frame {
+        let mut body = BytesMut::new();
+        self.write(&mut body);
+        Frame::new(self.kind(), corr, body.freeze())
+    }
 
-/// Maximum page size of `ListLog`; a larger limit is capped.
-pub const LIST_LOG_MAX: u32 = 1000;
+    /// Appends the frame to `out`. Appends nothing if the frame is too large.
+    pub(crate) fn encode(
+        &self,
+        corr: u32,
+        codec: &FrameCodec,
+        out: &mut BytesMut,
+    ) -> Result<(), FrameError> {
+        let head = Frame::new(self.kind(), corr, Bytes::new());
+        codec.encode_with(&head, out, |body| self.write(body))
+    }
 
-/// Maximum jobs in a `ReleaseJobs`. A worker cannot have more slots than this.
-pub const RELEASE_JOBS_MAX: usize = WORKER_SLOTS_MAX as usize;
+    fn write(&self, out: &mut BytesMut) {
+        match self {
+            Self::Ping | Self::ListWorkers | Self::ListTokens | Self::GetLimits => {}
+            Self::ChangeLimits(limits) => named::append(&LimitsBody { limits: *limits }, out),
+            Self::ExtendAttempt(extension) => named::append(extension, out),
+            Self::RetryJobsIgnoringAfter { ids } => {
+                named::append(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
+            }
+            Self::SubmitJob(job) => named::append(job, out),
+            Self::SubmitBatch(jobs) => named::append(&JobsOut { jobs, atomic: false }, out),
+            Self::SubmitAtomic(jobs) => named::append(&JobsOut { jobs, atomic: true }, out),
+            Self::RegisterWorker(registration) => {
+                named::append(&RegisterBody::from(registration), out);
+            }
+            Self::Heartbeat { worker, incarnation, draining, held } => {
+                let body = HeartbeatBody {
+                    worker: worker.clone(),
+                    incarnation: *incarnation,
+                    draining: *draining,
+                    held: held
+                        .iter()
+                        .map(|(job, fence)| Held { job: *job, fence: *fence })
+                        .collect(),
+                };
+                named::append(&body, out);
+            }
+            Self::UpdateJobStatus(update) => named::append(&UpdateBody::from(update), out),
+            Self::BatchUpdateJobStatus(updates) => {
+                let updates = updates.iter().map(UpdateBody::from).collect();
+                named::append(&UpdatesBody { updates }, out);
+            }
+            Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
+            Self::Reserve { worker, incarnation, after, max, wait_ms } => {
+                let body = ReserveBody {
+                    worker: worker.clone(),
+                    incarnation: *incarnation,
+                    after: *after,
+                    max: *max,
+                    wait_ms: *wait_ms,
+                };
+                named::append(&body, out);
+            }
+            Self::GetJob { id } | Self::WhyJob { id } | Self::CloseBatch { id } => {
+                named::append(&IdBody { id: *id }, out)
+            }
+            Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
+            Self::ListJobs(filter) => named::append(filter, out),
+            Self::WaitJobs { ids, wait_ms } => {
+                named::append(&WaitBody { ids: ids.clone(), wait_ms: *wait_ms }, out);
+            }
+            Self::CancelJobs { ids } | Self::RetryJobs { ids } | Self::PurgeJobs { ids } => {
+                named::append(&IdsBody { ids: ids.clone() }, out);
+            }
+            Self::ListQueues(filter) => named::append(filter, out),
+            Self::ChangeQueue { queue, change } => {
+                named::append(&ChangeBody { queue: queue.clone(), change: *change }, out);
+            }
+            Self::ChangeWorker { worker, intake } => {
+                named::append(&IntakeBody { worker: worker.clone(), intake: *intake }, out);
+            }
+            Self::ReportProgress(report) => {
+                let ProgressReport { job, fence, percent, note } = report.clone();
+                let percent = u32::from(percent);
+                named::append(&ProgressBody { job, fence, percent, note }, out);
+            }
+            Self::AddCron(cron, placing) if placing.is_plain() => named::append(&**cron, out),
+            Self::AddCron(cron, placing) => named::append(&PlacedCron { cron, placing }, out),
+            Self::ChangeCron { name, change } => {
+                named::append(&ChangeCronBody { name: name.clone(), change: *change }, out);
+            }
+            Self::ListCrons(filter) => named::append(filter, out),
+            Self::GetClusterStatus { local } => named::append(&StatusBody { local: *local }, out),
+            Self::ListLog { from, limit } => {
+                named::append(&ListLogBody { from: *from, limit: *limit }, out);
+            }
+            Self::TransferLeadership { to } => named::append(&TransferBody { to: *to }, out),
+            Self::ChangeMembers(change) => named::append(&ChangeMembersBody::from(change), out),
+            Self::HoldLevel { hold } => named::append(&HoldBody { hold: *hold }, out),
+            Self::ChangeKeys(change) => named::append(&KeysBody { change: change.clone() }, out),
+            Self::By { by, request } => rights::append(by, request, out),
+            Self::Watch(watch) => named::append(watch, out),
+            Self::ReadOutput(asked) => named::append(asked, out),
+        }
+    }
 
-pub(super) fn progress(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    /// Decodes a request and enforces every limit of `wire-spec.md` §3. An excessive value is
+    /// either rejected or capped. Later code does not check the limits again. As an exception, each
+    /// job of a batch is validated when it is applied.
+    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
+        let name = kind_name(frame, kind::is_request, "a request")?;
+        check_header(frame)?;
+        if frame.kind == kind::SUBMIT_JOB
+            && let Some(job) = fast_path::submit(&frame.body)
+        {
+            return Ok(Self::SubmitJob(job));
+        }
+        let request = Self::read(name, frame)?;
+        match reads::is_read(frame.kind) {
+            true => reads::with_consistency(name, &frame.body, request),
+            false => rights::with_by(name, &frame.body, request),
+        }
+    }
+
+    fn read(name: &'static str, frame: &Frame) -> Result<Self, WireError> {
+        let body = &frame.body;
+        match frame.kind {
+            kind::PING => named::decode(name, body).map(|Nothing {}| Self::Ping),
+            kind::SUBMIT_JOB => submit(name, body),
+            kind::SUBMIT_BATCH => submit_batch(name, body),
+            kind::GET_JOB => named::decode(name, body).map(|IdBody { id }| Self::GetJob { id }),
+            kind::WHY_JOB => named::decode(name, body).map(|IdBody { id }| Self::WhyJob { id }),
+            kind::CLOSE_BATCH => {
+                named::decode(name, body).map(|IdBody { id }| Self::CloseBatch { id })
+            }
+            kind::LIST_JOBS => list_jobs(name, body),
+            kind::WAIT_JOBS => wait_jobs(name, body),
+            kind::CANCEL_JOBS => ids(name, body).map(|ids| Self::CancelJobs { ids }),
+            kind::RETRY_JOBS => retry_jobs(name, body),
+            kind::EXTEND_ATTEMPT => named::decode(name, body).map(Self::ExtendAttempt),
+            kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
+            kind::CHANGE_LIMITS => change_limits(name, body),
+            kind::PURGE_JOBS => ids(name, body).map(|ids| Self::PurgeJobs { ids }),
+            kind::LIST_QUEUES => list_queues(name, body),
+            kind::CHANGE_QUEUE => {
+                let ChangeBody { queue, change } = named::decode(name, body)?;
+                match change.fault() {
+                    None => Ok(Self::ChangeQueue { queue, change }),
+                    Some(reason) => Err(WireError::Invalid { name, reason }),
+                }
+            }
+            kind::ADD_CRON => add_cron(name, body),
+            kind::CHANGE_CRON => change_cron(name, body),
+            kind::LIST_CRONS => list_crons(name, body),
+            kind::LIST_WORKERS => named::decode(name, body).map(|Nothing {}| Self::ListWorkers),
+            kind::GET_CLUSTER_STATUS => named::decode(name, body)
+                .map(|StatusBody { local }| Self::GetClusterStatus { local }),
+            kind::LIST_LOG => {
+                let ListLogBody { from, limit } = named::decode(name, body)?;
+                Ok(Self::ListLog { from, limit: limit.min(LIST_LOG_MAX) })
+            }
+            kind::TRANSFER_LEADERSHIP => {
+                named::decode(name, body).map(|TransferBody { to }| Self::TransferLeadership { to })
+            }
+            kind::CHANGE_MEMBERS => ChangeMembersBody::read(name, body).map(Self::ChangeMembers),
+            kind::HOLD_LEVEL => {
+                named::decode(name, body).map(|HoldBody { hold }| Self::HoldLevel { hold })
+            }
+            kind::CHANGE_KEYS => change_keys(name, body),
+            kind::LIST_TOKENS => named::decode(name, body).map(|Nothing {}| Self::ListTokens),
+            kind::REGISTER_WORKER => register(name, body),
+            kind::HEARTBEAT => {
+                let HeartbeatBody { worker, incarnation, draining, held } =
+                    named::decode(name, body)?;
+                check_count(name, "jobs", held.len(), HELD_MAX)?;
+                let held = held.into_iter().map(|Held { job, fence }| (job, fence)).collect();
+                Ok(Self::Heartbeat { worker, incarnation, draining, held })
+            }
+            kind::RESERVE => reserve(name, body),
+            kind::UPDATE_JOB_STATUS => {
+                let update: UpdateBody = named::decode(name, body)?;
+                update.checked(name).map(Self::UpdateJobStatus)
+            }
+            kind::BATCH_UPDATE_JOB_STATUS => batch_update(name, body),
+            kind::WATCH => watch(name, body),
+            kind::READ_OUTPUT => read_output(name, body),
+            kind::RELEASE_JOBS => {
+                let release: ReleaseBody = named::decode(name, body)?;
+                check_count(name, "jobs", release.jobs.len(), RELEASE_JOBS_MAX)?;
+                Ok(Self::ReleaseJobs(release.into()))
+            }
+            kind::CHANGE_WORKER => named::decode(name, body)
+                .map(|IntakeBody { worker, intake }| Self::ChangeWorker { worker, intake }),
+            kind::REPORT_PROGRESS => progress(name, body),
+            _ => Err(not("a request", frame)),
+        }
+    }
+}
+
+fn progress(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let ProgressBody { job, fence, percent, note } = named::decode(name, body)?;
     match u8::try_from(percent) {
         Ok(percent) if percent <= PERCENT_MAX => {
@@ -54,13 +244,13 @@ pub(super) fn progress(name: &'static str, body: &[u8]) -> Result<Request, WireE
     }
 }
 
-pub(super) fn submit(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn submit(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let job: NewJob = named::decode(name, body)?;
     check_fault(name, job.fault())?;
     Ok(Request::SubmitJob(job))
 }
 
-pub(super) fn submit_batch(name: &'static str, body: &Bytes) -> Result<Request, WireError> {
+fn submit_batch(name: &'static str, body: &Bytes) -> Result<Request, WireError> {
     check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
     let (jobs, atomic) = batch_decoding::read(name, body)?;
     if atomic {
@@ -71,7 +261,7 @@ pub(super) fn submit_batch(name: &'static str, body: &Bytes) -> Result<Request, 
     Ok(Request::SubmitBatch(jobs))
 }
 
-pub(super) fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: Filter = named::decode(name, body)?;
     check_fault(name, filter.fault())?;
     let limit_max = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
@@ -79,13 +269,13 @@ pub(super) fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, Wire
     Ok(Request::ListJobs(Box::new(Filter { limit, ..filter })))
 }
 
-pub(super) fn ids(name: &'static str, body: &[u8]) -> Result<Vec<JobId>, WireError> {
+fn ids(name: &'static str, body: &[u8]) -> Result<Vec<JobId>, WireError> {
     let IdsBody { ids } = named::decode(name, body)?;
     check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
     Ok(ids)
 }
 
-pub(super) fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let RetryBody { ids, ignore_after } = named::decode(name, body)?;
     check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
     Ok(if ignore_after {
@@ -95,20 +285,20 @@ pub(super) fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, Wir
     })
 }
 
-pub(super) fn change_limits(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn change_limits(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let LimitsBody { limits } = named::decode(name, body)?;
     check_fault(name, limits.fault())?;
     Ok(Request::ChangeLimits(limits))
 }
 
-pub(super) fn list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: QueueFilter = named::decode(name, body)?;
     let limit_max = u32::try_from(LIST_QUEUES_MAX).unwrap_or(u32::MAX);
     let limit = if filter.limit == 0 { limit_max } else { filter.limit.min(limit_max) };
     Ok(Request::ListQueues(QueueFilter { limit, ..filter }))
 }
 
-pub(super) fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let watch: Watch = named::decode(name, body)?;
     if watch.after.is_some() && watch.oldest {
         let reason = "the `after` and `oldest` options cannot be used together".into();
@@ -117,20 +307,20 @@ pub(super) fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireErro
     Ok(Request::Watch(Watch { wait_ms: watch.wait_ms.min(WAIT_MS_MAX), ..watch }))
 }
 
-pub(super) fn wait_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn wait_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let WaitBody { ids, wait_ms } = named::decode(name, body)?;
     check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
     Ok(Request::WaitJobs { ids, wait_ms: wait_ms.min(WAIT_MS_MAX) })
 }
 
-pub(super) fn reserve(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn reserve(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let ReserveBody { worker, incarnation, after, max, wait_ms } = named::decode(name, body)?;
     let max_max = u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX);
     let (max, wait_ms) = (max.min(max_max), wait_ms.min(WAIT_MS_MAX));
     Ok(Request::Reserve { worker, incarnation, after, max, wait_ms })
 }
 
-pub(super) fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let RegisterBody { worker, incarnation, slots, serves, tags, gave_up } =
         named::decode(name, body)?;
     let invalid = |reason: String| Err(WireError::Invalid { name, reason });
@@ -153,7 +343,7 @@ pub(super) fn register(name: &'static str, body: &[u8]) -> Result<Request, WireE
     Ok(Request::RegisterWorker(Registration { worker, incarnation, slots, serves, tags, gave_up }))
 }
 
-pub(super) fn batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
     let UpdatesBody { updates } = named::decode(name, body)?;
     check_count(name, "reports", updates.len(), BATCH_UPDATES_MAX)?;
@@ -172,40 +362,40 @@ pub(super) struct JobsOut<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct HeartbeatBody {
-    pub(super) worker: WorkerId,
-    pub(super) incarnation: Incarnation,
+struct HeartbeatBody {
+    worker: WorkerId,
+    incarnation: Incarnation,
     #[serde(default)]
-    pub(super) draining: bool,
+    draining: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
-    pub(super) held: Vec<Held>,
+    held: Vec<Held>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct IntakeBody {
-    pub(super) worker: WorkerId,
-    pub(super) intake: Intake,
+struct IntakeBody {
+    worker: WorkerId,
+    intake: Intake,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ProgressBody {
-    pub(super) job: JobId,
-    pub(super) fence: Fence,
-    pub(super) percent: u32,
+struct ProgressBody {
+    job: JobId,
+    fence: Fence,
+    percent: u32,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) note: String,
+    note: String,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct RegisterBody {
-    pub(super) worker: WorkerId,
-    pub(super) incarnation: Incarnation,
-    pub(super) slots: u32,
-    pub(super) serves: Serves,
+struct RegisterBody {
+    worker: WorkerId,
+    incarnation: Incarnation,
+    slots: u32,
+    serves: Serves,
     #[serde(default, skip_serializing_if = "Tags::is_empty")]
-    pub(super) tags: Tags,
+    tags: Tags,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) gave_up: Option<Incarnation>,
+    gave_up: Option<Incarnation>,
 }
 
 impl From<&Registration> for RegisterBody {
@@ -217,33 +407,33 @@ impl From<&Registration> for RegisterBody {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ReserveBody {
-    pub(super) worker: WorkerId,
-    pub(super) incarnation: Incarnation,
+struct ReserveBody {
+    worker: WorkerId,
+    incarnation: Incarnation,
     #[serde(default)]
-    pub(super) after: Fence,
-    pub(super) max: u32,
+    after: Fence,
+    max: u32,
     #[serde(default)]
-    pub(super) wait_ms: u64,
+    wait_ms: u64,
 }
 
 /// The report of an attempt's result. The body has no nested maps, so a report can be as short as
 /// `{job, fence, completed}`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct UpdateBody {
-    pub(super) job: JobId,
-    pub(super) fence: Fence,
-    pub(super) completed: bool,
+struct UpdateBody {
+    job: JobId,
+    fence: Fence,
+    completed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) exit_code: Option<i32>,
+    exit_code: Option<i32>,
     #[serde(default)]
-    pub(super) output: Bytes,
+    output: Bytes,
     #[serde(default)]
-    pub(super) output_cut: bool,
+    output_cut: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) error: Option<String>,
+    error: Option<String>,
     #[serde(default, skip_serializing_if = "Layout::is_empty")]
-    pub(super) layout: Layout,
+    layout: Layout,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
@@ -257,7 +447,7 @@ impl From<&StatusUpdate> for UpdateBody {
 
 impl UpdateBody {
     /// Rejects oversized output, truncates a long error, and drops an invalid layout.
-    pub(super) fn checked(self, name: &'static str) -> Result<StatusUpdate, WireError> {
+    fn checked(self, name: &'static str) -> Result<StatusUpdate, WireError> {
         check_count(name, "bytes of output", self.output.len(), OUTPUT_BYTES_MAX)?;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout } = self;
         let layout = if layout.fits(output.len()) { layout } else { Layout::NONE };
@@ -268,25 +458,25 @@ impl UpdateBody {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct UpdatesBody {
+struct UpdatesBody {
     #[serde(deserialize_with = "list")]
-    pub(super) updates: Vec<UpdateBody>,
+    updates: Vec<UpdateBody>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Held {
-    pub(super) job: JobId,
-    pub(super) fence: Fence,
+struct Held {
+    job: JobId,
+    fence: Fence,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ReleaseBody {
-    pub(super) worker: WorkerId,
-    pub(super) incarnation: Incarnation,
+struct ReleaseBody {
+    worker: WorkerId,
+    incarnation: Incarnation,
     #[serde(default, deserialize_with = "list")]
-    pub(super) jobs: Vec<Held>,
+    jobs: Vec<Held>,
     #[serde(default)]
-    pub(super) leaving: bool,
+    leaving: bool,
 }
 
 impl From<&Release> for ReleaseBody {
@@ -312,67 +502,67 @@ impl From<ReleaseBody> for Release {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct IdBody {
-    pub(super) id: JobId,
+struct IdBody {
+    id: JobId,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct IdsBody {
+struct IdsBody {
     #[serde(deserialize_with = "list")]
-    pub(super) ids: Vec<JobId>,
+    ids: Vec<JobId>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct RetryBody {
+struct RetryBody {
     #[serde(deserialize_with = "list")]
-    pub(super) ids: Vec<JobId>,
+    ids: Vec<JobId>,
     #[serde(default)]
-    pub(super) ignore_after: bool,
+    ignore_after: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct LimitsBody {
-    pub(super) limits: LimitsChange,
+struct LimitsBody {
+    limits: LimitsChange,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ChangeBody {
-    pub(super) queue: QueueName,
-    pub(super) change: QueueChange,
+struct ChangeBody {
+    queue: QueueName,
+    change: QueueChange,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct WaitBody {
+struct WaitBody {
     #[serde(deserialize_with = "list")]
-    pub(super) ids: Vec<JobId>,
+    ids: Vec<JobId>,
     #[serde(default)]
-    pub(super) wait_ms: u64,
+    wait_ms: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct StatusBody {
+struct StatusBody {
     #[serde(default)]
-    pub(super) local: bool,
+    local: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ListLogBody {
+struct ListLogBody {
     #[serde(default)]
-    pub(super) from: Index,
+    from: Index,
     #[serde(default = "list_log_limit")]
-    pub(super) limit: u32,
+    limit: u32,
 }
 
-pub(super) fn list_log_limit() -> u32 {
+fn list_log_limit() -> u32 {
     LIST_LOG_MAX
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct KeysBody {
-    pub(super) change: KeyChange,
+struct KeysBody {
+    change: KeyChange,
 }
 
-pub(super) fn change_keys(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn change_keys(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let KeysBody { change } = named::decode(name, body)?;
     if let KeyChange::Add(new) = &change {
         check_fault(name, new.fault())?;
@@ -386,36 +576,36 @@ pub(super) struct HoldBody {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct TransferBody {
+struct TransferBody {
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) to: Option<NodeId>,
+    to: Option<NodeId>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ChangeCronBody {
-    pub(super) name: CronName,
-    pub(super) change: CronChange,
+struct ChangeCronBody {
+    name: CronName,
+    change: CronChange,
 }
 
-pub(super) fn add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let cron: NewCron = named::decode(name, body)?;
     check_fault(name, cron.fault())?;
     Ok(Request::AddCron(Box::new(cron), named::decode(name, body)?))
 }
 
-pub(super) fn change_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn change_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let ChangeCronBody { name, change } = named::decode(name, body)?;
     Ok(Request::ChangeCron { name, change })
 }
 
-pub(super) fn list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let filter: CronFilter = named::decode(name, body)?;
     let limit_max = u32::try_from(LIST_CRONS_MAX).unwrap_or(u32::MAX);
     let limit = if filter.limit == 0 { limit_max } else { filter.limit.min(limit_max) };
     Ok(Request::ListCrons(CronFilter { limit, ..filter }))
 }
 
-pub(super) fn read_output(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+fn read_output(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let asked: ReadOutput = named::decode(name, body)?;
     if asked.fence.is_none() && (asked.over || asked.from > 0) {
         let reason = "the `from` and `over` fields require the `fence` field".into();

@@ -1,285 +1,30 @@
-//! Typed requests and responses (`wire-spec.md` §11, §12).
+//! Typed responses (`wire-spec.md` §11, §12). The requests are re-exported from `request`.
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::access::{By, KeyChange, TokenView};
+use crate::jobs::access::TokenView;
 use crate::jobs::change::{Event, Position};
-use crate::jobs::command::{Limits, Registration, Release, StatusUpdate};
-use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
+use crate::jobs::command::Limits;
+use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
-use crate::jobs::intake::{Extension, Intake, ProgressReport};
-use crate::jobs::job::{Assignment, JobView, NewJob, Serves, Status};
-use crate::jobs::limits::LimitsChange;
+use crate::jobs::intake::Intake;
+use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::options::Tags;
-use crate::jobs::queue_rules::{QueueChange, Rate, Retain, in_words};
+use crate::jobs::queue_rules::{Rate, Retain, in_words};
 use crate::jobs::reason::Explanation;
 use crate::msgpack::unpack::list;
 use crate::types::{
-    ClusterId, CronName, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
-    Term, WorkerId,
+    ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,
 };
-use crate::wire::consistency::Consistency;
-use crate::wire::crons::{CronAdded, CronChanged, CronFilter};
-use crate::wire::members::{MemberChange, MembersChanged};
-use crate::wire::output::{Output, ReadOutput};
+use crate::wire::crons::{CronAdded, CronChanged};
+use crate::wire::members::MembersChanged;
+use crate::wire::output::Output;
 
 pub use crate::wire::refusal::{Code, LeaderHint, Refusal};
-
-/// Maximum jobs in a `SubmitBatch`. The batch becomes one log entry, and applying an entry blocks
-/// the node. This limit keeps that pause short.
-pub const BATCH_JOBS_MAX: usize = 128;
-
-/// Maximum jobs in a `SubmitAtomic`. This limit exceeds `BATCH_JOBS_MAX`, because an atomic submit
-/// cannot be split.
-pub const ATOMIC_JOBS_MAX: usize = 1024;
-
-/// Maximum reports in a `BatchUpdateJobStatus`, which also becomes one log entry.
-pub const BATCH_UPDATES_MAX: usize = 128;
-
-/// Maximum page size of `ListJobs`; a larger limit is capped.
-pub const LIST_JOBS_MAX: usize = 1000;
-
-/// Maximum page size of `ListQueues`; a larger limit is capped.
-pub const LIST_QUEUES_MAX: usize = 1000;
-
-/// Maximum ids in one request.
-pub const WAIT_JOBS_MAX: usize = 1024;
-
-/// Maximum duration of a long poll.
-pub const WAIT_MS_MAX: u64 = 30_000;
-
-/// Maximum jobs in a `Heartbeat`. A worker with more jobs spreads them over several heartbeats.
-pub const HELD_MAX: usize = 256;
-
-/// Maximum jobs in a response to `Reserve`.
-pub const RESERVE_JOBS_MAX: usize = 256;
-
-/// A request from a client or a worker. Each variant's summary ends with a link to its successful
-/// response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
-    /// Checks the connection: [`Reply::Pong`].
-    Ping,
-    /// Submits one job: [`Reply::Submitted`]. Leader only.
-    SubmitJob(NewJob),
-    /// Submits jobs that succeed or fail separately: [`Reply::SubmittedBatch`]. Leader only.
-    SubmitBatch(Vec<NewJob>),
-    /// Submits all jobs or none: [`Reply::SubmittedBatch`]. An error identifies the first rejected
-    /// job ([`Refusal::item`]). Leader only.
-    SubmitAtomic(Vec<NewJob>),
-    /// Registers an incarnation of a worker: [`Reply::Registered`]. Leader only.
-    RegisterWorker(Registration),
-    /// Renews a worker's lease, once a second: [`Reply::HeartbeatAck`]. Leader only.
-    Heartbeat {
-        worker: WorkerId,
-        incarnation: Incarnation,
-        /// The worker is stopping and wants no new jobs.
-        draining: bool,
-        /// Up to [`HELD_MAX`] running jobs. The response lists the jobs that the worker no longer
-        /// owns.
-        held: Vec<(JobId, Fence)>,
-    },
-    /// Reports an attempt's result: [`Reply::Updated`] with one item. Leader only.
-    UpdateJobStatus(StatusUpdate),
-    /// Reports several results: [`Reply::Updated`]. Leader only.
-    BatchUpdateJobStatus(Vec<StatusUpdate>),
-    /// Requeues a worker's jobs: [`Reply::Released`]. Leader only.
-    ReleaseJobs(Release),
-    /// Waits for assignments with a fence above `after`: [`Reply::Reserved`]. Any node. Repeating
-    /// the request with the same `after` returns the same jobs, so no job is lost if a response is
-    /// lost.
-    Reserve {
-        worker: WorkerId,
-        incarnation: Incarnation,
-        /// The highest fence received so far; 0 at first.
-        after: Fence,
-        /// Capped at [`RESERVE_JOBS_MAX`].
-        max: u32,
-        /// Capped at [`WAIT_MS_MAX`].
-        wait_ms: u64,
-    },
-    /// Reads one job: [`Reply::Job`]. Linearizable on any node.
-    GetJob { id: JobId },
-    /// Reads a page of jobs, ordered by id: [`Reply::Jobs`]. Linearizable on any node.
-    ListJobs(Box<Filter>),
-    /// Waits up to `wait_ms` for all the jobs to finish: [`Reply::Waited`]. Any node.
-    WaitJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-        /// Capped at [`WAIT_MS_MAX`].
-        wait_ms: u64,
-    },
-    /// Cancels jobs: [`Reply::Cancelled`]. Leader only.
-    CancelJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-    },
-    /// Lists the workers: [`Reply::Workers`]. Linearizable on any node.
-    ListWorkers,
-    /// Reads the cluster's status: [`Reply::ClusterStatus`]. Leader only, unless `local` is set.
-    GetClusterStatus {
-        /// Return this node's own view.
-        local: bool,
-    },
-    /// Reads summaries of this node's log entries: [`Reply::Log`].
-    ListLog {
-        from: Index,
-        /// Capped at 1000.
-        limit: u32,
-    },
-    /// Adds, replaces or removes a node: [`Reply::MembersChanged`]. Leader only.
-    ChangeMembers(MemberChange),
-    /// Holds or releases the cluster's level: [`Reply::LevelHeld`]. Leader only.
-    HoldLevel { hold: bool },
-    /// Asks the leader to transfer leadership: [`Reply::Transferred`]. Leader only.
-    TransferLeadership {
-        /// `None` selects the most up-to-date node.
-        to: Option<NodeId>,
-    },
-    /// Reads a page of queues, ordered by name: [`Reply::Queues`]. Linearizable on any node.
-    ListQueues(QueueFilter),
-    /// Changes the rules of a queue: [`Reply::QueueChanged`]. Leader only.
-    ChangeQueue {
-        /// The queue does not need to have any jobs.
-        queue: QueueName,
-        change: QueueChange,
-    },
-    /// Requeues failed or cancelled jobs: [`Reply::Retried`]. Leader only.
-    RetryJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-    },
-    /// Like [`Request::RetryJobs`], but the jobs do not wait for prerequisites, batches or start
-    /// times. This request also unblocks a job that is still waiting after an earlier retry.
-    RetryJobsIgnoringAfter {
-        /// At most [`WAIT_JOBS_MAX`] jobs.
-        ids: Vec<JobId>,
-    },
-    /// Postpones the timeout of a running attempt: [`Reply::ProgressNoted`]. Leader only.
-    ExtendAttempt(Extension),
-    /// Reads the cluster's limits: [`Reply::Limits`]. Linearizable on any node.
-    GetLimits,
-    /// Changes limits of the cluster: [`Reply::Limits`]. Leader only.
-    ChangeLimits(LimitsChange),
-    /// Deletes finished jobs: [`Reply::Purged`]. Leader only.
-    PurgeJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-    },
-    /// Closes a batch: [`Reply::BatchClosed`]. Its members can still add jobs. Leader only.
-    CloseBatch {
-        /// The callback of the batch.
-        id: JobId,
-    },
-    /// Reads the changes that this node has applied, in order: [`Reply::Watched`]. Any node.
-    Watch(Watch),
-    /// Sets whether a worker gets new jobs: [`Reply::WorkerChanged`]. Leader only.
-    ChangeWorker {
-        /// Draining requires a live worker. The other changes do not.
-        worker: WorkerId,
-        intake: Intake,
-    },
-    /// Records a job's progress: [`Reply::ProgressNoted`]. Leader only.
-    ReportProgress(ProgressReport),
-    /// Adds a cron: [`Reply::CronAdded`]. Leader only.
-    AddCron(Box<NewCron>, Placing),
-    /// Changes a cron: [`Reply::CronChanged`]. Leader only.
-    ChangeCron { name: CronName, change: CronChange },
-    /// Reads one cron, or a page of crons ordered by name: [`Reply::Crons`]. Linearizable on any
-    /// node.
-    ListCrons(CronFilter),
-    /// Reads a job's output from the node that runs the job: [`Reply::Output`].
-    ReadOutput(ReadOutput),
-    /// Explains a job's status: [`Reply::Explained`]. Linearizable on any node.
-    WhyJob { id: JobId },
-    /// Changes the cluster's tokens: [`Reply::KeysChanged`]. Leader only.
-    ChangeKeys(KeyChange),
-    /// Lists the tokens: [`Reply::Tokens`]. Linearizable on any node.
-    ListTokens,
-    /// A request that a node sends on a caller's behalf. It gets the inner request's response.
-    By {
-        by: By,
-        /// The inner request, which is never a `By` or a `ReadAt`.
-        request: Box<Self>,
-    },
-    /// A read with an explicit consistency level. Other reads are linearizable. The node wraps the
-    /// response in [`Reply::ReadAt`]. A `WhyJob` response is not wrapped, because it has its own
-    /// index.
-    ReadAt {
-        consistency: Consistency,
-        /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues` or `WhyJob`.
-        read: Box<Self>,
-    },
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct QueueFilter {
-    /// The last name of the previous page.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub after: Option<QueueName>,
-    /// Page size. 0 means the maximum, [`LIST_QUEUES_MAX`].
-    pub limit: u32,
-}
-
-/// The start position and filters of a watch.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Watch {
-    /// Start after this position; `None` starts now.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub after: Option<Position>,
-    /// Start at the node's oldest retained change. This field is an alternative to `after`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub oldest: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub queue: Option<QueueName>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub job: Option<JobId>,
-    /// Omit progress events.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub no_progress: bool,
-    /// How long to wait for the first event; capped at [`WAIT_MS_MAX`].
-    pub wait_ms: u64,
-}
-
-/// Which jobs to list.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Filter {
-    /// Only jobs with this status.
-    pub status: Option<Status>,
-    /// Only jobs of this queue.
-    pub queue: Option<QueueName>,
-    /// Only jobs that are running on this worker, or last ran on it.
-    pub worker: Option<WorkerId>,
-    /// Start after this id.
-    pub after: Option<JobId>,
-    /// Page size; 0 means 100.
-    pub limit: u32,
-    /// Only jobs that require this tag.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tag: Option<Tag>,
-    /// Only jobs whose command or UTF-8 payload contains this text, ignoring case.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub text: Option<String>,
-    /// Only jobs submitted at or after this time.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub since_ms: Option<Millis>,
-    /// Only jobs submitted at or before this time.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub until_ms: Option<Millis>,
-    /// Only jobs whose id starts or ends with this text, which has 4 to 31 hexadecimal digits.
-    /// Nodes ignore this filter unless they support level 6.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id_part: Option<String>,
-    /// List in descending id order, starting below `after`. The node must support level 6.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub newest: bool,
-    /// Include [`JobView::preview`], if the node supports level 6.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub previews: bool,
-}
+pub use crate::wire::request::{
+    ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, HELD_MAX, LIST_JOBS_MAX,
+    LIST_QUEUES_MAX, QueueFilter, RESERVE_JOBS_MAX, Request, WAIT_JOBS_MAX, WAIT_MS_MAX, Watch,
+};
 
 /// A node's response. Every request gets exactly one.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,7 +1,7 @@
 //! Converts between bytes and the typed messages of `wire-spec.md`, without any I/O.
 //!
-//! [`frame`] splits a stream into frames, and [`calls`] lists the properties of each request. A
-//! body is either a [`named`] map, which can be extended, or a [`positional`] array, which is
+//! [`frame`] splits a stream into frames, and [`request`] declares each request and its properties.
+//! A body is either a [`named`] map, which can be extended, or a [`positional`] array, which is
 //! faster.
 
 mod batch_decoding;

@@ -1,54 +1,283 @@
-//! Encodes, decodes and validates requests (`wire-spec.md` §11, §12).
+//! The requests of clients and workers, with their limits and properties (`wire-spec.md` §11, §12).
 
-use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 
-use crate::jobs::command::StatusUpdate;
-use crate::jobs::intake::ProgressReport;
-use crate::jobs::job::{Body, NewJob};
-use crate::types::Level;
-use crate::wire::bodies::{
-    ChangeBody, ChangeCronBody, HeartbeatBody, Held, HoldBody, IdBody, IdsBody, IntakeBody,
-    JobsOut, KeysBody, LimitsBody, ListLogBody, Nothing, ProgressBody, RegisterBody, ReleaseBody,
-    ReserveBody, RetryBody, StatusBody, TransferBody, UpdateBody, UpdatesBody, WaitBody, add_cron,
-    batch_update, change_cron, change_keys, change_limits, ids, list_crons, list_jobs, list_queues,
-    progress, read_output, register, reserve, retry_jobs, submit, submit_batch, wait_jobs, watch,
+use crate::jobs::access::{By, KeyChange, Right};
+use crate::jobs::change::Position;
+use crate::jobs::command::{Registration, Release, StatusUpdate};
+use crate::jobs::cron::{CronChange, NewCron, Placing};
+use crate::jobs::intake::{Extension, Intake, ProgressReport};
+use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
+use crate::jobs::limits::LimitsChange;
+use crate::jobs::queue_rules::QueueChange;
+use crate::types::{
+    CronName, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag, WorkerId,
 };
-use crate::wire::crons::PlacedCron;
-use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
-use crate::wire::fast_path;
-use crate::wire::frame::{Frame, FrameCodec, FrameError};
-use crate::wire::members::ChangeMembersBody;
-use crate::wire::message::{HELD_MAX, Request};
-use crate::wire::{kind, named, reads, rights};
+use crate::wire::calls::{AnsweredBy, BEGINS, CHANGES, Call, Lane, ONCE, SIGNED, row};
+use crate::wire::consistency::Consistency;
+use crate::wire::crons::CronFilter;
+use crate::wire::kind;
+use crate::wire::members::MemberChange;
+use crate::wire::output::ReadOutput;
 
-pub use crate::wire::bodies::{BATCH_BYTES_MAX, LIST_LOG_MAX, RELEASE_JOBS_MAX};
+/// Maximum jobs in a `SubmitBatch`. The batch becomes one log entry, and applying an entry blocks
+/// the node. This limit keeps that pause short.
+pub const BATCH_JOBS_MAX: usize = 128;
 
-/// Upper bound on an encoded job's keys, headers and names.
-const JOB_OVERHEAD_BYTES: usize = 160;
+/// Maximum jobs in a `SubmitAtomic`. This limit exceeds `BATCH_JOBS_MAX`, because an atomic submit
+/// cannot be split.
+pub const ATOMIC_JOBS_MAX: usize = 1024;
 
-/// Returns an upper bound on a job's encoded size. Callers fill a batch up to [`BATCH_BYTES_MAX`].
-#[must_use]
-pub fn job_bytes_max(job: &NewJob) -> usize {
-    let options = job.options.as_ref().map_or(0, |options| options.encoded_bytes_max());
-    JOB_OVERHEAD_BYTES + body_bytes_max(&job.body) + options
-}
+/// Maximum reports in a `BatchUpdateJobStatus`, which also becomes one log entry.
+pub const BATCH_UPDATES_MAX: usize = 128;
 
-/// Returns an upper bound on a body's encoded size, including string headers.
-pub(crate) fn body_bytes_max(body: &Body) -> usize {
-    match body {
-        Body::Command(words) => body.len() + 5 * (words.len() + 1),
-        Body::Payload(bytes) => bytes.len() + 5,
-    }
-}
+/// Maximum page size of `ListJobs`; a larger limit is capped.
+pub const LIST_JOBS_MAX: usize = 1000;
 
-/// Returns an upper bound on a report's encoded size.
-#[must_use]
-pub fn update_bytes_max(update: &StatusUpdate) -> usize {
-    let error = update.verdict.error.as_ref().map_or(0, String::len);
-    JOB_OVERHEAD_BYTES + update.verdict.output.len() + update.verdict.layout.memory() + error
+/// Maximum page size of `ListQueues`; a larger limit is capped.
+pub const LIST_QUEUES_MAX: usize = 1000;
+
+/// Maximum ids in one request.
+pub const WAIT_JOBS_MAX: usize = 1024;
+
+/// Maximum duration of a long poll.
+pub const WAIT_MS_MAX: u64 = 30_000;
+
+/// Maximum jobs in a `Heartbeat`. A worker with more jobs spreads them over several heartbeats.
+pub const HELD_MAX: usize = 256;
+
+/// Maximum jobs in a response to `Reserve`.
+pub const RESERVE_JOBS_MAX: usize = 256;
+
+/// Maximum body size of a `SUBMIT_BATCH` or `BATCH_UPDATE_JOB_STATUS`. The batch becomes part of
+/// one log entry, and that entry must fit in one frame. The limit is therefore half the maximum
+/// frame size.
+pub const BATCH_BYTES_MAX: usize = 2 << 20;
+
+/// Maximum page size of `ListLog`; a larger limit is capped.
+pub const LIST_LOG_MAX: u32 = 1000;
+
+/// Maximum jobs in a `ReleaseJobs`. A worker cannot have more slots than this.
+pub const RELEASE_JOBS_MAX: usize = WORKER_SLOTS_MAX as usize;
+
+/// A request from a client or a worker. Each variant's summary names its successful response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// Checks the connection: `Reply::Pong`.
+    Ping,
+    /// Submits one job: `Reply::Submitted`. Leader only.
+    SubmitJob(NewJob),
+    /// Submits jobs that succeed or fail separately: `Reply::SubmittedBatch`. Leader only.
+    SubmitBatch(Vec<NewJob>),
+    /// Submits all jobs or none: `Reply::SubmittedBatch`. An error identifies the first rejected
+    /// job (`Refusal::item`). Leader only.
+    SubmitAtomic(Vec<NewJob>),
+    /// Registers an incarnation of a worker: `Reply::Registered`. Leader only.
+    RegisterWorker(Registration),
+    /// Renews a worker's lease, once a second: `Reply::HeartbeatAck`. Leader only.
+    Heartbeat {
+        worker: WorkerId,
+        incarnation: Incarnation,
+        /// The worker is stopping and wants no new jobs.
+        draining: bool,
+        /// Up to [`HELD_MAX`] running jobs. The response lists the jobs that the worker no longer
+        /// owns.
+        held: Vec<(JobId, Fence)>,
+    },
+    /// Reports an attempt's result: `Reply::Updated` with one item. Leader only.
+    UpdateJobStatus(StatusUpdate),
+    /// Reports several results: `Reply::Updated`. Leader only.
+    BatchUpdateJobStatus(Vec<StatusUpdate>),
+    /// Requeues a worker's jobs: `Reply::Released`. Leader only.
+    ReleaseJobs(Release),
+    /// Waits for assignments with a fence above `after`: `Reply::Reserved`. Any node. Repeating
+    /// the request with the same `after` returns the same jobs, so no job is lost if a response is
+    /// lost.
+    Reserve {
+        worker: WorkerId,
+        incarnation: Incarnation,
+        /// The highest fence received so far; 0 at first.
+        after: Fence,
+        /// Capped at [`RESERVE_JOBS_MAX`].
+        max: u32,
+        /// Capped at [`WAIT_MS_MAX`].
+        wait_ms: u64,
+    },
+    /// Reads one job: `Reply::Job`. Linearizable on any node.
+    GetJob { id: JobId },
+    /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
+    ListJobs(Box<Filter>),
+    /// Waits up to `wait_ms` for all the jobs to finish: `Reply::Waited`. Any node.
+    WaitJobs {
+        /// At most [`WAIT_JOBS_MAX`].
+        ids: Vec<JobId>,
+        /// Capped at [`WAIT_MS_MAX`].
+        wait_ms: u64,
+    },
+    /// Cancels jobs: `Reply::Cancelled`. Leader only.
+    CancelJobs {
+        /// At most [`WAIT_JOBS_MAX`].
+        ids: Vec<JobId>,
+    },
+    /// Lists the workers: `Reply::Workers`. Linearizable on any node.
+    ListWorkers,
+    /// Reads the cluster's status: `Reply::ClusterStatus`. Leader only, unless `local` is set.
+    GetClusterStatus {
+        /// Return this node's own view.
+        local: bool,
+    },
+    /// Reads summaries of this node's log entries: `Reply::Log`.
+    ListLog {
+        from: Index,
+        /// Capped at 1000.
+        limit: u32,
+    },
+    /// Adds, replaces or removes a node: `Reply::MembersChanged`. Leader only.
+    ChangeMembers(MemberChange),
+    /// Holds or releases the cluster's level: `Reply::LevelHeld`. Leader only.
+    HoldLevel { hold: bool },
+    /// Asks the leader to transfer leadership: `Reply::Transferred`. Leader only.
+    TransferLeadership {
+        /// `None` selects the most up-to-date node.
+        to: Option<NodeId>,
+    },
+    /// Reads a page of queues, ordered by name: `Reply::Queues`. Linearizable on any node.
+    ListQueues(QueueFilter),
+    /// Changes the rules of a queue: `Reply::QueueChanged`. Leader only.
+    ChangeQueue {
+        /// The queue does not need to have any jobs.
+        queue: QueueName,
+        change: QueueChange,
+    },
+    /// Requeues failed or cancelled jobs: `Reply::Retried`. Leader only.
+    RetryJobs {
+        /// At most [`WAIT_JOBS_MAX`].
+        ids: Vec<JobId>,
+    },
+    /// Like [`Request::RetryJobs`], but the jobs do not wait for prerequisites, batches or start
+    /// times. This request also unblocks a job that is still waiting after an earlier retry.
+    RetryJobsIgnoringAfter {
+        /// At most [`WAIT_JOBS_MAX`] jobs.
+        ids: Vec<JobId>,
+    },
+    /// Postpones the timeout of a running attempt: `Reply::ProgressNoted`. Leader only.
+    ExtendAttempt(Extension),
+    /// Reads the cluster's limits: `Reply::Limits`. Linearizable on any node.
+    GetLimits,
+    /// Changes limits of the cluster: `Reply::Limits`. Leader only.
+    ChangeLimits(LimitsChange),
+    /// Deletes finished jobs: `Reply::Purged`. Leader only.
+    PurgeJobs {
+        /// At most [`WAIT_JOBS_MAX`].
+        ids: Vec<JobId>,
+    },
+    /// Closes a batch: `Reply::BatchClosed`. Its members can still add jobs. Leader only.
+    CloseBatch {
+        /// The callback of the batch.
+        id: JobId,
+    },
+    /// Reads the changes that this node has applied, in order: `Reply::Watched`. Any node.
+    Watch(Watch),
+    /// Sets whether a worker gets new jobs: `Reply::WorkerChanged`. Leader only.
+    ChangeWorker {
+        /// Draining requires a live worker. The other changes do not.
+        worker: WorkerId,
+        intake: Intake,
+    },
+    /// Records a job's progress: `Reply::ProgressNoted`. Leader only.
+    ReportProgress(ProgressReport),
+    /// Adds a cron: `Reply::CronAdded`. Leader only.
+    AddCron(Box<NewCron>, Placing),
+    /// Changes a cron: `Reply::CronChanged`. Leader only.
+    ChangeCron { name: CronName, change: CronChange },
+    /// Reads one cron, or a page of crons ordered by name: `Reply::Crons`. Linearizable on any
+    /// node.
+    ListCrons(CronFilter),
+    /// Reads a job's output from the node that runs the job: `Reply::Output`.
+    ReadOutput(ReadOutput),
+    /// Explains a job's status: `Reply::Explained`. Linearizable on any node.
+    WhyJob { id: JobId },
+    /// Changes the cluster's tokens: `Reply::KeysChanged`. Leader only.
+    ChangeKeys(KeyChange),
+    /// Lists the tokens: `Reply::Tokens`. Linearizable on any node.
+    ListTokens,
+    /// A request that a node sends on a caller's behalf. It gets the inner request's response.
+    By {
+        by: By,
+        /// The inner request, which is never a `By` or a `ReadAt`.
+        request: Box<Self>,
+    },
+    /// A read with an explicit consistency level. Other reads are linearizable. The node wraps the
+    /// response in `Reply::ReadAt`. A `WhyJob` response is not wrapped, because it has its own
+    /// index.
+    ReadAt {
+        consistency: Consistency,
+        /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues` or `WhyJob`.
+        read: Box<Self>,
+    },
 }
 
 impl Request {
+    #[must_use]
+    #[rustfmt::skip]
+    pub fn call(&self) -> &'static Call {
+        use AnsweredBy::{Anybody, Follower, Leader};
+        use Lane::{Controls, Proposals, Reads, Reports};
+        use Right::{Admin, Any, Read, Submit, Work};
+        use kind as k;
+        match self {
+            // Writes.
+            Self::SubmitJob(_) => const { &row((k::SUBMIT_JOB, k::SUBMITTED), Leader, Proposals, Submit, CHANGES | BEGINS, "submit") },
+            Self::SubmitBatch(_) | Self::SubmitAtomic(_) => const { &row((k::SUBMIT_BATCH, k::SUBMITTED_BATCH), Leader, Proposals, Submit, CHANGES | BEGINS, "submit") },
+            Self::CloseBatch { .. } => const { &row((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, CHANGES | SIGNED, "close the batch of") },
+            Self::CancelJobs { .. } => const { &row((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, CHANGES | SIGNED, "cancel") },
+            // Repeating the request would retry a job that has failed again in the meantime.
+            Self::RetryJobs { .. } | Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry") },
+            Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "purge") },
+            Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
+            Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change worker") },
+            Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
+            Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change cron") },
+            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, CHANGES | SIGNED, "change the limits") },
+            // Reads.
+            Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits") },
+            Self::GetJob { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
+            Self::ListJobs(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
+            Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
+            Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
+            Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
+            Self::ListQueues(_) => const { &row((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
+            Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
+            Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, BEGINS, "watch") },
+            Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, BEGINS, "read the output of") },
+            Self::ReadAt { read, .. } => read.call(),
+            Self::By { request, .. } => request.call(),
+            // Workers.
+            Self::RegisterWorker(_) => const { &row((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, CHANGES | BEGINS, "register worker") },
+            Self::Heartbeat { .. } => const { &row((k::HEARTBEAT, k::HEARTBEAT_ACK), Leader, Reports, Work, 0, "send a heartbeat for") },
+            Self::Reserve { .. } => const { &row((k::RESERVE, k::RESERVED), Anybody, Reads, Work, BEGINS, "reserve jobs for") },
+            Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
+            Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
+            Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "report the progress of") },
+            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of") },
+            Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "release the jobs of") },
+            // Tokens.
+            Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the tokens") },
+            Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens") },
+            // Nodes.
+            Self::Ping => const { &row((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
+            Self::GetClusterStatus { local: false } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
+            Self::GetClusterStatus { local: true } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
+            Self::ListLog { .. } => const { &row((k::LIST_LOG, k::LOG), Anybody, Reads, Read, 0, "list the log") },
+            Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS, "transfer leadership to node") },
+            // A repeated request would reach the new leader and move leadership again.
+            Self::TransferLeadership { to: None } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS | ONCE, "transfer leadership") },
+            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, CHANGES | BEGINS, "change the members") },
+            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "hold the cluster's level") },
+            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "let the cluster's level rise") },
+        }
+    }
+
     /// Returns the level that a node must support for this request. An older node would ignore
     /// parts of the request.
     #[must_use]
@@ -82,200 +311,186 @@ impl Request {
         }
     }
 
-    /// Builds the frame. If the frame is too large, the codec rejects it and sends nothing. Use
-    /// [`job_bytes_max`] and [`update_bytes_max`] to stay within the limit.
     #[must_use]
-    pub fn to_frame(&self, corr: u32) -> Frame {
-        let mut body = BytesMut::new();
-        self.write(&mut body);
-        Frame::new(self.kind(), corr, body.freeze())
+    pub fn kind(&self) -> u8 {
+        self.call().kind
     }
 
-    /// Appends the frame to `out`. Appends nothing if the frame is too large.
-    pub(crate) fn encode(
-        &self,
-        corr: u32,
-        codec: &FrameCodec,
-        out: &mut BytesMut,
-    ) -> Result<(), FrameError> {
-        let head = Frame::new(self.kind(), corr, Bytes::new());
-        codec.encode_with(&head, out, |body| self.write(body))
+    /// Returns the name used in `wire-spec.md`, logs and metrics.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        kind::name(self.kind()).unwrap_or("UNKNOWN")
     }
 
-    fn write(&self, out: &mut BytesMut) {
-        match self {
-            Self::Ping | Self::ListWorkers | Self::ListTokens | Self::GetLimits => {}
-            Self::ChangeLimits(limits) => named::append(&LimitsBody { limits: *limits }, out),
-            Self::ExtendAttempt(extension) => named::append(extension, out),
-            Self::RetryJobsIgnoringAfter { ids } => {
-                named::append(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
+    #[must_use]
+    pub fn is_change(&self) -> bool {
+        self.call().is_change()
+    }
+
+    /// Returns which nodes can serve this request. Any node can serve a local read.
+    #[must_use]
+    pub fn answered_by(&self) -> AnsweredBy {
+        if self.is_local_read() { AnsweredBy::Anybody } else { self.call().answered_by }
+    }
+
+    /// Returns the request without its `ReadAt` and `By` wrappers.
+    #[must_use]
+    pub fn plain(&self) -> &Self {
+        if let Self::ReadAt { read: request, .. } | Self::By { request, .. } = self {
+            request.plain()
+        } else {
+            self
+        }
+    }
+
+    /// Returns whether this reads the node's applied state without consulting the leader.
+    #[must_use]
+    pub fn is_local_read(&self) -> bool {
+        matches!(
+            self,
+            Self::ReadAt {
+                consistency: Consistency::Stale
+                    | Consistency::MinIndex(_)
+                    | Consistency::AtIndex(_),
+                ..
             }
-            Self::SubmitJob(job) => named::append(job, out),
-            Self::SubmitBatch(jobs) => named::append(&JobsOut { jobs, atomic: false }, out),
-            Self::SubmitAtomic(jobs) => named::append(&JobsOut { jobs, atomic: true }, out),
-            Self::RegisterWorker(registration) => {
-                named::append(&RegisterBody::from(registration), out);
+        )
+    }
+
+    /// Returns the long-poll timeout, if this kind of request has one.
+    #[must_use]
+    pub fn wait_ms(&self) -> Option<u64> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other requests do not wait")]
+        match self.plain() {
+            Self::WaitJobs { wait_ms, .. }
+            | Self::Reserve { wait_ms, .. }
+            | Self::ReadOutput(ReadOutput { wait_ms, .. }) => Some(*wait_ms),
+            Self::Watch(watch) => Some(watch.wait_ms),
+            _ => None,
+        }
+    }
+
+    /// Returns the job ids in the request.
+    #[must_use]
+    pub fn jobs(&self) -> Vec<JobId> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no job ids")]
+        match self.plain() {
+            Self::SubmitJob(job) => vec![job.id],
+            Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) => {
+                jobs.iter().map(|job| job.id).collect()
             }
-            Self::Heartbeat { worker, incarnation, draining, held } => {
-                let body = HeartbeatBody {
-                    worker: worker.clone(),
-                    incarnation: *incarnation,
-                    draining: *draining,
-                    held: held
-                        .iter()
-                        .map(|(job, fence)| Held { job: *job, fence: *fence })
-                        .collect(),
-                };
-                named::append(&body, out);
-            }
-            Self::UpdateJobStatus(update) => named::append(&UpdateBody::from(update), out),
+            Self::GetJob { id }
+            | Self::WhyJob { id }
+            | Self::CloseBatch { id }
+            | Self::ReadOutput(ReadOutput { id, .. })
+            | Self::ChangeCron { change: CronChange::Trigger(id), .. } => vec![*id],
+            Self::WaitJobs { ids, .. }
+            | Self::CancelJobs { ids }
+            | Self::RetryJobs { ids }
+            | Self::RetryJobsIgnoringAfter { ids }
+            | Self::PurgeJobs { ids } => ids.clone(),
+            Self::UpdateJobStatus(update) => vec![update.job],
+            Self::ExtendAttempt(extension) => vec![extension.job],
+            Self::ReportProgress(report) => vec![report.job],
             Self::BatchUpdateJobStatus(updates) => {
-                let updates = updates.iter().map(UpdateBody::from).collect();
-                named::append(&UpdatesBody { updates }, out);
+                updates.iter().map(|update| update.job).collect()
             }
-            Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
-            Self::Reserve { worker, incarnation, after, max, wait_ms } => {
-                let body = ReserveBody {
-                    worker: worker.clone(),
-                    incarnation: *incarnation,
-                    after: *after,
-                    max: *max,
-                    wait_ms: *wait_ms,
-                };
-                named::append(&body, out);
-            }
-            Self::GetJob { id } | Self::WhyJob { id } | Self::CloseBatch { id } => {
-                named::append(&IdBody { id: *id }, out)
-            }
-            Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
-            Self::ListJobs(filter) => named::append(filter, out),
-            Self::WaitJobs { ids, wait_ms } => {
-                named::append(&WaitBody { ids: ids.clone(), wait_ms: *wait_ms }, out);
-            }
-            Self::CancelJobs { ids } | Self::RetryJobs { ids } | Self::PurgeJobs { ids } => {
-                named::append(&IdsBody { ids: ids.clone() }, out);
-            }
-            Self::ListQueues(filter) => named::append(filter, out),
-            Self::ChangeQueue { queue, change } => {
-                named::append(&ChangeBody { queue: queue.clone(), change: *change }, out);
-            }
-            Self::ChangeWorker { worker, intake } => {
-                named::append(&IntakeBody { worker: worker.clone(), intake: *intake }, out);
-            }
-            Self::ReportProgress(report) => {
-                let ProgressReport { job, fence, percent, note } = report.clone();
-                let percent = u32::from(percent);
-                named::append(&ProgressBody { job, fence, percent, note }, out);
-            }
-            Self::AddCron(cron, placing) if placing.is_plain() => named::append(&**cron, out),
-            Self::AddCron(cron, placing) => named::append(&PlacedCron { cron, placing }, out),
-            Self::ChangeCron { name, change } => {
-                named::append(&ChangeCronBody { name: name.clone(), change: *change }, out);
-            }
-            Self::ListCrons(filter) => named::append(filter, out),
-            Self::GetClusterStatus { local } => named::append(&StatusBody { local: *local }, out),
-            Self::ListLog { from, limit } => {
-                named::append(&ListLogBody { from: *from, limit: *limit }, out);
-            }
-            Self::TransferLeadership { to } => named::append(&TransferBody { to: *to }, out),
-            Self::ChangeMembers(change) => named::append(&ChangeMembersBody::from(change), out),
-            Self::HoldLevel { hold } => named::append(&HoldBody { hold: *hold }, out),
-            Self::ChangeKeys(change) => named::append(&KeysBody { change: change.clone() }, out),
-            Self::By { by, request } => rights::append(by, request, out),
-            Self::Watch(watch) => named::append(watch, out),
-            Self::ReadOutput(asked) => named::append(asked, out),
+            Self::ReleaseJobs(release) => release.jobs.iter().map(|(id, _)| *id).collect(),
+            _ => Vec::new(),
         }
     }
+}
 
-    /// Decodes a request and enforces every limit of `wire-spec.md` §3. An excessive value is
-    /// either rejected or capped. Later code does not check the limits again. As an exception, each
-    /// job of a batch is validated when it is applied.
-    pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
-        let name = kind_name(frame, kind::is_request, "a request")?;
-        check_header(frame)?;
-        if frame.kind == kind::SUBMIT_JOB
-            && let Some(job) = fast_path::submit(&frame.body)
-        {
-            return Ok(Self::SubmitJob(job));
-        }
-        let request = Self::read(name, frame)?;
-        match reads::is_read(frame.kind) {
-            true => reads::with_consistency(name, &frame.body, request),
-            false => rights::with_by(name, &frame.body, request),
-        }
-    }
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueFilter {
+    /// The last name of the previous page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<QueueName>,
+    /// Page size. 0 means the maximum, [`LIST_QUEUES_MAX`].
+    pub limit: u32,
+}
 
-    fn read(name: &'static str, frame: &Frame) -> Result<Self, WireError> {
-        let body = &frame.body;
-        match frame.kind {
-            kind::PING => named::decode(name, body).map(|Nothing {}| Self::Ping),
-            kind::SUBMIT_JOB => submit(name, body),
-            kind::SUBMIT_BATCH => submit_batch(name, body),
-            kind::GET_JOB => named::decode(name, body).map(|IdBody { id }| Self::GetJob { id }),
-            kind::WHY_JOB => named::decode(name, body).map(|IdBody { id }| Self::WhyJob { id }),
-            kind::CLOSE_BATCH => {
-                named::decode(name, body).map(|IdBody { id }| Self::CloseBatch { id })
-            }
-            kind::LIST_JOBS => list_jobs(name, body),
-            kind::WAIT_JOBS => wait_jobs(name, body),
-            kind::CANCEL_JOBS => ids(name, body).map(|ids| Self::CancelJobs { ids }),
-            kind::RETRY_JOBS => retry_jobs(name, body),
-            kind::EXTEND_ATTEMPT => named::decode(name, body).map(Self::ExtendAttempt),
-            kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
-            kind::CHANGE_LIMITS => change_limits(name, body),
-            kind::PURGE_JOBS => ids(name, body).map(|ids| Self::PurgeJobs { ids }),
-            kind::LIST_QUEUES => list_queues(name, body),
-            kind::CHANGE_QUEUE => {
-                let ChangeBody { queue, change } = named::decode(name, body)?;
-                match change.fault() {
-                    None => Ok(Self::ChangeQueue { queue, change }),
-                    Some(reason) => Err(WireError::Invalid { name, reason }),
-                }
-            }
-            kind::ADD_CRON => add_cron(name, body),
-            kind::CHANGE_CRON => change_cron(name, body),
-            kind::LIST_CRONS => list_crons(name, body),
-            kind::LIST_WORKERS => named::decode(name, body).map(|Nothing {}| Self::ListWorkers),
-            kind::GET_CLUSTER_STATUS => named::decode(name, body)
-                .map(|StatusBody { local }| Self::GetClusterStatus { local }),
-            kind::LIST_LOG => {
-                let ListLogBody { from, limit } = named::decode(name, body)?;
-                Ok(Self::ListLog { from, limit: limit.min(LIST_LOG_MAX) })
-            }
-            kind::TRANSFER_LEADERSHIP => {
-                named::decode(name, body).map(|TransferBody { to }| Self::TransferLeadership { to })
-            }
-            kind::CHANGE_MEMBERS => ChangeMembersBody::read(name, body).map(Self::ChangeMembers),
-            kind::HOLD_LEVEL => {
-                named::decode(name, body).map(|HoldBody { hold }| Self::HoldLevel { hold })
-            }
-            kind::CHANGE_KEYS => change_keys(name, body),
-            kind::LIST_TOKENS => named::decode(name, body).map(|Nothing {}| Self::ListTokens),
-            kind::REGISTER_WORKER => register(name, body),
-            kind::HEARTBEAT => {
-                let HeartbeatBody { worker, incarnation, draining, held } =
-                    named::decode(name, body)?;
-                check_count(name, "jobs", held.len(), HELD_MAX)?;
-                let held = held.into_iter().map(|Held { job, fence }| (job, fence)).collect();
-                Ok(Self::Heartbeat { worker, incarnation, draining, held })
-            }
-            kind::RESERVE => reserve(name, body),
-            kind::UPDATE_JOB_STATUS => {
-                let update: UpdateBody = named::decode(name, body)?;
-                update.checked(name).map(Self::UpdateJobStatus)
-            }
-            kind::BATCH_UPDATE_JOB_STATUS => batch_update(name, body),
-            kind::WATCH => watch(name, body),
-            kind::READ_OUTPUT => read_output(name, body),
-            kind::RELEASE_JOBS => {
-                let release: ReleaseBody = named::decode(name, body)?;
-                check_count(name, "jobs", release.jobs.len(), RELEASE_JOBS_MAX)?;
-                Ok(Self::ReleaseJobs(release.into()))
-            }
-            kind::CHANGE_WORKER => named::decode(name, body)
-                .map(|IntakeBody { worker, intake }| Self::ChangeWorker { worker, intake }),
-            kind::REPORT_PROGRESS => progress(name, body),
-            _ => Err(not("a request", frame)),
-        }
+/// The start position and filters of a watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Watch {
+    /// Start after this position; `None` starts now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<Position>,
+    /// Start at the node's oldest retained change. This field is an alternative to `after`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub oldest: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<QueueName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<JobId>,
+    /// Omit progress events.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_progress: bool,
+    /// How long to wait for the first event; capped at [`WAIT_MS_MAX`].
+    pub wait_ms: u64,
+}
+
+/// Which jobs to list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Filter {
+    /// Only jobs with this status.
+    pub status: Option<Status>,
+    /// Only jobs of this queue.
+    pub queue: Option<QueueName>,
+    /// Only jobs that are running on this worker, or last ran on it.
+    pub worker: Option<WorkerId>,
+    /// Start after this id.
+    pub after: Option<JobId>,
+    /// Page size; 0 means 100.
+    pub limit: u32,
+    /// Only jobs that require this tag.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<Tag>,
+    /// Only jobs whose command or UTF-8 payload contains this text, ignoring case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// Only jobs submitted at or after this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<Millis>,
+    /// Only jobs submitted at or before this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<Millis>,
+    /// Only jobs whose id starts or ends with this text, which has 4 to 31 hexadecimal digits.
+    /// Nodes ignore this filter unless they support level 6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id_part: Option<String>,
+    /// List in descending id order, starting below `after`. The node must support level 6.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub newest: bool,
+    /// Include `JobView::preview`, if the node supports level 6.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub previews: bool,
+}
+
+/// Upper bound on an encoded job's keys, headers and names.
+const JOB_OVERHEAD_BYTES: usize = 160;
+
+/// Returns an upper bound on a job's encoded size. Callers fill a batch up to [`BATCH_BYTES_MAX`].
+#[must_use]
+pub fn job_bytes_max(job: &NewJob) -> usize {
+    let options = job.options.as_ref().map_or(0, |options| options.encoded_bytes_max());
+    JOB_OVERHEAD_BYTES + body_bytes_max(&job.body) + options
+}
+
+/// Returns an upper bound on a body's encoded size, including string headers.
+pub(crate) fn body_bytes_max(body: &Body) -> usize {
+    match body {
+        Body::Command(words) => body.len() + 5 * (words.len() + 1),
+        Body::Payload(bytes) => bytes.len() + 5,
     }
+}
+
+/// Returns an upper bound on a report's encoded size.
+#[must_use]
+pub fn update_bytes_max(update: &StatusUpdate) -> usize {
+    let error = update.verdict.error.as_ref().map_or(0, String::len);
+    JOB_OVERHEAD_BYTES + update.verdict.output.len() + update.verdict.layout.memory() + error
 }
