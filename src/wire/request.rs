@@ -232,15 +232,16 @@ impl Request {
             Self::CloseBatch { .. } => const { &row((k::CLOSE_BATCH, k::BATCH_CLOSED), Leader, Proposals, Submit, CHANGES | SIGNED, "close the batch of") },
             Self::CancelJobs { .. } => const { &row((k::CANCEL_JOBS, k::CANCELLED), Leader, Controls, Submit, CHANGES | SIGNED, "cancel") },
             // Repeating the request would retry a job that has failed again in the meantime.
-            Self::RetryJobs { .. } | Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry") },
+            Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry") },
+            Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry").since(Level::ORDERING) },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "purge") },
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change worker") },
             Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
             Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change cron") },
-            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, CHANGES | SIGNED, "change the limits") },
+            Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, CHANGES | SIGNED, "change the limits").since(Level::ORDERING) },
             // Reads.
-            Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits") },
+            Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").since(Level::ORDERING) },
             Self::GetJob { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
@@ -259,11 +260,11 @@ impl Request {
             Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
             Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
             Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "report the progress of") },
-            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of") },
+            Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of").since(Level::ORDERING) },
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "release the jobs of") },
             // Tokens.
             Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the tokens") },
-            Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens") },
+            Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").since(Level::KEYS) },
             // Nodes.
             Self::Ping => const { &row((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
             Self::GetClusterStatus { local: false } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
@@ -272,9 +273,9 @@ impl Request {
             Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS, "transfer leadership to node") },
             // A repeated request would reach the new leader and move leadership again.
             Self::TransferLeadership { to: None } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS | ONCE, "transfer leadership") },
-            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, CHANGES | BEGINS, "change the members") },
-            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "hold the cluster's level") },
-            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "let the cluster's level rise") },
+            Self::ChangeMembers(_) => const { &row((k::CHANGE_MEMBERS, k::MEMBERS_CHANGED), Leader, Controls, Admin, CHANGES | BEGINS, "change the members").since(Level::MEMBERS) },
+            Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "hold the cluster's level").since(Level::INTERRUPTIONS) },
+            Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "let the cluster's level rise").since(Level::INTERRUPTIONS) },
         }
     }
 
@@ -282,32 +283,17 @@ impl Request {
     /// parts of the request.
     #[must_use]
     pub fn level(&self) -> Level {
-        if let Self::By { request, .. } = self {
-            request.level()
-        } else if let Self::SubmitJob(job) = self {
-            job.level()
-        } else if let Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) = self {
-            jobs.iter().map(NewJob::level).max().unwrap_or_default()
-        } else if let Self::AddCron(cron, placing) = self {
-            cron.level(placing)
-        } else if let Self::ListJobs(filter) = self.plain() {
-            if filter.newest { Level::CORRECTIONS } else { Level::FIRST }
-        } else if let Self::HoldLevel { .. } = self {
-            Level::FIRST.next()
-        } else if let Self::ChangeKeys(change) = self {
-            change.level()
-        } else if let Self::ListTokens = self {
-            Level::KEYS
-        } else if let Self::ChangeMembers(_) = self {
-            Level::MEMBERS
-        } else if let Self::RetryJobsIgnoringAfter { .. }
-        | Self::ExtendAttempt(_)
-        | Self::GetLimits
-        | Self::ChangeLimits(_) = self
-        {
-            Level::ORDERING
-        } else {
-            Level::FIRST
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other levels are in the table")]
+        match self {
+            Self::By { request, .. } | Self::ReadAt { read: request, .. } => request.level(),
+            Self::SubmitJob(job) => job.level(),
+            Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) => {
+                jobs.iter().map(NewJob::level).max().unwrap_or_default()
+            }
+            Self::AddCron(cron, placing) => cron.level(placing),
+            Self::ListJobs(filter) if filter.newest => Level::CORRECTIONS,
+            Self::ChangeKeys(change) => change.level(),
+            _ => self.call().level,
         }
     }
 
