@@ -1,7 +1,10 @@
 //! The state machine's commands and their outcomes.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
+use serde::de::{Error as _, SeqAccess};
+use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
@@ -12,6 +15,7 @@ use crate::jobs::job::{NewJob, Serves, Status, Verdict};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{QueueChange, in_words};
+use crate::msgpack::unpack::List;
 use crate::types::{
     CronName, Fence, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,
 };
@@ -24,65 +28,126 @@ pub struct Stamped {
     pub command: Command,
 }
 
-/// The state change that one log entry requests.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
-    /// Adds pending jobs in order. Each is accepted or rejected independently.
-    SubmitJob(Vec<NewJob>),
-    /// Adds all of these jobs, or none of them.
-    SubmitAtomic(Vec<NewJob>),
-    /// Assigns at most [`crate::types::ASSIGNMENTS_PER_ENTRY_MAX`] pending jobs. The pair at
-    /// position `i` gets `Fence::new(index, i)`, even if earlier pairs were skipped.
-    AssignJob(Vec<Pair>),
-    /// Registers a worker, or a new incarnation of one.
-    RegisterWorker(Registration),
-    /// Reports the result of one attempt.
-    UpdateJobStatus(StatusUpdate),
-    /// Reports the results of several attempts, applied independently and in order.
-    BatchUpdateJobStatus(Vec<StatusUpdate>),
-    /// Cancels pending or running jobs.
-    CancelJob(Vec<JobId>),
-    /// Requeues a worker's jobs without using up an attempt.
-    ReleaseJob(Release),
-    /// Declares workers lost, and requeues their jobs for the next attempt. Skips a worker that has
-    /// registered again in the meantime.
-    WorkerLost(Vec<(WorkerId, Incarnation)>),
-    /// Sets the limits that the state machine enforces. The first leader proposes this command
-    /// before any other.
-    SetLimits(Limits),
-    /// Advances the log clock so that an expired timer fires, and does nothing else.
-    Tick,
-    ChangeQueue(QueueName, QueueChange),
-    /// Retries failed or cancelled jobs as if they were new.
-    RetryJob(Vec<JobId>),
-    /// Removes finished jobs.
-    PurgeJob(Vec<JobId>),
-    ChangeWorker(WorkerId, Intake),
-    ReportProgress(ProgressReport),
-    AddCron(AddCron),
-    /// Changes a cron. When the cron is resumed, the third field is its next slot.
-    ChangeCron(CronName, CronChange, Option<Millis>),
-    /// Fires cron slots independently and in order.
-    FireCron(Vec<CronFire>),
-    /// Closes this callback's batch. Jobs in the batch can still add jobs to it.
-    CloseBatch(JobId),
-    /// Changes the tokens or the token requirement.
-    ChangeKeys(KeyChange),
-    /// Runs a command on behalf of a caller. Never nested.
-    By(By, Box<Self>),
-    /// Retries jobs as [`Command::RetryJob`] does, but ignores their prerequisites, batches and
-    /// start times.
-    RetryJobIgnoringAfter(Vec<JobId>),
-    /// Like [`Command::PurgeJob`], but issued by the leader. Failed jobs that this command purges
-    /// are counted as dropped.
-    DropJob(Vec<JobId>),
-    /// Postpones the deadline of a running attempt.
-    ExtendAttempt(Extension),
-    /// Ends running or stopping attempts that are past their deadlines.
-    ExpireAttempts(Vec<(JobId, Fence)>),
-    /// Records which workers have reported that they accept no more jobs.
-    MarkDraining(Vec<(WorkerId, Incarnation, bool)>),
-    ChangeLimits(LimitsChange),
+/// Declares [`Command`] and its encoding in the log. A `derived` command's argument is nil, its
+/// only field, or an array of its fields. `as List` decodes a long list through [`List`].
+/// `queue/codec.rs` encodes the arguments of `custom` commands.
+macro_rules! commands {
+    (
+        custom { $($(#[$custom_doc:meta])* $custom:ident $types:tt = $custom_code:ident,)* }
+        derived {
+            $($(#[$doc:meta])* $name:ident $(($($field:ident: $type:ty),+))?
+                = $code:literal $(as $wrapper:ident)?,)*
+        }
+    ) => {
+        /// The state change that one log entry requests.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum Command {
+            $($(#[$custom_doc])* $custom $types,)*
+            $($(#[$doc])* $name $(($($type),+))?,)*
+        }
+
+        impl Command {
+            pub(crate) fn code_and_name(&self) -> (u8, &'static str) {
+                match self {
+                    $(Self::$custom { .. } => ($custom_code, stringify!($custom)),)*
+                    $(Self::$name { .. } => ($code, stringify!($name)),)*
+                }
+            }
+        }
+
+        #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only nodes have a log"))]
+        impl Command {
+            /// Writes the argument of a `derived` command.
+            pub(crate) fn write<F: SerializeTuple>(&self, form: &mut F) -> Result<(), F::Error> {
+                match self {
+                    $(Self::$custom { .. })|* => unreachable!("a custom command has no encoder"),
+                    $(Self::$name $(($($field),+))? => form.serialize_element(&($($($field),+)?)),)*
+                }
+            }
+
+            /// Reads the `derived` command with this code. Returns `None` if `seq` has ended.
+            #[expect(unused_parens, reason = "a single field is not a tuple")]
+            pub(crate) fn read<'de, A: SeqAccess<'de>>(
+                code: u8,
+                seq: &mut A,
+            ) -> Result<Option<Self>, A::Error> {
+                Ok(match code {
+                    $($code => seq.next_element()?
+                        .map(|$($wrapper)? ($($($field),+)?)| Self::$name $(($($field),+))?),)*
+                    _ => return Err(A::Error::custom(format!("no command has code {code}"))),
+                })
+            }
+        }
+    };
+}
+
+pub(crate) const SUBMIT_JOB: u8 = 1;
+pub(crate) const CHANGE_WORKER: u8 = 23;
+pub(crate) const SUBMIT_ATOMIC: u8 = 28;
+pub(crate) const BY: u8 = 30;
+
+// Codes are part of the log format and are never reused. A new command takes the next higher code.
+commands! {
+    custom {
+        /// Adds pending jobs in order. Each is accepted or rejected independently.
+        SubmitJob(Vec<NewJob>) = SUBMIT_JOB,
+        /// Adds all of these jobs, or none of them.
+        SubmitAtomic(Vec<NewJob>) = SUBMIT_ATOMIC,
+        ChangeWorker(WorkerId, Intake) = CHANGE_WORKER,
+        /// Runs a command on behalf of a caller. Never nested.
+        By(By, Box<Self>) = BY,
+    }
+    derived {
+        /// Assigns at most [`crate::types::ASSIGNMENTS_PER_ENTRY_MAX`] pending jobs. The pair at
+        /// position `i` gets `Fence::new(index, i)`, even if earlier pairs were skipped.
+        AssignJob(pairs: Vec<Pair>) = 2 as List,
+        /// Registers a worker, or a new incarnation of one.
+        RegisterWorker(registration: Registration) = 3,
+        /// Reports the result of one attempt.
+        UpdateJobStatus(update: StatusUpdate) = 4,
+        /// Reports the results of several attempts, applied independently and in order.
+        BatchUpdateJobStatus(updates: Vec<StatusUpdate>) = 5 as List,
+        /// Cancels pending or running jobs.
+        CancelJob(ids: Vec<JobId>) = 6,
+        /// Requeues a worker's jobs without using up an attempt.
+        ReleaseJob(release: Release) = 7,
+        /// Declares workers lost, and requeues their jobs for the next attempt. Skips a worker that
+        /// has registered again in the meantime.
+        WorkerLost(starts: Vec<(WorkerId, Incarnation)>) = 8 as List,
+        /// Sets the limits that the state machine enforces. The first leader proposes this command
+        /// before any other.
+        SetLimits(limits: Limits) = 9,
+        /// Advances the log clock so that an expired timer fires, and does nothing else.
+        Tick = 10,
+        ChangeQueue(queue: QueueName, change: QueueChange) = 11,
+        /// Retries failed or cancelled jobs as if they were new.
+        RetryJob(ids: Vec<JobId>) = 12,
+        /// Removes finished jobs.
+        PurgeJob(ids: Vec<JobId>) = 13,
+        ReportProgress(report: ProgressReport) = 24,
+        AddCron(add: AddCron) = 20,
+        /// Changes a cron. When the cron is resumed, the third field is its next slot.
+        ChangeCron(name: CronName, change: CronChange, next_ms: Option<Millis>) = 21,
+        /// Fires cron slots independently and in order.
+        FireCron(fires: Vec<CronFire>) = 22 as List,
+        /// Closes this callback's batch. Jobs in the batch can still add jobs to it.
+        CloseBatch(callback: JobId) = 25,
+        /// Changes the tokens or the token requirement.
+        ChangeKeys(change: KeyChange) = 29,
+        /// Retries jobs as [`Command::RetryJob`] does, but ignores their prerequisites, batches and
+        /// start times.
+        RetryJobIgnoringAfter(ids: Vec<JobId>) = 31 as List,
+        /// Like [`Command::PurgeJob`], but issued by the leader. Failed jobs that this command
+        /// purges are counted as dropped.
+        DropJob(ids: Vec<JobId>) = 32 as List,
+        /// Postpones the deadline of a running attempt.
+        ExtendAttempt(extension: Extension) = 33,
+        /// Ends running or stopping attempts that are past their deadlines.
+        ExpireAttempts(attempts: Vec<(JobId, Fence)>) = 34 as List,
+        /// Records which workers have reported that they accept no more jobs.
+        MarkDraining(workers: Vec<(WorkerId, Incarnation, bool)>) = 35 as List,
+        ChangeLimits(change: LimitsChange) = 36,
+    }
 }
 
 impl Command {
@@ -171,80 +236,50 @@ impl Command {
     /// Returns the command's name and a short description, for log listings.
     #[must_use]
     pub fn summary(&self) -> (&'static str, String) {
-        let first = |id: Option<String>, count: usize| match (id, count) {
-            (Some(id), 1) => id,
-            (Some(id), count) => format!("{id} and {} more", count - 1),
-            (None, _) => "nothing".into(),
-        };
-        let named = |ids: &[JobId]| first(ids.first().map(ToString::to_string), ids.len());
-        match self {
-            Self::RetryJobIgnoringAfter(ids) => ("RetryJobIgnoringAfter", named(ids)),
-            Self::DropJob(ids) => ("DropJob", named(ids)),
-            Self::ExtendAttempt(it) => {
-                ("ExtendAttempt", format!("{} by {}", it.job, in_words(it.total_ms)))
-            }
-            Self::ExpireAttempts(all) => {
-                ("ExpireAttempts", first(all.first().map(|it| it.0.to_string()), all.len()))
-            }
-            Self::MarkDraining(all) => {
-                ("MarkDraining", first(all.first().map(|it| it.0.to_string()), all.len()))
-            }
-            Self::ChangeLimits(_) => ("ChangeLimits", "cluster limits".into()),
-            Self::SubmitJob(jobs) => {
-                ("SubmitJob", first(jobs.first().map(|job| job.id.to_string()), jobs.len()))
-            }
-            Self::SubmitAtomic(jobs) => {
-                ("SubmitAtomic", first(jobs.first().map(|job| job.id.to_string()), jobs.len()))
-            }
-            Self::AssignJob(pairs) => {
-                let one = pairs.first().map(|pair| format!("{} to {}", pair.job, pair.worker));
-                ("AssignJob", first(one, pairs.len()))
-            }
-            Self::RegisterWorker(registration) => (
-                "RegisterWorker",
-                format!("{} with {} slots", registration.worker, registration.slots),
-            ),
-            Self::UpdateJobStatus(update) => ("UpdateJobStatus", update.job.to_string()),
-            Self::BatchUpdateJobStatus(updates) => (
-                "BatchUpdateJobStatus",
-                first(updates.first().map(|update| update.job.to_string()), updates.len()),
-            ),
-            Self::CancelJob(ids) => ("CancelJob", named(ids)),
-            Self::ReleaseJob(release) => {
-                ("ReleaseJob", format!("{} of {}", release.jobs.len(), release.worker))
-            }
-            Self::WorkerLost(workers) => {
-                ("WorkerLost", first(workers.first().map(|(id, _)| id.to_string()), workers.len()))
-            }
-            Self::SetLimits(limits) => {
-                ("SetLimits", format!("{} finished jobs kept", limits.finished_count_max))
-            }
-            Self::Tick => ("Tick", "a timer is due".into()),
-            Self::ChangeQueue(queue, change) => {
-                ("ChangeQueue", format!("{queue}: {}", describe_change(change)))
-            }
-            Self::RetryJob(ids) => ("RetryJob", named(ids)),
-            Self::PurgeJob(ids) => ("PurgeJob", named(ids)),
-            Self::ChangeWorker(worker, intake) => {
-                ("ChangeWorker", format!("{worker}: {}", intake.as_str()))
-            }
-            Self::CloseBatch(callback) => ("CloseBatch", callback.to_string()),
-            Self::ChangeKeys(change) => ("ChangeKeys", change.in_words()),
+        let description = match self {
             Self::By(by, command) => {
-                let (kind, summary) = command.summary();
-                (kind, format!("{summary}, by {}", by.name))
+                let (name, description) = command.summary();
+                return (name, format!("{description}, by {}", by.name));
             }
-            Self::ReportProgress(report) => {
-                ("ReportProgress", format!("{}: {} %", report.job, report.percent))
+            Self::SubmitJob(jobs) | Self::SubmitAtomic(jobs) => describe_list(jobs, |job| job.id),
+            Self::CancelJob(ids)
+            | Self::RetryJob(ids)
+            | Self::RetryJobIgnoringAfter(ids)
+            | Self::PurgeJob(ids)
+            | Self::DropJob(ids) => describe_list(ids, |id| id),
+            Self::ExtendAttempt(it) => format!("{} by {}", it.job, in_words(it.total_ms)),
+            Self::ExpireAttempts(attempts) => describe_list(attempts, |(job, _)| job),
+            Self::MarkDraining(workers) => describe_list(workers, |(worker, ..)| worker),
+            Self::ChangeLimits(_) => "cluster limits".into(),
+            Self::AssignJob(pairs) => {
+                describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
             }
-            Self::AddCron(add) => ("AddCron", format!("{}: {}", add.cron.name, add.cron.spec)),
-            Self::ChangeCron(name, change, _) => {
-                ("ChangeCron", format!("{name}: {}", describe_cron(*change)))
-            }
-            Self::FireCron(fires) => {
-                ("FireCron", first(fires.first().map(|fire| fire.name.to_string()), fires.len()))
-            }
-        }
+            Self::RegisterWorker(it) => format!("{} with {} slots", it.worker, it.slots),
+            Self::UpdateJobStatus(update) => update.job.to_string(),
+            Self::BatchUpdateJobStatus(updates) => describe_list(updates, |update| update.job),
+            Self::ReleaseJob(release) => format!("{} of {}", release.jobs.len(), release.worker),
+            Self::WorkerLost(workers) => describe_list(workers, |(worker, _)| worker),
+            Self::SetLimits(limits) => format!("{} finished jobs kept", limits.finished_count_max),
+            Self::Tick => "a timer is due".into(),
+            Self::ChangeQueue(queue, change) => format!("{queue}: {}", describe_change(change)),
+            Self::ChangeWorker(worker, intake) => format!("{worker}: {}", intake.as_str()),
+            Self::CloseBatch(callback) => callback.to_string(),
+            Self::ChangeKeys(change) => change.in_words(),
+            Self::ReportProgress(report) => format!("{}: {} %", report.job, report.percent),
+            Self::AddCron(add) => format!("{}: {}", add.cron.name, add.cron.spec),
+            Self::ChangeCron(name, change, _) => format!("{name}: {}", describe_cron(*change)),
+            Self::FireCron(fires) => describe_list(fires, |fire| &fire.name),
+        };
+        (self.code_and_name().1, description)
+    }
+}
+
+/// Describes the first item, and counts the others.
+fn describe_list<'a, T, D: Display>(items: &'a [T], describe: impl Fn(&'a T) -> D) -> String {
+    match items {
+        [] => "nothing".into(),
+        [only] => describe(only).to_string(),
+        [first, others @ ..] => format!("{} and {} more", describe(first), others.len()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Encodes and decodes the commands in the log.
 //!
 //! An entry is the MessagePack array `[now, code, argument]`, and structs are arrays of their
-//! fields. Command codes are part of the log format and are never reused. A submitted job is `[id,
+//! fields. `jobs/command.rs` declares the codes and most arguments. A submitted job is `[id,
 //! queue, body]` or `[id, queue, body, options]`. The body is an array of strings for a command, or
 //! binary for a payload. The options are a map of the non-default values.
 
@@ -13,12 +13,12 @@ use serde::de::{Deserialize, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeSeq, SerializeTuple, Serializer};
 
 use crate::jobs::access::By;
-use crate::jobs::command::{Command, Stamped};
+use crate::jobs::command::{BY, CHANGE_WORKER, Command, SUBMIT_ATOMIC, SUBMIT_JOB, Stamped};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::{Known, Options};
 use crate::msgpack::PackError;
-use crate::msgpack::unpack::{List, ListOf, Structs, unpack, unpack_seed};
+use crate::msgpack::unpack::{ListOf, Structs, unpack, unpack_seed};
 use crate::queue::codec_fast_path;
 use crate::types::{JobId, Millis, QueueName};
 
@@ -105,45 +105,16 @@ impl Serialize for Form<'_> {
 
 /// Writes a command's code and argument.
 fn put<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(), F::Error> {
+    form.serialize_element(&command.code_and_name().0)?;
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other encodings are derived")]
     match command {
-        Command::SubmitJob(jobs) => put_pair(form, 1, &NewJobs(jobs)),
-        Command::SubmitAtomic(jobs) => put_pair(form, 28, &NewJobs(jobs)),
-        Command::AssignJob(pairs) => put_pair(form, 2, pairs),
-        Command::RegisterWorker(registration) => put_pair(form, 3, registration),
-        Command::UpdateJobStatus(update) => put_pair(form, 4, update),
-        Command::BatchUpdateJobStatus(updates) => put_pair(form, 5, updates),
-        Command::CancelJob(ids) => put_pair(form, 6, ids),
-        Command::ReleaseJob(release) => put_pair(form, 7, release),
-        Command::WorkerLost(starts) => put_pair(form, 8, starts),
-        Command::SetLimits(limits) => put_pair(form, 9, limits),
-        Command::Tick => put_pair(form, 10, &()),
-        Command::ChangeQueue(queue, change) => put_pair(form, 11, &(queue, change)),
-        Command::RetryJob(ids) => put_pair(form, 12, ids),
-        Command::PurgeJob(ids) => put_pair(form, 13, ids),
-        Command::ChangeWorker(worker, intake) => put_pair(form, 23, &(worker, intake.code())),
-        Command::ReportProgress(report) => put_pair(form, 24, report),
-        Command::AddCron(add) => put_pair(form, 20, add),
-        Command::ChangeCron(name, change, next_ms) => put_pair(form, 21, &(name, change, next_ms)),
-        Command::FireCron(fires) => put_pair(form, 22, fires),
-        Command::CloseBatch(callback) => put_pair(form, 25, callback),
-        Command::ChangeKeys(change) => put_pair(form, 29, change),
-        Command::By(by, command) => put_pair(form, 30, &OnBehalf(by, command)),
-        Command::RetryJobIgnoringAfter(ids) => put_pair(form, 31, ids),
-        Command::DropJob(ids) => put_pair(form, 32, ids),
-        Command::ExtendAttempt(extension) => put_pair(form, 33, extension),
-        Command::ExpireAttempts(attempts) => put_pair(form, 34, attempts),
-        Command::MarkDraining(workers) => put_pair(form, 35, workers),
-        Command::ChangeLimits(change) => put_pair(form, 36, change),
+        Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
+            form.serialize_element(&NewJobs(jobs))
+        }
+        Command::ChangeWorker(worker, intake) => form.serialize_element(&(worker, intake.code())),
+        Command::By(by, command) => form.serialize_element(&OnBehalf(by, command)),
+        _ => command.write(form),
     }
-}
-
-fn put_pair<F: SerializeTuple>(
-    form: &mut F,
-    code: u8,
-    argument: &impl Serialize,
-) -> Result<(), F::Error> {
-    form.serialize_element(&code)?;
-    form.serialize_element(argument)
 }
 
 /// Serializes `Command::By` as `[name, token, code, argument]`.
@@ -204,52 +175,18 @@ impl<'de> DeserializeSeed<'de> for StampedSeed<'_> {
 impl StampedSeed<'_> {
     /// Reads the argument of the command with this code.
     fn command<'de, A: SeqAccess<'de>>(self, code: u8, seq: &mut A) -> Result<Command, A::Error> {
-        Ok(match code {
-            1 => {
-                let jobs = ListOf(NewJobSeed::new(self.bytes));
-                Command::SubmitJob(seq.next_element_seed(jobs)?.ok_or_else(missing)?)
-            }
-            2 => Command::AssignJob(next::<List<_>, A>(seq)?.0),
-            3 => Command::RegisterWorker(next(seq)?),
-            4 => Command::UpdateJobStatus(next(seq)?),
-            5 => Command::BatchUpdateJobStatus(next::<List<_>, A>(seq)?.0),
-            6 => Command::CancelJob(next(seq)?),
-            7 => Command::ReleaseJob(next(seq)?),
-            8 => Command::WorkerLost(next::<List<_>, A>(seq)?.0),
-            9 => Command::SetLimits(next(seq)?),
-            10 => next::<(), A>(seq).map(|()| Command::Tick)?,
-            11 => {
-                let (queue, change) = next(seq)?;
-                Command::ChangeQueue(queue, change)
-            }
-            12 => Command::RetryJob(next(seq)?),
-            13 => Command::PurgeJob(next(seq)?),
-            23 => {
+        let jobs = || ListOf(NewJobSeed::new(self.bytes));
+        let command = match code {
+            SUBMIT_JOB => seq.next_element_seed(jobs())?.map(Command::SubmitJob),
+            SUBMIT_ATOMIC => seq.next_element_seed(jobs())?.map(Command::SubmitAtomic),
+            CHANGE_WORKER => {
                 let (worker, intake) = next(seq)?;
                 let intake = Intake::from_code(intake).ok_or_else(missing_intake)?;
-                Command::ChangeWorker(worker, intake)
+                Some(Command::ChangeWorker(worker, intake))
             }
-            24 => Command::ReportProgress(next(seq)?),
-            20 => Command::AddCron(next(seq)?),
-            21 => {
-                let (name, change, next_ms) = next(seq)?;
-                Command::ChangeCron(name, change, next_ms)
-            }
-            22 => Command::FireCron(next::<List<_>, A>(seq)?.0),
-            25 => Command::CloseBatch(next(seq)?),
-            29 => Command::ChangeKeys(next(seq)?),
-            28 => {
-                let jobs = ListOf(NewJobSeed::new(self.bytes));
-                Command::SubmitAtomic(seq.next_element_seed(jobs)?.ok_or_else(missing)?)
-            }
-            31 => Command::RetryJobIgnoringAfter(next::<List<_>, A>(seq)?.0),
-            32 => Command::DropJob(next::<List<_>, A>(seq)?.0),
-            33 => Command::ExtendAttempt(next(seq)?),
-            34 => Command::ExpireAttempts(next::<List<_>, A>(seq)?.0),
-            35 => Command::MarkDraining(next::<List<_>, A>(seq)?.0),
-            36 => Command::ChangeLimits(next(seq)?),
-            code => return Err(serde::de::Error::custom(format!("no command has code {code}"))),
-        })
+            _ => Command::read(code, seq)?,
+        };
+        command.ok_or_else(missing)
     }
 }
 
@@ -288,7 +225,7 @@ impl<'de> Visitor<'de> for StampedSeed<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Stamped, A::Error> {
         let now: Millis = next(&mut seq)?;
         let command = match next::<u8, A>(&mut seq)? {
-            30 => seq.next_element_seed(OnBehalfSeed(self))?.ok_or_else(missing)?,
+            BY => seq.next_element_seed(OnBehalfSeed(self))?.ok_or_else(missing)?,
             code => self.command(code, &mut seq)?,
         };
         Ok(Stamped { now, command })
