@@ -4,6 +4,9 @@
 //! two steps. A repair first fetches each unreadable payload from a peer, and checks the copy
 //! against the hash in the state. The repair then writes a new snapshot, so the damaged files
 //! become obsolete. No file is modified in place.
+//!
+//! A scrub stops at the first damage, and a restart needs every file. The node therefore reports
+//! itself as damaged until a complete scrub has passed after the repair.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -44,7 +47,8 @@ const SCRUB_PAUSE_MIN: Duration = Duration::from_secs(5);
 /// How often a scrub reads the disk instead of the page cache. The cache is then briefly cold.
 const UNCACHED_SCRUB_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Maximum read rate of the search for damaged payloads, in bytes per second.
+/// Maximum read rate of the search for damaged payloads and of the scrub after a repair, in bytes
+/// per second.
 const SEARCH_RATE: u64 = 256 << 20;
 
 /// Bytes read between two checks of the rate.
@@ -102,7 +106,7 @@ impl Repairs {
     /// Synchronizes the repair state with the replica. It does not block.
     pub(super) fn synchronize<W>(&self, replica: &mut Replica<W>) {
         let mut damaged = self.status.damaged_peers(clock::ticks());
-        let is_damaged = self.damage.is_damaged();
+        let is_damaged = self.damage.is_suspect();
         damaged.extend(is_damaged.then(|| replica.raft().id()));
         replica.set_damaged_nodes(damaged);
         self.status.is_damaged.set(u64::from(is_damaged));
@@ -154,6 +158,7 @@ impl Repairer {
         while !self.is_stopping() {
             if self.shared.damage.wait(scrub_at.saturating_sub(clock::monotonic()).min(STOP_POLL)) {
                 self.repair();
+                scrub_at = clock::monotonic();
                 continue;
             }
             let began = clock::monotonic();
@@ -179,7 +184,9 @@ impl Repairer {
     /// damage.
     fn scrub(&self) -> bool {
         let may_continue = || !self.shared.damage.is_damaged() && !self.is_stopping();
-        let mut throttle = Throttle::new(SCRUB_RATE);
+        let rate = if self.shared.damage.is_suspect() { SEARCH_RATE } else { SCRUB_RATE };
+        let mut throttle = Throttle::new(rate);
+        let mut is_complete = true;
         let mut progress = |bytes| {
             self.shared.status.scrubbed_bytes.add(bytes);
             throttle.count(bytes);
@@ -189,12 +196,17 @@ impl Repairer {
         for file in snapshots.all().into_iter().rev().take_while(|_| may_continue()) {
             if let Err(error) = snapshots.verify(file.id, &mut progress) {
                 log::debug!("a snapshot was not verified: {error}");
+                is_complete = false;
             }
         }
         for segment in self.log.segments().into_iter().take_while(|_| may_continue()) {
             if let Err(error) = self.log.verify(segment, &mut progress) {
                 log::warn!("{} was not verified: {error}", segment_name(segment));
+                is_complete = false;
             }
+        }
+        if is_complete && may_continue() {
+            self.shared.damage.confirm_intact();
         }
         may_continue()
     }

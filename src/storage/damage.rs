@@ -28,6 +28,8 @@ struct State {
     files: BTreeSet<DataFile>,
     /// The last snapshot was abandoned, because one of its payloads could not be read.
     has_abandoned_snapshot: bool,
+    /// Damage was found, and no complete scrub has passed since. Other files may be damaged too.
+    is_suspect: bool,
     found: u64,
 }
 
@@ -56,6 +58,7 @@ impl Damage {
         }
         if state.files.insert(file) {
             state.found += 1;
+            state.is_suspect = true;
             drop(state);
             log::error!("stored data is damaged and will be repaired: {what}");
             self.reported.notify_all();
@@ -82,6 +85,18 @@ impl Damage {
 
     pub(crate) fn is_damaged(&self) -> bool {
         self.state().is_damaged()
+    }
+
+    /// Returns whether there is damage, or a repair has not been confirmed by a scrub yet.
+    pub(crate) fn is_suspect(&self) -> bool {
+        let state = self.state();
+        state.is_suspect || state.is_damaged()
+    }
+
+    /// Records that a scrub has verified every file. Damage reported meanwhile remains in force.
+    pub(crate) fn confirm_intact(&self) {
+        let mut state = self.state();
+        state.is_suspect &= state.is_damaged();
     }
 
     /// Returns how many damaged files were found since the start.

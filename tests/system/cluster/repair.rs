@@ -125,6 +125,23 @@ fn scrub_repairs_a_different_payload_on_each_node() {
 }
 
 #[test]
+fn node_that_reports_a_repair_has_no_other_damaged_file() {
+    let (mut cluster, client) = start("second damage", &["--segment", "128KiB"]);
+    let ids = submit(&client, 0..24);
+    // No job refers to the second damaged payload, so only a scrub can find it.
+    client.cancel(&ids[23..]).unwrap();
+    client.purge(&ids[23..]).unwrap();
+    wait_applied(&cluster, 1, submit(&client, 24..25)[0]);
+    cluster.signal(1, "STOP");
+    assert!(flip(&cluster, 1, "log-", 23) && flip(&cluster, 1, "log-", 0));
+    cluster.signal(1, "CONT");
+    assert_intact(&cluster, 1, &ids[..1]);
+    wait_repaired(&cluster, 1);
+    restart_all(&mut cluster);
+    assert_intact(&cluster, 1, &ids[..23]);
+}
+
+#[test]
 fn damaged_snapshot_is_replaced_before_it_is_sent() {
     let (mut cluster, client) = start("damaged snapshot", &OFTEN);
     let behind = cluster.leader() % 3 + 1;
