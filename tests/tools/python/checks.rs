@@ -21,6 +21,9 @@ pub(crate) fn tests() -> Vec<Test> {
             a_timed_out_handler_keeps_its_place_in_the_limit,
             a_job_behind_a_stuck_handler_is_given_back,
             a_worker_with_stuck_handlers_logs_their_stacks_and_exits,
+            reused_threads_fill_every_slot_and_inherit_no_failure,
+            a_worker_starts_and_stops_without_polling,
+            a_worker_polls_the_new_leader_while_the_old_one_is_frozen,
         }
     }
 }
@@ -105,6 +108,19 @@ fn a_timed_out_handler_keeps_its_place_in_the_limit() {
 
 fn a_job_behind_a_stuck_handler_is_given_back() {
     check(&single_node(), "worker_checks job_behind_a_stuck_handler");
+}
+
+fn reused_threads_fill_every_slot_and_inherit_no_failure() {
+    check(&single_node(), "worker_checks reused_threads");
+}
+
+fn a_worker_starts_and_stops_without_polling() {
+    check(&single_node(), "worker_checks no_polling");
+}
+
+fn a_worker_polls_the_new_leader_while_the_old_one_is_frozen() {
+    let cluster = Cluster::start("python poll", 3, &["--slots", "0"]);
+    check(&cluster, &format!("worker_checks frozen_leader {}", cluster.pid(cluster.leader())));
 }
 
 fn a_worker_with_stuck_handlers_logs_their_stacks_and_exits() {

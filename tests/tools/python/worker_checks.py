@@ -1,5 +1,6 @@
-"""Checks of raftq.Worker against the cluster in RAFTQ_ADDRS: worker_checks.py CHECK."""
+"""Checks of raftq.Worker against the cluster in RAFTQ_ADDRS: worker_checks.py CHECK [ARG]."""
 
+import contextvars
 import os
 import signal
 import sys
@@ -192,6 +193,62 @@ def job_behind_a_stuck_handler():
     assert started == [b"first", b"third"], started
 
 
+def reused_threads() -> None:
+    """All slots run at once, with empty context variables, and never in a failed job's thread."""
+    worker, together = raftq.Worker(ADDRS, slots=4), threading.Barrier(4)
+    variable, local = contextvars.ContextVar("variable", default=False), threading.local()
+
+    @worker.task("together")
+    def handle(job: raftq.Job) -> str:
+        inherited = variable.get() or getattr(local, "has_failed", False)
+        variable.set(True)
+        together.wait(PATIENCE)
+        if job.payload == b"fail":
+            local.has_failed = True
+            raise ValueError("as requested")
+        return str(inherited)
+
+    def check() -> None:
+        jobs = finish("together", [b"", b"", b"", b"fail"] * 4)
+        assert [job["output"] for job in jobs] == [b"False", b"False", b"False", b""] * 4, jobs
+
+    run_beside(worker, check)
+
+
+def no_polling() -> None:
+    """A worker starts, finishes its job and stops without waiting for its next regular turn."""
+    worker = raftq.Worker(ADDRS)
+    worker.task("last")(lambda job: worker.stop())
+    client.submit(payload=b"", queue="last")
+    with mock.patch.object(raftq, "TURN_SECONDS", 3600):
+        thread = threading.Thread(target=worker.run, daemon=True)
+        thread.start()
+        thread.join(PATIENCE)
+    assert (thread.is_alive(), worker.finished) == (False, 1)
+
+
+def frozen_leader(leader_pid: str) -> None:
+    """A worker whose poll waits at a frozen leader gets jobs from the new leader."""
+    worker = raftq.Worker(ADDRS)
+    worker.task("mail")(lambda job: None)
+
+    def check() -> None:
+        finish("mail")
+        status = client.status()
+        others = [node["addr"] for node in status["nodes"] if node["id"] != status["leader"]]
+        os.kill(int(leader_pid), signal.SIGSTOP)
+        followers = [raftq.Client(address) for address in others]
+        until("there is a new leader", lambda: all(
+            each.status(local=True).get("leader") not in (None, status["leader"])
+            for each in followers))
+        job_id = followers[0].submit(payload=b"", queue="mail")
+        assert followers[0].wait([job_id], PATIENCE)[job_id]["status"] == "completed"
+        os.kill(int(leader_pid), signal.SIGCONT)
+
+    with mock.patch.object(raftq, "RESERVE_MS", 30_000):
+        run_beside(worker, check)
+
+
 def stuck_handlers():
     """Runs a worker whose handlers hang in an executor, which also blocks Python's shutdown."""
     worker = raftq.Worker(ADDRS, slots=2, stuck_timeout=0.5)
@@ -207,4 +264,4 @@ def stuck_handlers():
 
 
 if __name__ == "__main__":
-    globals()[sys.argv[1]]()
+    globals()[sys.argv[1]](*sys.argv[2:])
