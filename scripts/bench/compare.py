@@ -1,6 +1,7 @@
-"""Measures raftq beside etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
+"""Measures raftq beside xargs, Dramatiq, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
 
 import argparse
+import contextlib
 import json
 import os
 import platform
@@ -15,8 +16,10 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "faults"))
 
-from compare_clusters import CTL_S, MARK, SYSTEMS, Failed, Ports, end_marked, said
-from compare_report import failure, render
+from compare_clusters import CTL_S, MARK, SYSTEMS, Failed, Ports, end_marked, found, said
+from compare_goals import GOALS, paths_section, ratios_section
+from compare_paths import PATHS, Setup, peer_version
+from compare_report import Results, disturbed, failure, render
 from disk_world import CANNOT_RUN, HERE, end_on_signals, program
 
 # The cells: what the driver is asked for, in this order.
@@ -29,7 +32,15 @@ CELLS = {
     "cycle": ("cycle", {"in-flight": 128, "warm-up": 2}),
     "latency": ("latency", {"in-flight": 16}),
 }
-GROUPS = ("submit", "batch", "cycle", "latency")
+
+# Names for several cells.
+GROUPS = {
+    "paths": list(PATHS),
+    "engine": list(CELLS),
+    "submit": [cell for cell in CELLS if cell.startswith("submit")],
+    "goals": list(dict.fromkeys(goal.cell for goal in GOALS)),
+}
+NAMES = [*SYSTEMS, "xargs", "dramatiq"]
 
 # The latency cell has 50 jobs a second only: it takes so many times as long.
 LATENCY_FACTOR = 2
@@ -37,10 +48,8 @@ LATENCY_FACTOR = 2
 # What a cell may take beyond the time that counts.
 DRIVER_S = 90
 
-# While other programs and the host of the machine take more cores than this, a figure says little: it is measured
-# again, and of so many tries the least disturbed one counts.
-DISTURBED_CORES = 0.25
-TRIES_MAX = 3
+# The Python packages that each system needs.
+PYTHON_PACKAGES = {"raftq": ["msgpack"], "before": ["msgpack"], "dramatiq": ["dramatiq", "redis"]}
 
 # What the driver's build needs beside cargo: the protocol of etcd is compiled.
 BUILD_PACKAGES = ["protobuf-compiler", "libprotobuf-dev"]
@@ -52,18 +61,33 @@ IN_MEMORY = ("tmpfs", "ramfs")
 APT_S = 900
 
 HELP = """
+The paths that users take (--cells paths):
+  wait       `submit --wait -- true` and `submit -- true`
+  commands   3,000 x `true` with `submit --wait --batch` on three nodes with 2 slots each, and with `xargs -P6`
+  backlog    the first 3,000 of these commands, with 3,000 and with 30,000 queued
+  python     submits one at a time and a worker with 8 slots, with raftq.py and with Dramatiq on Valkey or Redis
+  idle       the CPU of an idle node and its guard process
+
+The engine (--cells engine):
 It runs a cluster of three nodes of each system on 127.0.0.1, one system at a time, and loads each with the same driver
 (tests/compare): submits a second with 1, 64 and 1024 in flight, and by 64
 clients with a connection each; 100 jobs a request with 16 in flight (raftq, etcd,
 floor); the whole cycle of a job with 4 workers; and how soon a job is acknowledged and delivered while workers are
 idle. The floor is no product: a leader and two followers that write, sync and count a majority, and nothing else.
 
+The report ends with the ratios that have a goal. A cell that fails in any repeat shows FAILED instead of its figures.
+
+Examples:
+  scripts/compare.sh --cells commands,wait --repeats 1 --raftq target/release/raftq
+  scripts/compare.sh --cells goals --before ./raftq-old --before-py tests/released/04e96b8/raftq.py
+
+Servers on PATH are preferred, and valkey-server is preferred to redis-server.
 Missing systems are installed from Debian's packages, which needs root, and stay installed; no service is started.
 All processes that it started are ended and their data is removed at the end, at Ctrl-C and at an error, too. The data
 is kept below $CARGO_TARGET_DIR (default target/) meanwhile: some gigabytes, and no file system in memory will do.
 
-With the default times it takes about 6 minutes a repeat, after the builds (5 to 8 minutes the first time). Nothing
-else should run meanwhile: what was disturbed is measured again, up to three times.
+With the default times it takes about 8 minutes a repeat, after the builds (10 minutes or more the first time). Nothing
+else should run meanwhile: what was disturbed is measured again (see --tries).
 Exit codes: 0 measured, 1 a cell failed (the report says which), 2 wrong options, 77 it cannot run here.
 """
 
@@ -96,29 +120,96 @@ def at_least_1(text):
     return number
 
 
+def existing_file(text):
+    # Symbolic links are kept: a virtual environment's interpreter is one.
+    path = Path(text).absolute()
+    if not path.is_file():
+        raise argparse.ArgumentTypeError(f"{text} is not a file")
+    return str(path)
+
+
+def executable(text):
+    path = shutil.which(text if "/" in text or not Path(text).is_file() else f"./{text}")
+    if not path:
+        raise argparse.ArgumentTypeError(f"{text} is not an executable file")
+    return existing_file(path)
+
+
+def can_measure(name, cell):
+    if cell in PATHS:
+        return name in PATHS[cell]
+    return name in SYSTEMS and cell.split("-")[0] in SYSTEMS[name].cells
+
+
+def plan(names, selectors):
+    """Returns the systems to measure for each selected cell that has any."""
+    chosen = {}
+    for cell in [*PATHS, *CELLS]:
+        wanted = set()
+        if any(cell in GROUPS.get(word, [word]) for word in selectors if word != "goals"):
+            wanted.update(names)
+        if "goals" in selectors:
+            wanted.update(name for goal in GOALS if goal.cell == cell for name in ("before", "raftq", goal.peer))
+        if systems := [name for name in names if name in wanted and can_measure(name, cell)]:
+            chosen[cell] = systems
+    return chosen
+
+
 def parse():
     parser = argparse.ArgumentParser(
         prog="compare.sh", description=__doc__ + "\n" + HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
-    names = list(SYSTEMS)
-    parser.add_argument("--secs", type=at_least_1, default=5, help="seconds of a cell that count (default 5; latency takes twice that)")
+    selectors = [*GROUPS, *PATHS, *CELLS]
+    parser.add_argument("--secs", type=at_least_1, default=5, help="seconds of a cell that count (default 5; latency and idle take twice that)")
     parser.add_argument("--repeats", type=at_least_1, default=3, help="how often everything is measured (default 3)")
-    parser.add_argument("--only", type=listed(names), default=names, metavar="NAME,...", help=f"of {', '.join(names)}")
-    parser.add_argument("--cells", type=listed(GROUPS), default=list(GROUPS), metavar="CELL,...", help=f"of {', '.join(GROUPS)}")
+    parser.add_argument("--tries", type=at_least_1, default=3, help="maximum tries of a cell that other programs disturb (default 3)")
+    parser.add_argument("--only", type=listed(NAMES), metavar="NAME,...", help=f"of {', '.join(NAMES)}")
+    parser.add_argument("--cells", type=listed(selectors), default=["paths", "engine"], metavar="CELL,...",
+                        help=f"of {', '.join(selectors)}; goals measures only what the table of ratios needs")
+    parser.add_argument("--raftq", type=executable, default=os.environ.get("RAFTQ") or None, metavar="BINARY",
+                        help="the binary under test (default: $RAFTQ, or a build of this checkout)")
+    parser.add_argument("--driver", type=executable, metavar="BINARY",
+                        help="a build of tests/compare, which contains raftq's client library (default: build it)")
+    parser.add_argument("--before", type=executable, metavar="BINARY", help="a second raftq, measured in turns with the first")
+    parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: this checkout's)")
+    parser.add_argument("--before-driver", type=executable, metavar="BINARY", help="the driver for --before (default: the same)")
+    parser.add_argument("--python", type=executable, metavar="BINARY",
+                        help="an interpreter with msgpack, dramatiq and redis (default: a virtual environment that pip fills)")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="write the tables there, too")
     parser.add_argument("--keep-json", type=Path, metavar="FILE", help="append every result there, a line of JSON each")
-    return parser.parse_args()
+    args = parser.parse_args()
+    if not args.before and (args.before_py or args.before_driver or "before" in (args.only or [])):
+        parser.error("--before-py, --before-driver and --only before need --before BINARY")
+    names = args.only or [name for name in NAMES if args.before or name != "before"]
+    if args.before and "before" not in names:
+        parser.error("--before is given, but --only omits it: add `before` to --only")
+    args.plan = plan(names, args.cells)
+    if not args.plan:
+        parser.error(f"{', '.join(names)} cannot do {', '.join(args.cells)}")
+    args.only = [name for name in names if any(name in systems for systems in args.plan.values())]
+    args.builds_driver = not args.driver and any(cell in CELLS for cell in args.plan)
+    return args
 
 
 def is_installed(package):
     return "install ok installed" in said("dpkg-query", "-W", "-f", "${Status}", package)
 
 
-def install(systems):
+def has_any(programs):
+    for name in programs:
+        with contextlib.suppress(Failed):
+            return bool(found(name))
+    return False
+
+
+def install(args):
     """Installs what is missing. Debian starts services unless a program of this name says no."""
     if sys.platform != "linux":
         cannot_run("it needs Linux")
-    wanted = [package for name in systems for package in SYSTEMS[name].packages]
-    if not (shutil.which("protoc") and PROTOS.exists()):
+    systems = [SYSTEMS[name] for name in args.only if name in SYSTEMS]
+    wanted = [package for system in systems if not has_any(system.servers) for package in system.packages]
+    if "dramatiq" in args.only and not has_any(["valkey-server", "redis-server"]):
+        wanted.append("redis-server")
+    if args.builds_driver and not (shutil.which("protoc") and PROTOS.exists()):
         wanted += BUILD_PACKAGES
     missing = [package for package in wanted if not is_installed(package)]
     if not missing:
@@ -145,17 +236,41 @@ def install(systems):
             policy.unlink(missing_ok=True)
 
 
-def build():
-    """Builds raftq and the driver; returns their paths and the directory they are built in."""
-    if not shutil.which("cargo"):
+def python_for(args, target):
+    """Returns an interpreter that has the packages for the Python cell."""
+    packages = sorted({package for name in args.plan["python"] for package in PYTHON_PACKAGES[name]})
+    python = args.python or str(target / "python-for-compare" / "bin" / "python")
+    if said(python, "-c", f"import {', '.join(packages)}; print('ok')"):
+        return python
+    if args.python:
+        cannot_run(f"{python} lacks packages: run {python} -m pip install {' '.join(packages)}")
+    tell(f"installing {' '.join(packages)} for {python}")
+    for words in ([sys.executable, "-m", "venv", str(Path(python).parent.parent)], [python, "-m", "pip", "install", "-q", *packages]):
+        if subprocess.run(words, stdout=sys.stderr, timeout=APT_S).returncode != 0:
+            cannot_run(f"{' '.join(words)} failed: install python3-venv, or use --python")
+    return python
+
+
+def build(args):
+    """Builds what is needed and was not given; returns the paths of the programs and the build directory."""
+    builds_raftq = not args.raftq and bool({"raftq", "floor"} & set(args.only))
+    if (builds_raftq or args.builds_driver) and not shutil.which("cargo"):
         cannot_run("cargo is missing, and raftq and the driver are built with it (https://rustup.rs)")
     target = Path(os.environ.get("CARGO_TARGET_DIR", HERE / "target")).absolute()
+    target.mkdir(parents=True, exist_ok=True)
     os.environ["CARGO_TARGET_DIR"] = str(target)
-    tell("building raftq and the driver")
-    raftq = str(Path(program("dist")).absolute())
-    manifest = HERE / "tests" / "compare" / "Cargo.toml"
-    subprocess.run(["cargo", "build", "--release", "--locked", "--quiet", "--manifest-path", str(manifest)], check=True)
-    return {"raftq": raftq, "driver": str(target / "release" / "raftq-compare")}, target
+    programs = {"raftq": args.raftq, "driver": args.driver, "raftq.py": str(HERE / "scripts" / "raftq.py")}
+    if "python" in args.plan:
+        programs["python"] = python_for(args, target)
+    if builds_raftq:
+        tell("building raftq")
+        programs["raftq"] = str(Path(program("dist")).absolute())
+    if args.builds_driver:
+        tell("building the driver")
+        manifest = HERE / "tests" / "compare" / "Cargo.toml"
+        subprocess.run(["cargo", "build", "--release", "--locked", "--quiet", "--manifest-path", str(manifest)], check=True)
+        programs["driver"] = str(target / "release" / "raftq-compare")
+    return programs, target
 
 
 def drive(programs, cluster, cell, endpoints, options, folder, secs):
@@ -170,6 +285,8 @@ def drive(programs, cluster, cell, endpoints, options, folder, secs):
         raise Failed(f"the driver did not end: {cluster.last_words()}") from None
     if done.returncode != 0:
         raise Failed(f"{done.stderr.strip()[-500:]} | {cluster.last_words()}")
+    if "still under way" in done.stderr:
+        raise Failed(f"a request got no response: {cluster.last_words()}")
     for line in done.stderr.strip().splitlines()[:5]:
         tell(f"    {line}")
     return json.loads(done.stdout)
@@ -189,38 +306,62 @@ class Run:
         self.records = []
         self.clusters = 0
 
-    def start(self, name):
+    def programs_of(self, name):
+        if name != "before":
+            return self.programs
+        given = {"raftq": self.args.before, "raftq.py": self.args.before_py, "driver": self.args.before_driver}
+        return {**self.programs, **{kind: path for kind, path in given.items() if path}}
+
+    def version(self, name):
+        programs = self.programs_of(name)
+        if name not in SYSTEMS:
+            return peer_version(name, programs)
+        parts = [SYSTEMS[name].version(programs)]
+        if name == "before" and "python" in self.args.plan:
+            parts.append("its own raftq.py" if self.args.before_py else "the raftq.py of this checkout")
+        if name == "before" and any(cell in CELLS for cell in self.args.plan):
+            parts.append("its own driver" if self.args.before_driver else "the same driver and client library as raftq")
+        return "; ".join(parts)
+
+    def new_folder(self, name):
         self.clusters += 1
-        return SYSTEMS[name](self.folder / f"{name}-{self.clusters}", self.ports, self.programs)
+        return self.folder / f"{name}-{self.clusters}"
+
+    def start(self, name):
+        return SYSTEMS[name](self.new_folder(name), self.ports, self.programs_of(name))
 
     def measure(self, cluster, cell):
         verb, options = CELLS[cell]
         secs = self.args.secs * (LATENCY_FACTOR if cell == "latency" else 1)
         if cluster.prepares:
-            drive(self.programs, cluster, "prepare", cluster.addrs, {}, self.folder, CTL_S)
-        return drive(self.programs, cluster, verb, cluster.endpoints(), options, self.folder, secs)
+            drive(cluster.programs, cluster, "prepare", cluster.addrs, {}, self.folder, CTL_S)
+        result = drive(cluster.programs, cluster, verb, cluster.endpoints(), options, self.folder, secs)
+        cluster.verify(verb, result["jobs"])
+        return result
 
-    def system(self, repeat, name):
-        """Measures all cells of a system."""
+    def system(self, repeat, name, cells):
+        """Measures these cells of a system."""
         cluster = None
         try:
-            for cell in CELLS:
-                group = cell.split("-")[0]
-                if group not in self.args.cells or group not in SYSTEMS[name].cells:
-                    continue
+            for cell in cells:
                 tries = []
-                while not tries or len(tries) < TRIES_MAX and disturbance(tries[-1]) > DISTURBED_CORES:
+                began = time.monotonic()
+                while not tries or len(tries) < self.args.tries and disturbed(tries[-1]):
                     record = {"repeat": repeat, "system": name, "cell": cell}
                     try:
-                        cluster = cluster or self.start(name)
-                        record["result"] = self.measure(cluster, cell)
+                        if cell in PATHS:
+                            setup = Setup(self.new_folder(name), self.ports, self.programs_of(name), self.args.secs)
+                            record["result"] = PATHS[cell][name](setup)
+                        else:
+                            cluster = cluster or self.start(name)
+                            record["result"] = self.measure(cluster, cell)
                     except (Failed, OSError, ValueError, subprocess.SubprocessError) as error:
                         record["error"] = str(error)
                     tries.append(record)
                     if cluster and ("error" in record or cluster.fresh):
                         cluster.stop()
                         cluster = None
-                self.keep({**min(tries, key=disturbance), "tries": len(tries)})
+                self.keep({**min(tries, key=disturbance), "tries": len(tries), "took_s": time.monotonic() - began})
         finally:
             if cluster:
                 cluster.stop()
@@ -235,17 +376,25 @@ class Run:
         result = record.get("result", {})
         if "delivered" in result:
             figure = f"delivered p50 {result['delivered']['p50_ms']:.2f} ms"
+        elif "jobs_per_s" in result:
+            figure = f"{result['jobs_per_s']:,.0f}/s"
         else:
-            figure = f"{result.get('jobs_per_s', 0):,.0f}/s"
-        tell(f"repeat {record['repeat'] + 1}  {record['system']:<8} {record['cell']:<11} {failure(record) or figure}")
+            figure = ", ".join(f"{key} {value:,.2f}" for key, value in result.items() if key != "other_cores")
+        tell(f"repeat {record['repeat'] + 1}  {record['system']:<8} {record['cell']:<12} {record['took_s']:3.0f} s  {failure(record) or figure}")
 
     def all(self):
-        names = self.args.only
+        # Systems take turns in each cell, so that the two sides of a ratio are measured close together. Those that
+        # keep their cluster run all their cells at once.
+        slow = [name for name in self.args.only if name in SYSTEMS and not SYSTEMS[name].fresh]
         for repeat in range(self.args.repeats):
-            # The order rotates, so that none is always the first or after the same one.
-            turn = repeat % len(names)
-            for name in names[turn:] + names[:turn]:
-                self.system(repeat, name)
+            # The order alternates, so that a drift of the machine favours no system.
+            step = -1 if repeat % 2 else 1
+            for cell, names in self.args.plan.items():
+                for name in names[::step]:
+                    if name not in slow:
+                        self.system(repeat, name, [cell])
+            for name in slow:
+                self.system(repeat, name, [cell for cell, names in self.args.plan.items() if name in names])
 
 
 def file_system(folder):
@@ -292,23 +441,21 @@ def clean(folder):
 
 def main():
     args = parse()
-    if not any(group in SYSTEMS[name].cells for name in args.only for group in args.cells):
-        tell(f"compare.sh: {', '.join(args.only)} cannot do {', '.join(args.cells)}")
-        sys.exit(2)
     end_on_signals()
-    install(args.only)
-    programs, target = build()
+    install(args)
+    programs, target = build(args)
     folder = Path(tempfile.mkdtemp(prefix="compare-", dir=target))
     try:
         about = machine(args, folder)
         if about["disk"] in IN_MEMORY:
             cannot_run(f"{target} is in memory ({about['disk']}), where a sync costs nothing: set CARGO_TARGET_DIR to a disk's")
         run = Run(args, programs, folder)
+        versions = {name: run.version(name) for name in args.only}
         run.all()
-        versions = {name: SYSTEMS[name].version(programs) for name in args.only}
     finally:
         clean(folder)
-    text = render(run.records, about, versions)
+    results = Results(run.records)
+    text = render(results, about, versions, paths_section(results), ratios_section(results))
     print(text, end="", flush=True)
     if args.markdown:
         args.markdown.write_text(text)

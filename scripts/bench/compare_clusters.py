@@ -1,6 +1,9 @@
 """Clusters of three nodes that compare.py measures: raftq, etcd, RabbitMQ, NATS and the floor, each on 127.0.0.1."""
 
+from __future__ import annotations
+
 import glob
+import hashlib
 import json
 import os
 import re
@@ -12,7 +15,10 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
+from collections import Counter
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 NODES = 3
 
@@ -31,6 +37,9 @@ PORTS = range(21000, 32000)
 
 # The variable that every process started here has, and all it starts, so that each is found and ended by its pid.
 MARK = "RAFTQ_COMPARE"
+
+# A cluster purges its oldest finished jobs, but keeps well over this many.
+FINISHED_KEPT = 50_000
 
 
 class Failed(Exception):
@@ -89,7 +98,7 @@ class Ports:
         first = secrets.randbelow(len(PORTS))
         self.left = [*PORTS[first:], *PORTS[:first]]
 
-    def take(self, count):
+    def take(self, count: int) -> list[int]:
         taken = []
         while len(taken) < count:
             if not self.left:
@@ -114,7 +123,7 @@ def ask(url, question=None):
         return None
 
 
-def said(*command, env=None):
+def said(*command: str, env: dict[str, str] | None = None) -> str:
     """Runs a program for what it prints; nothing if it fails."""
     try:
         return subprocess.run(command, capture_output=True, text=True, env=env, stdin=subprocess.DEVNULL, timeout=CTL_S).stdout
@@ -122,7 +131,7 @@ def said(*command, env=None):
         return ""
 
 
-def found(name):
+def found(name: str) -> str:
     """Returns the path of a program; servers are often where only root looks."""
     path = shutil.which(name, path=os.environ.get("PATH", "") + ":/usr/sbin:/usr/local/sbin:/sbin")
     if not path:
@@ -133,14 +142,15 @@ def found(name):
 class Cluster:
     """A cluster in a folder of its own. Its processes write into logs there, and bear the folder as their mark."""
 
-    packages = []           # of Debian
+    servers = []            # programs, any of which will do
+    packages = []           # of Debian, installed if none of these programs is
     fresh = True            # each cell gets a new cluster; else only the queue is new: these are slow at first
     prepares = False        # a queue has to be made
     cells = ("submit", "batch", "cycle", "latency")
 
-    def __init__(self, folder, ports, programs):
+    def __init__(self, folder: Path, ports: Ports, programs: dict[str, str]) -> None:
         self.folder, self.programs = Path(folder), programs
-        self.children = []
+        self.children: list[tuple[str, subprocess.Popen[bytes]]] = []
         self.folder.mkdir(parents=True)
         try:
             self.make(ports)
@@ -155,7 +165,7 @@ class Cluster:
         folder.mkdir(exist_ok=True)
         return folder
 
-    def run(self, name, command, env=None, stdin=subprocess.DEVNULL):
+    def run(self, name: str, command: Sequence[object], env=None, stdin=subprocess.DEVNULL) -> None:
         """Starts a process in a session of its own, so that Ctrl-C is this program's alone."""
         env = {**os.environ, **(env or {}), MARK: str(self.folder)}
         with open(self.folder / f"{name}.log", "ab") as log:
@@ -165,7 +175,7 @@ class Cluster:
             )
         self.children.append((name, child))
 
-    def until(self, holds, patience, what):
+    def until(self, holds: Callable[[], object], patience: float, what: str) -> None:
         end = time.monotonic() + patience
         while not holds():
             for name, child in self.children:
@@ -175,7 +185,7 @@ class Cluster:
                 raise Failed(f"{what} within {patience} s: {self.last_words()}")
             time.sleep(0.1)
 
-    def last_words(self):
+    def last_words(self) -> str:
         """Returns the end of each log."""
         logs = sorted(self.folder.glob("*.log"))
         return " | ".join(f"{log.stem}: {log.read_text(errors='replace')[-300:].strip()}" for log in logs)
@@ -183,7 +193,7 @@ class Cluster:
     def pids(self):
         return marked(self.folder)
 
-    def stop(self):
+    def stop(self) -> None:
         end_marked(self.folder)
         for _name, child in self.children:
             child.wait(GONE_S)
@@ -193,18 +203,25 @@ class Cluster:
         """Returns where the driver connects, the leader first."""
         return self.addrs
 
+    def verify(self, verb: str, jobs: int) -> None:
+        """Fails if the servers contradict the number of jobs that the driver has counted."""
+
 
 class Raftq(Cluster):
     name = "raftq"
 
-    def make(self, ports):
+    def __init__(self, folder: Path, ports: Ports, programs: dict[str, str], slots: int | None = 0) -> None:
+        """The driver brings its own workers, so nodes have no slots by default. `None` omits the flag."""
+        self.flags = [] if slots is None else ["--slots", slots]
+        super().__init__(folder, ports, programs)
+
+    def make(self, ports: Ports) -> None:
         self.addrs = [f"127.0.0.1:{port}" for port in ports.take(NODES)]
 
     def start(self):
         peers = ",".join(f"{number}={addr}" for number, addr in enumerate(self.addrs, 1))
         for number, addr in enumerate(self.addrs, 1):
-            # No built-in workers: those of the cells are the client library's.
-            words = ["node", "--id", number, "--listen", addr, "--peers", peers, "--slots", 0]
+            words = ["node", "--id", number, "--listen", addr, "--peers", peers, *self.flags]
             self.run(f"node{number}", [self.programs["raftq"], *words, "--data", self.node_folder(number) / "data"])
 
     def is_ready(self):
@@ -212,14 +229,40 @@ class Raftq(Cluster):
         words = (["ready"], ["status", "--alive", str(NODES)])
         return all(subprocess.run([*ask, *some], capture_output=True, timeout=CTL_S).returncode == 0 for some in words)
 
+    def command(self, *words: str) -> list[str]:
+        return [self.programs["raftq"], "--addrs", ",".join(self.addrs), *words]
+
+    def query(self, *words: str) -> list[dict[str, Any]]:
+        """Runs a subcommand and returns the JSON objects that it prints."""
+        done = subprocess.run(self.command("--json", *words), capture_output=True, text=True, timeout=CTL_S)
+        if done.returncode != 0:
+            raise Failed(f"raftq {' '.join(words)} exited with {done.returncode}: {done.stderr[-300:]}")
+        return [json.loads(line) for line in done.stdout.splitlines()]
+
+    def job_counts(self) -> dict[str, int]:
+        """Returns the number of jobs in each state that has any."""
+        counts = Counter()
+        for queue in self.query("queue", "list"):
+            counts += {state: queue[state] for state in ("pending", "running", "completed", "failed", "cancelled")}
+        return dict(counts)
+
+    def verify(self, verb: str, jobs: int) -> None:
+        counts = self.job_counts()
+        state, least = ("pending", jobs) if verb == "submit" else ("completed", min(jobs, FINISHED_KEPT))
+        if counts.get(state, 0) < least or "failed" in counts:
+            raise Failed(f"the driver counted {jobs} jobs, but the cluster has {counts}")
+
     @staticmethod
     def version(programs):
-        return said(programs["raftq"], "--version").strip()
+        # Builds between two releases have the same version number.
+        digest = hashlib.sha256(Path(programs["raftq"]).read_bytes()).hexdigest()[:12]
+        return f"{said(programs['raftq'], '--version').strip()}, {Path(programs['raftq']).name}, SHA-256 {digest}"
 
 
 class Etcd(Cluster):
     # A new cluster for each cell: in 3.4 a delete of many keys makes every transaction after it slower.
     name, packages = "etcd", ["etcd-server"]
+    servers = ["etcd"]
 
     def make(self, ports):
         self.clients = [f"http://127.0.0.1:{port}" for port in ports.take(NODES)]
@@ -258,6 +301,7 @@ class Etcd(Cluster):
 
 class Nats(Cluster):
     name, packages, fresh, prepares = "nats", ["nats-server"], False, True
+    servers = ["nats-server"]
     cells = ("submit", "cycle", "latency")
 
     def make(self, ports):
@@ -304,6 +348,7 @@ class Nats(Cluster):
 
 class Rabbit(Cluster):
     name, packages, fresh, prepares = "rabbitmq", ["rabbitmq-server"], False, True
+    servers = ["rabbitmq-server"]
     cells = ("submit", "cycle", "latency")
 
     def make(self, ports):
@@ -338,7 +383,11 @@ class Rabbit(Cluster):
 
     @staticmethod
     def program(name):
+        """Prefers the installation on PATH. Packages put a wrapper there, which changes the user or the directory."""
         places = ["/usr/lib/rabbitmq/bin", *glob.glob("/usr/lib/rabbitmq/lib/rabbitmq_server-*/sbin")]
+        on_path = Path(found("rabbitmq-server")).resolve().parent
+        if on_path != Path("/usr/sbin"):
+            places.insert(0, on_path)
         return next((f"{place}/{name}" for place in places if os.access(f"{place}/{name}", os.X_OK)), None) or found(name)
 
     def start(self):
@@ -370,8 +419,8 @@ class Rabbit(Cluster):
 
     @staticmethod
     def version(_programs):
-        packages = said("dpkg-query", "-W", "-f", "${Package} ${Version}, ", "rabbitmq-server", "erlang-base")
-        return packages.strip(", ")
+        script = 'io:put_chars(erlang:system_info(otp_release)), halt().'
+        return f"RabbitMQ {said(Rabbit.program('rabbitmqctl'), 'version').strip()}, Erlang {said('erl', '-noshell', '-eval', script)}"
 
 
 class Floor(Cluster):
@@ -408,4 +457,4 @@ class Floor(Cluster):
         return "no product: `raftq bench floor-node`"
 
 
-SYSTEMS = {system.name: system for system in (Raftq, Etcd, Rabbit, Nats, Floor)}
+SYSTEMS = {"before": Raftq, **{system.name: system for system in (Raftq, Floor, Etcd, Nats, Rabbit)}}

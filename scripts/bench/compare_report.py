@@ -1,9 +1,21 @@
 """The tables of compare.py: for each cell the median over the repeats [lowest - highest], and the ratio of raftq to each."""
 
+from __future__ import annotations
+
 import statistics
+from collections.abc import Callable
 
 # The system that the others are compared with.
 OURS = "raftq"
+
+# The order of the systems in a table.
+ORDER = ["raftq", "before", "etcd", "rabbitmq", "nats", "floor", "xargs", "dramatiq"]
+
+# Replaces the figures of a cell if any of its repeats has failed.
+FAILED = "FAILED"
+
+# While other programs and the host of the machine take more cores than this, a figure says little.
+DISTURBED_CORES = 0.25
 
 ON_DISK = {
     "raftq": "the entry is synced (fdatasync) on a majority of the nodes",
@@ -34,14 +46,14 @@ DRIVEN = {
 }
 
 INTRO = """\
-Three nodes of each system on this one machine, and the driver beside them: one system at a time, the order rotated
+Three nodes of each system on this one machine, and the driver beside them: one system at a time, the order reversed
 with every repeat. Each figure is that of the first seconds of a new queue; of a new cluster, too, but for RabbitMQ and
 NATS, which are slow at first. Jobs of 256 bytes. Median over the repeats [lowest - highest]. A ratio is taken in each
 repeat by itself, raftq's figure by the other's. Latencies count from the first try of a submit. "Driver cores" is what
 the load itself has used: where it comes near the machine's cores, the driver is what was measured. "Cores of others" is
 what other programs and the host of the machine took: where that is not near 0, the figures are those of a busy machine.
-What was disturbed more than a little was measured again, whichever system it was, and the least disturbed of up to
-three tries counts. Figures of another machine, or of another hour of this one, cannot be compared with these: only the
+What was disturbed more than a little was measured again, whichever system it was, and the least disturbed of its
+tries counts. Figures of another machine, or of another hour of this one, cannot be compared with these: only the
 ratios can, and with care."""
 
 
@@ -51,7 +63,7 @@ def get(result, path):
     return result if isinstance(result, (int, float)) else None
 
 
-def plain(value):
+def plain(value: float) -> str:
     if value >= 1000:
         return f"{value:,.0f}"
     return f"{value:.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
@@ -61,14 +73,14 @@ def percent(value):
     return f"{value * 100:.1f} %" if value else "0"
 
 
-def spread(values, shown):
+def spread(values: list[float], shown: Callable[[float], str]) -> str:
     if not values:
         return "-"
     middle = shown(statistics.median(values))
     return middle if len(values) == 1 else f"{middle} [{shown(min(values))} - {shown(max(values))}]"
 
 
-def table(head, rows):
+def table(head: list[str], rows: list[list[str]]) -> str:
     """Makes a table that can be read as it is, too."""
     widths = [max(len(str(row[at])) for row in [head, *rows]) for at in range(len(head))]
     lines = [head, ["-" * width for width in widths], *rows]
@@ -81,10 +93,18 @@ class Results:
     def __init__(self, records):
         self.records = records
         self.systems = list(dict.fromkeys(record["system"] for record in records))
-        self.systems.sort(key=list(ON_DISK).index)
+        self.systems.sort(key=ORDER.index)
 
-    def by_repeat(self, cell, system, path):
+    def systems_of(self, cell: str) -> set[str]:
+        return {record["system"] for record in self.records if record["cell"] == cell}
+
+    def has_failed(self, cell: str, system: str) -> bool:
+        return any(failure(record) for record in self.records if (record["cell"], record["system"]) == (cell, system))
+
+    def by_repeat(self, cell: str, system: str, path: str) -> dict[int, float]:
         found = {}
+        if self.has_failed(cell, system):
+            return found
         for record in self.records:
             if record["cell"] == cell and record["system"] == system and "result" in record:
                 value = get(record["result"], path)
@@ -92,7 +112,7 @@ class Results:
                     found[record["repeat"]] = value
         return found
 
-    def values(self, cell, system, path):
+    def values(self, cell: str, system: str, path: str) -> list[float]:
         return list(self.by_repeat(cell, system, path).values())
 
     def ratio(self, cell, system, path):
@@ -106,7 +126,9 @@ class Results:
                 continue
             row = [system]
             for _title, kind, path in columns:
-                if kind == "ratio":
+                if self.has_failed(cell, system):
+                    row.append(FAILED)
+                elif kind == "ratio":
                     row.append("" if system == OURS else spread(self.ratio(cell, system, path), plain))
                 else:
                     row.append(spread(self.values(cell, system, path), percent if kind == "share" else plain))
@@ -201,9 +223,9 @@ def short_latency(results):
     return [f"raftq with 50 jobs a second and idle workers, p50: {', '.join(told)}."] if told else []
 
 
-def render(records, machine, versions):
-    """Returns the whole report as Markdown."""
-    results = Results(records)
+def render(results, machine, versions, opening, closing):
+    """Returns the whole report as Markdown, with the given paragraphs before and after the engine's tables."""
+    records = results.records
     loads = [record["load"] for record in records]
     load = f"{min(loads):.1f} - {max(loads):.1f}, median {statistics.median(loads):.1f}"
     parts = [
@@ -211,30 +233,46 @@ def render(records, machine, versions):
         f"{machine['cores']} cores ({machine['cpu']}), kernel {machine['kernel']}, {machine['system']}, data on "
         f"{machine['disk']}; load average over the run {load}, this run's own load included; "
         f"repeats: {machine['repeats']}, of {machine['secs']} s a cell.",
-        INTRO,
+        "\n".join(f"- {system}: {versions.get(system) or 'version unknown'}" for system in results.systems),
+        *opening,
     ]
+    engine = Results([record for record in records if any(record["cell"] == cell for cell, _title, _columns in SECTIONS)])
+    if engine.records:
+        parts += engine_sections(engine, machine)
+    for title, explain in (("What was disturbed by other programs", disturbed), ("What failed", failure)):
+        lines = [f"- {record['system']}, {record['cell']}, repeat {record['repeat'] + 1}: {why}"
+                 for record in records if (why := explain(record))]
+        if lines:
+            parts += [f"### {title}", "\n".join(lines)]
+    return "\n\n".join([*parts, *closing]) + "\n"
+
+
+def engine_sections(results, machine):
+    parts = ["### The engine", INTRO]
     if in_short := short(results, machine["cores"]) + short_latency(results):
         parts += ["### raftq in short", *in_short]
     for cell, title, columns in SECTIONS:
         if made := results.table(cell, columns):
             parts += [f"### {title}", made]
-    if any(record["cell"] != "latency" for record in records) and OURS in results.systems:
+    if any(record["cell"] != "latency" for record in results.records) and OURS in results.systems:
         parts.append(
             "Refused tries: submits that were refused for want of room (RESOURCE_EXHAUSTED) and made again as the same, as "
             "a share of all tries. raftq's nodes count them, because its client library tries again by itself."
         )
     parts.append("### What is on disk before a submit is acknowledged, what \"completed\" means, and how each is driven")
     parts += [
-        f"- **{system}** ({versions.get(system) or 'version unknown'})\n  - on disk before a submit is acknowledged: {ON_DISK[system]}\n"
+        f"- **{system}**\n  - on disk before a submit is acknowledged: {ON_DISK[system]}\n"
         f"  - a job is completed: {COMPLETED[system]}\n  - driven by: {DRIVEN[system]}" for system in results.systems
+        if system in ON_DISK
     ]
     if "nats" in results.systems:
         parts.append("So NATS is no like for like: it shows what is to be had without durability.")
-    failures = [f"- {record['system']}, {record['cell']}, repeat {record['repeat'] + 1}: {why}"
-                for record in records if (why := failure(record))]
-    if failures:
-        parts += ["### What failed", "\n".join(failures)]
-    return "\n\n".join(parts) + "\n"
+    return parts
+
+
+def disturbed(record):
+    cores = 0 if failure(record) else record["result"]["other_cores"]
+    return f"they took {cores:.2f} cores" if cores > DISTURBED_CORES else ""
 
 
 def failure(record):

@@ -1,0 +1,298 @@
+"""Measures the paths that users take: the command line, commands, Python, and an idle node.
+
+Each measurement starts its own servers. It raises `Failed` unless all its jobs are accounted for.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+import shutil
+import socket
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from compare_clusters import ASK_S, MARK, NODES, READY_S, Cluster, Failed, Ports, Raftq, found, said
+from compare_cpu import Meter, process_tree, thread_times_ns
+
+Figures = dict[str, float]
+
+SLOTS = 2
+COMMANDS = 3_000
+BACKLOG = 30_000
+PYTHON_JOBS = 5_000
+WAIT_SAMPLES = 15
+
+# Lets the previous command finish, so that each sample finds the cluster idle.
+SAMPLE_PAUSE_S = 0.02
+
+# Each check of a running queue starts a process, which takes CPU from the commands.
+CHECK_INTERVAL_S = 0.4
+
+# A new node prepares log segments before it becomes idle.
+SETTLE_S = 1.5
+
+# Timeout for one workload.
+WORKLOAD_S = 120
+
+
+@dataclass(frozen=True)
+class Setup:
+    """What one measurement may use."""
+
+    # A directory that does not exist yet.
+    folder: Path
+    ports: Ports
+    # The paths of "raftq", "raftq.py" and "python".
+    programs: dict[str, str]
+    secs: int
+
+
+class Valkey(Cluster):
+    """One Valkey or Redis server that syncs every write."""
+
+    @staticmethod
+    def program() -> str:
+        return shutil.which("valkey-server") or found("redis-server")
+
+    def make(self, ports: Ports) -> None:
+        (self.port,) = ports.take(1)
+
+    def start(self) -> None:
+        address = ["--bind", "127.0.0.1", "--port", str(self.port)]
+        storage = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+        # A process title would overwrite the environment, by which `stop` finds the process.
+        self.run("server", [self.program(), *address, *storage, "--set-proc-title", "no"])
+
+    def is_ready(self) -> bool:
+        try:
+            with socket.create_connection(("127.0.0.1", self.port), ASK_S) as connection:
+                connection.sendall(b"PING\r\n")
+                return connection.recv(16).startswith(b"+PONG")
+        except OSError:
+            return False
+
+
+def timed(folder: Path, command: Sequence[str]) -> tuple[float, str]:
+    """Runs a command in `folder`, and returns its duration in seconds and its stdout."""
+    stdout, stderr = folder / "stdout", folder / "stderr"
+    env = {**os.environ, MARK: str(folder), "PYTHONPATH": str(folder)}
+    with stdout.open("wb") as out, stderr.open("wb") as err:
+        started = time.perf_counter()
+        child = subprocess.Popen(
+            command, cwd=folder, env=env, stdin=subprocess.DEVNULL, stdout=out, stderr=err
+        )
+        # `Popen.wait` polls if it has a timeout, which would distort short durations.
+        exit_event = os.pidfd_open(child.pid)
+        try:
+            has_exited = select.select([exit_event], [], [], WORKLOAD_S)[0]
+            seconds = time.perf_counter() - started
+        finally:
+            os.close(exit_event)
+            child.kill()
+            child.wait()
+    name = Path(command[0]).name
+    if not has_exited:
+        raise Failed(f"{name} did not finish within {WORKLOAD_S} s")
+    if child.returncode != 0:
+        reason = stderr.read_text(errors="replace")[-300:]
+        raise Failed(f"{name} exited with {child.returncode}: {reason}")
+    return seconds, stdout.read_text()
+
+
+@contextmanager
+def raftq_cluster(setup: Setup, slots: int | None = SLOTS) -> Iterator[Raftq]:
+    """Starts three nodes and waits for their workers. With `slots=None`, all flags are default."""
+    cluster = Raftq(setup.folder, setup.ports, setup.programs, slots)
+    try:
+        cluster.until(lambda: len(cluster.query("workers")) == NODES, READY_S, "no workers")
+        # Otherwise the election would decide whether every client pays for a redirect.
+        cluster.addrs.insert(0, cluster.addrs.pop(leadership(cluster)[0] - 1))
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+def leadership(cluster: Raftq) -> tuple[int, int]:
+    """Returns the leader's id and the term."""
+    (status,) = cluster.query("cluster", "status", "--alive", str(NODES))
+    return status["leader"], status["term"]
+
+
+def expect_completed(cluster: Raftq, count: int) -> None:
+    """Fails unless the cluster has exactly `count` jobs, all completed."""
+    counts = cluster.job_counts()
+    if counts != {"completed": count}:
+        raise Failed(f"expected {count} completed jobs, but the cluster has {counts}")
+
+
+def batch_command(cluster: Raftq, jobs: int) -> list[str]:
+    batch = cluster.folder / "batch.jsonl"
+    batch.write_text('{"command":["true"]}\n' * jobs)
+    return cluster.command("submit", "--wait", "--batch", str(batch))
+
+
+def wait_latency(setup: Setup) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        meter = Meter()
+        samples: dict[str, list[float]] = {"submit_ms": [], "wait_ms": []}
+        for _ in range(WAIT_SAMPLES):
+            for name, flags in (("submit_ms", []), ("wait_ms", ["--wait"])):
+                time.sleep(SAMPLE_PAUSE_S)
+                seconds, _ = timed(setup.folder, cluster.command("submit", *flags, "--", "true"))
+                samples[name].append(seconds * 1000)
+        figures = {name: statistics.median(times) for name, times in samples.items()}
+        figures["other_cores"] = meter.other_cores()
+        timed(setup.folder, cluster.command("queue", "drain", "default", "--wait"))
+        expect_completed(cluster, 2 * WAIT_SAMPLES)
+        return figures
+
+
+def command_rate(setup: Setup) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        command = batch_command(cluster, COMMANDS)
+        meter = Meter()
+        seconds, _ = timed(setup.folder, command)
+        figures = {"jobs_per_s": COMMANDS / seconds, "other_cores": meter.other_cores()}
+        expect_completed(cluster, COMMANDS)
+        return figures
+
+
+def xargs_rate(setup: Setup) -> Figures:
+    setup.folder.mkdir()
+    (setup.folder / "lines").write_text("x\n" * COMMANDS)
+    meter = Meter()
+    # With -I, `true` gets no argument, as under raftq. An argument would make it load the locale.
+    seconds, _ = timed(setup.folder, ["xargs", "-a", "lines", f"-P{NODES * SLOTS}", "-I{}", "true"])
+    return {"jobs_per_s": COMMANDS / seconds, "other_cores": meter.other_cores()}
+
+
+def queued_rate(setup: Setup, queued: int) -> Figures:
+    """Measures the first `COMMANDS` completions, while a client waits for all `queued` jobs."""
+    with raftq_cluster(setup) as cluster:
+        cluster.query("queue", "pause", "default")
+        cluster.run("client", batch_command(cluster, queued))
+        cluster.until(
+            lambda: cluster.job_counts() == {"pending": queued}, WORKLOAD_S, "jobs were not queued"
+        )
+        _, client = cluster.children[-1]
+        meter = Meter()
+        cluster.query("queue", "resume", "default")
+        deadline = time.monotonic() + WORKLOAD_S
+        counts: dict[str, int] = {}
+        while counts.get("completed", 0) < COMMANDS:
+            time.sleep(CHECK_INTERVAL_S)
+            counts = cluster.job_counts()
+            is_intact = sum(counts.values()) == queued and not {"failed", "cancelled"} & set(counts)
+            if not is_intact or time.monotonic() > deadline:
+                raise Failed(f"expected {COMMANDS} of {queued} jobs to complete, but got {counts}")
+        if client.poll():
+            raise Failed(f"the client exited with {client.returncode}: {cluster.last_words()}")
+        other_cores = meter.other_cores()
+        cluster.query("queue", "pause", "default")
+        jobs = cluster.query("list", "--status", "completed", "--limit", str(queued))
+        return {"jobs_per_s": initial_rate(jobs, COMMANDS), "other_cores": other_cores}
+
+
+def initial_rate(jobs: list[dict[str, int]], count: int) -> float:
+    """Returns the rate of the first `count` completions, from the log's timestamps."""
+    if len(jobs) < count:
+        raise Failed(f"expected a list of {count} completed jobs, but got {len(jobs)}")
+    # Jobs of one batch are not listed in the order in which they ran.
+    finished_ms = sorted(job["finished_ms"] for job in jobs)[count - 1]
+    return count * 1000 / (finished_ms - min(job["started_ms"] for job in jobs))
+
+
+def backlog_rates(setup: Setup) -> Figures:
+    short, long = queued_rate(setup, COMMANDS), queued_rate(setup, BACKLOG)
+    return {
+        "short_per_s": short["jobs_per_s"],
+        "long_per_s": long["jobs_per_s"],
+        "other_cores": max(short["other_cores"], long["other_cores"]),
+    }
+
+
+def python_rates(setup: Setup, library: str, addresses: str) -> Figures:
+    """Submits jobs one at a time, and then runs a worker on them."""
+    program = [setup.programs["python"], str(Path(__file__).with_name("compare_python.py"))]
+    meter = Meter()
+    figures = {}
+    for action in ("submit", "work"):
+        _, rate = timed(setup.folder, [*program, library, action, addresses, str(PYTHON_JOBS)])
+        figures[f"{action}_per_s"] = float(rate)
+    return {**figures, "other_cores": meter.other_cores()}
+
+
+def raftq_python_rates(setup: Setup) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        shutil.copy(setup.programs["raftq.py"], setup.folder / "raftq.py")
+        figures = python_rates(setup, "raftq", ",".join(cluster.addrs))
+        expect_completed(cluster, PYTHON_JOBS)
+        return figures
+
+
+def dramatiq_rates(setup: Setup) -> Figures:
+    server = Valkey(setup.folder, setup.ports, setup.programs)
+    try:
+        return python_rates(setup, "dramatiq", f"127.0.0.1:{server.port}")
+    finally:
+        server.stop()
+
+
+def idle_cpu(setup: Setup) -> Figures:
+    """Measures the percentage of a core that each node uses, including its guard process."""
+    with raftq_cluster(setup, slots=None) as cluster:
+        leader, term = leadership(cluster)
+        time.sleep(SETTLE_S)
+        nodes = [process_tree(child.pid) for _, child in cluster.children]
+        meter = Meter()
+        started, first = time.monotonic_ns(), [thread_times_ns(pids) for pids in nodes]
+        time.sleep(2 * setup.secs)
+        elapsed_ns, last = time.monotonic_ns() - started, [thread_times_ns(pids) for pids in nodes]
+        other_cores = meter.other_cores()
+        if leadership(cluster) != (leader, term):
+            raise Failed("the cluster held an election, so it was not idle")
+    shares = [
+        100 * sum(ns - before.get(thread, 0) for thread, ns in after.items()) / elapsed_ns
+        for before, after in zip(first, last)
+    ]
+    if not all(shares):
+        raise Failed("/proc/PID/task/TID/schedstat reports no CPU time on this kernel")
+    return {
+        "mean_percent": statistics.mean(shares),
+        "leader_percent": shares[leader - 1],
+        "follower_percent": statistics.mean(shares[: leader - 1] + shares[leader:]),
+        "other_cores": other_cores,
+    }
+
+
+def peer_version(system: str, programs: dict[str, str]) -> str:
+    if system == "xargs":
+        return said("xargs", "--version").partition("\n")[0]
+    script = (
+        "import platform; from importlib.metadata import version as v; "
+        "print(f\"Dramatiq {v('dramatiq')}, redis-py {v('redis')},\", "
+        "'Python', platform.python_version())"
+    )
+    server = re.sub(r" server v=(\S+).*", r" \1", said(Valkey.program(), "--version").strip())
+    return f"{said(programs['python'], '-c', script).strip()}, {server}"
+
+
+# The measurement for each cell and system.
+PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
+    "wait": {"raftq": wait_latency, "before": wait_latency},
+    "commands": {"raftq": command_rate, "before": command_rate, "xargs": xargs_rate},
+    "backlog": {"raftq": backlog_rates, "before": backlog_rates},
+    "python": {
+        "raftq": raftq_python_rates,
+        "before": raftq_python_rates,
+        "dramatiq": dramatiq_rates,
+    },
+    "idle": {"raftq": idle_cpu, "before": idle_cpu},
+}

@@ -1,0 +1,107 @@
+"""Tests of compare.py that start no server. Run: python3 scripts/bench/test_compare.py"""
+
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import compare
+import compare_python
+from compare_clusters import Failed, Raftq
+from compare_goals import paths_section, ratios_section
+from compare_paths import expect_completed, initial_rate, timed
+from compare_report import Results, engine_sections
+
+
+def record(system, cell, repeat=0, **figures):
+    result = {"other_cores": 0, **figures}
+    return {"system": system, "cell": cell, "repeat": repeat, "result": result}
+
+
+def rows(section):
+    """Returns the body of a section's table, without the titles of the rows."""
+    lines = section[1].splitlines()[2:]
+    return [[text.strip() for text in line.split("|")[2:-1]] for line in lines]
+
+
+def cluster_with(counts):
+    return mock.Mock(job_counts=lambda: counts)
+
+
+class Report(unittest.TestCase):
+    def test_ratios_are_taken_within_each_repeat(self):
+        rates = {"before": (100, 400), "raftq": (600, 1200), "xargs": (1000, 2000)}
+        records = [
+            record(system, "commands", repeat, jobs_per_s=rate)
+            for system in rates
+            for repeat, rate in enumerate(rates[system])
+        ]
+        expected = ["0.15 [0.10 - 0.20]", "0.60 [0.60 - 0.60]", "at least 0.6", "yes"]
+        self.assertEqual(rows(ratios_section(Results(records))), [expected])
+
+    def test_an_upper_bound_is_met_at_its_value_but_not_above(self):
+        for wait_ms, verdict in ((25, "yes"), (26, "no")):
+            results = Results([record("raftq", "wait", submit_ms=10, wait_ms=wait_ms)])
+            self.assertEqual(rows(ratios_section(results))[0][-1], verdict)
+
+    def test_one_failed_repeat_hides_the_figures_of_the_others(self):
+        for failing, figures in (("raftq", ["FAILED", "900"]), ("xargs", ["700", "FAILED"])):
+            records = [
+                record("raftq", "commands", jobs_per_s=700),
+                record("xargs", "commands", jobs_per_s=900),
+                {"system": failing, "cell": "commands", "repeat": 1, "error": "lost"},
+            ]
+            results = Results(records)
+            self.assertEqual(rows(paths_section(results)), [figures])
+            self.assertEqual(rows(ratios_section(results)), [["FAILED", "at least 0.6", "-"]])
+
+    def test_failed_requests_hide_the_rate_of_the_engine(self):
+        results = Results([record("raftq", "batch", jobs_per_s=777, failed=1)])
+        text = "\n".join(engine_sections(results, {"cores": 2}))
+        self.assertIn("FAILED", text)
+        self.assertNotIn("777", text)
+
+
+class Verification(unittest.TestCase):
+    def test_every_job_must_be_completed(self):
+        expect_completed(cluster_with({"completed": 3}), 3)
+        for counts in ({}, {"completed": 2}, {"completed": 4}, {"completed": 3, "failed": 1}):
+            with self.assertRaises(Failed):
+                expect_completed(cluster_with(counts), 3)
+
+    def test_the_cluster_must_have_the_jobs_that_the_driver_counted(self):
+        Raftq.verify(cluster_with({"pending": 3}), "submit", 3)
+        for verb, counts in (("submit", {"pending": 2}), ("cycle", {"pending": 3})):
+            with self.assertRaises(Failed):
+                Raftq.verify(cluster_with(counts), verb, 3)
+
+    def test_the_first_completions_count_in_any_listed_order(self):
+        jobs = [{"started_ms": end - 250, "finished_ms": end} for end in (9000, 1500, 1250)]
+        self.assertEqual(initial_rate(jobs, 2), 4)
+        with self.assertRaises(Failed):
+            initial_rate(jobs, 4)
+
+    def test_a_failed_command_has_no_duration(self):
+        with tempfile.TemporaryDirectory() as folder:
+            with self.assertRaisesRegex(Failed, "exited with 8: broken"):
+                timed(Path(folder), ["sh", "-c", "echo broken >&2; exit 8"])
+
+    def test_the_handler_must_run_once_per_job(self):
+        for calls in ([1, 2], [1, 2, 3, 4]):
+            with mock.patch.object(compare_python, "calls", calls), self.assertRaises(SystemExit):
+                compare_python.work_rate(lambda _jobs: None, 3)
+
+
+class Selection(unittest.TestCase):
+    def test_goals_select_only_the_references_that_they_need(self):
+        plan = compare.plan(compare.NAMES, ["goals"])
+        self.assertEqual(plan["cycle"], ["before", "raftq", "nats"])
+        self.assertEqual(plan["submit-64"], ["before", "raftq", "floor"])
+        self.assertNotIn("latency", plan)
+
+    def test_cells_that_no_selected_system_supports_are_omitted(self):
+        self.assertEqual(compare.plan(["xargs"], ["paths", "engine"]), {"commands": ["xargs"]})
+
+
+if __name__ == "__main__":
+    unittest.main()
