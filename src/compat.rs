@@ -278,7 +278,6 @@ pub(crate) mod wire {
 #[cfg(feature = "server")]
 pub(crate) mod worker {
     pub use crate::worker::guard::environment as surroundings;
-    pub use crate::worker::guard::launch;
     pub use crate::worker::guard::leftover_processes as linger;
     pub use crate::worker::guard::output_buffers as outputs;
     pub use crate::worker::guard_link as link;
@@ -286,6 +285,17 @@ pub(crate) mod worker {
     pub use crate::worker::live_output as live;
     pub use crate::worker::orphans as remains;
     pub use crate::worker::supervisor::signalled_commands as signalled;
+
+    pub mod launch {
+        use std::ffi::OsString;
+        use std::process::ExitCode;
+
+        /// Returns `None`. The guard starts commands directly, so `main` need not call this.
+        #[must_use]
+        pub fn step_between(_args: &[OsString]) -> Option<ExitCode> {
+            None
+        }
+    }
 }
 
 #[cfg(feature = "server")]

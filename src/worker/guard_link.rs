@@ -12,11 +12,13 @@ use std::thread;
 use crossbeam_channel::{Receiver, Sender, bounded, never, select};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use crate::worker::guard::launch::ITSELF;
 use crate::worker::guard_protocol::{Event, Look, Order, read_frame, write_frame};
 use crate::worker::huge_pages;
 use crate::worker::orphans::{Orphans, end_survivors, write_down};
 use crate::worker::proc::{ENV_ATTEMPT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE};
+
+/// This binary, even if its file has been replaced or removed.
+const ITSELF: &str = "/proc/self/exe";
 
 /// The order queue holds three orders per slot (a start and two kills), plus this many spare
 /// orders. If the queue fills, the guard is considered dead.

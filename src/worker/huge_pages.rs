@@ -19,18 +19,6 @@ pub fn turn_off() {
     }
 }
 
-/// Returns whether this process disabled huge pages. Its children inherit the setting.
-pub(super) fn are_turned_off() -> bool {
-    IS_OFF.load(Ordering::Relaxed)
-}
-
-/// Re-enables huge pages in a child process. The parent disabled them only for its own use.
-pub(super) fn turn_on() {
-    if let Err(error) = disable_transparent_huge_pages(false) {
-        log::debug!("huge pages stay off: {error}");
-    }
-}
-
 /// Restores the original setting while `start` runs, so that a child process inherits that setting.
 pub(super) fn left_on<T>(start: impl FnOnce() -> T) -> T {
     if !IS_OFF.load(Ordering::Relaxed) {

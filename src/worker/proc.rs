@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::str;
 
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use crate::types::Fence;
@@ -52,6 +52,14 @@ pub(super) struct Stat {
 pub(super) fn has_exited(child: Pid) -> bool {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     !matches!(waitid(WaitId::Pid(child), options), Ok(None) | Err(Errno::INTR))
+}
+
+/// Blocks until a child has exited, without reaping it.
+pub(super) fn await_exit(child: Pid) {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    if let Err(error) = retry_on_intr(|| waitid(WaitId::Pid(child), options)) {
+        log::debug!("cannot wait for {child:?}: {error}");
+    }
 }
 
 /// Returns `None` if the process is gone.

@@ -1,13 +1,12 @@
 //! Runs commands as a different user from the node, so that they cannot read the node's keys.
 
-use std::fmt;
-use std::os::fd::BorrowedFd;
-use std::os::unix::fs::fchown;
+use std::ffi::CString;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::{fmt, io};
 
-use nix::errno::Errno;
-use nix::unistd::{Gid, Uid, User as Entry, initgroups, setgid, setuid};
+use nix::unistd::{Gid, Uid, User as Entry, getgrouplist};
+use rustix::process;
 
 /// A user account on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +15,14 @@ pub struct User {
     uid: u32,
     gid: u32,
     home: PathBuf,
+}
+
+/// The ids that a process takes on to become a user.
+#[derive(Debug)]
+pub(super) struct Credentials {
+    pub(super) uid: process::Uid,
+    pub(super) gid: process::Gid,
+    pub(super) groups: Vec<process::Gid>,
 }
 
 impl FromStr for User {
@@ -69,18 +76,15 @@ impl User {
         [("HOME", home), ("USER", self.name.clone()), ("LOGNAME", self.name.clone())]
     }
 
-    /// Switches permanently to this user, which requires root. The user becomes the owner of
-    /// `outputs`, so that programs can open `/dev/stdout`.
-    pub(super) fn become_it(&self, outputs: [BorrowedFd<'_>; 2]) -> Result<(), Errno> {
-        for output in outputs {
-            fchown(output, Some(self.uid), Some(self.gid))
-                .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or_default()))?;
-        }
-        let name = std::ffi::CString::new(self.name.as_str()).map_err(|_zero| Errno::EINVAL)?;
-        let gid = Gid::from_raw(self.gid);
-        initgroups(&name, gid)?;
-        setgid(gid)?;
-        setuid(Uid::from_raw(self.uid))
+    /// Looks up the user again, so that a change of groups applies to the next command.
+    pub(super) fn credentials(&self) -> io::Result<Credentials> {
+        let Self { name, uid, gid, .. } = self.uid.to_string().parse().map_err(io::Error::other)?;
+        let groups = getgrouplist(&CString::new(name)?, Gid::from_raw(gid))?;
+        Ok(Credentials {
+            uid: process::Uid::from_raw(uid),
+            gid: process::Gid::from_raw(gid),
+            groups: groups.into_iter().map(|gid| process::Gid::from_raw(gid.as_raw())).collect(),
+        })
     }
 }
 

@@ -191,10 +191,13 @@ fn nothing_unfinished_or_silenced_is_left() {
 }
 
 #[test]
-fn unsafe_code_is_forbidden() {
+fn unsafe_code_stays_in_one_module() {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     let manifest = fs::read_to_string(manifest).unwrap();
-    assert!(manifest.contains(r#"unsafe_code = "forbid""#));
+    assert!(manifest.contains(r#"unsafe_code = "deny""#));
+    let exempt = sources().into_iter().filter(|source| source.text.contains("unsafe_code"));
+    let exempt: Vec<_> = exempt.map(|source| source.path).collect();
+    assert_eq!(exempt, [Path::new("worker/guard/spawn.rs")]);
 }
 
 #[test]

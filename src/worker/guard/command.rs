@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, ExitStatus};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,8 +17,7 @@ use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::in_words;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::guard::environment::Surroundings;
-use crate::worker::guard::launch::{LaunchError, cut_text, launch};
+use crate::worker::guard::launch::{LaunchError, Launcher, cut_text};
 use crate::worker::guard::leftover_processes::{Ended, end_leftovers};
 use crate::worker::guard::output_buffers::{Outputs, Sink};
 use crate::worker::guard::output_excerpt::{Excerpt, Kept};
@@ -65,19 +64,19 @@ impl Way {
 }
 
 /// Runs a command that is already in the table, and reports its start and exit.
-pub(in crate::worker) fn run(start: &Start, around: &Surroundings, table: &Shared, way: &Way) {
+pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, way: &Way) {
     let fence = start.fence;
     let mut unfit = None;
-    let verdict = match launch(start, around, table) {
-        Ok((child, output)) => {
+    let verdict = match launcher.launch(start, table) {
+        Ok((pid, output)) => {
             if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
                 let kill_after = start.setup.kill_after_ms.map(Duration::from_millis);
                 table.lock().limit(fence, Moment::now().after(timeout), kill_after);
                 // Wake the guard's loop to schedule the timeout.
                 way.bell.ring();
             }
-            way.tell(Event::Started { fence, pid: child.id() });
-            attend(start, child, output, table, way)
+            way.tell(Event::Started { fence, pid: pid.as_raw_pid().cast_unsigned() });
+            attend(start, pid, output, table, way)
         }
         Err(LaunchError::Impossible(error)) => Verdict::failed(error),
         Err(LaunchError::Unfit(why)) => {
@@ -117,12 +116,12 @@ fn ended(fence: Fence, mut verdict: Verdict, taken: Option<KillReason>, timeout_
 }
 
 /// Supervises a command until its process, its process group and its orphans have all exited.
-fn attend(start: &Start, mut child: Child, pipes: Pipes, table: &Shared, way: &Way) -> Verdict {
-    let (fence, group) = (start.fence, Pid::from_child(&child));
+fn attend(start: &Start, group: Pid, pipes: Pipes, table: &Shared, way: &Way) -> Verdict {
+    let fence = start.fence;
     let mut output = Output { pipes, excerpt: Excerpt::default(), way };
     output.read_until(&End::of(group));
     let left = end_leftovers(fence, &mut output, table);
-    let status = table.lock().reap(fence, &mut child);
+    let status = table.lock().reap(fence, group);
     drain(fence, group, &mut output, table, &left);
     let verdict = match status {
         Ok(status) => verdict_of(status, &start.setup),

@@ -145,7 +145,7 @@ impl Surroundings {
 }
 
 /// Returns the variables that identify the job and attempt.
-pub(super) fn identity(start: &Start) -> [(&'static str, String); 4] {
+fn identity(start: &Start) -> [(&'static str, String); 4] {
     [
         (ENV_JOB_ID, start.job.to_string()),
         (ENV_ATTEMPT, start.attempt.to_string()),

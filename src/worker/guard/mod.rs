@@ -2,14 +2,14 @@
 
 mod command;
 pub mod environment;
-mod handover;
-pub mod launch;
+mod launch;
 pub mod leftover_processes;
 pub mod output_buffers;
 mod output_excerpt;
 mod pipes;
 pub(super) mod process_mark;
 mod process_table;
+mod spawn;
 mod spawn_errors;
 mod stream_order;
 mod wakeups;
@@ -34,11 +34,11 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::command::Way;
 use crate::worker::guard::environment::Surroundings;
+use crate::worker::guard::launch::Launcher;
 use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::wakeups::{WakeupReceiver, WakeupSender, hang};
 use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start, write_frame};
-use crate::worker::huge_pages;
 
 /// Default time between `SIGTERM` and `SIGKILL` when the node orders a command to be killed.
 pub const KILL_GRACE: Duration = Duration::from_secs(5);
@@ -98,6 +98,7 @@ fn guard(around: Surroundings) -> io::Result<()> {
         log::debug!("cannot set the guard's process name: {error}");
     }
     let (bell, ringing) = detach()?;
+    let launcher = Arc::new(Launcher::new(around)?);
     let orders = File::from(stdin().try_clone_to_owned()?);
     let pipe = File::from(stdout().try_clone_to_owned()?);
     let (events, waiting) = bounded(EVENTS_MAX);
@@ -116,7 +117,7 @@ fn guard(around: Surroundings) -> io::Result<()> {
         lease: None,
         tick_at: Moment::now(),
         frames: Frames::default(),
-        around: Arc::new(around),
+        launcher,
     };
     let outcome = guard.serve(orders);
     guard.end();
@@ -139,9 +140,6 @@ fn detach() -> io::Result<(WakeupSender, WakeupReceiver)> {
         log::debug!("the guard is already a group leader: {error}");
     }
     set_child_subreaper(Some(getpid()))?;
-    // Zeroing a huge page takes longer than the launcher's entire run. The launcher re-enables huge
-    // pages for the command.
-    huge_pages::turn_off();
     Ok(bell)
 }
 
@@ -172,7 +170,7 @@ struct Guard {
     lease: Option<Moment>,
     tick_at: Moment,
     frames: Frames,
-    around: Arc<Surroundings>,
+    launcher: Arc<Launcher>,
 }
 
 impl Guard {
@@ -292,10 +290,10 @@ impl Guard {
         let (table, events, bell) = (self.table.clone(), self.events.clone(), self.bell.clone());
         let outputs = self.outputs.clone();
         let sink = outputs.open(fence, start.job, start.attempt);
-        let around = Arc::clone(&self.around);
+        let launcher = Arc::clone(&self.launcher);
         let spawned = thread::Builder::new().name("command".into()).spawn(move || {
             let way = Way { sink, outputs, events, bell };
-            command::run(&start, &around, &table, &way);
+            command::run(&start, &launcher, &table, &way);
         });
         match spawned {
             Ok(_) => Ok(()),

@@ -7,10 +7,9 @@
 //! permission to raise limits. That guard's commands are then identified only by their environment.
 
 use std::fs;
-use std::io;
 use std::str;
 
-use rustix::process::{Pid, Resource, Rlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit};
 
 use crate::types::Fence;
 
@@ -32,10 +31,9 @@ pub(in crate::worker) fn number(guard: &str) -> u64 {
 }
 
 impl Mark {
-    /// Marks this process and its future descendants.
-    pub(in crate::worker) fn set(self) -> io::Result<()> {
-        let limits = Rlimit { current: Some(self.fence.0), maximum: Some(self.guard) };
-        Ok(setrlimit(Resource::Locks, limits)?)
+    /// Returns the limit that marks a process and its future descendants.
+    pub(super) fn limit(self) -> (Resource, Rlimit) {
+        (Resource::Locks, Rlimit { current: Some(self.fence.0), maximum: Some(self.guard) })
     }
 
     /// Reads the mark of a process. Returns `None` if the process is unmarked or gone.

@@ -3,16 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::process::{Child, ExitStatus};
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, kill_process_group, waitid,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
+    setpgid, waitid, waitpid,
 };
 
 use crate::types::Fence;
 use crate::worker::clock::Moment;
+use crate::worker::guard::spawn::PidSlot;
 use crate::worker::proc::{self, Stat};
 use crate::worker::supervisor::signalled_commands::asking_signal;
 
@@ -88,8 +92,8 @@ pub(in crate::worker) enum Urgency {
 ///
 /// - The guard signals a group only until the leader is reaped, so the group id cannot have been
 ///   reused. The same rule applies to orphans. Only [`ProcessTable::sweep`] reaps them.
-/// - The guard reaps no orphan while a command is starting. If `exec` fails, the standard library
-///   must be able to wait for the child.
+/// - The guard reaps no orphan while a starting command's pid is unknown, because the command could
+///   be mistaken for an orphan.
 #[derive(Debug, Default)]
 pub(in crate::worker) struct ProcessTable {
     commands: BTreeMap<Fence, Command>,
@@ -100,6 +104,8 @@ pub(in crate::worker) struct ProcessTable {
 #[derive(Debug, Default)]
 struct Command {
     process: Process,
+    /// The pid of a command that is still starting, once its process exists.
+    slot: Arc<PidSlot>,
     taken: Option<KillReason>,
     /// The leftover processes from the latest scan. Scans start after the first process exits.
     left: Vec<Pid>,
@@ -157,6 +163,36 @@ pub(in crate::worker) enum Which {
 }
 
 impl Command {
+    /// Returns the command's first process, unless it does not exist yet or has been reaped.
+    fn first(&self) -> Option<Pid> {
+        if self.process == Process::Starting { self.slot.get() } else { self.process.group() }
+    }
+
+    /// Records the pid, and sends the signal that was requested while the pid was unknown. The
+    /// signal is `SIGTERM` during the grace period, and `SIGKILL` after it.
+    fn started(&mut self, pid: Pid) {
+        if self.process != Process::Starting {
+            return;
+        }
+        self.process = Process::Running(pid);
+        if self.is_asked {
+            signal_group(pid, if self.kill_at.is_some() { Signal::TERM } else { Signal::KILL });
+        }
+    }
+
+    /// Signals a command that was told to stop while its thread is still waiting for the `exec`.
+    fn interrupt_start(&mut self) {
+        if self.is_asked
+            && self.process == Process::Starting
+            && let Some(pid) = self.slot.get()
+        {
+            // The child may not have created its group yet. The call fails after the child's
+            // `exec`, but by then the group exists.
+            let _exists = setpgid(Some(pid), Some(pid));
+            self.started(pid);
+        }
+    }
+
     fn take(&mut self, why: KillReason, kill_at: Moment) {
         let has_ended = matches!(self.process, Process::Ended(_) | Process::Reaped);
         // If the command has already exited, the timeout applies only to its leftover processes.
@@ -179,6 +215,7 @@ impl Command {
         if let Some(group) = self.process.group() {
             signal_group(group, Signal::TERM);
         }
+        self.interrupt_start();
     }
 
     /// Sends `SIGKILL`. A command that has not started yet is killed as soon as it starts.
@@ -188,6 +225,7 @@ impl Command {
         if let Some(group) = self.process.group() {
             signal_group(group, Signal::KILL);
         }
+        self.interrupt_start();
     }
 }
 
@@ -213,14 +251,16 @@ impl ProcessTable {
         self.commands.get(&fence)?.orphan_signal
     }
 
+    /// Returns the slot for a starting command's pid, or `None` if the command must not run.
+    pub(super) fn pid_slot(&self, fence: Fence) -> Option<Arc<PidSlot>> {
+        let command = self.commands.get(&fence).filter(|command| command.taken.is_none())?;
+        Some(Arc::clone(&command.slot))
+    }
+
     /// Records a command's pid. Signals the command now if a stop was requested during its start.
-    /// The signal is `SIGTERM` during the grace period, and `SIGKILL` after it.
     pub(in crate::worker) fn started(&mut self, fence: Fence, pid: Pid) {
-        let Some(command) = self.commands.get_mut(&fence) else { return };
-        command.process = Process::Running(pid);
-        if command.is_asked {
-            let signal = if command.kill_at.is_some() { Signal::TERM } else { Signal::KILL };
-            signal_group(pid, signal);
+        if let Some(command) = self.commands.get_mut(&fence) {
+            command.started(pid);
         }
     }
 
@@ -301,6 +341,7 @@ impl ProcessTable {
             if command.kill_at.is_some_and(|at| at <= now) {
                 command.kill();
             }
+            command.interrupt_start();
         }
         let times =
             self.commands.values().flat_map(|command| [command.kill_at, command.times_out_at]);
@@ -309,18 +350,15 @@ impl ProcessTable {
 
     /// Kills the rest of an exited command's group, and reaps the command. The command is
     /// considered gone even if the wait fails.
-    pub(in crate::worker) fn reap(
-        &mut self,
-        fence: Fence,
-        child: &mut Child,
-    ) -> io::Result<ExitStatus> {
-        signal_group(Pid::from_child(child), Signal::KILL);
-        let status = child.wait();
+    pub(in crate::worker) fn reap(&mut self, fence: Fence, pid: Pid) -> io::Result<ExitStatus> {
+        signal_group(pid, Signal::KILL);
+        let waited = retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()));
         if let Some(command) = self.commands.get_mut(&fence) {
             command.process = Process::Reaped;
             command.kill_at = None;
         }
-        status
+        let (_, status) = waited?.ok_or(Errno::CHILD)?;
+        Ok(ExitStatus::from_raw(status.as_raw()))
     }
 
     pub(in crate::worker) fn close(&mut self, fence: Fence) {
@@ -338,8 +376,8 @@ impl ProcessTable {
     /// The sweep skips any pid in `children` that is no longer a child. Returns the number of live
     /// orphans. The next sweep finds the children of these orphans.
     fn sweep(&mut self, which: Which, children: &[Pid]) -> usize {
-        let orphans = self.orphans(children);
         let starting = self.is_starting();
+        let orphans = self.orphans(children);
         let meant = orphans.iter().filter(|(pid, _)| self.is_meant(which, *pid, starting));
         meant.map(|(pid, stat)| signal_orphan(*pid, *stat, Signal::KILL)).count()
     }
@@ -370,9 +408,10 @@ impl ProcessTable {
 
     /// Returns the guard's live children, except each command's first process. Reaps dead children.
     fn orphans(&mut self, children: &[Pid]) -> Vec<(Pid, Stat)> {
-        let first = |command: &Command| command.process.group().map(Pid::as_raw_pid);
-        let own: BTreeSet<i32> = self.commands.values().filter_map(first).collect();
+        // Check this first, because the kernel fills a slot without taking the lock.
         let starting = self.is_starting();
+        let own = self.commands.values().filter_map(Command::first);
+        let own: BTreeSet<i32> = own.map(Pid::as_raw_pid).collect();
         let mut orphans = Vec::new();
         for pid in children.iter().copied() {
             if own.contains(&pid.as_raw_pid()) {
@@ -409,8 +448,9 @@ impl ProcessTable {
         }
     }
 
+    /// Returns whether any command's pid is still unknown.
     fn is_starting(&self) -> bool {
-        self.commands.values().any(|command| command.process == Process::Starting)
+        self.commands.values().any(|it| it.process == Process::Starting && it.slot.get().is_none())
     }
 
     fn is_meant(&self, which: Which, pid: Pid, starting: bool) -> bool {
@@ -444,7 +484,8 @@ fn signal_group(group: Pid, signal: Signal) {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::{CommandExt, ExitStatusExt};
+    use std::os::unix::process::CommandExt;
+    use std::process::Child;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 //! decoded values must survive a round trip.
 //!
 //! Only the fuzz package (`scripts/check/fuzz.sh`) checks the memory limit, because counting
-//! allocations needs unsafe code, which this package forbids.
+//! allocations needs unsafe code, which this package denies.
 
 #![expect(clippy::bool_assert_comparison, clippy::type_complexity, reason = "tables of test cases")]
 

@@ -1,0 +1,412 @@
+//! Starts a process with one `clone` and one `execve`. This is the only module with `unsafe`.
+//!
+//! `posix_spawn` cannot set a parent-death signal or a limit, and a `pre_exec` hook makes the
+//! standard library copy the guard's page tables. This module does what `posix_spawn` does in glibc
+//! and musl: the child runs in the guard's memory, on its own stack, while the calling thread is
+//! suspended (clone(2), `CLONE_VM | CLONE_VFORK`).
+//!
+//! The guard's other threads keep running, so the code in the child follows these rules:
+//!
+//! - It makes only direct system calls. It does not allocate, lock, log, panic or recurse.
+//! - It writes only to its stack, to the [`Report`], and to the suspended thread's `errno`.
+//! - It runs no signal handler. Signals stay blocked until the handlers are reset.
+//!
+//! A child that switches users gets a copy of the memory instead. Otherwise an unprivileged process
+//! would share memory with the guard, and the kernel would mark the guard as not dumpable.
+
+#![expect(unsafe_code, reason = "no safe interface sets up a child between `vfork` and `exec`")]
+
+use std::convert::Infallible;
+use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
+use std::mem::{self, MaybeUninit};
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
+use std::{fs, io, ptr};
+
+use nix::libc;
+use rustix::fs::{Mode, OFlags, fchown, open};
+use rustix::io::{Errno, write};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, chdir, getpid, getppid, set_parent_process_death_signal,
+    setpgid, setrlimit,
+};
+use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+use crate::worker::user::Credentials;
+
+/// Size of the child's stack. The child needs one path buffer and a few small frames.
+const STACK_BYTES: usize = 32 << 10;
+
+/// Linux's limit for a path, including its NUL.
+const PATH_BYTES_MAX: usize = libc::PATH_MAX as usize;
+
+/// The child's exit code on failure. The guard ignores it.
+const EXIT_FAILED: c_int = 127;
+
+pub(super) const OOM_FILE: &CStr = c"/proc/self/oom_score_adj";
+
+/// Everything that the child needs, prepared in advance because the child cannot allocate.
+pub(super) struct Plan<'a> {
+    pub(super) argv: &'a [CString],
+    /// The variables, each as `NAME=VALUE`.
+    pub(super) env: &'a [CString],
+    /// The directories to search for a program name without a slash, separated by colons.
+    pub(super) path: &'a [u8],
+    /// The working directory. An empty path means the guard's directory.
+    pub(super) dir: &'a CStr,
+    /// stdin, stdout and stderr. All must be above 2.
+    pub(super) stdio: [BorrowedFd<'a>; 3],
+    /// The result of [`inherited_descriptors`].
+    pub(super) inherited: &'a [c_uint],
+    /// A limit that cannot be set is skipped.
+    pub(super) limits: &'a [(Resource, Rlimit)],
+    /// The new `oom_score_adj` in decimal. A failure to set it is ignored.
+    pub(super) oom_score: Option<&'a str>,
+    pub(super) user: Option<&'a Credentials>,
+}
+
+/// The step at which a child failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Step {
+    /// Setting up the process group, the descriptors or the parent-death signal.
+    Setup,
+    Chdir,
+    /// Switching users, or executing the program.
+    Exec,
+}
+
+/// A child process, which the caller must reap.
+pub(super) struct Spawned {
+    pub(super) pid: Pid,
+    /// Why the child exited without executing the program.
+    pub(super) failure: Option<(Step, Errno)>,
+}
+
+/// Receives a child's pid from the kernel before the child runs. Other threads can then kill a
+/// child that hangs before its `exec`, for example on an unreachable file server.
+#[derive(Debug, Default)]
+pub(super) struct PidSlot(AtomicI32);
+
+impl PidSlot {
+    pub(super) fn get(&self) -> Option<Pid> {
+        Pid::from_raw(self.0.load(Ordering::Relaxed))
+    }
+
+    #[cfg(test)]
+    pub(super) fn set(&self, pid: Pid) {
+        self.0.store(pid.as_raw_pid(), Ordering::Relaxed);
+    }
+}
+
+/// The child's failure. All zeros mean that the child has not failed.
+#[derive(Default)]
+struct Report {
+    step: AtomicU8,
+    errno: AtomicI32,
+}
+
+impl Report {
+    fn set(&self, step: Step, errno: Errno) {
+        self.step.store(step as u8, Ordering::Relaxed);
+        self.errno.store(errno.raw_os_error(), Ordering::Release);
+    }
+
+    fn get(&self) -> Option<(Step, Errno)> {
+        let errno = Some(self.errno.load(Ordering::Acquire)).filter(|errno| *errno != 0)?;
+        let number = self.step.load(Ordering::Relaxed);
+        let step = [Step::Chdir, Step::Exec].into_iter().find(|step| *step as u8 == number);
+        Some((step.unwrap_or(Step::Setup), Errno::from_raw_os_error(errno)))
+    }
+}
+
+/// A [`Report`] in a shared mapping, for a child that has its own copy of all other memory.
+struct SharedReport(*mut c_void);
+
+impl SharedReport {
+    fn new() -> io::Result<Self> {
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_SHARED | libc::MAP_ANONYMOUS;
+        // SAFETY: A new anonymous mapping at an address of the kernel's choice aliases nothing.
+        let page =
+            unsafe { libc::mmap(ptr::null_mut(), size_of::<Report>(), access, flags, -1, 0) };
+        if page == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(Self(page)) }
+    }
+
+    fn report(&self) -> &Report {
+        // SAFETY: The page is aligned and lives as long as `self`. Zeros are a valid `Report`.
+        unsafe { &*self.0.cast() }
+    }
+}
+
+impl Drop for SharedReport {
+    fn drop(&mut self) {
+        // SAFETY: `new` made this mapping, and no reference to it outlives `self`.
+        unsafe { libc::munmap(self.0, size_of::<Report>()) };
+    }
+}
+
+/// Returns the descriptors above 2 that survive an `exec`, in ascending order. The guard inherited
+/// them, and passes them on to its commands.
+pub(super) fn inherited_descriptors() -> io::Result<Vec<c_uint>> {
+    let mut inherited = Vec::new();
+    for entry in fs::read_dir("/proc/self/fd")? {
+        let number = entry?.file_name().to_str().and_then(|name| name.parse::<c_int>().ok());
+        // SAFETY: `F_GETFD` only reads a flag, and fails if the descriptor is closed.
+        let survives = |fd: &c_int| *fd > 2 && unsafe { libc::fcntl(*fd, libc::F_GETFD) } == 0;
+        inherited.extend(number.filter(survives).map(c_int::cast_unsigned));
+    }
+    inherited.sort_unstable();
+    Ok(inherited)
+}
+
+/// Starts a process in a new process group, and blocks until it has executed its program or exited.
+/// The process gets `SIGKILL` when the calling thread exits.
+///
+/// An error means that no process was created.
+pub(super) fn spawn(plan: &Plan<'_>, slot: &PidSlot) -> io::Result<Spawned> {
+    assert!(plan.stdio.iter().all(|fd| fd.as_raw_fd() > 2), "`dup2` would overwrite a source");
+    let pointers = |words: &[CString]| -> Vec<_> {
+        words.iter().map(|word| word.as_ptr()).chain([ptr::null()]).collect()
+    };
+    let (argv, env) = (pointers(plan.argv), pointers(plan.env));
+    let (local, shared) = (Report::default(), plan.user.map(|_| SharedReport::new()).transpose()?);
+    let report = shared.as_ref().map_or(&local, SharedReport::report);
+    let memory = if shared.is_some() { 0 } else { libc::CLONE_VM };
+    let flags = memory | libc::CLONE_VFORK | libc::CLONE_PARENT_SETTID | libc::SIGCHLD;
+    let mut stack = MaybeUninit::<Stack>::uninit();
+    let top = stack.as_mut_ptr().wrapping_add(1).cast();
+    let (guard, last_signal) = (getpid(), libc::SIGRTMAX());
+    let mask = block_signals();
+    let child = Child { plan, argv: &argv, env: &env, report, guard, mask, last_signal };
+    let argument = ptr::from_ref(&child).cast_mut().cast();
+    // SAFETY: `CLONE_VFORK` suspends this thread until the child has executed a program or exited.
+    // `stack`, `child` and everything that `child` borrows therefore outlive the child's use of
+    // them. Only the child uses `stack`. The child follows the rules at the top of this file. The
+    // kernel stores the pid in `slot` with one aligned write.
+    let pid = unsafe { libc::clone(child_main, top, flags, argument, slot.0.as_ptr()) };
+    let error = io::Error::last_os_error();
+    set_signal_mask(&mask);
+    let pid = Pid::from_raw(pid.max(0)).ok_or(error)?;
+    Ok(Spawned { pid, failure: report.get() })
+}
+
+/// The child's stack, which grows down from the end.
+#[repr(C, align(16))]
+struct Stack([u8; STACK_BYTES]);
+
+/// The child's view of the suspended thread's data.
+struct Child<'a> {
+    plan: &'a Plan<'a>,
+    /// Pointers to the strings of `plan.argv` and `plan.env`, each followed by a null pointer.
+    argv: &'a [*const c_char],
+    env: &'a [*const c_char],
+    report: &'a Report,
+    guard: Pid,
+    /// The signal mask from before all signals were blocked.
+    mask: libc::sigset_t,
+    last_signal: c_int,
+}
+
+/// The child's entry point. After a return, `clone` exits the child without running exit handlers.
+extern "C" fn child_main(argument: *mut c_void) -> c_int {
+    // SAFETY: `spawn` passes a `Child` that stays valid and unchanged while the child runs.
+    let child = unsafe { &*argument.cast::<Child<'_>>() };
+    let Err((step, errno)) = child.run();
+    child.report.set(step, errno);
+    EXIT_FAILED
+}
+
+impl Child<'_> {
+    fn run(&self) -> Result<Infallible, (Step, Errno)> {
+        self.set_up().map_err(|errno| (Step::Setup, errno))?;
+        // Switch users after the setup, which needs the node's privileges.
+        if let Some(user) = self.plan.user {
+            switch_user(user).map_err(|errno| (Step::Exec, errno))?;
+            // Switching users clears the parent-death signal.
+            self.die_with_guard().map_err(|errno| (Step::Setup, errno))?;
+        }
+        // The remaining steps can hang on a file system, so let signals through.
+        set_signal_mask(&self.mask);
+        // Change directory after switching users, so that the new user's permissions apply.
+        if !self.plan.dir.is_empty() {
+            chdir(self.plan.dir).map_err(|errno| (Step::Chdir, errno))?;
+        }
+        Err((Step::Exec, self.search_and_exec()))
+    }
+
+    fn set_up(&self) -> Result<(), Errno> {
+        self.die_with_guard()?;
+        setpgid(None, None)?;
+        let [stdin, stdout, stderr] = self.plan.stdio;
+        dup2_stdin(stdin)?;
+        dup2_stdout(stdout)?;
+        dup2_stderr(stderr)?;
+        self.close_descriptors();
+        self.reset_signal_handlers();
+        // The kernel copies this score to all processes that share memory, except after `vfork`.
+        if let Some(score) = self.plan.oom_score
+            && let Ok(file) = open(OOM_FILE, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())
+        {
+            let _unraised = write(&file, score.as_bytes());
+        }
+        for (resource, limit) in self.plan.limits {
+            let _unchanged = setrlimit(*resource, *limit);
+        }
+        Ok(())
+    }
+
+    /// Requests `SIGKILL` on the guard's death. Fails if the guard died before the request.
+    fn die_with_guard(&self) -> Result<(), Errno> {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        if getppid() == Some(self.guard) { Ok(()) } else { Err(Errno::SRCH) }
+    }
+
+    /// Closes the guard's descriptors, so that a child that hangs does not keep the pipes of the
+    /// node and of other commands open. Before Linux 5.9 this fails, and `exec` closes them.
+    fn close_descriptors(&self) {
+        let mut first: c_uint = 3;
+        for kept in self.plan.inherited.iter().copied().chain([c_uint::MAX]) {
+            if first < kept {
+                // SAFETY: The child has its own descriptor table, and never again uses a descriptor
+                // above 2 that it got from the guard.
+                unsafe { libc::syscall(libc::SYS_close_range, first, kept - 1, 0) };
+            }
+            first = kept.saturating_add(1);
+        }
+    }
+
+    /// Resets every handled signal to its default action. Ignored signals stay ignored, as after
+    /// any `exec`. The exception is `SIGPIPE`, which Rust ignores only for the guard's own use.
+    fn reset_signal_handlers(&self) {
+        for signal in 1..=self.last_signal {
+            // SAFETY: Zeros are a valid `sigaction` and mean `SIG_DFL`. The child has its own table
+            // of handlers. For an invalid signal, the query fails and leaves `action` unchanged.
+            unsafe {
+                let mut action: libc::sigaction = mem::zeroed();
+                libc::sigaction(signal, ptr::null(), &raw mut action);
+                let is_handled = !matches!(action.sa_sigaction, libc::SIG_DFL | libc::SIG_IGN);
+                if is_handled || signal == libc::SIGPIPE {
+                    libc::sigaction(signal, &mem::zeroed(), ptr::null_mut());
+                }
+            }
+        }
+    }
+
+    /// Executes the program, searching for it as `posix_spawnp` does. Unlike `execvp`, this never
+    /// passes a file to a shell. Returns only on failure.
+    fn search_and_exec(&self) -> Errno {
+        let Some(program) = self.plan.argv.first() else { return Errno::NOENT };
+        if program.is_empty() || program.as_bytes().contains(&b'/') {
+            return self.exec(program);
+        }
+        let elsewhere = [Errno::NOENT, Errno::NOTDIR, Errno::NODEV, Errno::STALE, Errno::TIMEDOUT];
+        let (mut buffer, mut last) = ([0; PATH_BYTES_MAX], Errno::NOENT);
+        for dir in self.plan.path.split(|byte| *byte == b':') {
+            let file = join(&mut buffer, dir, program);
+            let errno = file.map_or(Errno::NAMETOOLONG, |file| self.exec(file));
+            if errno == Errno::ACCESS {
+                // Keep searching, but report this error in preference to `ENOENT`.
+                last = errno;
+            } else if !elsewhere.contains(&errno) {
+                return errno;
+            }
+        }
+        last
+    }
+
+    fn exec(&self, file: &CStr) -> Errno {
+        // SAFETY: Both arrays end with a null pointer, and their strings live as long as `plan`.
+        unsafe { libc::execve(file.as_ptr(), self.argv.as_ptr(), self.env.as_ptr()) };
+        Errno::from_raw_os_error(nix::errno::Errno::last_raw())
+    }
+}
+
+/// Switches permanently to a user, which requires root. The C library's wrappers cannot be used,
+/// because they would signal the guard's threads and wait for them.
+fn switch_user(user: &Credentials) -> Result<(), Errno> {
+    let Credentials { uid, gid, ref groups } = *user;
+    // Only the owner of a pipe can open it as `/dev/stdout`.
+    for output in [rustix::stdio::stdout(), rustix::stdio::stderr()] {
+        fchown(output, Some(uid), Some(gid))?;
+    }
+    set_thread_groups(groups)?;
+    set_thread_res_gid(gid, gid, gid)?;
+    set_thread_res_uid(uid, uid, uid)
+}
+
+/// Writes `dir/name` to `buffer`, or only `name` if `dir` is empty. Returns `None` if the path does
+/// not fit.
+fn join<'a>(buffer: &'a mut [u8], dir: &[u8], name: &CStr) -> Option<&'a CStr> {
+    let slash: &[u8] = if dir.is_empty() || dir.ends_with(b"/") { b"" } else { b"/" };
+    let mut rest = &mut *buffer;
+    for part in [dir, slash, name.to_bytes_with_nul()] {
+        rest.split_off_mut(..part.len())?.copy_from_slice(part);
+    }
+    CStr::from_bytes_until_nul(buffer).ok()
+}
+
+/// Blocks all signals in this thread, and returns the previous mask.
+fn block_signals() -> libc::sigset_t {
+    // SAFETY: Zeros are a valid `sigset_t`, and the calls write only to these two sets.
+    unsafe {
+        let (mut all, mut before) = (mem::zeroed(), mem::zeroed());
+        libc::sigfillset(&raw mut all);
+        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
+        before
+    }
+}
+
+fn set_signal_mask(mask: &libc::sigset_t) {
+    // SAFETY: The call only reads `mask`.
+    unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, mask, ptr::null_mut()) };
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::os::fd::AsFd;
+
+    use rustix::process::{WaitOptions, waitpid};
+
+    use super::*;
+
+    fn failure(program: &str, path: &str, dir: &CStr) -> Option<(Step, Errno)> {
+        let (null, slot) = (File::open("/dev/null").unwrap(), PidSlot::default());
+        let plan = Plan {
+            argv: &[CString::new(program).unwrap()],
+            env: &[],
+            path: path.as_bytes(),
+            dir,
+            stdio: [null.as_fd(); 3],
+            inherited: &[],
+            limits: &[],
+            oom_score: None,
+            user: None,
+        };
+        let Spawned { pid, failure } = spawn(&plan, &slot).unwrap();
+        assert_eq!(slot.get(), Some(pid));
+        waitpid(Some(pid), WaitOptions::empty()).unwrap();
+        failure
+    }
+
+    #[test]
+    fn program_is_searched_for_as_the_c_library_does() {
+        let long = "x/".repeat(PATH_BYTES_MAX / 2);
+        for (program, path, errno) in [
+            ("sh", "/no/such/dir:/etc/passwd:/bin/", None),
+            ("sh", "/no/such/dir:", None),
+            ("sh", &long, Some(Errno::NAMETOOLONG)),
+            ("", "/bin", Some(Errno::NOENT)),
+            ("no-such-program", "/bin", Some(Errno::NOENT)),
+            ("passwd", "/etc:/no/such/dir", Some(Errno::ACCESS)),
+            ("/etc/passwd/x", "/bin", Some(Errno::NOTDIR)),
+            ("/etc", "/bin", Some(Errno::ACCESS)),
+        ] {
+            let expected = errno.map(|errno| (Step::Exec, errno));
+            assert_eq!(failure(program, path, c"/bin"), expected, "{program} in {path}");
+        }
+        assert_eq!(failure("sh", "/bin", c"/no/such/dir"), Some((Step::Chdir, Errno::NOENT)));
+    }
+}
