@@ -8,6 +8,10 @@ use crate::worker::clock::Moment;
 /// Interval between pings.
 const ASK_EVERY: Duration = Duration::from_millis(400);
 
+/// Replaces `ASK_EVERY` while the worker has no jobs and the guard has answered. Lease renewals are
+/// more frequent than this, and serve as the pings.
+const ASK_IDLE_EVERY: Duration = Duration::from_secs(2);
+
 /// The guard may miss this many consecutive pings, which amounts to 10 s of silence. A live guard
 /// on an overloaded host can be nearly that slow.
 const UNANSWERED_MAX: u32 = 24;
@@ -93,25 +97,41 @@ impl GuardWatchdog {
         pause
     }
 
+    /// Counts an idle worker's lease renewal as a ping, unless a ping is outstanding.
+    pub(super) fn renewed(&mut self, now: Moment) {
+        if let State::Up { ask_at, unanswered: unanswered @ 0, .. } = &mut self.state {
+            (*ask_at, *unanswered) = (now.after(ASK_EVERY), 1);
+        }
+    }
+
     /// Returns the next action, if any. `is_ending` returns whether the guard has commands to kill.
-    pub(super) fn due(&mut self, is_ending: impl FnOnce() -> bool, now: Moment) -> Option<Due> {
+    pub(super) fn due(
+        &mut self,
+        is_idle: bool,
+        is_ending: impl FnOnce() -> bool,
+        now: Moment,
+    ) -> Option<Due> {
+        self.wake_at(is_idle).filter(|at| *at <= now)?;
         match &mut self.state {
-            State::Up { ask_at, unanswered, .. } if *ask_at <= now => {
+            State::Up { ask_at, unanswered, .. } => {
                 let max = if is_ending() { UNANSWERED_ENDING_MAX } else { UNANSWERED_MAX };
                 *ask_at = now.after(ASK_EVERY);
                 *unanswered += 1;
                 Some(if *unanswered > max { Due::Kill } else { Due::Ask })
             }
-            State::Down { retry_at } if *retry_at <= now => {
+            State::Down { .. } => {
                 self.state = State::Starting;
                 Some(Due::Start)
             }
-            State::Up { .. } | State::Killed | State::Down { .. } | State::Starting => None,
+            State::Killed | State::Starting => None,
         }
     }
 
-    pub(in crate::worker) fn wake_at(&self) -> Option<Moment> {
+    pub(in crate::worker) fn wake_at(&self, is_idle: bool) -> Option<Moment> {
         match self.state {
+            State::Up { ask_at, unanswered: 0, has_spoken: true } if is_idle => {
+                Some(ask_at.after(ASK_IDLE_EVERY.saturating_sub(ASK_EVERY)))
+            }
             State::Up { ask_at: at, .. } | State::Down { retry_at: at } => Some(at),
             State::Killed | State::Starting => None,
         }
@@ -128,5 +148,22 @@ impl GuardWatchdog {
     /// Returns whether guards have died repeatedly and no guard is responding now.
     pub(super) fn keeps_dying(&self) -> bool {
         self.deaths >= DEATHS_MAX && !matches!(self.state, State::Up { has_spoken: true, .. })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_guard_is_pinged_only_when_a_renewal_is_missing_or_unanswered() {
+        let mut watchdog = GuardWatchdog::new(1, Moment(0));
+        watchdog.heard();
+        watchdog.renewed(Moment(1000));
+        assert_eq!(watchdog.wake_at(true), Some(Moment(1400)), "unanswered");
+        watchdog.heard();
+        assert_eq!(watchdog.wake_at(false), Some(Moment(1400)), "busy");
+        assert_eq!(watchdog.due(true, || false, Moment(2999)), None);
+        assert_eq!(watchdog.due(true, || false, Moment(3000)), Some(Due::Ask));
     }
 }

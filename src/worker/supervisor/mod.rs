@@ -214,7 +214,7 @@ impl Supervisor {
         });
         let others = [
             Some(self.protocol.wake_at()),
-            self.guard.wake_at(),
+            self.guard.wake_at(self.attempts.is_empty()),
             self.lapse_deadline,
             self.fitness.wake_at(),
             self.trials.now.as_ref().map(Probation::wake_at),
@@ -369,6 +369,9 @@ impl Supervisor {
             }
             (_, Some(_)) if before != self.lease => {
                 self.order_lease();
+                if self.attempts.is_empty() {
+                    self.guard.renewed(now);
+                }
                 if self.stop.is_none() && std::mem::take(&mut self.has_inherited) {
                     self.actions.push(Action::Keep(None));
                 }
@@ -391,7 +394,11 @@ impl Supervisor {
         let is_ending = || self.attempts.values().any(|it| matches!(it.stage, Stage::Ending));
         self.lapse_deadline = self.lapse_deadline.filter(|_| is_ending());
         let is_overdue = self.lapse_deadline.take_if(|end| *end <= now).is_some();
-        match if is_overdue { Some(Due::Kill) } else { self.guard.due(is_ending, now) } {
+        match if is_overdue {
+            Some(Due::Kill)
+        } else {
+            self.guard.due(self.attempts.is_empty(), is_ending, now)
+        } {
             Some(Due::Ask) => self.order_lease(),
             Some(Due::Kill) => self.kill_guard(),
             Some(Due::Start) if self.stop.is_none() => self.actions.push(Action::StartGuard),
