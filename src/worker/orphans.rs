@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, getpid, kill_process, pidfd_open, pidfd_send_signal,
@@ -20,8 +20,8 @@ use crate::worker::proc;
 /// running.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Interval between scans.
-const STEP: Duration = Duration::from_millis(10);
+/// Maximum interval between scans.
+const STEP: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 
 /// This file in the data directory holds the last guard's name, as 16 hex digits and a newline. The
 /// file is not synced, because no process survives a power failure.
@@ -93,22 +93,28 @@ fn end_all(has: impl Fn(Pid) -> bool) -> usize {
             log::error!("cannot kill {} processes of a dead guard", found.len());
             return killed.len();
         }
+        let mut last = None;
         for pid in found {
             // Open a pidfd and check again before the kill, in case the pid was reused.
             let process = pidfd_open(pid, PidfdFlags::empty());
             if process.as_ref().is_err_and(|error| !is_missing(*error)) || !has(pid) {
                 continue;
             }
-            let sent = match process {
-                Ok(process) => pidfd_send_signal(&process, Signal::KILL),
+            let sent = match &process {
+                Ok(process) => pidfd_send_signal(process, Signal::KILL),
                 Err(_missing) => kill_process(pid, Signal::KILL),
             };
             match sent {
                 Ok(()) => drop(killed.insert(pid.as_raw_pid())),
                 Err(error) => log::debug!("cannot kill {pid:?}: {error}"),
             }
+            last = process.ok();
         }
-        thread::sleep(STEP);
+        // Scan again when the last process has exited. Without a pidfd, this only sleeps.
+        let mut exit: Vec<_> = last.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
+        if let Err(error) = poll(&mut exit, Some(&STEP)) {
+            log::debug!("cannot wait for a killed process: {error}");
+        }
     }
 }
 
