@@ -1,18 +1,19 @@
-//! The worker's handle to its guard: a child process, two pipes, and a thread for each pipe.
+//! The worker's handle to its guard: a child process, a pipe for orders and a pipe for events.
 
 use std::env;
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 
-use crossbeam_channel::{Receiver, Sender, bounded, never, select};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use crate::worker::guard_protocol::{Event, Look, Order, read_frame, write_frame};
+use crate::worker::frame_writer::FrameWriter;
+use crate::worker::guard_protocol::{Event, Look, Order, read_frame};
 use crate::worker::huge_pages;
 use crate::worker::orphans::{Orphans, end_survivors, write_down};
 use crate::worker::proc::{ENV_ATTEMPT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE};
@@ -42,7 +43,8 @@ pub enum FromGuard {
 /// died.
 #[derive(Debug)]
 pub struct Link {
-    orders: Sender<Order>,
+    orders: FrameWriter,
+    orders_max: usize,
     looks: Sender<Look>,
     child: Arc<Mutex<Child>>,
 }
@@ -106,7 +108,6 @@ impl Link {
             return Err(io::Error::other("the guard was started without its pipes"));
         };
         let child = Arc::new(Mutex::new(child));
-        let (orders, waiting) = bounded(3 * slots + ORDERS_SPARE);
         let (looks, looking) = bounded(LOOKS_MAX);
         let reading = Arc::clone(&child);
         // If a thread fails to start, its pipe is dropped and the guard exits. If the reader thread
@@ -120,19 +121,25 @@ impl Link {
             log::debug!("the guard exited because its reader did not start: {}", bury(&child));
             return Err(error);
         }
+        let orders = FrameWriter::spawn(input.into(), "guard-writer")?;
+        let forwarding = orders.clone();
+        let link = Self { orders, orders_max: 3 * slots + ORDERS_SPARE, looks, child };
         thread::Builder::new()
-            .name("guard-writer".into())
-            .spawn(move || write_orders(input, &waiting, looking))?;
-        Ok(Self { orders, looks, child })
+            .name("guard-looks".into())
+            .spawn(move || forward_looks(&looking, &forwarding))?;
+        Ok(link)
     }
 
     /// Sends an order. If the order cannot be queued, the guard is killed and [`FromGuard::Gone`]
     /// follows.
     pub fn order(&self, order: Order) {
-        if let Err(error) = self.orders.try_send(order) {
-            log::error!("killing the guard, which is not accepting orders: {error}");
-            self.kill();
-        }
+        let why = match self.orders.offer(&order, self.orders_max) {
+            Ok(true) => return,
+            Ok(false) => "its queue is full".into(),
+            Err(error) => error.to_string(),
+        };
+        log::error!("killing the guard, which is not accepting orders: {why}");
+        self.kill();
     }
 
     #[must_use]
@@ -153,40 +160,30 @@ impl Link {
     }
 }
 
+impl Drop for Link {
+    fn drop(&mut self) {
+        // Closing the pipe stops the guard. Output readers must not keep the guard alive.
+        self.orders.close();
+    }
+}
+
 fn lock(child: &Mutex<Child>) -> std::sync::MutexGuard<'_, Child> {
     child.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes orders until the link is dropped or the pipe breaks. Closing the pipe stops the guard.
-fn write_orders(mut pipe: ChildStdin, waiting: &Receiver<Order>, mut looking: Receiver<Look>) {
-    loop {
-        let order = select! {
-            recv(waiting) -> order => match order {
-                Ok(order) => order,
-                // The link was dropped. Output readers must not keep the guard alive.
-                Err(_) => return,
-            },
-            recv(looking) -> look => match look {
-                Ok(look) => Order::Look(look),
-                Err(_) => {
-                    looking = never();
-                    continue;
-                }
-            },
-        };
-        let last = order == Order::Stop;
-        if let Err(error) = write_frame(&mut pipe, &order) {
+/// Passes output reads to the guard, each once no order is queued.
+fn forward_looks(looking: &Receiver<Look>, orders: &FrameWriter) {
+    for look in looking {
+        if let Err(error) = orders.send(&Order::Look(look), 1) {
             log::debug!("cannot write to the guard: {error}");
-            return;
-        }
-        if last {
             return;
         }
     }
 }
 
 /// Delivers the guard's events until its pipe closes.
-fn read_events(mut pipe: ChildStdout, deliver: &impl Fn(FromGuard)) {
+fn read_events(pipe: ChildStdout, deliver: &impl Fn(FromGuard)) {
+    let mut pipe = BufReader::new(pipe);
     loop {
         match read_frame::<Event>(&mut pipe) {
             Ok(Some(event)) => deliver(FromGuard::Event(event)),

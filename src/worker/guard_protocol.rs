@@ -153,6 +153,11 @@ pub enum Event {
 /// Writes and flushes one frame. A value above [`FRAME_BYTES_MAX`] fails with `InvalidData`, and
 /// nothing is written.
 pub fn write_frame<T: Serialize>(pipe: &mut impl Write, value: &T) -> io::Result<()> {
+    pipe.write_all(&encode_frame(value)?)?;
+    pipe.flush()
+}
+
+pub(super) fn encode_frame<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     let body = rmp_serde::to_vec(value)
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -160,8 +165,7 @@ pub fn write_frame<T: Serialize>(pipe: &mut impl Write, value: &T) -> io::Result
     let mut frame = Vec::with_capacity(LENGTH_BYTES + body.len());
     frame.extend_from_slice(&length.to_be_bytes());
     frame.extend_from_slice(&body);
-    pipe.write_all(&frame)?;
-    pipe.flush()
+    Ok(frame)
 }
 
 /// Reads one frame, blocking. Returns `None` at end of file. A malformed frame fails with

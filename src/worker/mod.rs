@@ -10,6 +10,7 @@
 //! ```
 
 pub mod clock;
+mod frame_writer;
 pub mod guard;
 pub mod guard_link;
 pub mod guard_protocol;

@@ -3,10 +3,12 @@
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::path::Path;
 use std::str;
 
 use rustix::io::{Errno, retry_on_intr};
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, waitid};
+use rustix::thread::gettid;
 
 use crate::types::Fence;
 use crate::worker::guard::process_mark;
@@ -124,7 +126,26 @@ fn parse_fence(environ: &[u8]) -> Option<Fence> {
 /// Returns this process's children, including adopted ones. The list can miss a child that is
 /// starting or exiting, so callers repeat the call.
 pub(super) fn children() -> Vec<Pid> {
+    if !has_children() {
+        return Vec::new();
+    }
     children_by_thread().unwrap_or_else(|_| children_by_scan())
+}
+
+/// Returns whether this process has any child, dead or alive.
+pub(super) fn has_children() -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    !matches!(waitid(WaitId::All, options), Err(Errno::CHILD))
+}
+
+/// Like [`children`], but may omit the children that other threads started. The cost then does not
+/// depend on the number of threads. The kernel gives all adopted children to the main thread.
+pub(super) fn adopted_and_own_children() -> Vec<Pid> {
+    let mut children = Vec::new();
+    let read = [getpid(), gettid()].into_iter().try_for_each(|thread| {
+        read_children(format!("/proc/self/task/{}/children", thread.as_raw_pid()), &mut children)
+    });
+    read.map_or_else(|_| children_by_scan(), |()| children)
 }
 
 /// The kernel lists children per thread.
@@ -132,18 +153,24 @@ fn children_by_thread() -> io::Result<Vec<Pid>> {
     let mut children = Vec::new();
     for thread in fs::read_dir("/proc/self/task")? {
         let path = thread?.path();
-        match fs::read_to_string(path.join("children")) {
-            Ok(text) => {
-                let pids = text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok());
-                children.extend(pids.filter_map(Pid::from_raw));
-            }
-            // A missing file means that the thread has exited. If the main thread's file is
-            // missing, the kernel does not provide these files.
-            Err(error) if path.ends_with(std::process::id().to_string()) => return Err(error),
-            Err(_) => {}
+        // A missing file means that the thread has exited. If the main thread's file is missing,
+        // the kernel does not provide these files.
+        if let Err(error) = read_children(path.join("children"), &mut children)
+            && path.ends_with(std::process::id().to_string())
+        {
+            return Err(error);
         }
     }
     Ok(children)
+}
+
+fn read_children(path: impl AsRef<Path>, children: &mut Vec<Pid>) -> io::Result<()> {
+    let mut text = String::new();
+    // `take` saves the calls that ask for the file's size.
+    File::open(path)?.take(u64::MAX).read_to_string(&mut text)?;
+    let pids = text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok());
+    children.extend(pids.filter_map(Pid::from_raw));
+    Ok(())
 }
 
 /// For kernels built without `CONFIG_PROC_CHILDREN`.

@@ -6,7 +6,6 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use bytes::Bytes;
-use crossbeam_channel::Sender;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open, test_kill_process_group};
@@ -17,6 +16,7 @@ use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::in_words;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
+use crate::worker::frame_writer::FrameWriter;
 use crate::worker::guard::launch::{LaunchError, Launcher, cut_text};
 use crate::worker::guard::leftover_processes::{Ended, end_leftovers};
 use crate::worker::guard::output_buffers::{Outputs, Sink};
@@ -24,6 +24,7 @@ use crate::worker::guard::output_excerpt::{Excerpt, Kept};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::wakeups::WakeupSender;
+use crate::worker::guard::{EVENTS_MAX, TICK};
 use crate::worker::guard_protocol::{Event, Start};
 use crate::worker::proc;
 use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT, was_asked_to_end};
@@ -42,22 +43,22 @@ const END_STEP: Duration = Duration::from_millis(20);
 pub(in crate::worker) struct Way {
     pub(super) sink: Sink,
     pub(in crate::worker) outputs: Outputs,
-    pub(super) events: Sender<Event>,
+    pub(super) events: FrameWriter,
     pub(super) bell: WakeupSender,
 }
 
 impl Way {
     /// Sends an event, or drops it if the queue is full.
-    fn offer(&self, event: Event) {
-        if self.events.try_send(event).is_err() {
+    fn offer(&self, event: &Event) {
+        if !self.events.offer(event, EVENTS_MAX).unwrap_or(false) {
             log::debug!("dropping an output response: the pipe to the node is full");
         }
     }
 
     /// Sends an event, blocking if necessary. If the node is not reading, reports are delayed, but
     /// commands are still killed on time.
-    fn tell(&self, event: Event) {
-        if self.events.send(event).is_err() {
+    fn tell(&self, event: &Event) {
+        if self.events.send(event, EVENTS_MAX).is_err() {
             log::debug!("the pipe to the node is closed");
         }
     }
@@ -72,10 +73,16 @@ pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, way: &Way)
             if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
                 let kill_after = start.setup.kill_after_ms.map(Duration::from_millis);
                 table.lock().limit(fence, Moment::now().after(timeout), kill_after);
-                // Wake the guard's loop to schedule the timeout.
-                way.bell.ring();
+                // While commands run, the guard's loop finds a later deadline by itself.
+                if timeout <= TICK {
+                    way.bell.ring();
+                }
             }
-            way.tell(Event::Started { fence, pid: pid.as_raw_pid().cast_unsigned() });
+            // Nothing waits for this event, so a short command reports its start with its exit.
+            let started = Event::Started { fence, pid: pid.as_raw_pid().cast_unsigned() };
+            if let Err(error) = way.events.defer(&started, EVENTS_MAX) {
+                log::debug!("cannot write to the node: {error}");
+            }
             attend(start, pid, output, table, way)
         }
         Err(LaunchError::Impossible(error)) => Verdict::failed(error),
@@ -84,18 +91,22 @@ pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, way: &Way)
             Verdict::failed(why)
         }
     };
-    way.outputs.close(fence, Moment::now()).into_iter().for_each(|seen| way.tell(seen));
+    way.outputs.close(fence, Moment::now()).iter().for_each(|seen| way.tell(seen));
     let taken = {
         let mut table = table.lock();
         let taken = table.taken(fence);
         table.close(fence);
         taken
     };
-    way.tell(match unfit {
+    way.tell(&match unfit {
         Some(why) if taken.is_none() => Event::Unfit { fence, why },
         Some(_) | None => ended(fence, verdict, taken, start.timeout_ms.unwrap_or_default()),
     });
-    table.lock().threads -= 1;
+    let mut table = table.lock();
+    table.threads -= 1;
+    if table.is_closing && table.threads == 0 {
+        way.bell.ring();
+    }
 }
 
 fn ended(fence: Fence, mut verdict: Verdict, taken: Option<KillReason>, timeout_ms: u64) -> Event {
@@ -165,6 +176,10 @@ fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left
     output.read();
     while output.has_more() && Moment::now() < end {
         output.read();
+    }
+    // A command that is being started holds a copy of every descriptor for a moment.
+    if left.is_nobody() && output.pipes.are_open() {
+        output.step(None, Some(DRAIN_STEP));
     }
     let mut orphans = if left.is_nobody() { 0 } else { table.sweep(Which::Of(fence)) };
     loop {
@@ -264,7 +279,7 @@ impl Output<'_> {
         self.pipes.read(|stream, bytes| {
             self.excerpt.push(stream, bytes);
             // Never block the command. If a response is dropped, the node retries.
-            self.way.sink.push(bytes).into_iter().for_each(|seen| self.way.offer(seen));
+            self.way.sink.push(bytes).iter().for_each(|seen| self.way.offer(seen));
         });
     }
 }

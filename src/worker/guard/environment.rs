@@ -25,6 +25,9 @@ const PATH_DEFAULT: &str = "/bin:/usr/bin";
 /// The user of this process, looked up once.
 static OWN_USER: LazyLock<User> = LazyLock::new(User::own);
 
+/// This binary's path, looked up once.
+static OWN_FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| env::current_exe().ok());
+
 /// The node's options for the environment of its commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Command environment")]
@@ -131,7 +134,7 @@ impl Surroundings {
     fn clean(&self) -> Environment {
         let mut path = OsString::from(self.defaults.command_path.as_deref().unwrap_or(PATH_CLEAN));
         // Let commands call `raftq progress` and `raftq submit`, wherever raftq is installed.
-        if let Some(own) = env::current_exe().ok().as_deref().and_then(Path::parent)
+        if let Some(own) = OWN_FILE.as_deref().and_then(Path::parent)
             && env::split_paths(&path).all(|dir| dir != own)
         {
             path.extend([OsStr::new(":"), own.as_os_str()]);

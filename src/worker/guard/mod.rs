@@ -12,17 +12,16 @@ mod process_table;
 mod spawn;
 mod spawn_errors;
 mod stream_order;
+mod thread_pool;
 mod wakeups;
 
 use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{getpid, set_child_subreaper, setsid};
@@ -32,13 +31,16 @@ use rustix::thread::set_name;
 use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
+use crate::worker::frame_writer::FrameWriter;
 use crate::worker::guard::command::Way;
 use crate::worker::guard::environment::Surroundings;
 use crate::worker::guard::launch::Launcher;
 use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
+use crate::worker::guard::thread_pool::ThreadPool;
 use crate::worker::guard::wakeups::{WakeupReceiver, WakeupSender, hang};
-use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start, write_frame};
+use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start};
+use crate::worker::proc;
 
 /// Default time between `SIGTERM` and `SIGKILL` when the node orders a command to be killed.
 pub const KILL_GRACE: Duration = Duration::from_secs(5);
@@ -56,8 +58,7 @@ const EVENTS_MAX: usize = 256;
 /// The guard then kills all commands and exits.
 const THREADS_MAX: usize = 2 * WORKER_SLOTS_MAX as usize;
 
-/// How often the guard scans for ownerless orphans. An idle guard also checks the clock at this
-/// interval.
+/// How often the guard scans for ownerless orphans. An idle guard does not scan.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Interval between clock checks while commands are running. The timeout of `poll` does not advance
@@ -69,7 +70,7 @@ const TICK_RUNNING: Duration = Duration::from_millis(250);
 /// left behind.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Polling interval during that wait.
+/// Interval between orphan scans during that wait.
 const END_STEP: Duration = Duration::from_millis(5);
 
 /// Timeout for writing the last events.
@@ -100,30 +101,23 @@ fn guard(around: Surroundings) -> io::Result<()> {
     let (bell, ringing) = detach()?;
     let launcher = Arc::new(Launcher::new(around)?);
     let orders = File::from(stdin().try_clone_to_owned()?);
-    let pipe = File::from(stdout().try_clone_to_owned()?);
-    let (events, waiting) = bounded(EVENTS_MAX);
-    let (flushed, flush) = bounded::<()>(1);
-    thread::Builder::new().name("guard-events".into()).spawn(move || {
-        write_events(pipe, &waiting);
-        drop(flushed);
-    })?;
+    let events = FrameWriter::spawn(stdout().try_clone_to_owned()?, "guard-events")?;
     let mut guard = Guard {
         table: Shared::default(),
         outputs: Outputs::default(),
+        threads: ThreadPool::default(),
         events,
         bell,
         ringing,
         is_signalled: false,
         lease: None,
-        tick_at: Moment::now(),
+        tick_at: None,
         frames: Frames::default(),
         launcher,
     };
     let outcome = guard.serve(orders);
     guard.end();
-    drop(guard);
-    // Returns when the writer thread drops `flushed`.
-    if flush.recv_timeout(FLUSH_TIMEOUT).is_err_and(|error| error.is_timeout()) {
+    if !guard.events.drain(FLUSH_TIMEOUT) {
         log::warn!("the node did not read the last events of its guard");
     }
     outcome
@@ -143,32 +137,19 @@ fn detach() -> io::Result<(WakeupSender, WakeupReceiver)> {
     Ok(bell)
 }
 
-/// Writes events until all senders are dropped. After an error, discards all further events, so
-/// that no sender blocks. The main loop detects the node's exit on the order pipe.
-fn write_events(mut pipe: File, waiting: &Receiver<Event>) {
-    let mut broken = false;
-    for event in waiting {
-        if broken {
-            continue;
-        }
-        if let Err(error) = write_frame(&mut pipe, &event) {
-            log::debug!("cannot write to the node: {error}");
-            broken = true;
-        }
-    }
-}
-
 struct Guard {
     table: Shared,
     outputs: Outputs,
-    events: Sender<Event>,
+    threads: ThreadPool,
+    events: FrameWriter,
     bell: WakeupSender,
     ringing: WakeupReceiver,
     /// A signal has arrived and has not been reported yet.
     is_signalled: bool,
     /// The lease deadline. `None` if no lease has arrived yet or the lease has expired.
     lease: Option<Moment>,
-    tick_at: Moment,
+    /// `None` while the guard has no commands, children or buffered output.
+    tick_at: Option<Moment>,
     frames: Frames,
     launcher: Arc<Launcher>,
 }
@@ -178,9 +159,16 @@ impl Guard {
     fn serve(&mut self, mut orders: File) -> io::Result<()> {
         let mut chunk = vec![0; READ_BYTES];
         loop {
-            self.tell_of_signals()?;
+            self.tell_of_signals();
             let wake_at = self.handle_timers(Moment::now());
-            if !await_orders(&orders, &self.ringing, wake_at)? {
+            let [has_orders, has_rung] =
+                await_readable([orders.as_fd(), self.ringing.as_fd()], wake_at)?;
+            if has_rung {
+                self.is_signalled |= self.ringing.heed();
+                self.tell_of_signals();
+            }
+            if !has_orders {
+                self.events.flush();
                 continue;
             }
             let count = match orders.read(&mut chunk) {
@@ -202,8 +190,8 @@ impl Guard {
                     Order::KillAll => {
                         self.table.take_all(KillReason::Ordered);
                     }
-                    Order::Lease { until } => self.renew(until)?,
-                    Order::Look(look) => self.look(look)?,
+                    Order::Lease { until } => self.renew(until),
+                    Order::Look(look) => self.look(look),
                     Order::Stop => return Ok(()),
                 }
             }
@@ -211,20 +199,16 @@ impl Guard {
     }
 
     /// Reports a stop signal to the node. If the queue is full, a later call retries.
-    fn tell_of_signals(&mut self) -> io::Result<()> {
-        self.is_signalled |= self.ringing.heed();
-        if !self.is_signalled {
-            return Ok(());
-        }
-        if self.offer(Event::Signalled)? {
+    fn tell_of_signals(&mut self) {
+        if self.is_signalled && self.offer(&Event::Signalled, EVENTS_MAX) {
             self.is_signalled = false;
             self.bell.told(Moment::now());
         }
-        Ok(())
     }
 
-    /// Handles lease expiry, timeouts, scheduled kills and orphans. Returns when to check again.
-    fn handle_timers(&mut self, now: Moment) -> Moment {
+    /// Handles lease expiry, timeouts, scheduled kills and orphans. Returns when to check again, or
+    /// `None` if nothing can happen before the next order.
+    fn handle_timers(&mut self, now: Moment) -> Option<Moment> {
         if self.lease.is_some_and(|until| until <= now) {
             self.lease = None;
             let count = self.table.take_all(KillReason::LeaseLost);
@@ -232,45 +216,45 @@ impl Guard {
                 log::warn!("the node's lease has expired: killed {count} commands");
             }
         }
-        if self.tick_at <= now {
+        if self.tick_at.is_some_and(|at| at <= now) {
+            self.events.flush();
             self.table.sweep(Which::Ownerless);
             self.outputs.sweep(now);
-            self.tick_at = now.after(TICK);
+            let has_commands = !self.table.lock().is_empty();
+            let is_busy = has_commands || !self.outputs.is_empty() || proc::has_children();
+            self.tick_at = is_busy.then(|| now.after(TICK));
         }
+        // A signal that has not been reported needs a retry.
+        let tick_at = self.tick_at.or(self.is_signalled.then(|| now.after(TICK)))?;
         let mut table = self.table.lock();
         table.time_out(now, now.after(TIMEOUT_GRACE));
         let kill_at = table.kill_due(now);
-        let idle = if table.is_empty() { TICK } else { TICK_RUNNING };
-        let wake_at = [kill_at, self.lease, Some(self.tick_at)].into_iter().flatten().min();
-        wake_at.unwrap_or(now).min(now.after(idle))
+        let check_at = (!table.is_empty()).then(|| now.after(TICK_RUNNING));
+        [kill_at, self.lease, Some(tick_at), check_at].into_iter().flatten().min()
     }
 
     /// Extends and acknowledges the lease. The acknowledgement shows that the guard is alive. The
     /// acknowledgement may be dropped if the node is not reading.
-    fn renew(&mut self, until: Moment) -> io::Result<()> {
+    fn renew(&mut self, until: Moment) {
         if until > Moment::now() && self.lease.is_none_or(|lease| lease < until) {
             self.lease = Some(until);
         }
-        self.offer(Event::Leased { until }).map(drop)
+        self.offer(&Event::Leased { until }, EVENTS_MAX);
     }
 
     /// Responds to an output read, now or when output arrives. If the node reads too slowly, the
     /// response is dropped and the node retries.
-    fn look(&mut self, look: Look) -> io::Result<()> {
-        let Some(seen) = self.outputs.look(look, Moment::now()) else { return Ok(()) };
-        // Reserve half of the queue for command and lease events.
-        if self.events.len() >= EVENTS_MAX / 2 {
-            return Ok(());
+    fn look(&self, look: Look) {
+        if let Some(seen) = self.outputs.look(look, Moment::now()) {
+            // Reserve half of the queue for command and lease events.
+            self.offer(&seen, EVENTS_MAX / 2);
         }
-        self.offer(seen).map(drop)
     }
 
-    /// Sends an event to the node unless the queue is full. Returns whether the event was sent.
-    fn offer(&self, event: Event) -> io::Result<bool> {
-        match self.events.try_send(event) {
-            Err(TrySendError::Disconnected(_)) => Err(io::ErrorKind::BrokenPipe.into()),
-            sent => Ok(sent.is_ok()),
-        }
+    /// Sends an event to the node. Returns `false` if `queued_max` events are queued already. A
+    /// broken pipe is ignored, because the loop detects the node's exit on the order pipe.
+    fn offer(&self, event: &Event, queued_max: usize) -> bool {
+        self.events.offer(event, queued_max).unwrap_or(true)
     }
 
     fn start(&mut self, start: Start) -> io::Result<()> {
@@ -287,18 +271,16 @@ impl Guard {
                 return Ok(());
             }
         }
+        self.tick_at.get_or_insert_with(|| Moment::now().after(TICK));
         let (table, events, bell) = (self.table.clone(), self.events.clone(), self.bell.clone());
         let outputs = self.outputs.clone();
         let sink = outputs.open(fence, start.job, start.attempt);
         let launcher = Arc::clone(&self.launcher);
-        let spawned = thread::Builder::new().name("command".into()).spawn(move || {
+        let spawned = self.threads.run(move || {
             let way = Way { sink, outputs, events, bell };
             command::run(&start, &launcher, &table, &way);
         });
-        match spawned {
-            Ok(_) => Ok(()),
-            Err(error) => self.no_thread(fence, &error),
-        }
+        spawned.or_else(|error| self.no_thread(fence, &error))
     }
 
     /// Reports that a command's thread could not be started.
@@ -312,12 +294,14 @@ impl Guard {
         let why = format!("cannot start a thread for the command: {error}");
         // If the queue is full, exit, so that the node releases all jobs. Otherwise the node would
         // wait for this command forever.
-        self.events.try_send(Event::Unfit { fence, why }).map_err(io::Error::other)
+        let is_sent = self.offer(&Event::Unfit { fence, why }, EVENTS_MAX);
+        if is_sent { Ok(()) } else { Err(io::Error::other("the node is not reading events")) }
     }
 
     /// Kills all processes, and waits up to [`END_TIMEOUT`] for them to exit.
     fn end(&mut self) {
         let patience_ends = Moment::now().after(END_TIMEOUT);
+        self.table.lock().is_closing = true;
         loop {
             let commands = self.table.take_all(KillReason::Ordered);
             let orphans = self.table.sweep(Which::All);
@@ -328,21 +312,28 @@ impl Guard {
                 log::warn!("exiting with {commands} commands and {orphans} orphans still running");
                 return;
             }
-            thread::sleep(END_STEP);
+            // The last command thread rings when it has finished.
+            let scan_at = Moment::now().after(END_STEP);
+            if let Err(error) = await_readable([self.ringing.as_fd()], Some(scan_at)) {
+                log::debug!("cannot wait for the last commands: {error}");
+            }
+            self.ringing.heed();
         }
     }
 }
 
-/// Waits for orders until `wake_at` or a wakeup. Returns whether the pipe is readable or closed.
-fn await_orders(orders: &File, ringing: &WakeupReceiver, wake_at: Moment) -> io::Result<bool> {
+/// Waits until a descriptor is readable or closed, or until `wake_at`. Returns which ones are.
+fn await_readable<const N: usize>(
+    fds: [BorrowedFd<'_>; N],
+    wake_at: Option<Moment>,
+) -> io::Result<[bool; N]> {
     // Add 1 ms, because the clock truncates to milliseconds and the wait must end after `wake_at`.
-    let patience = wake_at.since(Moment::now()) + Duration::from_millis(1);
-    let patience = Timespec::try_from(patience).map_err(io::Error::other)?;
-    let fds = [orders.as_fd(), ringing.as_fd()];
+    let patience = wake_at.map(|at| at.since(Moment::now()) + Duration::from_millis(1));
+    let patience = patience.map(Timespec::try_from).transpose().map_err(io::Error::other)?;
     let mut fds = fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
-    match poll(&mut fds, Some(&patience)) {
-        Ok(_) => Ok(fds.first().is_some_and(|orders| !orders.revents().is_empty())),
-        Err(Errno::INTR) => Ok(false),
+    match poll(&mut fds, patience.as_ref()) {
+        Ok(_) => Ok(fds.map(|fd| !fd.revents().is_empty())),
+        Err(Errno::INTR) => Ok([false; N]),
         Err(error) => Err(error.into()),
     }
 }

@@ -234,6 +234,10 @@ impl Outputs {
         if printed.job != look.job { unknown } else { printed.look(look, now) }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().by_fence.is_empty()
+    }
+
     /// Drops expired buffers.
     pub(super) fn sweep(&self, now: Moment) {
         let mut kept = self.lock();

@@ -7,6 +7,7 @@
 use std::io::{self, PipeReader};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, ioctl_fionbio, read, retry_on_intr};
 
 use crate::jobs::output_layout::Stream;
@@ -34,7 +35,8 @@ impl Pipes {
         ioctl_fionbio(&out, true)?;
         ioctl_fionbio(&err, true)?;
         let turns = StreamOrder::watch(out.as_fd(), err.as_fd());
-        let pipes = Self { readers: [Some(out), Some(err)], turns, chunk: vec![0; READ_BYTES] };
+        let pipes =
+            Self { readers: [Some(out), Some(err)], turns, chunk: Vec::with_capacity(READ_BYTES) };
         Ok((pipes, stdout.into(), stderr.into()))
     }
 
@@ -70,10 +72,11 @@ impl Pipes {
         let mut has_come = false;
         for (reader, bytes) in self.readers.iter_mut().zip(gathered) {
             let Some(pipe) = reader.as_ref() else { continue };
-            match retry_on_intr(|| read(pipe, self.chunk.as_mut_slice())) {
+            self.chunk.clear();
+            match retry_on_intr(|| read(pipe, spare_capacity(&mut self.chunk))) {
                 Ok(0) => *reader = None,
-                Ok(count) => {
-                    bytes.extend_from_slice(self.chunk.get(..count).unwrap_or_default());
+                Ok(_) => {
+                    bytes.extend_from_slice(&self.chunk);
                     has_come = true;
                 }
                 Err(Errno::AGAIN) => {}

@@ -38,9 +38,10 @@ impl Shared {
     }
 
     /// Returns the roots of a command's leftover process trees. The command's first process must
-    /// have exited. By then, those roots are children of the guard.
+    /// have exited. By then, those roots are children of the guard. Only the thread that started
+    /// the command may call this.
     pub(super) fn left_by(&self, fence: Fence) -> Vec<Pid> {
-        let children = proc::children();
+        let children = proc::adopted_and_own_children();
         self.lock().left_by(fence, &children)
     }
 
@@ -99,6 +100,8 @@ pub(in crate::worker) struct ProcessTable {
     commands: BTreeMap<Fence, Command>,
     /// Threads that are running a command or have yet to report its exit.
     pub(super) threads: usize,
+    /// The guard is exiting, and is waiting for those threads.
+    pub(super) is_closing: bool,
 }
 
 #[derive(Debug, Default)]
@@ -523,6 +526,17 @@ mod tests {
             table.take_all(KillReason::LeaseLost, |_, _| true);
         });
         assert_eq!((late, all), (Some(Signal::KILL.as_raw()), Some(Signal::KILL.as_raw())));
+    }
+
+    #[test]
+    fn command_that_hangs_before_its_exec_is_signalled() {
+        let (mut table, fence) = (ProcessTable::default(), Fence(1));
+        assert!(table.open(fence, None));
+        let mut child = sleeper();
+        table.pid_slot(fence).unwrap().set(Pid::from_child(&child));
+        table.take(fence, Moment::now().after(Duration::from_secs(60)));
+        assert_eq!(child.wait().unwrap().signal(), Some(Signal::TERM.as_raw()));
+        assert!(table.pid_slot(fence).is_none(), "a killed command must not start");
     }
 
     #[test]
