@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn stat_of_this_process_names_its_parent() {
-        let own = stat(rustix::process::getpid()).unwrap();
+        let own = stat(getpid()).unwrap();
         assert_eq!(Some(own.parent), rustix::process::getppid().map(Pid::as_raw_pid));
         assert!(!own.zombie);
     }
