@@ -18,6 +18,7 @@ use crate::client::credentials::{self, Credential, CredentialError};
 use crate::client::error::{Error, Story};
 use crate::client::job::Job;
 use crate::client::moment::Moment;
+use crate::client::poll_interval::PollInterval;
 use crate::client::wait::{Poll, Waiting};
 use crate::jobs::access::{Pass, Secret};
 use crate::jobs::dependencies::Members;
@@ -40,8 +41,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// allows one retry.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Initial pause between status requests while there is no leader. It doubles each time.
-const STATUS_PAUSE: Duration = Duration::from_millis(50);
+/// Longest pause between status requests while there is no leader.
+const STATUS_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Maximum duration of a long poll in [`Client::wait`]. Nodes allow longer polls, but a shorter
 /// poll detects a dead node sooner.
@@ -553,7 +554,7 @@ impl Client {
         let end = began.after(self.request_timeout);
         let sought = began.after(LEADER_SOUGHT.min(self.request_timeout / 2));
         let mut best: Option<ClusterStatus> = None;
-        let mut pause = STATUS_PAUSE;
+        let mut interval = PollInterval::up_to(STATUS_PAUSE_MAX);
         let mut failed = None;
         while clock::now() < sought {
             match self.status(None, sought).await {
@@ -562,8 +563,7 @@ impl Client {
                 Err(error) => failed = Some(error),
             }
             // A node without a leader responds immediately. Allow time for an election.
-            clock::sleep_until(clock::now().after(pause).min(sought)).await;
-            pause = pause.saturating_mul(2);
+            clock::sleep_until(clock::now().after(interval.next_pause()).min(sought)).await;
         }
         loop {
             // The lookup of the leader's host name may still be running. A lookup can take longer
@@ -584,7 +584,7 @@ impl Client {
             if !is_looking_up || clock::now() >= end {
                 return best.ok_or_else(|| failed.unwrap_or_else(misplaced));
             }
-            clock::sleep_until(clock::now().after(STATUS_PAUSE).min(end)).await;
+            clock::sleep_until(clock::now().after(interval.next_pause()).min(end)).await;
         }
     }
 

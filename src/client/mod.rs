@@ -19,6 +19,7 @@ pub mod http;
 pub mod job;
 pub mod moment;
 pub mod output;
+pub(crate) mod poll_interval;
 pub mod reads;
 pub(crate) mod wait;
 pub mod watch;

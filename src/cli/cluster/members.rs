@@ -9,6 +9,7 @@ use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
+use crate::client::poll_interval::PollInterval;
 use crate::format::number::Number;
 use crate::format::values;
 use crate::node::membership::even_number;
@@ -17,7 +18,7 @@ use crate::types::NodeId;
 use crate::wire::members::MembersChanged;
 use crate::wire::message::{ClusterStatus, NodeStatus};
 
-/// Polling interval.
+/// Pause between the checks without `--wait`, and the longest pause with it.
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Without `--wait`, check this many times before reporting "no". A node may only be lagging
@@ -85,6 +86,7 @@ pub(super) fn may_stop(
     let deadline = Deadline::after(session.limit());
     let ids: Vec<NodeId> = args.ids.iter().copied().map(NodeId).collect();
     let mut looks = 0;
+    let mut interval = PollInterval::up_to(POLL_PAUSE);
     let verdict = loop {
         let verdict = session.status().and_then(|status| judge(&status, &ids, is_ready));
         looks += 1;
@@ -95,7 +97,8 @@ pub(super) fn may_stop(
         if !verdict.as_ref().is_err_and(may_change) || deadline.has_passed() {
             break verdict;
         }
-        std::thread::sleep(deadline.left_at_most(POLL_PAUSE));
+        let pause = if args.wait { interval.next_pause() } else { POLL_PAUSE };
+        std::thread::sleep(deadline.left_at_most(pause));
     };
     if session.json() {
         let why = verdict.as_ref().unwrap_or_else(|no| &no.message);

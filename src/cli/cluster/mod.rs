@@ -20,6 +20,7 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
 use crate::client::http::one_request;
+use crate::client::poll_interval::PollInterval;
 use crate::format::catch_up::{Behind, LAG_MIN, LAG_PAUSE, behind};
 use crate::format::display::plain;
 use crate::format::json::ClusterShape;
@@ -29,8 +30,8 @@ use crate::transport::tls::Connector;
 use crate::types::{Index, Level, NodeId};
 use crate::wire::message::{ClusterStatus, NodeStatus};
 
-/// Polling interval of `--wait`.
-const POLL_PAUSE: Duration = Duration::from_millis(150);
+/// Longest polling interval of `--wait`.
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Maximum timeout for one node's readiness check.
 const READY_TIME_MAX: Duration = Duration::from_secs(2);
@@ -218,6 +219,7 @@ fn differing(nodes: &[NodeStatus]) -> Option<(&NodeStatus, &NodeStatus)> {
 fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let mut last: Option<Result<ClusterStatus, Failure>> = None;
+    let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
     loop {
         let seen = match deadline.left() {
             Some(left) => session.status_within(left),
@@ -244,7 +246,7 @@ fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
         if seen.is_ok() || !last.as_ref().is_some_and(Result::is_ok) {
             last = Some(seen);
         }
-        std::thread::sleep(deadline.left_at_most(POLL_PAUSE));
+        std::thread::sleep(deadline.left_at_most(interval.next_pause()));
     }
 }
 
@@ -458,6 +460,7 @@ fn ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let addrs = &session.target().addrs;
     let tls = credentials::encryption()?;
+    let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
     loop {
         let answers: Vec<Result<(), String>> = addrs
             .iter()
@@ -465,7 +468,7 @@ fn ready(args: &ReadyArgs, session: &Session, out: &mut Out) -> Outcome {
             .collect();
         let missing = answers.iter().filter(|answer| answer.is_err()).count();
         if missing > 0 && args.wait {
-            std::thread::sleep(deadline.left_at_most(POLL_PAUSE));
+            std::thread::sleep(deadline.left_at_most(interval.next_pause()));
             if !deadline.has_passed() {
                 continue;
             }
