@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::cluster::limits;
+use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
@@ -20,9 +21,6 @@ use crate::format::values;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain, in_words};
 use crate::types::QueueName;
 use crate::wire::message::{QueueChanged, QueueView};
-
-/// Polling interval for a draining queue.
-const POLL_PAUSE: Duration = Duration::from_millis(300);
 
 /// Options of `queue`.
 #[derive(Clone, Debug, Args)]
@@ -343,6 +341,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let mut progress = Progress::default();
     let mut was_told = false;
+    let mut changes = ChangeWait::new(Some(queue.clone()));
     while left > 0 {
         if deadline.has_passed() {
             drop(progress);
@@ -380,7 +379,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
             Err(failure) => return Err(failure),
         }
         if left > 0 {
-            std::thread::sleep(deadline.left_at_most(POLL_PAUSE));
+            changes.pause(session, deadline);
         }
     }
     drop(progress);

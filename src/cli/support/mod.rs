@@ -1,6 +1,7 @@
 //! What the subcommands share: the connection to the cluster, output, input files and exit codes.
 
 pub mod addresses;
+pub(super) mod change_wait;
 pub(super) mod container_init;
 pub mod credentials;
 pub mod deadline;

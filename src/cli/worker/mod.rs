@@ -12,6 +12,7 @@ use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
@@ -31,9 +32,6 @@ use crate::wire::message::WorkerView;
 use crate::worker::live_output::Live;
 use crate::worker::runner::{Config, Jobs, Runner};
 use crate::worker::stop_signals::without_echoes;
-
-/// Polling interval of `drain --wait`.
-const POLL_PAUSE: Duration = Duration::from_millis(300);
 
 /// Options of `worker`.
 #[derive(Clone, Debug, Args)]
@@ -198,6 +196,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let mut progress = Progress::default();
     let mut was_told = false;
+    let mut changes = ChangeWait::new(None);
     loop {
         match session.workers() {
             Ok(workers) => match left(worker, &workers) {
@@ -231,7 +230,7 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
                 format!("To keep waiting: {} worker drain {worker} --wait", session.program());
             return Err(Failure::new(Exit::Unknown, text).hint(hint));
         }
-        std::thread::sleep(deadline.left_at_most(POLL_PAUSE));
+        changes.pause(session, deadline);
     }
 }
 

@@ -8,7 +8,9 @@ use raftq::jobs::options::Tags;
 use raftq::types::{Incarnation, Millis, QueueName, WorkerId};
 use raftq::wire::message::{ATOMIC_JOBS_MAX, Code, Reply, Request, WorkerView};
 
-use crate::cli::fake_node::{FakeNode, node_that_ends_jobs_as, node_that_refuses, stderr, stdout};
+use crate::cli::fake_node::{
+    FakeNode, no_changes, node_that_ends_jobs_as, node_that_refuses, stderr, stdout,
+};
 use crate::support::harness::{Cluster, scratch};
 
 const ID: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
@@ -146,6 +148,7 @@ fn drained_worker_is_waited_for_until_it_has_ended() {
                 registered_ms: Millis(1),
             }]))
         }
+        Request::Watch(_) => Some(no_changes()),
         _ => None,
     });
     let output = node.raftq(&["worker", "drain", "w", "--wait"]);

@@ -6,13 +6,14 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
+use raftq::jobs::change::Position;
 use raftq::jobs::job::{Body, JobView, NewJob, Status};
 use raftq::jobs::output_layout::Layout;
 use raftq::types::{ClusterId, DirId, Fence, Index, JobId, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::frame::{BODY_BYTES_MAX, FrameCodec, PREAMBLE};
 use raftq::wire::hello::IN_FLIGHT_MAX;
 use raftq::wire::hello::Welcome;
-use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted};
+use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
 use tokio_util::codec::{Decoder, Encoder};
 
 pub(crate) const ID: JobId = JobId([0xab; 16]);
@@ -164,6 +165,11 @@ pub(crate) fn job(id: JobId, status: Status) -> JobView {
 
 pub(crate) fn submitted(job: &NewJob) -> Submitted {
     Submitted { id: job.id, created: true, index: None }
+}
+
+/// Returns the response to a watch that saw no change.
+pub(crate) fn no_changes() -> Reply {
+    Reply::Watched(Watched { events: Vec::new(), next: Position::before(Index(9)) })
 }
 
 /// Accepts every job, and reports it with `status`.

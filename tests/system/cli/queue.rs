@@ -6,7 +6,7 @@ use raftq::jobs::queue_rules::{QueueChange, Rate, Retain};
 use raftq::types::{Millis, QueueName};
 use raftq::wire::message::{Code, QueueChanged, QueueView, Reply, Request};
 
-use crate::cli::fake_node::{FakeNode, json, node_that_refuses, stderr, stdout};
+use crate::cli::fake_node::{FakeNode, json, no_changes, node_that_refuses, stderr, stdout};
 
 fn queue(name: &str, pending: u64, running: u64) -> QueueView {
     QueueView {
@@ -161,6 +161,7 @@ fn node_that_drains(least: u64) -> FakeNode {
                 QueueView { paused_ms: (least > 0).then_some(Millis(8)), ..queue("q", left, 0) };
             Some(Reply::Queues { queues: vec![view], more: false })
         }
+        Request::Watch(_) => Some(no_changes()),
         _ => None,
     })
 }
@@ -175,6 +176,8 @@ fn drain_waits_until_nothing_is_left() {
     assert!(stderr(&output).contains("queue q is empty"), "{}", stderr(&output));
     let looks = node.asked().iter().filter(|it| matches!(it, Request::ListQueues(_))).count();
     assert_eq!(looks, 3);
+    let watches_queue = |request: &Request| matches!(request, Request::Watch(it) if it.queue.is_some() && it.after.is_some());
+    assert!(node.asked().iter().any(watches_queue), "{:?}", node.asked());
     let output = node_that_drains(0).raftq(&["queue", "drain", "q"]);
     assert_eq!(stderr(&output), "", "nobody watches, and nobody asked to wait");
 }
