@@ -196,7 +196,7 @@ impl OutputReader {
     }
 
     fn take(&mut self, output: Output) {
-        let before = (self.heard.len(), self.fence, self.node.clone());
+        let before = self.progress();
         // A redirect to another node does not report the job's state.
         self.was_told |= output.source != Source::Elsewhere;
         match output.source {
@@ -217,9 +217,14 @@ impl OutputReader {
             Source::Live => self.live(output),
             Source::Kept => self.kept(output),
         }
-        if before == (self.heard.len(), self.fence, self.node.clone()) {
+        if before == self.progress() {
             self.not_before = clock::now().after(POLL_PAUSE);
         }
+    }
+
+    /// Returns the parts of the state that change when a response contains something new.
+    fn progress(&self) -> (usize, Option<Fence>, bool, Option<Addr>) {
+        (self.heard.len(), self.fence, self.over, self.node.clone())
     }
 
     /// Resets the position if the response is for a new attempt.

@@ -20,8 +20,9 @@ use crate::wire::output::{FOLLOWERS_MAX, Output, ReadOutput, Source};
 use crate::wire::reads::{Consistency, told_index};
 use crate::wire::rights;
 
-/// How often to check whether an assigned command has started on this node.
-const BEGIN_STEP: Duration = Duration::from_millis(100);
+/// Longest pause between checks whether an assigned command has started on this node. The pause
+/// starts at one tick and doubles.
+const BEGIN_STEP_MAX: Duration = Duration::from_millis(100);
 
 /// Approximate maximum size of one response. The built-in worker returns at most this many bytes
 /// per read.
@@ -92,6 +93,7 @@ impl<'a> Reading<'a> {
         {
             return Ok(output);
         }
+        let mut step = Duration::from_millis(TICK_MS);
         loop {
             let (job, index) = self.job().await?;
             let is_asked = job.fence.is_some() && job.fence == self.asked.fence;
@@ -109,7 +111,8 @@ impl<'a> Reading<'a> {
                         return Ok(output);
                     }
                     // The command is about to start, or its result is not committed yet.
-                    pause = pause.min(BEGIN_STEP);
+                    pause = pause.min(step);
+                    step = (step * 2).min(BEGIN_STEP_MAX);
                 }
                 Place::Here(_) | Place::Waits | Place::Own => {}
             }
@@ -174,7 +177,7 @@ impl<'a> Reading<'a> {
         match replica_queries::reply(self.ctx, Request::Watch(watch), wait).await {
             Err(refusal) if refusal.is_retryable() => return Err(refusal),
             // The changes were evicted from memory, so the job may have changed.
-            Err(_) => sleep(BEGIN_STEP.min(wait)).await,
+            Err(_) => sleep(BEGIN_STEP_MAX.min(wait)).await,
             Ok(_) => {}
         }
         Ok(())
