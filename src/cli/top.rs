@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{IsTerminal, stdout};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ use crate::wire::message::{ClusterStatus, Filter, QueueView, WorkerView};
 
 /// Refresh interval.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// Maximum time that the first screen waits for earlier events, if stdout is not a terminal.
+const CATCH_UP_TIME: Duration = Duration::from_millis(500);
 
 /// Pause before a failed watch is retried.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
@@ -67,18 +71,19 @@ pub fn run(args: &TopArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let seen = Arc::new(Mutex::new(Activity::default()));
     let (mut watcher, told) = (session.watch(From::Oldest).without_progress(), Arc::clone(&seen));
+    let present = session.watch(From::Now);
+    let (catching_up, caught_up) = sync_channel(0);
     // The thread has nothing to save, so it is not joined.
     std::thread::Builder::new()
         .name("top watch".into())
-        .spawn(move || follow(&mut watcher, &told))
+        .spawn(move || follow(&mut watcher, present, &told, catching_up))
         .map_err(|error| Failure::other(format!("cannot watch: {error}")))?;
     // A single frame on the alternate screen would vanish before it is read.
     let is_terminal = stdout().is_terminal() && args.count != Some(1);
     let screen = is_terminal.then(Screen::enter).transpose()?;
     let mut left = args.count.unwrap_or(u64::MAX);
     if !is_terminal {
-        // Give the watch time to deliver earlier events.
-        std::thread::sleep(WATCH_PAUSE);
+        let _closed_or_late = caught_up.recv_timeout(CATCH_UP_TIME);
     }
     while left > 0 {
         let rows = if is_terminal { screen::rows() } else { usize::MAX };
@@ -162,12 +167,22 @@ fn lock(seen: &Mutex<Activity>) -> MutexGuard<'_, Activity> {
 }
 
 /// Follows changes forever. After a gap, the watch restarts from the oldest change.
-fn follow(watcher: &mut Watcher, seen: &Mutex<Activity>) {
+///
+/// Drops `catching_up` after reading all changes up to the position at which `present` starts.
+fn follow(
+    watcher: &mut Watcher,
+    mut present: Watcher,
+    seen: &Mutex<Activity>,
+    catching_up: SyncSender<()>,
+) {
+    let end = present.next().ok().and(present.position());
+    let mut catching_up = Some(catching_up);
     loop {
         match watcher.next() {
             Ok(events) => {
                 let mut seen = lock(seen);
                 events.into_iter().for_each(|event| seen.take(event));
+                catching_up.take_if(|_| end.is_some() && watcher.position() >= end);
             }
             Err(error) => {
                 if error.refusal().is_some() {
