@@ -11,12 +11,19 @@ pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Maximum pause between calls.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// The pause grows by this much with each consecutive call that the worker's own node held back.
+const HELD_BACK_STEP: Duration = Duration::from_millis(5);
+
+/// Maximum pause after such a call.
+const HELD_BACK_PAUSE_MAX: Duration = Duration::from_millis(100);
+
 /// When the next call is due. The default is immediately.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
     pub(crate) in_flight: bool,
     due: Moment,
     failures: u32,
+    held_back: u32,
 }
 
 impl Backoff {
@@ -35,6 +42,15 @@ impl Backoff {
         self.in_flight = false;
         self.due = now.after(backoff(self.failures, PAUSE_MAX, rng));
         self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Schedules a call that failed before it used the network. Such a call costs the cluster
+    /// nothing, so the pause is short and needs no jitter.
+    pub(crate) fn held_back(&mut self, now: Moment) {
+        self.in_flight = false;
+        self.held_back = self.held_back.saturating_add(1);
+        let pause = HELD_BACK_STEP.saturating_mul(self.held_back);
+        self.due = now.after(pause.min(HELD_BACK_PAUSE_MAX));
     }
 
     pub(crate) fn wake_at(&self) -> Option<Moment> {
@@ -66,5 +82,15 @@ mod tests {
         });
         assert!((25..=50).contains(&pauses[0]), "{pauses:?}");
         assert!(pauses[6..].iter().all(|pause| (500..=1000).contains(pause)), "{pauses:?}");
+    }
+
+    #[test]
+    fn call_that_was_held_back_is_repeated_soon() {
+        let mut call = Backoff::default();
+        let pauses = [(); 30].map(|()| {
+            call.held_back(Moment(0));
+            call.wake_at().unwrap().0
+        });
+        assert_eq!((pauses[0], pauses[1], pauses[29]), (5, 10, 100));
     }
 }

@@ -98,6 +98,11 @@ impl WorkerProtocol {
                 log::error!("worker {} is stopping: {error}", self.profile.worker);
                 self.ends = Some(StopReason::Refused(error));
             }
+            // A node holds back its worker's registration until the node is ready.
+            Err(Error::NoLeader(story)) if story.attempts == 0 => {
+                self.denied_at = None;
+                self.session.registering.held_back(now);
+            }
             Err(error) => {
                 // A new leader restarts its timeout for the old registration.
                 self.denied_at = None;
