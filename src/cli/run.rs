@@ -4,14 +4,15 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
+use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
 
 use crate::cli::config::flags;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
-use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
+use crate::cli::support::{container_init, partial_grammar};
 use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help, progress_and_result};
 
 /// Runs the program with these arguments (the first is its own name).
@@ -35,6 +36,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return ExitCode::from(report_parse_error(&error).code()),
     };
     start_logging(log_level(&cli.verb));
+    limit_executor(&cli.verb);
     let code = match dispatch(&cli, partial) {
         Ok(code) => code,
         // In `raftq list | head -1`, the reader has closed the pipe on purpose.
@@ -58,9 +60,37 @@ fn log_level(verb: &Verb) -> &'static str {
     }
 }
 
+/// Gives a client subcommand one socket thread. By default, it would start one thread per core.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others need more threads, or none")]
+fn limit_executor(verb: &Verb) {
+    match verb {
+        Verb::Submit(_)
+        | Verb::Get(_)
+        | Verb::List(_)
+        | Verb::Wait(_)
+        | Verb::Cancel(_)
+        | Verb::Logs(_)
+        | Verb::Result(_)
+        | Verb::Show(_)
+        | Verb::Why(_)
+        | Verb::Dead(_)
+        | Verb::Queue(_)
+        | Verb::Cron(_)
+        | Verb::Batch(_)
+        | Verb::Workers(_)
+        | Verb::Progress(_)
+        | Verb::Cluster(_)
+        | Verb::Token(_) => init_with_config(GlobalExecutorConfig::default().with_min_threads(1)),
+        _ => {}
+    }
+}
+
 /// Parses a command line. The flag is true for `result --partial`.
 fn parse(args: Vec<OsString>) -> Result<(Cli, bool), clap::Error> {
-    let mut matches = help::grouped(Cli::command(), &GROUPS).try_get_matches_from(args)?;
+    let mut matches = match partial_grammar::parse(&args) {
+        Some(matches) => matches,
+        None => help::grouped(Cli::command(), &GROUPS).try_get_matches_from(args)?,
+    };
     let partial = progress_and_result::wants_partial(&matches);
     let cli = Cli::from_arg_matches_mut(&mut matches);
     Ok((cli.map_err(|error| error.format(&mut Cli::command()))?, partial))

@@ -11,6 +11,7 @@ pub(super) mod list_style;
 pub mod output;
 #[cfg(feature = "tls")]
 pub(super) mod owned_files;
+pub(super) mod partial_grammar;
 pub mod progress_line;
 pub mod read_options;
 pub(super) mod result_collector;
