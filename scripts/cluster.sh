@@ -91,6 +91,15 @@ die() {
     exit "$code"
 }
 
+# Pauses a poll for a quarter of the $waited milliseconds so far (10 to 100), and adds that to $waited.
+nap() {
+    local ms=$((waited / 4))
+    ms=$((ms < 10 ? 10 : ms > 100 ? 100 : ms))
+    waited=$((waited + ms))
+    printf -v ms '0.%03d' "$ms"
+    sleep "$ms"
+}
+
 # --- the program ---------------------------------------------------------------------------------
 
 TARGET_DIR=${CARGO_TARGET_DIR:-$ROOT/target}
@@ -131,7 +140,7 @@ ask() {
 # $CLUSTER_DIR/{ids,id_max}    the members, and the highest id ever; until members change both follow from size
 # $CLUSTER_DIR/command_{dir,path}  where the cluster was first started, and the PATH there: commands get both
 # $CLUSTER_DIR/tls/            certificates, if it has any; own/ has that of whoever asks it
-# $CLUSTER_DIR/nodeN/{data/,log,flags,pid}; pid is for people, the script asks the system
+# $CLUSTER_DIR/nodeN/{data/,log,flags,pid}; pid is only a hint, the script asks the system
 
 node_dir() { printf '%s' "$CLUSTER_DIR/node$1"; }
 saved() {
@@ -200,7 +209,7 @@ need_cluster() {
 # Keeps other calls from changing this cluster until this one ends or calls unlock. Returns 1 if the
 # cluster was cleaned away meanwhile. Without flock, which every Linux should have, calls may collide.
 lock() {
-    local mark=$CLUSTER_DIR/$MARK deadline=$((SECONDS + LOCK_SECONDS)) told=''
+    local mark=$CLUSTER_DIR/$MARK deadline=$((SECONDS + LOCK_SECONDS)) told='' waited=0
     command -v flock >/dev/null || return 0
     [ -f "$mark" ] || return 1
     # Some network file systems lock only what is open for writing.
@@ -211,7 +220,7 @@ lock() {
                 "Nothing was done; try again when it has ended"
         [ -n "$told" ] || say "cluster.sh: another cluster.sh is at work on $CLUSTER_DIR: waiting for it"
         told=yes
-        sleep 0.1
+        nap
     done
     [ "$mark" -ef /proc/self/fd/9 ]
 }
@@ -247,9 +256,15 @@ is_node() {
 # Prints the pid of node $1 if it runs. A pid file may be lost, or its number another program's by now:
 # what counts is which process runs this node's data directory.
 pid_of() {
-    local found pid program nodes=' ' data=$CLUSTER_DIR/node$1/data
-    found=$(LC_ALL=C grep -lszxF -e "$data" /proc/[0-9]*/cmdline) || true
+    local found pid='' program nodes=' ' data=$CLUSTER_DIR/node$1/data
     program=$(saved program)
+    # A pid file that proves right saves the search of all processes.
+    read -r pid 2>/dev/null <"$CLUSTER_DIR/node$1/pid" || true
+    if [[ $pid =~ ^[1-9][0-9]*$ ]] && is_node "$pid" "$data" "$program"; then
+        printf '%s' "$pid"
+        return 0
+    fi
+    found=$(LC_ALL=C grep -lszxF -e "$data" /proc/[0-9]*/cmdline) || true
     for pid in ${found//[!0-9[:space:]]/}; do
         ! is_node "$pid" "$data" "$program" || nodes="$nodes$pid "
     done
@@ -275,8 +290,8 @@ parent_of() {
 state_of() {
     local pid letter=''
     # The name in parentheses may hold anything: the state follows the last one.
-    if pid=$(pid_of "$1") && letter=$(cat "/proc/$pid/stat" 2>/dev/null); then letter=${letter##*) }; fi
-    case $letter in
+    if pid=$(pid_of "$1"); then IFS= read -rd '' letter 2>/dev/null <"/proc/$pid/stat" || true; fi
+    case ${letter##*) } in
         [Tt]*) printf paused ;;
         [ZX]* | '') printf dead ;;
         *) printf running ;;
@@ -285,30 +300,48 @@ state_of() {
 
 runs() { [ "$(state_of "$1")" != dead ]; }
 
+# The process of each node that was signalled.
+signalled=()
+
+# Whether process $1 has not ended completely. One that is ending has no words any more, but may still
+# hold its port and its lock.
+remains() {
+    local stat='' threads=("/proc/$1/task/"*)
+    [ -n "$1" ] || return 1
+    [ "${#threads[@]}" -le 1 ] || return 0
+    IFS= read -rd '' stat 2>/dev/null <"/proc/$1/stat" || true
+    case ${stat##*) } in [ZX]* | '') return 1 ;; esac
+}
+
 # Sends node $1 a signal; one that has ended meanwhile needs none.
 signal() {
     local pid
     pid=$(pid_of "$1") || return 0
+    signalled[$1]=$pid
     kill "-$2" "$pid" 2>/dev/null || ! pid_of "$1" >/dev/null ||
         die 1 "node $1 (pid $pid) may not be signalled: it belongs to another user"
 }
 
 # Waits up to $2 seconds until node $1 is gone.
 wait_gone() {
-    local left=$(($2 * 10))
-    while runs "$1"; do
-        [ "$left" -gt 0 ] || return 1
-        left=$((left - 1))
-        sleep 0.1
+    local waited=0
+    while remains "${signalled[$1]:-}" || runs "$1"; do
+        [ "$waited" -lt $(($2 * 1000)) ] || return 1
+        nap
     done
 }
 
 # Ends the given nodes: SIGTERM, then SIGKILL.
 end_nodes() {
-    local id left deadline=$((SECONDS + STOP_SECONDS))
+    local id pid pids='' left deadline=$((SECONDS + STOP_SECONDS))
+    # All at once: a node that is left without a majority tries for seconds to sign off its worker.
     for id in "$@"; do
-        signal "$id" TERM
-        signal "$id" CONT # a paused process hears no SIGTERM
+        ! pid=$(pid_of "$id") || pids="$pids $pid" signalled[id]=$pid
+    done
+    # shellcheck disable=SC2086 # a list of numbers
+    [ -z "$pids" ] || kill -TERM $pids 2>/dev/null || true
+    for id in "$@"; do
+        signal "$id" CONT # a paused process hears no SIGTERM; this also finds one that may not be signalled
     done
     for id in "$@"; do
         left=$((deadline - SECONDS))
@@ -484,11 +517,10 @@ launch() {
 
 # Between fork and exec the process is still this script, then setsid: wait until it is the node, or gone.
 wait_launched() {
-    local left=50
+    local waited=0
     until pid_of "$1" >/dev/null; do
-        kill -0 "$(cat "$(node_dir "$1")/pid")" 2>/dev/null && [ "$left" -gt 0 ] || return 0
-        left=$((left - 1))
-        sleep 0.05
+        kill -0 "$(cat "$(node_dir "$1")/pid")" 2>/dev/null && [ "$waited" -lt 2500 ] || return 0
+        nap
     done
 }
 
@@ -505,7 +537,7 @@ is_there() {
 
 # Waits until the given command succeeds, while the nodes named in $ids run.
 wait_ready() {
-    local ids=$1 what=$2 begun=$SECONDS tell=2
+    local ids=$1 what=$2 begun=$SECONDS tell=2 waited=0
     shift 2
     while :; do
         need_alive "$ids"
@@ -519,7 +551,7 @@ wait_ready() {
             tell=$((SECONDS - begun + 3))
             who_catches_up
         fi
-        sleep 0.1
+        nap
     done
     need_alive "$ids"
 }
@@ -546,11 +578,16 @@ need_alive() {
     done
 }
 
-cluster_is_ready() {
-    ask --timeout 2s cluster ready && ask --timeout 2s cluster status --alive "$(size)"
+# The wait is short, so that the caller soon notices a node that has ended.
+are_ready() {
+    ask "$@" --timeout 500ms cluster ready --wait >/dev/null 2>&1 || ask "$@" --timeout 2s cluster ready
 }
 
-node_is_ready() { ask --addrs "127.0.0.1:$(port_of "$1")" --timeout 2s cluster ready; }
+cluster_is_ready() {
+    are_ready && ask --timeout 2s cluster status --alive "$(size)"
+}
+
+node_is_ready() { are_ready --addrs "127.0.0.1:$(port_of "$1")"; }
 
 node_votes() { ask --timeout 2s cluster status | grep -E "^ *$1 +[^ ]+ +(follower|leader) "; }
 
