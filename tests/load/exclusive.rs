@@ -3,32 +3,43 @@
 use std::any::type_name_of_val;
 use std::env;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
-use std::thread;
-use std::time::Duration;
+use std::sync::{Condvar, Mutex};
 
 /// Set in the child process that [`process`] starts.
 const IS_CHILD: &str = "RAFTQ_TEST_CHILD";
 
-/// Half of the machine each. A failed test poisons its locks, which is harmless.
-static HALVES: [Mutex<()>; 2] = [Mutex::new(()), Mutex::new(())];
+/// The number of halves of the machine that no test uses.
+static FREE_HALVES: Mutex<u8> = Mutex::new(2);
+static RELEASED: Condvar = Condvar::new();
 
-/// Waits until no other test of this binary runs, and blocks them until the result is dropped.
-pub(crate) fn machine() -> [MutexGuard<'static, ()>; 2] {
-    HALVES.each_ref().map(|half| half.lock().unwrap_or_else(PoisonError::into_inner))
+/// Halves of the machine, which are released on drop.
+pub(crate) struct Share(u8);
+
+impl Share {
+    /// Takes all its halves at once, so that no half is idle while a test waits for the other.
+    fn take(halves: u8) -> Self {
+        let free = FREE_HALVES.lock().unwrap();
+        *RELEASED.wait_while(free, |free| *free < halves).unwrap() -= halves;
+        Self(halves)
+    }
 }
 
-/// Like [`machine`], but two such tests may run together. For tests that assert no measurement.
-pub(crate) fn half() -> MutexGuard<'static, ()> {
-    loop {
-        for half in &HALVES {
-            match half.try_lock() {
-                Ok(guard) => return guard,
-                Err(TryLockError::Poisoned(error)) => return error.into_inner(),
-                Err(TryLockError::WouldBlock) => thread::sleep(Duration::from_millis(20)),
-            }
-        }
+impl Drop for Share {
+    fn drop(&mut self) {
+        *FREE_HALVES.lock().unwrap() += self.0;
+        RELEASED.notify_all();
     }
+}
+
+/// Waits until no other test of this binary runs, and blocks them until the result is dropped.
+pub(crate) fn machine() -> Share {
+    Share::take(2)
+}
+
+/// Like [`machine`], but two such tests may run together. For tests that assert no measurement of
+/// the machine.
+pub(crate) fn half() -> Share {
+    Share::take(1)
 }
 
 /// Runs the body of the calling test alone in a new process.
