@@ -191,7 +191,7 @@ fn three_times_the_capacity_is_refused_and_kills_nobody() {
         }
     };
     let flags = ["--slots", "0", "--resident-max", "160MiB", "--finished-bytes", "64MiB"];
-    let cluster = Cluster::start("overload", 3, &flags);
+    let cluster = Cluster::start_exactly("overload", 3, &flags, false);
     let limits: Vec<Limited> =
         cluster.ids().into_iter().map(|id| Limited::new(cluster.pid(id), NODE_BYTES_MAX)).collect();
     println!("each node has {} MiB: {}", NODE_BYTES_MAX >> 20, limits.first().unwrap().how());

@@ -6,13 +6,20 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::ports::free_addr;
 
 /// How long a condition may take before a test says that it never came.
 pub const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The log segment size of most tests. A new node zeroes and syncs two segments, and the default
+/// size is 16 MiB.
+const SMALL_SEGMENTS: [&str; 2] = ["--segment", "1MiB"];
 
 /// One node: its process, if it runs.
 struct Node {
@@ -52,19 +59,38 @@ pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     }
 }
 
+/// Sends SIGTERM to a child after [`PATIENCE`], unless the result is dropped first.
+fn terminate_after_patience(child: &Child) -> Sender<()> {
+    let (watchdog, dropped) = channel();
+    let pid = Pid::from_child(child);
+    std::thread::spawn(move || {
+        if dropped.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+            kill_process(pid, Signal::TERM).ok();
+        }
+    });
+    watchdog
+}
+
+fn with_small_segments<'a>(flags: &[&'a str]) -> Vec<&'a str> {
+    let is_sized = flags.iter().any(|flag| ["--segment", "--log-keep"].contains(flag));
+    if is_sized { flags.to_vec() } else { [flags, &SMALL_SEGMENTS].concat() }
+}
+
 impl Cluster {
     /// Starts `count` nodes with extra flags and waits for a ready leader that sees all of them, and
-    /// for their workers, unless the flags give them no slots.
+    /// for their workers, unless the flags give them no slots. The nodes have small log
+    /// segments, unless the flags determine their size.
     pub fn start(name: &str, count: usize, flags: &[&str]) -> Self {
-        Self::begin(name, count, flags, false)
+        Self::start_exactly(name, count, &with_small_segments(flags), false)
     }
 
     /// Does the same with certificates: nodes and the command line encrypt what they say.
     pub fn start_encrypted(name: &str, count: usize, flags: &[&str]) -> Self {
-        Self::begin(name, count, flags, true)
+        Self::start_exactly(name, count, &with_small_segments(flags), true)
     }
 
-    fn begin(name: &str, count: usize, flags: &[&str], is_encrypted: bool) -> Self {
+    /// Starts a cluster with only the given flags, so that its log segments have the default size.
+    pub fn start_exactly(name: &str, count: usize, flags: &[&str], is_encrypted: bool) -> Self {
         let nodes = (0..count).map(|_| Node { child: None, addr: free_addr() }).collect();
         let has_workers = !flags.windows(2).any(|pair| pair == ["--slots", "0"]);
         let flags = flags.iter().map(ToString::to_string).collect();
@@ -75,13 +101,15 @@ impl Cluster {
         for id in cluster.ids() {
             cluster.spawn(id);
         }
-        cluster.wait_whole();
-        // A node checks tokens and certificates only once it has caught up with the leader.
+        // A node checks tokens and certificates only once it has caught up with the leader. This
+        // wait comes first, because its polls start no process.
         for id in cluster.ids() {
             until("every node ready", || {
+                TcpStream::connect(cluster.addr(id)).ok()?;
                 cluster.text(id, "GET /readyz HTTP/1.1\r\n\r\n").contains(" 200 ").then_some(())
             });
         }
+        cluster.wait_whole();
         if has_workers {
             cluster.wait_workers();
         }
@@ -259,10 +287,7 @@ impl Cluster {
 
     /// Runs the command line with something on its standard input.
     pub fn raftq_in(&self, args: &[&str], input: &[u8]) -> Output {
-        // A wait without an end would hide what it waits for.
-        let mut child = Command::new("timeout")
-            .arg(PATIENCE.as_secs().to_string())
-            .arg(env!("CARGO_BIN_EXE_raftq"))
+        let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
             .args(args)
             .env("RAFTQ_ADDRS", self.addrs())
             .env("XDG_CONFIG_HOME", self.settings())
@@ -271,6 +296,8 @@ impl Cluster {
             .stderr(Stdio::piped())
             .spawn()
             .expect("raftq starts");
+        // A wait without an end would hide what it waits for.
+        let _watchdog = terminate_after_patience(&child);
         child.stdin.take().expect("a pipe").write_all(input).expect("raftq reads");
         child.wait_with_output().expect("raftq ends")
     }

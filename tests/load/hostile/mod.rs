@@ -213,8 +213,7 @@ fn harm_nobody(is_encrypted: bool) {
     let (size, machine) = (size(), Machine::watched());
     // Keep the history small, because its growth would look like a leak.
     let flags = ["--slots", "0", "--finished-keep", "200", "--history", "64KiB"];
-    let start = if is_encrypted { Cluster::start_encrypted } else { Cluster::start };
-    let cluster = start("hostile", 3, &flags);
+    let cluster = Cluster::start_exactly("hostile", 3, &flags, is_encrypted);
     let ca = is_encrypted.then(|| fs::read(cluster.tls().join("ca.crt")).unwrap());
     let ways = Ways::to(&cluster, ca.as_deref());
     let connect = || {

@@ -125,7 +125,8 @@ fn history_of_many_jobs_of_every_kind_across_dead_leaders_keeps_every_promise() 
     let _machine = exclusive::machine();
     let jobs = usize::try_from(number("RAFTQ_TRIAL_JOBS", 4_000)).unwrap();
     let gap = Duration::from_millis(number("RAFTQ_TRIAL_KILL_MS", 1_500));
-    let mut cluster = Cluster::start("trial", 5, &["--slots", "0", "--history", "256MiB"]);
+    let flags = ["--slots", "0", "--history", "256MiB"];
+    let mut cluster = Cluster::start_exactly("trial", 5, &flags, false);
     let seeds: Vec<String> = cluster.addrs().split(',').map(String::from).collect();
     let client = Client::builder().seeds(seeds.clone()).build().unwrap();
     for (queue, limit) in [("q0", 3), ("q1", 3), ("q2", 1)] {

@@ -27,7 +27,7 @@ use crate::support::net_client::payload;
 use crate::support::raw::{Guest, encoded};
 
 fn start(name: &str, nodes: usize) -> (Cluster, Client) {
-    let cluster = Cluster::start(name, nodes, &[]);
+    let cluster = Cluster::start_exactly(name, nodes, &[], false);
     let client = Client::builder().seeds(cluster.addrs().split(',')).request_timeout(PATIENCE);
     (cluster, client.build().unwrap())
 }
