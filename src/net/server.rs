@@ -43,6 +43,7 @@ pub struct Net {
     links: Mutex<BTreeMap<NodeId, Link>>,
     /// Runs the tasks of the outgoing links.
     event_loop: &'static EventLoop,
+    shortage: Sender<()>,
     /// Every task holds a clone, so the channel closes when the last task ends. The field is `None`
     /// once shutdown has started.
     alive: Mutex<Option<Sender<()>>>,
@@ -82,12 +83,14 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
         bound.set_nonblocking(true)?;
         task::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
     }
-    spawn(&ctx, &alive, shortage::tell(Arc::clone(&ctx)));
+    let (shortage, shortages) = channel::bounded(1);
+    spawn(&ctx, &alive, shortage::tell_on_signal(Arc::clone(&ctx), shortages));
     let net = Net {
         ctx,
         local_addr,
         links: Mutex::default(),
         event_loop,
+        shortage,
         alive: Mutex::new(Some(alive)),
         ended,
     };
@@ -168,6 +171,11 @@ impl Net {
             false => self.ctx.metrics().peer_messages_dropped.raise(),
         }
         is_sent
+    }
+
+    /// Starts notifying the leader of a shortage, until the metrics show that it has ended.
+    pub(crate) fn report_shortage(&self) {
+        let _already_signalled = self.shortage.try_send(()).is_err();
     }
 
     #[must_use]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_std::channel::Receiver;
 use async_std::task;
 
 use crate::net::connection;
@@ -16,15 +17,25 @@ const LOOKS_PER_CALL: u32 = 10;
 
 /// Runs until the node stops.
 pub async fn tell(ctx: Arc<Ctx>) {
+    loop {
+        report_while_short(&ctx).await;
+    }
+}
+
+/// Like [`tell`], but sleeps between shortages. Each message on `shortages` starts the reports.
+pub(in crate::net) async fn tell_on_signal(ctx: Arc<Ctx>, shortages: Receiver<()>) {
+    while shortages.recv().await.is_ok() {
+        report_while_short(&ctx).await;
+    }
+}
+
+async fn report_while_short(ctx: &Ctx) {
     let mut looks = 0_u32;
     loop {
         task::sleep(POLL_INTERVAL).await;
         let metrics = ctx.metrics();
         let of = match (metrics.memory_is_short.value(), metrics.disk_is_short.value()) {
-            (0, 0) => {
-                looks = 0;
-                continue;
-            }
+            (0, 0) => return,
             (0, _) => Scarce::Disk,
             _ => Scarce::Memory,
         };
@@ -35,7 +46,7 @@ pub async fn tell(ctx: Arc<Ctx>) {
             continue;
         };
         if looks.is_multiple_of(LOOKS_PER_CALL)
-            && let Err(error) = connection::tell_short(&ctx, leader.id, &leader.addr, of).await
+            && let Err(error) = connection::tell_short(ctx, leader.id, &leader.addr, of).await
         {
             log::debug!("cannot report a shortage to node {}: {error}", leader.id);
         }

@@ -347,6 +347,9 @@ impl RaftThread {
         metrics.observe(self.replica.raft(), self.replica.machine());
         metrics.memory_is_short.set(u64::from(self.replica.is_short()));
         metrics.disk_is_short.set(u64::from(self.replica.is_disk_short()));
+        if self.replica.is_short() || self.replica.is_disk_short() {
+            self.net.report_shortage();
+        }
         metrics.stored_bytes.set(self.replica.machine().stored_bytes());
         metrics.stale_reports.set(self.replica.stale_reports());
         metrics.snapshot_bytes.set(self.replica.snapshot_bytes());
