@@ -439,6 +439,9 @@ impl Node {
                 log::info!("transferred leadership to node {}", leader.unwrap_or_default());
                 return;
             }
+            if self.shared.metrics.peer_links_up.value() == 0 {
+                return log::info!("no other node is reachable, so leadership is not transferred");
+            }
             std::thread::sleep(Duration::from_millis(5));
         }
         log::warn!("no other node took over within {HANDOVER:?}");
