@@ -280,7 +280,9 @@ impl Child<'_> {
     /// Resets every handled signal to its default action. Ignored signals stay ignored, as after
     /// any `exec`. The exception is `SIGPIPE`, which Rust ignores only for the guard's own use.
     fn reset_signal_handlers(&self) {
-        for signal in 1..=self.last_signal {
+        // For `SIGABRT`, musl and glibc 2.41 take a lock in the guard's memory, and a killed child
+        // would never release it. The guard has no handler for that signal.
+        for signal in (1..=self.last_signal).filter(|signal| *signal != libc::SIGABRT) {
             // SAFETY: Zeros are a valid `sigaction` and mean `SIG_DFL`. The child has its own table
             // of handlers. For an invalid signal, the query fails and leaves `action` unchanged.
             unsafe {
