@@ -451,9 +451,14 @@ impl ProcessTable {
         }
     }
 
-    /// Returns whether any command's pid is still unknown.
+    /// Returns whether a process may exist whose pid is still unknown. A thread that has not taken
+    /// its slot has no process yet, and may spend a long time looking up the user.
     fn is_starting(&self) -> bool {
-        self.commands.values().any(|it| it.process == Process::Starting && it.slot.get().is_none())
+        self.commands.values().any(|it| {
+            it.process == Process::Starting
+                && Arc::strong_count(&it.slot) > 1
+                && it.slot.get().is_none()
+        })
     }
 
     fn is_meant(&self, which: Which, pid: Pid, starting: bool) -> bool {
