@@ -59,13 +59,14 @@ pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Sends SIGTERM to a child after [`PATIENCE`], unless the result is dropped first.
-fn terminate_after_patience(child: &Child) -> Sender<()> {
+/// Kills a child after [`PATIENCE`], unless the result is dropped first. After SIGTERM, a hung
+/// command might exit with 0.
+fn kill_after_patience(child: &Child) -> Sender<()> {
     let (watchdog, dropped) = channel();
     let pid = Pid::from_child(child);
     std::thread::spawn(move || {
         if dropped.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
-            kill_process(pid, Signal::TERM).ok();
+            kill_process(pid, Signal::KILL).ok();
         }
     });
     watchdog
@@ -297,7 +298,7 @@ impl Cluster {
             .spawn()
             .expect("raftq starts");
         // A wait without an end would hide what it waits for.
-        let _watchdog = terminate_after_patience(&child);
+        let _watchdog = kill_after_patience(&child);
         child.stdin.take().expect("a pipe").write_all(input).expect("raftq reads");
         child.wait_with_output().expect("raftq ends")
     }
