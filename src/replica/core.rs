@@ -526,7 +526,7 @@ impl<W> Replica<W> {
         self.out.discard.extend(self.reads.past.applied(entry.weight(), changed, &self.machine));
         if let Some(leader) = &mut self.leader {
             leader.assignments.applied(entry.index);
-            leader.reports.applied(entry.index);
+            leader.refills.applied(entry.index);
         }
         while let Some(waiting) = self.waiters.take(entry.index) {
             if waiting.term == entry.term {
@@ -628,6 +628,9 @@ impl<W> Replica<W> {
         let bytes = data.len();
         let index = self.raft.propose(EntryKind::Command, vec![data])?;
         self.note_revocation(index, &stamped.command);
+        if let Some(leader) = &mut self.leader {
+            leader.refills.proposed(index, &stamped.command);
+        }
         // A large payload must be a slice of the entry. Such a command is therefore decoded again
         // instead of being cached.
         if !payloads::has_large(&stamped.command) {

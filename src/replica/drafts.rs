@@ -4,7 +4,7 @@ use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::output_layout::Layout;
 use crate::replica::core::Replica;
-use crate::replica::leader::refill::PendingReports;
+use crate::replica::leader::refill::Refills;
 use crate::replica::waiters::{Report, Submit, Waits};
 use crate::types::Ticks;
 use crate::wire::message::Reply;
@@ -128,7 +128,7 @@ impl<W> Replica<W> {
         let draft = std::mem::take(&mut self.drafts.updates);
         if let Some(arrived) = draft.arrived {
             let waits = Waits::Reports(draft.requests);
-            let summaries = PendingReports::summarize(&draft.items);
+            let summaries = Refills::summarize(&draft.items);
             let command = match <[StatusUpdate; 1]>::try_from(draft.items) {
                 Ok([update]) => Command::UpdateJobStatus(update),
                 Err(updates) => Command::BatchUpdateJobStatus(updates),
@@ -136,7 +136,7 @@ impl<W> Replica<W> {
             if let Some(index) = self.propose(command, arrived, waits)
                 && let Some(leader) = &mut self.leader
             {
-                leader.reports.add(index, summaries);
+                leader.refills.add_reports(index, summaries);
             }
         }
     }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use crate::jobs::command::Pair;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Proposed;
-use crate::replica::leader::refill::PendingReports;
+use crate::replica::leader::refill::Refills;
 use crate::replica::leader::worker_liveness::Liveness;
 use crate::replica::membership::changes::MemberChecks;
 use crate::replica::membership::level::LevelRise;
@@ -29,7 +29,7 @@ pub(super) struct LeaderState {
     /// Set if a heartbeat has arrived since the scheduler last ran.
     pub(super) has_new_heartbeat: bool,
     pub(super) assignments: PendingAssignments,
-    pub(super) reports: PendingReports,
+    pub(super) refills: Refills,
     /// The last entry that assigned jobs immediately after their submit.
     placed_index: Index,
     /// The last entry that fired crons.

@@ -4,13 +4,17 @@
 //! instead of two. The leader applies the reports to a copy of the state and runs the ordinary
 //! scheduler on that copy. Limits, priorities, retries and dependents therefore need no special
 //! handling, and the state machine validates each assignment again.
+//!
+//! The copy lacks all other unapplied entries. A job is not assigned early if one of those entries
+//! could put another job ahead of it.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::jobs::command::StatusUpdate;
+use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::Verdict;
+use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::output_layout::Layout;
 use crate::replica::core::Replica;
 use crate::types::Index;
@@ -19,15 +23,20 @@ use crate::types::Index;
 /// filled once their reports are applied.
 const PENDING_REPORTS_MAX: usize = 512;
 
-/// Reports that are proposed and not yet applied, in log order and without their output.
+/// What the leader knows about its unapplied entries.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct PendingReports {
+pub(in crate::replica) struct Refills {
+    /// The reports, in log order and without their output.
     updates: VecDeque<(Index, StatusUpdate)>,
     /// Set if a report was added since the last refill.
     has_new: bool,
+    /// The last submit of each priority.
+    submitted: [Index; PRIORITY_MAX as usize + 1],
+    /// The last entry that may change the order of jobs in any other way.
+    reordered: Index,
 }
 
-impl PendingReports {
+impl Refills {
     /// Returns the parts of the reports that affect scheduling.
     pub(in crate::replica) fn summarize(updates: &[StatusUpdate]) -> Vec<StatusUpdate> {
         let summary = |update: &StatusUpdate| StatusUpdate {
@@ -42,10 +51,38 @@ impl PendingReports {
         updates.iter().take(PENDING_REPORTS_MAX).map(summary).collect()
     }
 
-    pub(in crate::replica) fn add(&mut self, index: Index, updates: Vec<StatusUpdate>) {
+    pub(in crate::replica) fn add_reports(&mut self, index: Index, updates: Vec<StatusUpdate>) {
         let room = PENDING_REPORTS_MAX - self.updates.len();
         self.has_new |= room > 0;
         self.updates.extend(updates.into_iter().take(room).map(|update| (index, update)));
+    }
+
+    /// Records how a new entry may change which job is next.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "an unknown command prevents refills")]
+    pub(in crate::replica) fn proposed(&mut self, index: Index, command: &Command) {
+        match command {
+            Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
+                for job in jobs {
+                    let priority = job.options.as_deref().unwrap_or(Options::NONE).priority;
+                    if let Some(last) = self.submitted.get_mut(usize::from(priority)) {
+                        *last = index;
+                    }
+                }
+            }
+            Command::AssignJob(_)
+            | Command::UpdateJobStatus(_)
+            | Command::BatchUpdateJobStatus(_)
+            | Command::ReportProgress(_)
+            | Command::ExtendAttempt(_)
+            | Command::Tick => {}
+            Command::By(_, command) => self.proposed(index, command),
+            _ => self.reordered = index,
+        }
+    }
+
+    /// Returns whether a job with a higher priority is submitted in an entry after `applied`.
+    fn is_outranked(&self, priority: u8, applied: Index) -> bool {
+        self.submitted.iter().skip(usize::from(priority) + 1).any(|last| *last > applied)
     }
 
     pub(in crate::replica) fn applied(&mut self, index: Index) {
@@ -57,17 +94,23 @@ impl<W> Replica<W> {
     /// Proposes assignments for the slots that this turn's reports will free.
     pub(in crate::replica) fn refill_slots(&mut self) {
         let Some(leader) = &mut self.leader else { return };
+        let applied = self.machine.applied_index();
         let has_waiting_jobs = self.machine.counts().pending > leader.assignments.all.len() as u64;
-        if !std::mem::take(&mut leader.reports.has_new)
+        if !std::mem::take(&mut leader.refills.has_new)
             || !has_waiting_jobs
             || leader.leases_checked_at.is_none()
+            || leader.refills.reordered > applied
         {
             return;
         }
         let Some(leader) = &self.leader else { return };
-        let reports = leader.reports.updates.iter().map(|(_, update)| update);
+        let reports = leader.refills.updates.iter().map(|(_, update)| update);
         let predicted = self.machine.predict(self.log_time(), reports);
-        let pairs = self.choose_assignments(&predicted);
+        let mut pairs = self.choose_assignments(&predicted);
+        pairs.retain(|pair| {
+            let job = predicted.job(pair.job);
+            job.is_some_and(|job| !leader.refills.is_outranked(job.options().priority, applied))
+        });
         if !pairs.is_empty() {
             self.assign(pairs);
         }

@@ -100,6 +100,28 @@ fn queue_at_its_limit_is_refilled_only_behind_its_own_reports() {
 }
 
 #[test]
+fn refill_does_not_overtake_an_urgent_job_that_is_earlier_in_the_log() {
+    let mut world = World::with_backlog(2, Vec::new(), (1..=4).map(job).collect());
+    let submit = |world: &World, job| world.ask(9, Request::SubmitJob(job));
+    assert_eq!(world.assigned_behind(submit(&world, job(5))), [0; 0]);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
+    let urgent = with(6, Options { priority: 6, ..Options::default() });
+    assert_eq!(world.assigned_behind(submit(&world, urgent)), [0; 0]);
+    assert_eq!(world.assigned_behind(world.report_of(2, true)), [0; 0]);
+    assert_eq!(world.running_after_commit(), [3, 6]);
+}
+
+#[test]
+fn refill_does_not_overtake_a_queue_that_is_being_resumed() {
+    let change = |change| Request::ChangeQueue { queue: QueueName::new("old").unwrap(), change };
+    let jobs = vec![in_queue(1, "old"), job(2), job(3)];
+    let mut world = World::with_backlog(1, vec![change(QueueChange::Pause)], jobs);
+    assert_eq!(world.assigned_behind(world.ask(9, change(QueueChange::Resume))), [0; 0]);
+    assert_eq!(world.assigned_behind(world.report_of(2, true)), [0; 0]);
+    assert_eq!(world.running_after_commit(), [1]);
+}
+
+#[test]
 fn quiet_worker_is_not_refilled() {
     let mut world = World::with_backlog(1, Vec::new(), vec![job(1), job(2)]);
     let quiet = Request::ChangeWorker { worker: worker_id(), intake: Intake::Quiet };
