@@ -68,6 +68,13 @@ impl EventLoop {
         Ok(loops.get(at).expect("the position is below the length"))
     }
 
+    /// Waits until every task that was cancelled before this call has released its resources.
+    pub(super) async fn flush_all() {
+        for event_loop in LOOPS.get().into_iter().flatten().flatten() {
+            event_loop.spawn(async {}).await;
+        }
+    }
+
     fn start() -> io::Result<Arc<Self>> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         let interrupt = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;

@@ -234,7 +234,8 @@ impl Net {
             log::info!("aborting {sessions} sessions and {} HTTP connections", ctx.http.taken());
         }
         ctx.stop.cut();
-        if timeout(CUT, self.ended.recv()).await.is_err() {
+        let ended = self.ended.recv().then(|_closed| EventLoop::flush_all());
+        if timeout(CUT, ended).await.is_err() {
             log::warn!("some connections did not end in time");
         }
     }

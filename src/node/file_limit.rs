@@ -21,7 +21,7 @@ const INHERITED_FILES: usize = 3;
 
 /// Descriptors for the executor, the event loops, signals, the listener, and the data directory with
 /// its lock. The number includes a margin for libraries.
-const PROCESS_FILES: usize = 22;
+const PROCESS_FILES: usize = 24;
 
 /// Descriptors for the guard. They cover its two pipes, a restart, and reading `/proc` after its
 /// death.

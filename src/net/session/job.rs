@@ -24,6 +24,8 @@ use crate::wire::reads::Consistency;
 /// Serves requests one at a time until the client disconnects.
 pub(super) async fn serve(ctx: &Ctx, mut frames: Frames, attempt: Attempt) {
     while let Some(Ok(frame)) = frames.next().await {
+        // A command that pipelines requests must not monopolize the thread.
+        async_std::task::yield_now().await;
         let reply = match Request::from_frame(&frame) {
             Ok(request) => respond(ctx, attempt, request).await.unwrap_or_else(Reply::Refused),
             Err(error) if error.is_skippable() => continue,

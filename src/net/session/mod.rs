@@ -50,6 +50,9 @@ use crate::wire::rights;
 /// Maximum frames read before writing responses and yielding.
 const FRAMES_PER_TURN: usize = 512;
 
+/// A session yields at least this often, so that a steady sender cannot monopolize its thread.
+const TURNS_PER_YIELD: u32 = 32;
+
 /// A turn stops reading frames once it has read this many bytes.
 const BYTES_PER_TURN: usize = 1 << 20;
 
@@ -296,6 +299,7 @@ impl Session {
     async fn run(mut self, mut reader: Reader) -> Option<String> {
         let write_patience = self.ctx.config.patience.write;
         let mut unfinished = Unfinished::default();
+        let mut turns = 0;
         loop {
             let now = (self.ctx.shared.clock)();
             if reader.end.is_none() {
@@ -348,7 +352,8 @@ impl Session {
                 Some(_) | None => {}
             }
             // Yield explicitly, because nothing above yields while more input is ready.
-            if is_full {
+            turns = (turns + 1) % TURNS_PER_YIELD;
+            if is_full || turns == 0 {
                 task::yield_now().await;
             }
         }
