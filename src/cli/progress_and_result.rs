@@ -57,7 +57,7 @@ const PARTIAL: &str = "partial";
 
 /// Returns whether a command line is `result --partial`.
 pub(super) fn wants_partial(matches: &ArgMatches) -> bool {
-    matches.subcommand_matches("result").is_some_and(|result| result.get_flag(PARTIAL))
+    matches.subcommand().is_some_and(|(name, result)| name == "result" && result.get_flag(PARTIAL))
 }
 
 pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {

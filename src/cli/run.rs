@@ -61,27 +61,12 @@ fn log_level(verb: &Verb) -> &'static str {
 }
 
 /// Gives a client subcommand one socket thread. By default, it would start one thread per core.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the others need more threads, or none")]
 fn limit_executor(verb: &Verb) {
-    match verb {
-        Verb::Submit(_)
-        | Verb::Get(_)
-        | Verb::List(_)
-        | Verb::Wait(_)
-        | Verb::Cancel(_)
-        | Verb::Logs(_)
-        | Verb::Result(_)
-        | Verb::Show(_)
-        | Verb::Why(_)
-        | Verb::Dead(_)
-        | Verb::Queue(_)
-        | Verb::Cron(_)
-        | Verb::Batch(_)
-        | Verb::Workers(_)
-        | Verb::Progress(_)
-        | Verb::Cluster(_)
-        | Verb::Token(_) => init_with_config(GlobalExecutorConfig::default().with_min_threads(1)),
-        _ => {}
+    if !matches!(
+        verb,
+        Verb::Node(_) | Verb::Worker(_) | Verb::Guard(_) | Verb::Bench(_) | Verb::Sim(_)
+    ) {
+        init_with_config(GlobalExecutorConfig::default().with_min_threads(1));
     }
 }
 
