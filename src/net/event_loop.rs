@@ -1,9 +1,9 @@
 //! The threads that serve established sessions and Raft links.
 //!
-//! Each thread waits for its own sockets and runs their tasks, so a message costs one wakeup and one
-//! read. async-std's reactor hands most events to a second thread, rearms the socket after every
-//! event, and then polls on a timer for 10 ms. It still serves timers, handshakes, HTTP and writes
-//! to full sockets.
+//! Each thread waits for its own sockets and runs their tasks, so a message costs one wakeup and
+//! one read. async-std's reactor hands most events to a second thread, rearms the socket after
+//! every event, and then polls on a timer for 10 ms. It still serves timers, handshakes, HTTP and
+//! writes to full sockets.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -20,8 +20,8 @@ use rustix::io::Errno;
 use crate::transport::readiness::Readiness;
 use crate::transport::stream::Stream;
 
-/// Maximum number of threads. The Raft thread limits throughput before this many are busy.
-const LOOPS_MAX: usize = 4;
+/// Maximum number of threads. Each needs two descriptors, and all feed one Raft thread.
+const LOOPS_MAX: usize = 3;
 
 /// Maximum events per wait. Further events are reported by the next wait.
 const EVENTS_MAX: usize = 256;

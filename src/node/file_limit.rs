@@ -19,9 +19,9 @@ const FILES_MAX: usize = 65_536;
 /// The node assumes this many inherited descriptors if it cannot count them.
 const INHERITED_FILES: usize = 3;
 
-/// Descriptors for the executor, the event loops, signals, the listener, and the data directory with
-/// its lock. The number includes a margin for libraries.
-const PROCESS_FILES: usize = 24;
+/// Descriptors for the executor, the event loops, signals, the listeners, and the data directory
+/// with its lock.
+const PROCESS_FILES: usize = 17;
 
 /// Descriptors for the guard. They cover its two pipes, a restart, and reading `/proc` after its
 /// death.
