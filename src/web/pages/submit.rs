@@ -45,8 +45,7 @@ fn body(like: Option<&JobView>) -> Markup {
                 textarea name="object" rows="12" spellcheck="false" { (text) } }
             button { "Submit" }
         }
-        p .dim { "A command for the nodes, or a payload for a worker of your own. Options: priority, in, at, ttl, job-timeout, \
-            retries, backoff, backoff-max, tag, unique, unique-for, after, after-failed, chdir, env, kill-after, ok-codes, stdin." }
+        p .dim { "A command for the nodes, or a payload for a worker of your own. The options are those of " code { "raftq submit --help" } ", without the leading dashes." }
     }
 }
 
