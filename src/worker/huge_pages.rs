@@ -1,6 +1,7 @@
-//! Disables transparent huge pages for a node to keep its latency low. Commands are not affected.
+//! Disables transparent huge pages for a node and its guard, but not for their commands.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
@@ -24,14 +25,18 @@ pub(super) fn left_on<T>(start: impl FnOnce() -> T) -> T {
     if !IS_OFF.load(Ordering::Relaxed) {
         return start();
     }
-    let set = |is_off| {
-        if let Err(error) = disable_transparent_huge_pages(is_off) {
+    // The setting belongs to the process, so only the last of concurrent starts may change it back.
+    static STARTS: Mutex<usize> = Mutex::new(0);
+    let count = |change: fn(usize) -> usize| {
+        let mut starts = STARTS.lock().unwrap_or_else(PoisonError::into_inner);
+        *starts = change(*starts);
+        if let Err(error) = disable_transparent_huge_pages(*starts == 0) {
             log::warn!("cannot change the huge page setting: {error}");
         }
     };
-    set(false);
+    count(|starts| starts + 1);
     let started = start();
-    set(true);
+    count(|starts| starts - 1);
     started
 }
 
@@ -56,6 +61,13 @@ mod tests {
         assert!(transparent_huge_pages_are_disabled().unwrap());
         assert!(of_a_child(Command::output).ends_with("0\n"));
         assert_eq!(of_a_child(|command| left_on(|| command.output())), before);
+        let after_another_start = |command: &mut Command| {
+            left_on(|| {
+                left_on(|| ());
+                command.output()
+            })
+        };
+        assert_eq!(of_a_child(after_another_start), before);
         assert!(transparent_huge_pages_are_disabled().unwrap(), "still");
     }
 }

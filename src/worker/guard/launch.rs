@@ -24,6 +24,7 @@ use crate::worker::guard::process_table::Shared;
 use crate::worker::guard::spawn::{OOM_FILE, Plan, Spawned, Step, inherited_descriptors, spawn};
 use crate::worker::guard::spawn_errors::{Place, explain};
 use crate::worker::guard_protocol::Start;
+use crate::worker::huge_pages;
 use crate::worker::proc;
 use crate::worker::user::User;
 
@@ -170,7 +171,7 @@ impl Launcher {
             user: user.as_ref(),
         };
         let Some(slot) = table.lock().pid_slot(start.fence) else { return Ok(None) };
-        Ok(Some((spawn(&plan, &slot)?, pipes)))
+        Ok(Some((huge_pages::left_on(|| spawn(&plan, &slot))?, pipes)))
     }
 }
 

@@ -40,6 +40,7 @@ use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::thread_pool::ThreadPool;
 use crate::worker::guard::wakeups::{WakeupReceiver, WakeupSender, hang};
 use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start};
+use crate::worker::huge_pages;
 use crate::worker::proc;
 
 /// Default time between `SIGTERM` and `SIGKILL` when the node orders a command to be killed.
@@ -134,6 +135,8 @@ fn detach() -> io::Result<(WakeupSender, WakeupReceiver)> {
         log::debug!("the guard is already a group leader: {error}");
     }
     set_child_subreaper(Some(getpid()))?;
+    // With huge pages, a command that prints a lot would double the guard's memory.
+    huge_pages::turn_off();
     Ok(bell)
 }
 
