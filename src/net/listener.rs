@@ -196,12 +196,12 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
         Entry::Client => {
             let ctx = Arc::clone(ctx);
             let serving = async move { session::serve(ctx, frames, &guest, pass, ended).await };
-            on_event_loop(stream, serving).await;
+            on_event_loop(stream, serving.boxed()).await;
         }
         Entry::Raft { node, dir } => {
             let ctx = Arc::clone(ctx);
             let serving = async move { incoming::serve(&ctx, frames, node, dir).await };
-            on_event_loop(stream, until(ended, serving)).await;
+            on_event_loop(stream, until(ended, serving).boxed()).await;
         }
         Entry::Short { node, of } => {
             if !ctx.shared.inbox.peer_event(PeerEvent::Short(node, of)) {
@@ -212,8 +212,9 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
     }
 }
 
-/// Moves an established connection to an event loop, and waits until it ends.
-async fn on_event_loop(stream: Stream, serving: impl Future<Output = ()> + Send + 'static) {
+/// Moves an established connection to an event loop, and waits until it ends. The future is boxed,
+/// because every enclosing future would otherwise reserve room for a copy.
+async fn on_event_loop(stream: Stream, serving: BoxFuture<'static, ()>) {
     match EventLoop::next().and_then(|event_loop| event_loop.serve(stream, serving)) {
         Ok(task) => task.await,
         Err(error) => log::error!("closing a connection that cannot be served: {error}"),
