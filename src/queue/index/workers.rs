@@ -17,7 +17,7 @@ use crate::types::{Fence, Incarnation, JobId, Millis, Tag, WorkerId};
 /// A worker's accounting overhead, excluding its queue names and tags.
 pub const WORKER_BYTES: u64 = 768;
 
-/// A worker's state. Lost and departed workers have no jobs, and get none until they register again.
+/// A worker's state. Lost and departed workers have no jobs until they register again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkerState {
     Live,
