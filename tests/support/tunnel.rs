@@ -38,6 +38,8 @@ async fn carry(caller: TcpStream, node: SocketAddr, connector: Connector) {
             // Large buffers would hide from the node that the caller is not reading.
             SockRef::from(&socket).set_recv_buffer_size(BUFFER_BYTES).expect("a small buffer");
             SockRef::from(&caller).set_send_buffer_size(BUFFER_BYTES).expect("a small buffer");
+            // Otherwise a request may wait 40 ms for the acknowledgement of the handshake.
+            let _closed = socket.set_nodelay(true).and(caller.set_nodelay(true)).is_err();
             Stream::encrypt(&connector, "127.0.0.1", socket).await
         }
         Err(error) => Err(error),
