@@ -180,8 +180,12 @@ fn payload_without_a_good_copy_is_reported_until_its_job_is_purged() {
     });
 
     assert_eq!(cluster.raftq(&["cluster", "may-stop", "1"]).status.code(), Some(5));
-    let search = cluster.raftq(&["list", "--text", &marker(3), "--timeout", "4s"]);
-    assert!(String::from_utf8_lossy(&search.stderr).contains("is damaged"), "{search:?}");
+    // The client reports its last try, which the timeout may cut short.
+    until("a search that names the damage", || {
+        let search = cluster.raftq(&["list", "--text", &marker(3), "--timeout", "2s"]);
+        assert!(!search.status.success(), "{search:?}");
+        String::from_utf8_lossy(&search.stderr).contains("is damaged").then_some(())
+    });
 
     let more = submit(&client, 4..30);
     for node in cluster.ids() {
