@@ -169,6 +169,7 @@ impl Raft {
 
     /// Returns how many ticks may pass before [`Raft::tick`] must be called, from 1 to
     /// [`TICK_ELAPSED_MAX`]. Timeouts of a second or more may be noticed that much later.
+    #[cfg(feature = "server")]
     pub(crate) fn ticks_until_due(&self) -> u64 {
         let due = match self.role {
             Role::Leader => self.leader_due(),

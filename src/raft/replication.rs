@@ -124,6 +124,7 @@ impl Raft {
     }
 
     /// Returns the time of the next heartbeat, or `None` if the leader needs every tick.
+    #[cfg(feature = "server")]
     pub(super) fn leader_due(&self) -> Option<u64> {
         let is_announced = self.leading.news >= self.log.last_index();
         (is_announced && self.leading.transfer.is_none()).then_some(self.leading.heartbeat_due)
