@@ -1,6 +1,6 @@
 //! A builder for a job to submit.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -263,8 +263,18 @@ impl From<NewJob> for Job {
 /// Generates a job id from the current time and 80 random bits (`wire-spec.md` §16).
 #[must_use]
 pub fn new_id() -> JobId {
-    JobId::new(clock::wall(), fastrand::u128(..))
+    static LAST: Mutex<u128> = Mutex::new(0);
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let fresh = u128::from_be_bytes(JobId::new(clock::wall(), fastrand::u128(..)).0);
+    // Lists are sorted by id, so ids of the same millisecond must ascend too. A larger gap means
+    // that the clock was set back, and the id then follows the clock.
+    let is_just_behind = last.checked_sub(fresh).is_some_and(|gap| gap < 2 << ID_RANDOM_BITS);
+    *last = if is_just_behind { *last + u128::from(fastrand::u64(1..)) } else { fresh };
+    JobId(last.to_be_bytes())
 }
+
+/// The bits of an id that follow its timestamp.
+const ID_RANDOM_BITS: u32 = 80;
 
 #[cfg(test)]
 mod tests {
@@ -277,6 +287,12 @@ mod tests {
         assert_ne!(one.id, job.into_new().unwrap().id);
         assert_eq!(one.queue, QueueName::default());
         assert_eq!(Job::from(one.clone()).into_new(), Ok(one));
+    }
+
+    #[test]
+    fn ids_of_one_process_ascend_within_a_millisecond() {
+        let ids: Vec<JobId> = (0..1000).map(|_| new_id()).collect();
+        assert!(ids.is_sorted_by(|one, next| one < next));
     }
 
     #[test]
