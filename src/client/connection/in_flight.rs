@@ -21,6 +21,7 @@ use futures::task::{AtomicWaker, noop_waker_ref};
 
 use crate::client::call::known_nodes::Addr;
 use crate::client::clock;
+use crate::client::connection::pacing::{Pacer, Permit};
 use crate::client::moment::Moment;
 use crate::transport::stream::Stream;
 use crate::wire::forward;
@@ -46,15 +47,6 @@ const PROPOSALS_IN_FLIGHT: usize = 256;
 
 /// Maximum time that a proposal waits for earlier proposals on the same connection.
 const PACING_MAX: Duration = Duration::from_millis(500);
-
-/// A permit for one proposal in flight, released on drop.
-pub(crate) struct ProposalPermit<'a>(&'a Receiver<()>);
-
-impl Drop for ProposalPermit<'_> {
-    fn drop(&mut self) {
-        self.0.try_recv().unwrap_or_default();
-    }
-}
 
 /// A request whose connection broke before the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,8 +78,8 @@ pub(crate) struct Shared {
     /// the channel is full.
     places: Sender<()>,
     taken: Receiver<()>,
-    /// A similar semaphore for proposals. See [`Shared::pace_proposal`].
-    proposals: (Sender<()>, Receiver<()>),
+    /// See [`Shared::pace_proposal`]. Never lock `state` while the pacer is locked.
+    proposals: Pacer,
     /// Bytes written since the last frame from the node.
     unheard_bytes: AtomicU64,
     /// Wakes the connection's task.
@@ -105,8 +97,19 @@ struct State {
     outbox: VecDeque<Outgoing>,
     writer: Writer,
     /// When the task next checks for timeouts. This is no later than any request's deadline.
-    look_at: Moment,
+    /// `None` if the last check found no requests.
+    look_at: Option<Moment>,
     broken: Option<Arc<str>>,
+}
+
+impl State {
+    /// Schedules a check for timeouts at `until` or earlier. Returns `true` if the caller must wake
+    /// the task.
+    fn schedule_check(&mut self, until: Moment) -> bool {
+        // After an idle period, an immediate check restarts the silence timer.
+        let look_at = Some(self.look_at.map_or(Moment(0), |look_at| look_at.min(until)));
+        std::mem::replace(&mut self.look_at, look_at) != look_at
+    }
 }
 
 /// The current owner of the socket's write side.
@@ -162,7 +165,7 @@ impl Shared {
             waiting: BTreeMap::new(),
             outbox: VecDeque::new(),
             writer: Writer::Nobody,
-            look_at: Moment(0),
+            look_at: None,
             broken: None,
         };
         Self {
@@ -171,7 +174,7 @@ impl Shared {
             socket,
             places,
             taken,
-            proposals: bounded(PROPOSALS_IN_FLIGHT),
+            proposals: Pacer::new(PROPOSALS_IN_FLIGHT),
             unheard_bytes: AtomicU64::new(0),
             task: AtomicWaker::new(),
             state: Mutex::new(state),
@@ -199,15 +202,18 @@ impl Shared {
     /// Waits briefly until the number of proposals in flight is below the leader's limit. Waiting
     /// is cheaper than being rejected and backing off. After the timeout, the request is sent
     /// anyway, so that an overloaded leader can report the overload.
-    pub(crate) async fn pace_proposal(&self, until: Moment) -> Option<ProposalPermit<'_>> {
-        let (take, release) = &self.proposals;
-        if take.try_send(()).is_err() {
-            let now = clock::now();
-            clock::within(now.after(PACING_MAX.min(until.since(now) / 4)), take.send(()))
-                .await?
-                .ok()?;
+    pub(super) async fn pace_proposal(&self, until: Moment) -> Permit<'_> {
+        if let Some(permit) = self.proposals.try_acquire() {
+            return permit;
         }
-        Some(ProposalPermit(release))
+        let now = clock::now();
+        let until = now.after(PACING_MAX.min(until.since(now) / 4));
+        // Join the queue first, so that a concurrent `expire` cannot discard the scheduled check.
+        let permit = self.proposals.acquire(until);
+        if self.state().schedule_check(until) {
+            self.task.wake();
+        }
+        permit.await
     }
 
     /// Releases an in-flight permit.
@@ -237,8 +243,7 @@ impl Shared {
         state.last_corr = corr;
         state.waiting.insert(corr, Waiting { was_sent: false, until, answer: Some(answer) });
         state.outbox.push_back(Outgoing { corr, request: Arc::clone(request), forward });
-        let is_sooner = until < state.look_at;
-        state.look_at = state.look_at.min(until);
+        let is_sooner = state.schedule_check(until);
         let former = state.writer;
         if former == Writer::Nobody {
             let is_alone = state.waiting.len() == 1;
@@ -268,6 +273,7 @@ impl Shared {
             std::mem::take(&mut state.waiting)
         };
         self.places.close();
+        self.proposals.close();
         for Waiting { was_sent, answer, .. } in waiting.into_values() {
             // The caller may have been dropped.
             let lost = Outcome::Lost(Lost { was_sent, why: Arc::clone(&why) });
@@ -313,15 +319,17 @@ impl Shared {
         }
     }
 
-    pub(crate) fn look_at(&self) -> Moment {
+    pub(crate) fn look_at(&self) -> Option<Moment> {
         self.state().look_at
     }
 
-    /// Fails overdue requests with a timeout. The next check is scheduled for `next` or earlier.
-    pub(crate) fn expire(&self, now: Moment, next: Moment) {
+    /// Fails overdue requests with a timeout, and admits proposals that have waited too long.
+    /// Returns the time of the next check, which is `next` or earlier, or `None` without requests.
+    pub(crate) fn expire(&self, now: Moment, next: Moment) -> Option<Moment> {
         let mut late = Vec::new();
         let mut state = self.state();
-        let mut look_at = next;
+        let (overdue, paced_until) = self.proposals.expire(now);
+        let mut look_at = paced_until.map_or(next, |until| until.min(next));
         for waiting in state.waiting.values_mut().filter(|waiting| waiting.answer.is_some()) {
             if waiting.until <= now {
                 late.extend(waiting.answer.take().map(|answer| (answer, waiting.was_sent)));
@@ -329,11 +337,14 @@ impl Shared {
                 look_at = look_at.min(waiting.until);
             }
         }
+        let look_at = (paced_until.is_some() || !state.waiting.is_empty()).then_some(look_at);
         state.look_at = look_at;
         drop(state);
+        drop(overdue);
         for (answer, was_sent) in late {
             let _gone = answer.send(Outcome::Late { was_sent }).is_err();
         }
+        look_at
     }
 
     /// Records that the node sent a frame.

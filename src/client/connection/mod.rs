@@ -6,6 +6,7 @@
 
 pub(super) mod dial_errors;
 pub(super) mod in_flight;
+mod pacing;
 pub(super) mod pool;
 pub(crate) mod tls_failure;
 
@@ -206,7 +207,7 @@ impl Connection {
             return Asked::Answered(Reply::Refused(refusal));
         }
         let is_proposal = request.call().lane == Lane::Proposals;
-        let _permit = if is_proposal { shared.pace_proposal(until).await } else { None };
+        let _permit = if is_proposal { Some(shared.pace_proposal(until).await) } else { None };
         match shared.place(until).await {
             Some(true) => {}
             Some(false) => return Asked::Lost(shared.not_sent()),
@@ -284,6 +285,7 @@ async fn drive(shared: Arc<Shared>, cluster: Arc<Mutex<Cluster>>, frames: Reader
         heard: Vec::new(),
         step_at: clock::now().after(SILENCE_STEP),
         silent_steps: 0,
+        is_parked: true,
         timer: None,
     };
     let why = poll_fn(|context| driver.turn(context)).await;
@@ -301,6 +303,8 @@ struct Driver {
     /// The end of the current silence interval. A received frame restarts the interval.
     step_at: Moment,
     silent_steps: u32,
+    /// The last check found no requests, so no timer runs until the next request.
+    is_parked: bool,
     /// A deadline and its timer. All requests share this timer.
     timer: Option<(Moment, BoxFuture<'static, ()>)>,
 }
@@ -358,7 +362,7 @@ impl Driver {
     /// Handles expired timers. Returns the reason if the node is considered dead.
     fn watch(&mut self, context: &mut Context<'_>) -> Option<String> {
         loop {
-            let look_at = self.shared.look_at();
+            let look_at = self.shared.look_at()?;
             let timer = match self.timer.take().filter(|(end, _)| *end == look_at) {
                 Some((_, timer)) => timer,
                 None => clock::sleep_until(look_at).boxed(),
@@ -369,13 +373,17 @@ impl Driver {
             }
             self.timer = None;
             let now = clock::now();
-            if now >= self.step_at {
+            if self.is_parked {
+                // The time without requests does not count as silence.
+                self.step_at = now.after(SILENCE_STEP);
+                self.silent_steps = 0;
+            } else if now >= self.step_at {
                 self.step_at = now.after(SILENCE_STEP);
                 if let Some(silence) = self.silence() {
                     return Some(silence);
                 }
             }
-            self.shared.expire(now, self.step_at);
+            self.is_parked = self.shared.expire(now, self.step_at).is_none();
         }
     }
 
