@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::exclusive;
 use crate::support::harness::{self, Cluster, scratch, until};
+use crate::support::ports::free_addr;
 
 fn raftq(args: &[&str]) -> Output {
     with_seconds_of(300, args)
@@ -23,8 +24,10 @@ fn with_seconds_of(second_ms: u32, args: &[&str]) -> Output {
 /// nothing is repeated with full seconds.
 fn measure(second_ms: u32, args: &[&str]) -> Output {
     let is_empty = |out: &Output| {
+        let stdout = String::from_utf8_lossy(&out.stdout);
         String::from_utf8_lossy(&out.stderr).contains("no request completed")
-            || String::from_utf8_lossy(&out.stdout).contains("\"per_s\":0.0")
+            || stdout.contains("\"per_s\":0.0")
+            || stdout.contains("\"p50_ms\":0.0,")
     };
     let mut runs = [second_ms, 1000, 1000, 1000].into_iter().map(|ms| with_seconds_of(ms, args));
     runs.find(|out| !is_empty(out)).unwrap_or_else(|| panic!("{args:?} measured nothing"))
@@ -104,9 +107,9 @@ fn whole_jobs_are_measured() {
     let _half = exclusive::half();
     let cluster = Cluster::start("bench-jobs", 3, &["--slots", "0"]);
     let addrs = cluster.addrs();
-    for more in [["cycle", "--workers=2"], ["latency", "--rate=20"]] {
+    for more in [["cycle", "--workers=2"], ["latency", "--rate=100"]] {
         let args = [&["bench"], &more[..], &["--secs", "1", "--json", "--addrs", &addrs]].concat();
-        check(&last_object(&measure(1000, &args)), more[0]);
+        check(&last_object(&measure(300, &args)), more[0]);
     }
 }
 
@@ -374,10 +377,15 @@ fn what_a_killed_bench_leaves_ends_with_it_or_goes_at_the_next_start() {
 #[test]
 fn what_cannot_be_measured_is_said() {
     let _half = exclusive::half();
+    let nobody = free_addr();
     for (args, code, word) in [
         (&["bench", "submit", "--payload", "1GiB"][..], 2, "at most"),
         (&["bench", "submit", "--in-flight", "0"][..], 2, "1..=4096"),
-        (&["bench", "submit", "--addrs", "127.0.0.1:1", "--timeout", "1s"][..], 4, "127.0.0.1:1"),
+        (
+            &["bench", "submit", "--addrs", nobody.as_str(), "--timeout", "1s"][..],
+            4,
+            nobody.as_str(),
+        ),
         (&["bench", "floor", "--floor-dir", "/proc/nowhere"][..], 1, "--floor-dir"),
         (&["bench", "batch", "--payload", "64KiB"][..], 2, "--jobs 31"),
     ] {

@@ -3,7 +3,7 @@
 use std::any::type_name_of_val;
 use std::env;
 use std::process::Command;
-use std::sync::{Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, Weak};
 
 /// Set in the child process that [`process`] starts.
 const IS_CHILD: &str = "RAFTQ_TEST_CHILD";
@@ -42,15 +42,32 @@ pub(crate) fn half() -> Share {
     Share::take(1)
 }
 
-/// Runs the body of the calling test alone in a new process.
+/// Tests that may run together, but not beside any other test.
+pub(crate) struct Group(Mutex<Weak<Share>>);
+
+impl Group {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Weak::new()))
+    }
+
+    /// Like [`machine`], but shares the machine with the other tests of the group.
+    pub(crate) fn machine(&self) -> Arc<Share> {
+        let mut current = self.0.lock().unwrap();
+        let share = current.upgrade().unwrap_or_else(|| Arc::new(machine()));
+        *current = Arc::downgrade(&share);
+        share
+    }
+}
+
+/// Runs the body of the calling test alone in a new process. `share` is [`machine`] or [`half`].
 ///
 /// This is for tests that measure the memory or descriptors of their own process, or configure its
 /// executor. The body must be a closure written directly in the test function.
-pub(crate) fn process(body: impl FnOnce()) {
+pub(crate) fn process(share: fn() -> Share, body: impl FnOnce()) {
     if env::var_os(IS_CHILD).is_some() {
         return body();
     }
-    let _machine = machine();
+    let _share = share();
     let (_crate, path) = type_name_of_val(&body).split_once("::").unwrap();
     let test = path.trim_end_matches("::{{closure}}");
     let mut child = Command::new(env::current_exe().unwrap());

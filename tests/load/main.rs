@@ -1,5 +1,5 @@
-//! Tests that saturate or measure the machine. Each test first calls [`exclusive::machine`] or
-//! [`exclusive::process`], so they run one at a time. The benchmark tests run in pairs.
+//! Tests that saturate or measure the machine. Each test first reserves the machine, or half of it,
+//! through [`exclusive`], so at most two tests load the machine at a time.
 
 #![expect(
     clippy::disallowed_methods,

@@ -1,6 +1,6 @@
 //! Kinds of abusive clients, and the deadline by which a node must disconnect each kind.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::Duration;
@@ -13,9 +13,7 @@ use raftq::wire::message::{Code, Filter, Reply, Request};
 use socket2::SockRef;
 
 use crate::support::mutator::Mutator;
-use crate::support::raw::{
-    Guest, LONG, any_frame, dial, encoded, ends_within, now, opening, read_to_end_within,
-};
+use crate::support::raw::{Guest, LONG, any_frame, dial, encoded, ends_within, now, opening};
 
 /// The handshake timeout, plus the time that the node needs to close the connection.
 const HANDSHAKE: Duration = Duration::from_secs(2 + 1 + 4);
@@ -186,7 +184,7 @@ pub(crate) fn foreign_protocols(addr: &str, count: u32) -> u32 {
 pub(crate) fn silence(addr: &str, count: u32) -> u32 {
     let hello = opening(&Hello::client("an attacker"));
     let since = now();
-    let mut streams: Vec<TcpStream> = (0..count)
+    let streams: Vec<TcpStream> = (0..count)
         .map(|number| {
             let mut stream = dial(addr);
             let said = match number % 4 {
@@ -203,15 +201,33 @@ pub(crate) fn silence(addr: &str, count: u32) -> u32 {
         })
         .collect();
     let patience = SILENCE + Duration::from_secs(10);
-    let mut kept = 0;
-    for (number, stream) in streams.iter_mut().enumerate() {
-        if !read_to_end_within(stream, since, patience) {
-            assert!(matches!(number % 8, 0 | 4 | 5), "connection {number} was not closed");
-            kept += 1;
+    let mut kept = Vec::new();
+    for (number, mut stream) in streams.into_iter().enumerate() {
+        if matches!(number % 8, 0 | 4 | 5) {
+            stream.set_nonblocking(true).expect("it is a socket");
+            kept.push(stream);
+        } else {
+            ends_within(&mut stream, &format!("silent connection {number}"), since, patience);
         }
     }
-    assert!(kept <= SILENT_KEPT_MAX, "{kept} silent connections were not closed");
-    count
+    // Waiting for each connection in turn would last until the deadline if the node keeps one.
+    let deadline = patience + Duration::from_secs(10);
+    loop {
+        kept.retain_mut(is_open);
+        if kept.len() <= SILENT_KEPT_MAX {
+            return count;
+        }
+        assert!(since.elapsed() < deadline, "{} silent connections were not closed", kept.len());
+        thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Returns `false` once a non-blocking connection has ended. Discards the bytes that it reads.
+fn is_open(stream: &mut TcpStream) -> bool {
+    match stream.read(&mut [0; 4096]) {
+        Ok(count) => count > 0,
+        Err(error) => matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
+    }
 }
 
 /// Sends a hello at one byte per second. With `patient`, also sends a request and a text line.
@@ -264,6 +280,8 @@ pub(crate) fn readers_that_never_read(addr: &str, count: u32, large: &[JobId]) -
     let jobs = (0..3).flat_map(|_| large.iter().map(|id| Request::GetJob { id: *id }));
     let questions: Vec<u8> =
         jobs.chain(lists).zip(0..).flat_map(|(it, corr)| encoded(&it.to_frame(corr))).collect();
+    // Through a tunnel, only a write reveals the disconnect.
+    let ping = encoded(&Request::Ping.to_frame(u32::MAX));
     let mut deaf: Vec<TcpStream> = (0..count)
         .map(|_| {
             let stream = Guest::client(addr).stream;
@@ -278,8 +296,8 @@ pub(crate) fn readers_that_never_read(addr: &str, count: u32, large: &[JobId]) -
         let asks = since.elapsed() >= Duration::from_secs(2) * rounds;
         rounds += u32::from(asks);
         deaf.retain_mut(|stream| {
-            let is_open = !asks || stream.write_all(&questions).is_ok();
-            is_open && matches!(stream.take_error(), Ok(None))
+            let bytes = if asks { &questions } else { &ping };
+            stream.write_all(bytes).is_ok() && matches!(stream.take_error(), Ok(None))
         });
         thread::sleep(Duration::from_millis(50));
     }

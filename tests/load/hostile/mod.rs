@@ -1,14 +1,15 @@
 //! Well-behaved clients must be unaffected while a real cluster faces every kind of abusive client.
 //!
-//! The short version takes about 15 s. `scripts/faults/hostile.sh` sets `RAFTQ_HOSTILE=full` for a
-//! million malformed frames and ten thousand idle connections.
+//! The short versions mostly wait for the nodes' timeouts, so they run together.
+//! `scripts/faults/hostile.sh` sets `RAFTQ_HOSTILE=full` for a million malformed frames and ten
+//! thousand idle connections, one test at a time.
 
 mod attacks;
 
 use std::fs;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -16,8 +17,9 @@ use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 use raftq::transport::tls::Connector;
 use raftq::types::{JobId, NodeId};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::exclusive;
+use crate::exclusive::{self, Group, Share};
 use crate::machine::Machine;
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::raw::{Guest, now};
@@ -36,6 +38,9 @@ const GROWTH_IDLE_KB: u64 = 40;
 const AGAIN_KB: u64 = 6 << 10;
 const AGAIN_IDLE_KB: u64 = 6;
 
+/// The additional descriptors that a node may have open after the attacks.
+const GROWTH_DESCRIPTORS: usize = 4;
+
 /// The volume of each attack.
 struct Size {
     frames: u32,
@@ -46,7 +51,17 @@ struct Size {
     readers: u32,
     idle: usize,
     peers: u32,
+    /// The good clients' pause between jobs. With it, the two short tests together use about as
+    /// much CPU time as one test without it.
+    pause: Duration,
     is_full: bool,
+}
+
+impl Size {
+    fn reserve_machine(&self) -> Arc<Share> {
+        static SHORT_TESTS: Group = Group::new();
+        if self.is_full { Arc::new(exclusive::machine()) } else { SHORT_TESTS.machine() }
+    }
 }
 
 fn size() -> Size {
@@ -60,6 +75,7 @@ fn size() -> Size {
             readers: 40,
             idle: 10_000,
             peers: 5000,
+            pause: Duration::ZERO,
             is_full: true,
         };
     }
@@ -72,6 +88,7 @@ fn size() -> Size {
         readers: 8,
         idle: 500,
         peers: 200,
+        pause: Duration::from_millis(3),
         is_full: false,
     }
 }
@@ -98,7 +115,7 @@ fn until_given_back(pid: u32, before: &Holds, idle: usize) {
     loop {
         let after = holds(pid);
         if after.resident_kb < before.resident_kb + growth_kb
-            && after.descriptors <= before.descriptors + 4
+            && after.descriptors <= before.descriptors + GROWTH_DESCRIPTORS
         {
             return;
         }
@@ -116,7 +133,7 @@ struct Good {
 
 impl Good {
     /// Submits, reads and cancels jobs in a loop.
-    fn work(&self, client: &Client, stop: &AtomicBool) {
+    fn work(&self, client: &Client, pause: Duration, stop: &AtomicBool) {
         while !stop.load(Ordering::Relaxed) {
             let since = now();
             let worked =
@@ -130,6 +147,7 @@ impl Good {
                 Ok(results) if results.iter().all(Result::is_ok) => {}
                 other => self.failures.lock().unwrap().push(format!("{other:?}")),
             }
+            thread::sleep(pause);
         }
     }
 
@@ -199,18 +217,21 @@ impl Ways {
 
 #[test]
 fn nuisances_of_every_kind_harm_no_good_client_and_leave_nothing_behind() {
-    let _machine = exclusive::machine();
     harm_nobody(false);
 }
 
 #[test]
 fn nor_do_they_through_encryption() {
-    let _machine = exclusive::machine();
     harm_nobody(true);
 }
 
 fn harm_nobody(is_encrypted: bool) {
-    let (size, machine) = (size(), Machine::watched());
+    let size = size();
+    let reserved = size.reserve_machine();
+    // The two short tests together open about 4,000 descriptors.
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    let machine = Machine::watched();
     // Keep the history small, because its growth would look like a leak.
     let flags = ["--slots", "0", "--finished-keep", "200", "--history", "64KiB"];
     let cluster = Cluster::start_exactly("hostile", 3, &flags, is_encrypted);
@@ -235,7 +256,7 @@ fn harm_nobody(is_encrypted: bool) {
         for _ in 0..2 {
             scope.spawn(|| {
                 let client = connect();
-                good.work(&client, &stop);
+                good.work(&client, size.pause, &stop);
                 client.close();
             });
         }
@@ -243,11 +264,18 @@ fn harm_nobody(is_encrypted: bool) {
         until("the good clients are at work", || {
             (good.micros.lock().unwrap().len() > 300).then_some(())
         });
-        let term = until("a leader", || cluster.status())["term"].clone();
+        let term = || until("a leader", || cluster.status())["term"].clone();
+        let term_before = term();
         let before: Vec<Holds> = cluster.ids().iter().map(|id| holds(cluster.pid(*id))).collect();
         let attacked = attack(&cluster, &ways, leader, &followers, &size, &large);
         drop(stopping);
         let peak: Vec<Holds> = cluster.ids().iter().map(|id| holds(cluster.pid(*id))).collect();
+        let pid = cluster.pid(leader);
+        let descriptors_max = before[leader - 1].descriptors + GROWTH_DESCRIPTORS;
+        until("closed connections", || (holds(pid).descriptors <= descriptors_max).then_some(()));
+        machine.elected_nobody(term() == term_before);
+        // The allocator returns memory only after several seconds. Other tests may run meanwhile.
+        drop(reserved);
         for (id, before) in cluster.ids().into_iter().zip(&before) {
             let peak = peak[id - 1];
             println!("node {id}: {before:?} before, {peak:?} at the end of the attacks");
@@ -255,8 +283,9 @@ fn harm_nobody(is_encrypted: bool) {
             until_given_back(cluster.pid(id), before, idle);
             println!("node {id}: {:?} after", holds(cluster.pid(id)));
         }
+        let _reserved = size.reserve_machine();
+        let term_before = term();
         // New connections must reuse the memory of the earlier ones, even if the allocator kept it.
-        let pid = cluster.pid(leader);
         let [first, again] = [(); 2].map(|()| {
             let idle = attacks::idlers(ways.at(leader), size.idle);
             let held = holds(pid);
@@ -267,8 +296,7 @@ fn harm_nobody(is_encrypted: bool) {
         });
         let more_kb = AGAIN_KB + AGAIN_IDLE_KB * u64::try_from(size.idle).unwrap();
         assert!(again.resident_kb < first.resident_kb + more_kb, "{first:?}, then {again:?}");
-        let status = until("a leader", || cluster.status());
-        machine.elected_nobody(status["term"] == term);
+        machine.elected_nobody(term() == term_before);
         println!("{attacked}");
     });
     good.report();
@@ -289,7 +317,6 @@ fn attack(
 ) -> String {
     let (at, other) = (ways.at(leader), ways.at(followers[0]));
     let bodies = bodies();
-    let idle = attacks::idlers(at, size.idle);
     let peers_crc = crc32fast::hash(cluster.peers().as_bytes());
     // Followers exchange only votes, so impersonating one to the other does not disturb Raft.
     let from = u64::try_from(followers[1]).unwrap();
@@ -297,7 +324,10 @@ fn attack(
     let welcome = Guest::client(cluster.addr(followers[1])).welcome;
     assert_eq!(welcome.node, NodeId(from));
     let half = size.frames / 2;
-    let counted = thread::scope(|scope| {
+    thread::scope(|scope| {
+        // This attack outlasts the others, so it starts before the idle connections are opened.
+        let readers = scope.spawn(|| attacks::readers_that_never_read(at, size.readers, large));
+        let idle = attacks::idlers(at, size.idle);
         let runs = [
             ("malformed frames", scope.spawn(|| attacks::nonsense(at, half, &bodies))),
             (
@@ -308,10 +338,7 @@ fn attack(
             ("other protocols", scope.spawn(|| attacks::foreign_protocols(at, size.foreign))),
             ("silent connections", scope.spawn(|| attacks::silence(at, size.silent))),
             ("slow senders", scope.spawn(|| attacks::slow_senders(at, size.slow, size.is_full))),
-            (
-                "readers that never read",
-                scope.spawn(|| attacks::readers_that_never_read(at, size.readers, large)),
-            ),
+            ("readers that never read", readers),
             (
                 "bad peers",
                 scope.spawn(|| {
@@ -319,9 +346,9 @@ fn attack(
                 }),
             ),
         ];
-        runs.map(|(what, run)| {
+        let counted = runs.map(|(what, run)| {
             format!("{what}: {}", run.join().expect("the attack ended as it must"))
-        })
-    });
-    format!("{}, idle connections: {}", counted.join(", "), idle.len())
+        });
+        format!("{}, idle connections: {}", counted.join(", "), idle.len())
+    })
 }

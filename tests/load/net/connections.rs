@@ -35,7 +35,7 @@ fn node_with(first_byte: Duration) -> Node {
 
 #[test]
 fn crowd_of_connections_disturbs_nobody_and_leaves_nothing_behind() {
-    exclusive::process(|| {
+    exclusive::process(exclusive::machine, || {
         let node = node_with(Duration::from_secs(3));
         let mut good = Client::connect(node.addr);
         good.ping();

@@ -57,7 +57,7 @@ impl Flood {
 
 #[test]
 fn floods_hold_up_nobody_else() {
-    exclusive::process(|| {
+    exclusive::process(exclusive::machine, || {
         init_with_config(GlobalExecutorConfig::default().with_min_threads(1).with_max_threads(1));
         let node = Node::start();
         node.publish(|view| view.leads = false);
