@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
 
+use raftq::client::blocking::Client;
 use serde_json::Value;
 
 use crate::needs::{CURL, JQ, NODE_JS, Test, tests};
@@ -169,7 +170,9 @@ fn completed(cluster: &Cluster) -> Vec<Value> {
 
 /// Waits until `goal` jobs have completed. Fails only if the worker makes no progress.
 fn wait_for_completed(cluster: &Cluster, goal: u64) {
-    let count = || cluster.json(&["queue", "list"])["completed"].as_u64().unwrap();
+    // A process for each poll would take CPU time from the worker.
+    let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
+    let count = || client.queues().unwrap().iter().map(|queue| queue.completed).sum::<u64>();
     let mut done = 0;
     while done < goal {
         let next = goal.min(done + 10);

@@ -23,8 +23,9 @@ use rusqlite::Connection;
 
 use crate::support::harness::{self, Cluster, until};
 
-/// Number of times that a worker is frozen.
-const ROUNDS: usize = 4;
+/// Number of times that a worker is frozen: each worker once, and the first worker again after it
+/// has registered anew.
+const ROUNDS: usize = 3;
 
 /// Jobs per round, and the duration of each. A round must last long enough for the test to freeze
 /// the worker while jobs are running.

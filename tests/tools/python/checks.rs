@@ -1,7 +1,7 @@
 //! Runs the checks in `client_checks.py` and `worker_checks.py`: threads, forks and signals.
 
 use crate::needs::{PYTHON, Test, python, tests};
-use crate::support::harness::{Cluster, one_heavy_test, quoted};
+use crate::support::harness::{Cluster, quoted};
 use crate::support::shell::{Said, shell};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -47,7 +47,6 @@ fn single_node() -> Cluster {
 
 /// `RAFTQ_TEST_PYTHON_REQUESTS` sets the number of requests.
 fn threads_and_forks_get_their_own_responses_through_a_leader_kill() {
-    let _turn = one_heavy_test();
     let cluster = Cluster::start("python sharing", 3, &["--slots", "0"]);
     check(&cluster, &format!("client_checks leader_kill {}", cluster.pid(cluster.leader())));
 }
