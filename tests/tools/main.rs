@@ -42,13 +42,13 @@ fn main() -> ExitCode {
     let tests = [
         http_workers::tests(),
         browser::tests(),
+        python::tests(),
         access::tests(),
         certificates::tests(),
         client_access::tests(),
         init::tests(),
         job_tokens::tests(),
         memory::tests(),
-        python::tests(),
         service::tests(),
         users::tests(),
     ];
