@@ -4,7 +4,7 @@
 #
 #   scripts/faults/overload.sh [SECONDS]     (default 180)
 #
-# As root with control groups of memory the limit is one; else it is `prlimit --data`. The run says which.
+# As root, a control group enforces the memory limit. Otherwise the peak is checked at the end.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 seconds=${1:-180}

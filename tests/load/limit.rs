@@ -1,8 +1,7 @@
-//! Limits the memory of a running process, with a cgroup if possible and with `prlimit` otherwise.
+//! Limits a running process's memory with a cgroup. Without one, only the peak is checked.
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 /// The root, limit file and peak file of memory cgroups, for v1 and v2.
 const ROOTS: [(&str, &str, &str); 2] = [
@@ -13,6 +12,7 @@ const ROOTS: [(&str, &str, &str); 2] = [
 /// A memory limit on a process. Dropping it removes the cgroup.
 pub(crate) struct Limited {
     group: Option<(PathBuf, &'static str)>,
+    bytes: u64,
     how: String,
 }
 
@@ -29,18 +29,14 @@ impl Limited {
                 .and_then(|()| fs::write(group.join("cgroup.procs"), pid.to_string()));
             if limited.is_ok() {
                 let how = format!("a control group, {root}/.../{limit}");
-                return Self { group: Some((group, peak)), how };
+                return Self { group: Some((group, peak)), bytes, how };
             }
             let _empty = fs::remove_dir(&group).is_err();
         }
-        // Do not limit the address space, because threads and pools reserve memory they never use.
-        let done = Command::new("prlimit")
-            .args([format!("--pid={pid}"), format!("--data={}", bytes * 2)])
-            .status()
-            .expect("prlimit");
-        assert!(done.success(), "neither a control group nor prlimit works here");
-        let how = "prlimit --data with twice as much, for no control group can be made here".into();
-        Self { group: None, how }
+        // Resource limits are no substitute: they count reserved address space, and the allocator
+        // reserves 1 GiB at startup.
+        let how = "a check of the peak, because no control group can be created".into();
+        Self { group: None, bytes, how }
     }
 
     /// Describes the mechanism of the limit.
@@ -48,7 +44,7 @@ impl Limited {
         &self.how
     }
 
-    /// Describes the memory usage of the process.
+    /// Describes the memory usage of the process, and checks that its peak was within the limit.
     pub(crate) fn used(&self, pid: u32) -> String {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the node lives");
         let lines =
@@ -57,6 +53,9 @@ impl Limited {
             lines.map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         // A zombie process has a status file without memory lines.
         assert!(!memory.is_empty(), "the node with pid {pid} is dead");
+        let peak = memory.iter().find_map(|line| line.strip_prefix("VmHWM: ")?.strip_suffix(" kB"));
+        let peak_kib: u64 = peak.unwrap().parse().unwrap();
+        assert!(peak_kib << 10 <= self.bytes, "the node with pid {pid} used {peak_kib} KiB");
         let group =
             self.group.as_ref().and_then(|(group, peak)| fs::read_to_string(group.join(peak)).ok());
         let group = group.and_then(|it| it.trim().parse::<u64>().ok());
