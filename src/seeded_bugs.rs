@@ -97,10 +97,18 @@ pub enum Bug {
     TimeoutUnenforced,
     /// Setting a rate limit again discards the time of the last job start.
     RateRestarts,
+    /// A cancelled attempt frees its group's slot while it is still running.
+    GroupSlotFreedEarly,
+    /// A group that runs out of jobs forgets the time of its last start.
+    GroupRateForgotten,
+    /// In an ordered group, later jobs overtake a job that waits for its retry.
+    GroupOrderSkipsRetry,
+    /// A group stays first in the rotation after it has started a job.
+    GroupKeepsTurn,
 }
 
 impl Bug {
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 44] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -141,6 +149,10 @@ impl Bug {
         Self::CancelFreesAtOnce,
         Self::TimeoutUnenforced,
         Self::RateRestarts,
+        Self::GroupSlotFreedEarly,
+        Self::GroupRateForgotten,
+        Self::GroupOrderSkipsRetry,
+        Self::GroupKeepsTurn,
     ];
 
     #[must_use]
@@ -186,6 +198,10 @@ impl Bug {
             Self::CancelFreesAtOnce => "cancel-frees-at-once",
             Self::TimeoutUnenforced => "timeout-unenforced",
             Self::RateRestarts => "rate-restarts",
+            Self::GroupSlotFreedEarly => "group-slot-freed-early",
+            Self::GroupRateForgotten => "group-rate-forgotten",
+            Self::GroupOrderSkipsRetry => "group-order-skips-retry",
+            Self::GroupKeepsTurn => "group-keeps-turn",
         }
     }
 }

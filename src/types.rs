@@ -107,6 +107,10 @@ impl Level {
     /// changed.
     pub const ORDERING: Self = Self::ACCESS;
 
+    /// The same level as `ACCESS`. Jobs have groups, and groups and queues take turns. A failed
+    /// attempt can decide what happens next. A unique key can be released when its job starts.
+    pub const GROUPS: Self = Self::ACCESS;
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::ACCESS;
 
@@ -471,6 +475,11 @@ name! {
     UniqueKey, check_key
 }
 name! {
+    /// The customer, tenant or resource that a job belongs to, such as `customer-42`. A group is
+    /// scoped to its queue.
+    GroupName, check_group
+}
+name! {
     /// A cron's name, unique in the cluster.
     CronName, check_name
 }
@@ -502,6 +511,11 @@ impl UniqueKey {
     pub const BYTES_MAX: usize = 256;
 }
 
+impl GroupName {
+    /// Maximum length of a group's name, in bytes.
+    pub const BYTES_MAX: usize = 256;
+}
+
 impl QueueName {
     /// The text of [`QueueName::default`].
     pub const DEFAULT: &str = "default";
@@ -530,11 +544,19 @@ fn check_tag(text: &str) -> Result<(), NameError> {
 }
 
 fn check_key(text: &str) -> Result<(), NameError> {
-    let is_plain =
-        (1..=UniqueKey::BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control);
-    is_plain.then_some(()).ok_or(NameError(
+    check_text(text, UniqueKey::BYTES_MAX).ok_or(NameError(
         "a unique key must be 1 to 256 bytes of text without control characters; hash longer keys",
     ))
+}
+
+fn check_group(text: &str) -> Result<(), NameError> {
+    check_text(text, GroupName::BYTES_MAX).ok_or(NameError(
+        "a group must be 1 to 256 bytes of text without control characters; hash longer names",
+    ))
+}
+
+fn check_text(text: &str, bytes_max: usize) -> Option<()> {
+    ((1..=bytes_max).contains(&text.len()) && !text.chars().any(char::is_control)).then_some(())
 }
 
 fn check(text: &str, is_mark: impl Fn(u8) -> bool) -> Option<()> {

@@ -20,7 +20,7 @@ use crate::format::{times, values};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
-use crate::types::{JobId, Millis, QueueName, Tag, WorkerId};
+use crate::types::{GroupName, JobId, Millis, QueueName, Tag, WorkerId};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
 /// Maximum number of jobs per cancel, retry or purge request.
@@ -52,6 +52,10 @@ pub struct ListArgs {
     /// Only jobs of this queue.
     #[arg(long, value_name = "Q")]
     pub queue: Option<QueueName>,
+
+    /// Only jobs of this group.
+    #[arg(long, value_name = "NAME")]
+    pub group: Option<GroupName>,
 
     /// Only jobs whose current or last attempt ran on this worker (node 2's worker is node-2).
     #[arg(long, value_name = "W")]
@@ -202,6 +206,7 @@ pub fn pages(
             after,
             limit: u32::try_from(left.min(page_max)).unwrap_or(u32::MAX),
             tag: args.tag.clone(),
+            group: args.group.clone(),
             text: args.text.clone(),
             since_ms: args.since,
             until_ms: args.until,

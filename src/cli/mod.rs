@@ -12,7 +12,9 @@ pub mod cluster;
 pub mod config;
 pub mod cron;
 pub mod dead;
+mod delays;
 pub mod doctor;
+mod groups;
 mod help;
 pub mod jobs;
 pub mod list_watch;
@@ -51,6 +53,7 @@ use crate::cli::cert::CertArgs;
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::cron::CronArgs;
 use crate::cli::dead::DeadArgs;
+use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
 use crate::cli::doctor::DoctorArgs;
 use crate::cli::jobs::{CancelArgs, GetArgs, ListArgs, WaitArgs};
 use crate::cli::log::LogArgs;
@@ -159,6 +162,8 @@ pub enum Verb {
     Wait(WaitArgs),
     /// Cancel pending or running jobs.
     Cancel(CancelArgs),
+    /// Skip the remaining delay or backoff of pending jobs.
+    RunNow(RunNowArgs),
     /// Print or follow a job's output.
     Logs(LogsArgs),
     /// Print a completed job's stdout, byte for byte.
@@ -181,6 +186,8 @@ pub enum Verb {
     Workers(WorkersArgs),
     /// Report progress from inside a job.
     Progress(ProgressArgs),
+    /// Request a delayed retry from inside a job.
+    RetryAfter(RetryAfterArgs),
     /// Show the cluster on one screen, refreshed every second.
     Top(TopArgs),
     /// Follow all changes in order.
@@ -217,9 +224,15 @@ pub enum Verb {
 
 /// The headings of `--help`, each with its subcommands.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Jobs", &["submit", "get", "list", "wait", "cancel", "logs", "result", "show", "why", "dead"]),
+    (
+        "Jobs",
+        &[
+            "submit", "get", "list", "wait", "cancel", "run-now", "logs", "result", "show", "why",
+            "dead",
+        ],
+    ),
     ("Queues and schedules", &["queue", "cron", "batch"]),
-    ("Workers", &["worker", "workers", "progress"]),
+    ("Workers", &["worker", "workers", "progress", "retry-after"]),
     ("Monitoring", &["top", "watch", "health", "log"]),
     ("Cluster", &["node", "cluster", "config", "backup", "doctor", "recover"]),
     ("Access", &["token", "auth", "cert"]),
@@ -262,6 +275,8 @@ fn dispatch(cli: &Cli, partial: bool) -> Result<u8, Failure> {
         Verb::Queue(args) => queues::run(args, &session()?, out),
         Verb::Recover(args) => recover(args, json, out),
         Verb::Result(args) => progress_and_result::result_with(args, partial, &session()?, out),
+        Verb::RetryAfter(args) => delays::retry_after(args, &session()?),
+        Verb::RunNow(args) => delays::run_now(args, &session()?, out),
         Verb::Service(verb) => {
             service::run(verb, Cli::command(), || target(cli), cli.global.timeout, json)
         }
@@ -292,7 +307,7 @@ fn open(cli: &Cli) -> Result<Session, Failure> {
 fn open_in_job(cli: &Cli) -> Option<Session> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows nothing else")]
     let (named, shows_details) = match &cli.verb {
-        Verb::Progress(_) => (&[][..], false),
+        Verb::Progress(_) | Verb::RetryAfter(_) => (&[][..], false),
         Verb::Result(args) => (std::slice::from_ref(&args.id), false),
         Verb::Wait(args) => (&args.ids[..], false),
         Verb::Get(args) => (std::slice::from_ref(&args.id), true),

@@ -6,12 +6,11 @@ use crate::cli::submit::print_result;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
+use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
 use crate::format::job_references::Named;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::Status;
-use crate::types::{Fence, JobId};
-use crate::worker::proc::{ENV_FENCE, ENV_JOB_ID};
 
 /// Options of `progress`.
 #[derive(Clone, Debug, Args)]
@@ -66,19 +65,9 @@ pub fn progress(args: &ProgressArgs, session: &Session) -> Outcome {
         let text = format!("the note has {} bytes; the limit is {NOTE_BYTES_MAX}", note.len());
         return Err(Failure::usage(text));
     }
-    let job: JobId = from_environment(ENV_JOB_ID, |text| text.parse().ok())?;
-    let fence = from_environment(ENV_FENCE, |text| text.parse().ok().map(Fence))?;
+    let (job, fence) = own_attempt("progress")?;
     session.report_progress(ProgressReport { job, fence, percent: args.percent, note })?;
     Ok(Exit::Ok)
-}
-
-fn from_environment<T>(name: &str, parse: impl Fn(&str) -> Option<T>) -> Result<T, Failure> {
-    let text = std::env::var(name).map_err(|_unset| {
-        Failure::usage(format!(
-            "{name} is not set: raftq progress is for commands that run as a job"
-        ))
-    })?;
-    parse(&text).ok_or_else(|| Failure::usage(format!("invalid {name}: {text:?}")))
 }
 
 pub fn result(args: &ResultArgs, session: &Session, out: &mut Out) -> Outcome {

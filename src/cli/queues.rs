@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::cluster::limits;
+use crate::cli::groups::{self, GroupsArgs};
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
@@ -30,6 +31,7 @@ use crate::wire::message::{QueueChanged, QueueView};
         raftq queue drain mail --wait     reject new jobs; return when all are done\n  \
         raftq queue resume mail           end a pause or a drain\n  \
         raftq queue limit mail 4          run at most 4 jobs concurrently\n  \
+        raftq queue limit mail 1 --per-group --ordered   one job per group at a time, in order\n  \
         raftq queue rate mail 100/1m      start at most 100 jobs per minute, evenly spaced\n  \
         raftq queue retain mail --count 1000 --age 7d    limit the finished jobs kept\n\n\
         A rule applies until it is removed, even if the queue has no jobs yet. Changes are \
@@ -45,6 +47,8 @@ pub struct QueueArgs {
 pub enum QueueVerb {
     /// List the queues that have jobs or rules.
     List(QueueListArgs),
+    /// List a queue's busiest groups.
+    Groups(GroupsArgs),
     /// Pause a queue so that no more jobs start; running jobs continue and new jobs are accepted.
     Pause(NameArgs),
     /// Resume a paused or draining queue.
@@ -102,6 +106,16 @@ pub struct LimitArgs {
     /// Maximum concurrent jobs (1 or more), or `none`.
     #[arg(value_name = "N|none", value_parser = limit, allow_negative_numbers = true)]
     pub limit: QueueChange,
+
+    /// Apply the limit to each group separately (see submit --group). Jobs without a group are
+    /// exempt.
+    #[arg(long)]
+    pub per_group: bool,
+
+    /// Start each group's jobs in submission order. A job that waits for a retry, a start time or a
+    /// prerequisite then blocks the later jobs of its group.
+    #[arg(long, requires = "per_group")]
+    pub ordered: bool,
 }
 
 /// Options of `queue rate`.
@@ -114,6 +128,11 @@ pub struct RateArgs {
     /// Jobs per period, such as 100/1m or 5/s, or `none`.
     #[arg(value_name = "N/DUR|none", value_parser = rate, allow_negative_numbers = true)]
     pub rate: QueueChange,
+
+    /// Apply the rate to each group separately (see submit --group). Jobs without a group are
+    /// exempt.
+    #[arg(long)]
+    pub per_group: bool,
 }
 
 /// Options of `queue retain`.
@@ -171,15 +190,22 @@ impl QueueArgs {
     /// Returns whether the subcommand is read-only.
     #[must_use]
     pub fn is_shown(&self) -> bool {
-        matches!(self.verb, QueueVerb::List(_))
+        matches!(self.verb, QueueVerb::List(_) | QueueVerb::Groups(_))
     }
 }
 
 pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         QueueVerb::List(args) => list(args, session, out),
+        QueueVerb::Groups(args) => groups::list(args, session, out),
         QueueVerb::Pause(args) => change(&args.queue, QueueChange::Pause, session, out),
         QueueVerb::Resume(args) => change(&args.queue, QueueChange::Resume, session, out),
+        QueueVerb::Limit(args) if args.per_group => {
+            groups::change(&args.queue, args.limit, args.ordered, session, out)
+        }
+        QueueVerb::Rate(args) if args.per_group => {
+            groups::change(&args.queue, args.rate, false, session, out)
+        }
         QueueVerb::Limit(args) => change(&args.queue, args.limit, session, out),
         QueueVerb::Rate(args) => change(&args.queue, args.rate, session, out),
         QueueVerb::Retain(args) => {
@@ -197,8 +223,9 @@ pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
 
 fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
     let queues = args.reads.queues(session)?;
+    let mut queues = queues.iter().zip(args.reads.group_rules(&queues, session)?);
     if session.json() {
-        queues.iter().try_for_each(|queue| out.json(&QueueShape::from(queue)))?;
+        queues.try_for_each(|(queue, per_group)| out.json(&QueueShape::new(queue, per_group)))?;
         return out.flush().map(|()| Exit::Ok);
     }
     let mut table = Table::new(&[
@@ -211,7 +238,7 @@ fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
         Column::Right("CANCELLED"),
         Column::Left("RULES"),
     ]);
-    for queue in &queues {
+    for (queue, per_group) in queues {
         let counts = [
             queue.pending,
             queue.held,
@@ -222,7 +249,7 @@ fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {
         ];
         let mut cells = vec![queue.name.to_string()];
         cells.extend(counts.iter().map(u64::to_string));
-        cells.push(queue.rules_in_words());
+        cells.push(per_group.appended_to(queue.rules_in_words()));
         table.row(cells);
     }
     table.write(out, true)?;
@@ -250,7 +277,7 @@ fn change(queue: &QueueName, change: QueueChange, session: &Session, out: &mut O
 }
 
 /// Adds advice to a change whose outcome is unknown.
-fn again(failure: Failure, session: &Session) -> Failure {
+pub(super) fn again(failure: Failure, session: &Session) -> Failure {
     if failure.exit != Exit::Unknown {
         return failure;
     }
@@ -311,7 +338,13 @@ fn warn_unknown(queue: &QueueName, change: QueueChange, changed: QueueChanged, s
         | QueueChange::Rate(None)
         | QueueChange::Retain(None) => false,
     };
-    if !makes_rule || changed.pending > 0 || changed.running > 0 {
+    if makes_rule {
+        warn_if_unused(queue, changed, session);
+    }
+}
+
+pub(super) fn warn_if_unused(queue: &QueueName, changed: QueueChanged, session: &Session) {
+    if changed.pending > 0 || changed.running > 0 {
         return;
     }
     let Ok(queues) = session.queues() else { return };

@@ -19,7 +19,7 @@ use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{Body, JobView, Status};
-use crate::jobs::options::{Options, PRIORITY_DEFAULT};
+use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::queue_rules::in_words as span_in_words;
 use crate::jobs::reason::roughly;
 use crate::types::Millis;
@@ -88,7 +88,7 @@ pub fn body_in_words(job: &JobView) -> String {
 }
 
 /// Options that [`options_in_words`] or [`in_words`] describe. Others are shown raw.
-const IN_WORDS: [&str; 18] = [
+const IN_WORDS: [&str; 20] = [
     "priority",
     "delay_ms",
     "at_ms",
@@ -100,12 +100,14 @@ const IN_WORDS: [&str; 18] = [
     "tags",
     "unique",
     "unique_for_ms",
+    "unique_until",
     "after",
     "after_failed",
     "batch",
     "hold",
     "interruptions",
     "kill_after_ms",
+    "final_codes",
     "stdin_bytes",
 ];
 
@@ -141,6 +143,9 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     let batch = job.members.map(of).unwrap_or_default();
     let unique = match (&options.unique, options.unique_for_ms) {
         (None, _) => String::new(),
+        (Some(key), None) if options.unique_until == UniqueUntil::Started => {
+            format!("{key}, until it starts")
+        }
         (Some(key), None) => format!("{key}, until it ends"),
         (Some(key), Some(ms)) => format!("{key}, for {}", span_in_words(ms)),
     };
@@ -150,6 +155,10 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         (count, Some(max)) => format!("{}, {max} allowed", times(count)),
     };
     let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
+    let final_codes = match setup.final_codes.is_empty() {
+        true => String::new(),
+        false => Shown::Codes(&setup.final_codes).to_string(),
+    };
     let mut words = vec![
         (
             "priority",
@@ -165,6 +174,7 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         ("batch", batch),
         ("given back", interrupted),
         ("kill after", span(setup.kill_after_ms)),
+        ("final exit", final_codes),
         ("stdin", setup.stdin.as_ref().map(|it| format!("{} bytes", it.len())).unwrap_or_default()),
     ];
     let others = options.rows().filter(|(name, differs, _)| *differs && !IN_WORDS.contains(name));

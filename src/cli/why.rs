@@ -22,9 +22,10 @@ use crate::jobs::reason::Explanation;
         once nothing blocks it. The exit code is 3 if there is no such job.\n\n\
         With --json, the output is one object with the keys id, queue, status, now_ms, index and \
         reasons. Each element of \"reasons\" has a sentence in \"text\", its details, and a code \
-        in \"reason\". The codes are delayed, retry, after, batch, queue_paused, no_worker, \
-        no_worker_with_tags, queue_at_limit, queue_rate, workers_full, behind, next, expires, \
-        running and ended. More codes may be added."
+        in \"reason\". The codes include delayed, retry, after, batch, queue_paused, \
+        no_worker, no_worker_with_tags, queue_at_limit, queue_rate, group_held, group_order, \
+        group_at_limit, group_rate, unique_key_in_use, workers_full, holders_waiting, behind, \
+        turn, next, expires, running and ended. More codes may be added."
 )]
 pub struct WhyArgs {
     /// The job's id, or its first or last digits.

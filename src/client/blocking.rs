@@ -19,6 +19,7 @@ use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::{Event, Position};
 use crate::jobs::command::Limits;
 use crate::jobs::dependencies::Members;
+use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::limits::LimitsChange;
@@ -230,6 +231,14 @@ impl Client {
         task::block_on(self.inner.retry_ignoring_after(ids))
     }
 
+    /// See [`client::Client::run_now`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn run_now(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
+        task::block_on(self.inner.run_now(ids))
+    }
+
     /// See [`client::Client::purge`].
     ///
     /// # Errors
@@ -248,6 +257,26 @@ impl Client {
         change: QueueChange,
     ) -> Result<QueueChanged, Error> {
         task::block_on(self.inner.change_queue(queue, change))
+    }
+
+    /// See [`client::Client::change_group_rules`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn change_group_rules(
+        &self,
+        queue: QueueName,
+        change: GroupRuleChange,
+    ) -> Result<QueueChanged, Error> {
+        task::block_on(self.inner.change_group_rules(queue, change))
+    }
+
+    /// See [`client::Client::groups`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn groups(&self, queue: QueueName, limit: u32) -> Result<QueueGroups, Error> {
+        task::block_on(self.inner.groups(queue, limit))
     }
 
     /// See [`client::Client::change_worker`].

@@ -400,6 +400,18 @@ impl Client {
         self.ask_in_parts(ids, |ids| Request::RetryJobsIgnoringAfter { ids }, results).await
     }
 
+    /// Ends the delay or backoff of pending jobs, and any hold on their groups. The jobs still wait
+    /// for their prerequisites and for the rules of their queues. Returns a result for each job, in
+    /// order. Requires cluster level 7.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] lists the jobs whose delay may have been skipped.
+    pub async fn run_now(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
+        let results =
+            |reply| if let Reply::Retried(results) = reply { Some(results) } else { None };
+        self.ask_in_parts(ids, |ids| Request::RunNow { ids }, results).await
+    }
+
     /// Deletes finished jobs. Returns a result for each, in order.
     ///
     /// # Errors

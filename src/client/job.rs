@@ -10,8 +10,8 @@ use crate::client::error::Error;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::{Options, Tags};
-use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
+use crate::jobs::options::{Options, Tags, UniqueUntil};
+use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// A job to submit.
 ///
@@ -21,6 +21,7 @@ use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
 pub struct Job {
     id: Option<JobId>,
     queue: Option<String>,
+    group: Option<String>,
     body: Body,
     options: Options,
 }
@@ -30,14 +31,20 @@ impl Job {
     #[must_use]
     pub fn command<W: Into<String>>(words: impl IntoIterator<Item = W>) -> Self {
         let words = words.into_iter().map(Into::into).collect();
-        Self { id: None, queue: None, body: Body::Command(words), options: Options::default() }
+        Self {
+            id: None,
+            queue: None,
+            group: None,
+            body: Body::Command(words),
+            options: Options::default(),
+        }
     }
 
     /// Creates a job that passes `payload` to one of your own workers for `queue`.
     #[must_use]
     pub fn payload(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         let (queue, body) = (Some(queue.into()), Body::Payload(payload.into()));
-        Self { id: None, queue, body, options: Options::default() }
+        Self { id: None, queue, group: None, body, options: Options::default() }
     }
 
     /// Sets the id, which must never be used for another job.
@@ -57,7 +64,18 @@ impl Job {
     /// Replaces all of the job's [`Options`].
     #[must_use]
     pub fn options(mut self, options: Options) -> Self {
-        self.options = options;
+        (self.options, self.group) = (options, None);
+        self
+    }
+
+    /// Sets the customer, tenant or resource that the job belongs to: 1 to 256 bytes of text
+    /// without control characters. Requires cluster level 7.
+    ///
+    /// The groups of a queue take turns, and the queue can limit each of them. See
+    /// [`Client::change_group_rules`](crate::client::client::Client::change_group_rules).
+    #[must_use]
+    pub fn group(mut self, group: impl Into<String>) -> Self {
+        self.group = Some(group.into());
         self
     }
 
@@ -157,6 +175,15 @@ impl Job {
         job
     }
 
+    /// Like [`Job::unique`], but releases the key when the job starts. One more job with the key
+    /// can then be submitted, and runs after this one has finished. Requires cluster level 7.
+    #[must_use]
+    pub fn unique_until_started(self, key: UniqueKey) -> Self {
+        let mut job = self.unique(key);
+        job.options.unique_until = UniqueUntil::Started;
+        job
+    }
+
     /// Adds jobs that must finish first, at most
     /// [`AFTER_MAX`](crate::jobs::dependencies::AFTER_MAX) in total.
     ///
@@ -218,6 +245,12 @@ impl Job {
         self.with_setup(|setup| setup.ok_codes.extend(codes))
     }
 
+    /// Sets the exit codes that fail the job without a retry. Requires cluster level 7.
+    #[must_use]
+    pub fn final_codes(self, codes: impl IntoIterator<Item = u8>) -> Self {
+        self.with_setup(|setup| setup.final_codes.extend(codes))
+    }
+
     /// Sets the command's standard input, at most
     /// [`STDIN_BYTES_MAX`](crate::jobs::command_setup::STDIN_BYTES_MAX) bytes.
     #[must_use]
@@ -236,16 +269,20 @@ impl Job {
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] in these cases:
-    /// - The queue name is invalid.
+    /// - The queue name or the group is invalid.
     /// - The command is empty.
     /// - The body is too large.
     /// - An option is out of range.
-    pub fn into_new(self) -> Result<NewJob, Error> {
+    pub fn into_new(mut self) -> Result<NewJob, Error> {
         let queue = match &self.queue {
             Some(text) => QueueName::new(text)
                 .map_err(|error| Error::Invalid(format!("invalid queue name {text:?}: {error}")))?,
             None => QueueName::default(),
         };
+        if let Some(text) = &self.group {
+            let group = GroupName::new(text).map_err(|error| Error::Invalid(error.to_string()))?;
+            self.options.group = Some(group);
+        }
         let options = Options::shared(self.options);
         let job = NewJob { id: self.id.unwrap_or_else(new_id), queue, body: self.body, options };
         job.fault().map_or(Ok(job), |fault| Err(Error::Invalid(fault)))
@@ -256,7 +293,7 @@ impl From<NewJob> for Job {
     fn from(job: NewJob) -> Self {
         let options = job.options.map_or_else(Options::default, Arc::unwrap_or_clone);
         let queue = Some(job.queue.as_str().into());
-        Self { id: Some(job.id), queue, body: job.body, options }
+        Self { id: Some(job.id), queue, group: None, body: job.body, options }
     }
 }
 

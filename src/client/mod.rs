@@ -15,6 +15,7 @@ pub(crate) mod connection;
 pub(crate) mod credentials;
 pub mod crons;
 pub mod error;
+mod groups;
 pub mod http;
 pub mod job;
 pub mod moment;

@@ -22,10 +22,10 @@ use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::options::{
     BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, DURATION_MS_MAX, Options, PRIORITY_DEFAULT,
-    PRIORITY_MAX, RETRIES_MAX, Shown, Tags,
+    PRIORITY_MAX, RETRIES_MAX, Shown, Tags, UniqueUntil,
 };
 use crate::jobs::queue_rules::in_words;
-use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
+use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// A job's options; `None` means unspecified.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]
@@ -37,6 +37,12 @@ pub struct JobOptions {
     #[arg(long, value_name = "0..9", allow_negative_numbers = true)]
     #[serde(deserialize_with = "counted")]
     pub priority: Option<Priority>,
+
+    /// The customer, tenant or resource that the job belongs to: up to 256 bytes of text. The
+    /// groups of a queue take turns, and can be limited separately (see queue limit --per-group).
+    #[arg(long, value_name = "NAME")]
+    #[serde(deserialize_with = "said")]
+    pub group: Option<GroupName>,
 
     /// Delay before the job may start, such as 30s, 10m or 1h30m.
     #[arg(long = "in", alias = "delay", value_name = "DUR")]
@@ -102,6 +108,12 @@ pub struct JobOptions {
     #[serde(deserialize_with = "said")]
     pub unique_for: Option<Span>,
 
+    /// When the job releases its unique key. With `started`, one more job can be submitted while
+    /// this one runs, and starts after this one has finished [default: finished].
+    #[arg(long, value_name = "started|finished")]
+    #[serde(alias = "unique_until", deserialize_with = "said")]
+    pub unique_until: Option<UniqueUntil>,
+
     /// Start after these jobs have finished. Specify up to 64 ids by repeating the flag or using
     /// commas. Use @FILE, or - for stdin, to read one id per line.
     #[arg(long = "after", value_name = "ID,...", value_delimiter = ',')]
@@ -139,6 +151,11 @@ pub struct JobOptions {
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
     #[serde(alias = "ok_codes", deserialize_with = "all_counted")]
     pub ok_codes: Option<Vec<ExitCodes>>,
+
+    /// Exit codes that fail the job without a retry, such as 2,65.
+    #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
+    #[serde(alias = "final_codes", deserialize_with = "all_counted")]
+    pub final_codes: Option<Vec<ExitCodes>>,
 
     /// Read the command's input, up to 64 KiB, from this file or from stdin (-). The input is read
     /// when you submit. In a batch line, use "stdin" for text and "stdin-file" for a file.
@@ -195,6 +212,7 @@ impl JobOptions {
             priority: self.priority.or(defaults.priority),
             delay: when.delay,
             at: when.at,
+            group: self.group.or_else(|| defaults.group.clone()),
             ttl: self.ttl.or(defaults.ttl),
             job_timeout: self.job_timeout.or(defaults.job_timeout),
             retries: self.retries.or(defaults.retries),
@@ -204,6 +222,7 @@ impl JobOptions {
             tags: self.tags.or_else(|| defaults.tags.clone()),
             unique: self.unique.or_else(|| defaults.unique.clone()),
             unique_for: self.unique_for.or(defaults.unique_for),
+            unique_until: self.unique_until.or(defaults.unique_until),
             after: self.after.or_else(|| defaults.after.clone()),
             after_failed: self.after_failed.or(defaults.after_failed),
             in_batch: self.in_batch.or_else(|| defaults.in_batch.clone()),
@@ -216,6 +235,7 @@ impl JobOptions {
                 .reduce(|all, own| [all, own].concat()),
             kill_after: self.kill_after.or(defaults.kill_after),
             ok_codes: self.ok_codes.or_else(|| defaults.ok_codes.clone()),
+            final_codes: self.final_codes.or_else(|| defaults.final_codes.clone()),
             stdin: self.stdin.or_else(|| defaults.stdin.clone()),
             hold: self.hold || defaults.hold,
             replace,
@@ -269,6 +289,8 @@ impl JobOptions {
             hold: self.hold,
             interruptions: self.interruptions.map(|times| times.0),
             replace: self.replace.unwrap_or_default(),
+            group: self.group.clone(),
+            unique_until: self.unique_until.unwrap_or_default(),
             setup: self.setup()?.shared(),
         };
         options.fault().map_or(Ok(Options::shared(options)), Err)
@@ -290,12 +312,17 @@ impl JobOptions {
                 .ok_or_else(|| format!("env: {name} has no value: write {name}=VALUE"))?;
             env.insert(name.clone(), value);
         }
+        let set = |lists: &Option<Vec<ExitCodes>>| {
+            lists.iter().flatten().flat_map(|codes| &codes.0).copied().collect()
+        };
         Ok(Setup {
             chdir: self.chdir.clone(),
             env,
             kill_after_ms: self.kill_after.map(|pause| pause.0),
-            ok_codes: self.ok_codes.iter().flatten().flat_map(|codes| &codes.0).copied().collect(),
+            ok_codes: set(&self.ok_codes),
+            final_codes: set(&self.final_codes),
             stdin: self.stdin.clone(),
+            ..Setup::default()
         })
     }
 
@@ -309,6 +336,7 @@ impl JobOptions {
             }
         };
         flag("priority", shown(&self.priority));
+        flag("group", shown(&self.group));
         flag("in", shown(&self.delay));
         flag("at", shown(&self.at));
         flag("ttl", shown(&self.ttl));
@@ -320,6 +348,7 @@ impl JobOptions {
         self.tags.iter().flatten().for_each(|tag| flag("tag", Some(tag)));
         flag("unique", shown(&self.unique));
         flag("unique-for", shown(&self.unique_for));
+        flag("unique-until", shown(&self.unique_until));
         self.after.iter().flatten().for_each(|id| flag("after", Some(id)));
         flag("after-failed", shown(&self.after_failed));
         flag("in-batch", shown(&self.in_batch));
@@ -327,6 +356,7 @@ impl JobOptions {
         self.env.iter().flatten().for_each(|variable| flag("env", Some(variable)));
         flag("kill-after", shown(&self.kill_after));
         self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
+        self.final_codes.iter().flatten().for_each(|codes| flag("final-codes", Some(codes)));
         flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
         if self.replace == Some(true) {
             flags.push_str(" --replace");
@@ -520,6 +550,7 @@ mod tests {
     fn flags_ask_for_the_same_again() {
         let asked = JobOptions {
             priority: Some(Priority(9)),
+            group: GroupName::new("customer 42").ok(),
             delay: Some(Pause(90_000)),
             ttl: Some(Span(3_600_000)),
             job_timeout: Some(Span(1500)),
@@ -537,7 +568,7 @@ mod tests {
         };
         assert_eq!(
             asked.flags(),
-            " --priority 9 --in 90s --ttl 1h --job-timeout 1500ms --retries 3 --interruptions 2 --backoff 0ms \
+            " --priority 9 --group 'customer 42' --in 90s --ttl 1h --job-timeout 1500ms --retries 3 --interruptions 2 --backoff 0ms \
              --backoff-max 1m --tag gpu --tag zone=a --unique 'invoice 4711' --unique-for 1m \
              --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a --after 0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
              --after-failed run --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"

@@ -11,6 +11,7 @@ use crate::format::number::Number;
 use crate::format::timeline::{Event, error_and_note, timeline};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
+use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{Body, JobView, Serves};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
@@ -348,6 +349,53 @@ pub struct QueueShape {
     rate: Option<Rate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     retain: Option<RetainShape>,
+    #[serde(flatten)]
+    per_group: GroupRulesShape,
+}
+
+impl QueueShape {
+    pub(crate) fn new(queue: &QueueView, per_group: GroupRules) -> Self {
+        Self { per_group: per_group.into(), ..Self::from(queue) }
+    }
+}
+
+/// A queue's rules for groups. A key appears only if its rule is set.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(crate) struct GroupRulesShape {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit_per_group: Option<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ordered: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate_per_group: Option<Rate>,
+}
+
+impl From<GroupRules> for GroupRulesShape {
+    fn from(GroupRules { limit, ordered, rate }: GroupRules) -> Self {
+        Self { limit_per_group: limit, ordered, rate_per_group: rate }
+    }
+}
+
+/// A group, as `queue groups` prints it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct GroupShape {
+    group: String,
+    pending: Number,
+    running: Number,
+    held_until_ms: Option<Number>,
+    next_start_ms: Option<Number>,
+}
+
+impl From<&GroupView> for GroupShape {
+    fn from(group: &GroupView) -> Self {
+        Self {
+            group: group.name.to_string(),
+            pending: Number(group.pending),
+            running: Number(group.running),
+            held_until_ms: group.held_until_ms.map(|at| Number(at.0)),
+            next_start_ms: group.next_start_ms.map(|at| Number(at.0)),
+        }
+    }
 }
 
 /// A queue's retention rule, in [`QueueShape`] and in the output of `queue retain`.
@@ -386,6 +434,7 @@ impl From<&QueueView> for QueueShape {
             limit: queue.limit,
             rate: queue.rate,
             retain: queue.retain.map(RetainShape::from),
+            per_group: GroupRulesShape::default(),
         }
     }
 }

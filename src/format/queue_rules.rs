@@ -1,6 +1,7 @@
 //! Parses a queue's concurrency limit and rate.
 
 use crate::format::values;
+use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::queue_rules::{LIMIT_MAX, QueueChange, RATE_COUNT_MAX, Rate};
 
 const NONE: &str = "none";
@@ -34,4 +35,15 @@ pub fn rate(text: &str) -> Result<QueueChange, String> {
         .map_err(|_too_many| format!("invalid rate of {count}: expected 1 to {RATE_COUNT_MAX}"))?;
     let change = QueueChange::Rate(Some(Rate { count, per_ms }));
     change.fault().map_or(Ok(change), Err)
+}
+
+/// Turns a queue's limit or rate into the same rule for each of its groups.
+pub(crate) fn per_group(change: QueueChange, ordered: bool) -> Result<GroupRuleChange, String> {
+    match (change, ordered) {
+        (QueueChange::Limit(Some(limit)), true) => Ok(GroupRuleChange::OrderedLimit(limit)),
+        (QueueChange::Limit(limit), false) => Ok(GroupRuleChange::Limit(limit)),
+        (QueueChange::Rate(rate), false) => Ok(GroupRuleChange::Rate(rate)),
+        (_, true) => Err("ordered groups need a limit per group, such as 1".into()),
+        (_, false) => Err("only a limit or a rate can apply per group".into()),
+    }
 }

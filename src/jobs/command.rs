@@ -10,9 +10,11 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
+use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{NewJob, Serves, Status, Verdict};
 use crate::jobs::limits::LimitsChange;
+use crate::jobs::next_step::{AttemptNote, AttemptReport};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{QueueChange, in_words};
 use crate::msgpack::unpack::List;
@@ -147,6 +149,12 @@ commands! {
         /// Records which workers have reported that they accept no more jobs.
         MarkDraining(workers: Vec<(WorkerId, Incarnation, bool)>) = 35 as List,
         ChangeLimits(change: LimitsChange) = 36,
+        ChangeGroupRules(queue: QueueName, change: GroupRuleChange) = 37,
+        /// Like [`Command::BatchUpdateJobStatus`], but a failed attempt can say what happens next.
+        ReportAttempts(reports: Vec<AttemptReport>) = 38 as List,
+        /// Ends the delays of pending jobs, and the holds on their groups.
+        RunNow(ids: Vec<JobId>) = 39 as List,
+        NoteAttempt(note: AttemptNote) = 40,
     }
 }
 
@@ -161,6 +169,8 @@ impl Command {
             | Self::RetryJob(_)
             | Self::RetryJobIgnoringAfter(_)
             | Self::ChangeLimits(_)
+            | Self::ChangeGroupRules(..)
+            | Self::RunNow(_)
             | Self::PurgeJob(_)
             | Self::ChangeQueue(..)
             | Self::ChangeWorker(..)
@@ -183,6 +193,8 @@ impl Command {
             | Self::ExtendAttempt(_)
             | Self::ExpireAttempts(_)
             | Self::MarkDraining(_)
+            | Self::ReportAttempts(_)
+            | Self::NoteAttempt(_)
             | Self::By(..) => false,
         }
     }
@@ -211,6 +223,10 @@ impl Command {
             | Self::ExpireAttempts(_)
             | Self::MarkDraining(_)
             | Self::ChangeLimits(_) => Level::ORDERING,
+            Self::ChangeGroupRules(..)
+            | Self::ReportAttempts(_)
+            | Self::RunNow(_)
+            | Self::NoteAttempt(_) => Level::GROUPS,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
             | Self::CancelJob(_)
@@ -246,10 +262,14 @@ impl Command {
             | Self::RetryJob(ids)
             | Self::RetryJobIgnoringAfter(ids)
             | Self::PurgeJob(ids)
+            | Self::RunNow(ids)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
             Self::ExtendAttempt(it) => format!("{} by {}", it.job, in_words(it.total_ms)),
             Self::ExpireAttempts(attempts) => describe_list(attempts, |(job, _)| job),
             Self::MarkDraining(workers) => describe_list(workers, |(worker, ..)| worker),
+            Self::ChangeGroupRules(queue, change) => format!("{queue}: {}", change.in_words()),
+            Self::ReportAttempts(reports) => describe_list(reports, |report| report.update.job),
+            Self::NoteAttempt(note) => note.job.to_string(),
             Self::ChangeLimits(_) => "cluster limits".into(),
             Self::AssignJob(pairs) => {
                 describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
@@ -443,6 +463,7 @@ pub enum Outcome {
     Ticked,
     QueueChanged(QueueOutcome),
     Retried(Vec<RetryOutcome>),
+    RanNow(Vec<RunNowOutcome>),
     Purged(Vec<PurgeOutcome>),
     WorkerChanged(WorkerOutcome),
     ProgressNoted(UpdateOutcome),
@@ -549,6 +570,15 @@ pub enum RetryOutcome {
     /// The retry would create a cycle. The retried job would wait for the given job, but the given
     /// job is already waiting for the retried job's batch.
     Cycle(JobId),
+    NotFound,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RunNowOutcome {
+    /// The job has no delay left.
+    Due,
+    NotPending(Status),
     NotFound,
 }
 

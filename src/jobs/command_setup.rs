@@ -1,4 +1,4 @@
-//! How a command is run: its directory, environment, input, grace period and success codes.
+//! How a command is run: its directory, environment, input, grace period and exit codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,6 +8,8 @@ use bytes::Bytes;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::types::GroupName;
 
 /// The longest path that Linux accepts.
 pub const CHDIR_BYTES_MAX: usize = 4095;
@@ -59,8 +61,30 @@ pub struct Setup {
     pub kill_after_ms: Option<u64>,
     /// The exit codes that mean success. Empty means only 0.
     pub ok_codes: BTreeSet<u8>,
+    /// The exit codes that fail the job without a retry. The state machine applies them, so they
+    /// work with any worker. Requires [`crate::types::Level::GROUPS`].
+    pub final_codes: BTreeSet<u8>,
     /// The command's standard input.
     pub stdin: Option<Bytes>,
+    /// Set only in an assignment, which serializes these details as keys of its own.
+    #[serde(skip)]
+    pub job: JobDetails,
+}
+
+/// What an [`Assignment`](crate::jobs::job::Assignment) tells a worker about the job. The details
+/// are part of [`Setup`], because a new field in `Assignment` would break existing struct literals.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JobDetails {
+    pub group: Option<GroupName>,
+    /// The job's `retries` option.
+    pub retries: u32,
+    /// How many retries remain if this attempt fails.
+    pub retries_left: u32,
+}
+
+impl JobDetails {
+    pub(crate) const NONE: Self = Self { group: None, retries: 0, retries_left: 0 };
 }
 
 impl Setup {
@@ -70,7 +94,9 @@ impl Setup {
         env: BTreeMap::new(),
         kill_after_ms: None,
         ok_codes: BTreeSet::new(),
+        final_codes: BTreeSet::new(),
         stdin: None,
+        job: JobDetails::NONE,
     };
 
     /// Wraps the setup in an `Arc`, or returns `None` for the default.
@@ -88,6 +114,19 @@ impl Setup {
         u8::try_from(code).is_ok_and(|code| self.ok_codes.contains(&code))
     }
 
+    /// Returns whether this exit code fails the job without a retry.
+    #[must_use]
+    pub fn is_final(&self, code: i32) -> bool {
+        u8::try_from(code).is_ok_and(|code| self.final_codes.contains(&code))
+    }
+
+    /// Returns whether any field that is serialized differs from the default.
+    pub(crate) fn has_settings(&self) -> bool {
+        let Self { chdir, env, kill_after_ms, ok_codes, final_codes, stdin, job: _ } = self;
+        let has_list = !(env.is_empty() && ok_codes.is_empty() && final_codes.is_empty());
+        has_list || chdir.is_some() || kill_after_ms.is_some() || stdin.is_some()
+    }
+
     /// Returns the settings that a payload job may use. The directory and the variables (`PATH`,
     /// `LD_PRELOAD`) are excluded because they determine which code runs. Only the worker may
     /// choose the code that handles a payload job.
@@ -96,6 +135,7 @@ impl Setup {
         Self {
             kill_after_ms: self.kill_after_ms,
             ok_codes: self.ok_codes.clone(),
+            final_codes: self.final_codes.clone(),
             ..Self::default()
         }
     }
@@ -138,6 +178,14 @@ impl Setup {
         if self.kill_after_ms.is_some_and(|ms| ms > KILL_AFTER_MS_MAX) {
             return Some("kill-after must be at most 1h".into());
         }
+        if let Some(code) = self.final_codes.iter().find(|code| self.is_ok(i32::from(**code))) {
+            return Some(format!(
+                "final-codes: exit code {code} means success: remove it, or change ok-codes"
+            ));
+        }
+        if self.job != JobDetails::NONE {
+            return Some("`setup.job` is set by the cluster: use the job's options instead".into());
+        }
         let fault = self.env.iter().find_map(|(name, value)| variable_fault(name, value));
         fault.map(|why| format!("env: {why}"))
     }
@@ -148,7 +196,7 @@ impl Setup {
         let chdir = self.chdir.as_ref().map_or(0, String::len);
         let env = self.env_bytes() + self.env.len() * VARIABLE_BYTES;
         let stdin = self.stdin.as_ref().map_or(0, Bytes::len);
-        SETUP_BYTES + chdir + env + 2 * self.ok_codes.len() + stdin
+        SETUP_BYTES + chdir + env + 2 * (self.ok_codes.len() + self.final_codes.len()) + stdin
     }
 
     fn env_bytes(&self) -> usize {
@@ -179,7 +227,7 @@ impl Serialize for Setup {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         macro_rules! entries {
             ($($name:ident),*) => {{
-                let Self { $($name),* } = self;
+                let Self { $($name,)* job: _ } = self;
                 let count = 0 $(+ usize::from(*$name != Self::NONE.$name))*;
                 let mut map = serializer.serialize_map(Some(count))?;
                 $(if *$name != Self::NONE.$name {
@@ -188,7 +236,7 @@ impl Serialize for Setup {
                 map.end()
             }};
         }
-        entries!(chdir, env, kill_after_ms, ok_codes, stdin)
+        entries!(chdir, env, kill_after_ms, ok_codes, final_codes, stdin)
     }
 }
 
@@ -202,7 +250,10 @@ struct KnownSetup {
     env: BTreeMap<String, String>,
     kill_after_ms: Option<u64>,
     ok_codes: BTreeSet<u8>,
+    final_codes: BTreeSet<u8>,
     stdin: Option<Bytes>,
+    #[serde(skip)]
+    job: JobDetails,
 }
 
 /// Deserializes a setup, rejecting unknown keys.

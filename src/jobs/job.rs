@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::command_setup::Setup;
+use crate::jobs::command_setup::{JobDetails, Setup};
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
 use crate::jobs::options::{Options, known};
 use crate::jobs::output_layout::{Layout, Stream};
 use crate::msgpack::unpack::list;
-use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{Fence, GroupName, JobId, Level, Millis, QueueName, WorkerId};
 
 pub use crate::jobs::status::Status;
 
@@ -337,7 +337,7 @@ pub struct AttemptView {
 }
 
 /// One job handed to a worker.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     pub id: JobId,
     pub queue: QueueName,
@@ -345,15 +345,92 @@ pub struct Assignment {
     /// The fencing token that every report on this attempt must carry.
     pub fence: Fence,
     /// After this time, the worker stops the attempt and reports a failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
-    /// `None` means the default setup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// `None` means the default setup, and no [`Assignment::details`].
     pub setup: Option<Arc<Setup>>,
     /// Set if this job is a command and the cluster's default is a clean environment.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub clean: bool,
     pub body: Body,
+}
+
+impl Assignment {
+    /// Returns the job's group and retries.
+    #[must_use]
+    pub fn details(&self) -> &JobDetails {
+        &self.setup.as_deref().unwrap_or(Setup::NONE).job
+    }
+}
+
+/// Returns the setup of an assignment: the job's own setup, plus its details.
+pub(crate) fn with_details(setup: Option<Arc<Setup>>, job: JobDetails) -> Option<Arc<Setup>> {
+    if job == JobDetails::NONE {
+        return setup;
+    }
+    Some(Arc::new(Setup { job, ..setup.map(Arc::unwrap_or_clone).unwrap_or_default() }))
+}
+
+/// The encoded form of an [`Assignment`]. The type parameters allow borrowing while encoding.
+#[derive(Serialize, Deserialize)]
+struct AssignmentBody<Q, B> {
+    id: JobId,
+    queue: Q,
+    attempt: u32,
+    fence: Fence,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timeout_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    setup: Option<Arc<Setup>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    clean: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group: Option<GroupName>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    retries: u32,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    retries_left: u32,
+    body: B,
+}
+
+impl Serialize for Assignment {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let JobDetails { group, retries, retries_left } = self.details().clone();
+        let Self { id, ref queue, attempt, fence, timeout_ms, ref setup, clean, ref body } = *self;
+        let setup = setup.clone().filter(|setup| setup.has_settings());
+        AssignmentBody {
+            id,
+            queue,
+            attempt,
+            fence,
+            timeout_ms,
+            setup,
+            clean,
+            group,
+            retries,
+            retries_left,
+            body,
+        }
+        .serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Assignment {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let AssignmentBody {
+            id,
+            queue,
+            attempt,
+            fence,
+            timeout_ms,
+            setup,
+            clean,
+            group,
+            retries,
+            retries_left,
+            body,
+        } = AssignmentBody::deserialize(deserializer)?;
+        let setup = with_details(setup, JobDetails { group, retries, retries_left });
+        Ok(Self { id, queue, attempt, fence, timeout_ms, setup, clean, body })
+    }
 }
 
 /// What kind of jobs a worker takes.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::ser::SerializeMap;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::jobs::command_setup::{ENV_COUNT_MAX_LEVEL_6, Setup, known_setup};
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
 use crate::msgpack::unpack::list;
-use crate::types::{JobId, Level, Millis, Tag, UniqueKey};
+use crate::types::{GroupName, JobId, Level, Millis, Tag, UniqueKey};
 
 /// The highest priority; 0 is the lowest.
 pub const PRIORITY_MAX: u8 = 9;
@@ -35,7 +36,7 @@ pub const TAGS_MAX: usize = 16;
 const OPTIONS_BYTES: usize = 168;
 
 /// Upper bound on the keys and numbers of encoded options.
-const ENCODED_BYTES: usize = 320;
+const ENCODED_BYTES: usize = 352;
 
 /// Declares `Options` from each option's name, type and default.
 macro_rules! options {
@@ -105,7 +106,7 @@ macro_rules! options {
 
 options! {
     /// The priority, from 0 to [`PRIORITY_MAX`]. Jobs with a higher priority are assigned first.
-    /// Jobs with the same priority are assigned in submission order.
+    /// Within a priority, queues and groups take turns, and each starts its oldest job.
     priority: u8 = PRIORITY_DEFAULT,
     /// Wait at least this long after the submit, in milliseconds.
     delay_ms: Option<u64> = None,
@@ -149,6 +150,12 @@ options! {
     /// If a pending job holds the `unique` key, cancel that job and take over the key. Requires
     /// [`Level::CORRECTIONS`].
     replace: bool = false,
+    /// The customer, tenant or resource that the job belongs to. Groups take turns, and a queue can
+    /// limit each group separately. Requires [`Level::GROUPS`].
+    group: Option<GroupName> = None,
+    /// When the job releases its `unique` key. Conflicts with `unique_for_ms`. Requires
+    /// [`Level::GROUPS`].
+    unique_until: UniqueUntil = UniqueUntil::Finished,
 }
 
 impl Default for Options {
@@ -209,6 +216,16 @@ impl Options {
                 "a uniqueness period requires a unique key: set the `unique` option".into(),
             );
         }
+        if self.unique_until == UniqueUntil::Started && self.unique.is_none() {
+            return Some("`unique_until` requires a key: set the `unique` option".into());
+        }
+        if self.unique_until == UniqueUntil::Started && self.unique_for_ms.is_some() {
+            return Some(
+                "a key cannot be held both for a period and until the job starts: specify one of \
+                 them"
+                    .into(),
+            );
+        }
         if self.replace && self.unique.is_none() {
             return Some("the `replace` option requires a key: set the `unique` option".into());
         }
@@ -248,7 +265,10 @@ impl Options {
     /// Returns the lowest level that supports these options.
     #[must_use]
     pub fn level(&self) -> Level {
-        if self.has_large_env() {
+        let has_final_codes = self.setup.as_ref().is_some_and(|it| !it.final_codes.is_empty());
+        if self.group.is_some() || self.unique_until == UniqueUntil::Started || has_final_codes {
+            Level::GROUPS
+        } else if self.has_large_env() {
             Level::ACCESS
         } else if self.replace {
             Level::CORRECTIONS
@@ -286,15 +306,55 @@ impl Options {
     }
 }
 
+/// When a job releases its unique key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum UniqueUntil {
+    /// When the job finishes.
+    #[default]
+    Finished,
+    /// When the job first starts. One more job with the key can then be submitted, and waits until
+    /// this job has finished.
+    Started,
+}
+
+impl UniqueUntil {
+    /// Returns the name that users write.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Finished => "finished",
+            Self::Started => "started",
+        }
+    }
+}
+
+impl fmt::Display for UniqueUntil {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for UniqueUntil {
+    type Err = String;
+
+    fn from_str(word: &str) -> Result<Self, String> {
+        let known = [Self::Finished, Self::Started].into_iter().find(|it| it.as_str() == word);
+        known.ok_or_else(|| format!("invalid value `{word}`: expected started or finished"))
+    }
+}
+
 /// Like [`Options::rows`], for a setup. Stdin is represented by its length.
 pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
-    let Setup { chdir, env, kill_after_ms, ok_codes, stdin } = setup;
+    let Setup { chdir, env, kill_after_ms, ok_codes, final_codes, stdin, job: _ } = setup;
     let stdin_bytes = stdin.as_ref().map_or(0, |stdin| stdin.len() as u64);
     let rows = [
         ("chdir", chdir.is_some(), chdir.as_deref().map_or(Shown::Nothing, Shown::Text)),
         ("env", !env.is_empty(), Shown::Variables(env)),
         ("kill_after_ms", kill_after_ms.is_some(), kill_after_ms.shown()),
         ("ok_codes", !ok_codes.is_empty(), Shown::Codes(ok_codes)),
+        ("final_codes", !final_codes.is_empty(), Shown::Codes(final_codes)),
         ("stdin_bytes", stdin.is_some(), Shown::Number(stdin_bytes)),
     ];
     rows.into_iter()
@@ -340,9 +400,13 @@ option_values! {
     u64: it => Shown::Number(*it);
     Millis: it => Shown::Number(it.0);
     AfterFailed: it => Shown::Text(it.as_str());
+    UniqueUntil: it => Shown::Text(it.as_str());
     JobId: it => Shown::Job(*it);
     UniqueKey: it => Shown::Text(it.as_str()),
         heap it.as_str().len() + 16, encoded it.as_str().len() + 3;
+    // The heap size includes the job's entry in its group's index.
+    GroupName: it => Shown::Text(it.as_str()),
+        heap it.as_str().len() + 64, encoded it.as_str().len() + 3;
     JobIds: it => Shown::Jobs(it),
         heap it.memory(), encoded it.as_slice().len() * (size_of::<JobId>() + 2);
     Tags: it => Shown::Tags(it),
@@ -502,6 +566,8 @@ mod tests {
             hold: true,
             interruptions: Some(u32::MAX),
             replace: true,
+            group: Some(GroupName::new("customer 42").unwrap()),
+            unique_until: UniqueUntil::Started,
             setup: Setup { ok_codes: [0, 1].into(), ..Setup::default() }.shared(),
         };
         assert_eq!(rmp_serde::from_slice::<Options>(&options.to_bytes()).unwrap(), options);

@@ -134,7 +134,7 @@ pub enum Reason {
         /// Their total slots.
         slots: u64,
     },
-    /// Other jobs with the same queue, kind and tags are ahead of this job.
+    /// Other jobs with the same queue, group, kind and tags are ahead of this job.
     Behind {
         /// This job's priority.
         priority: u8,
@@ -202,6 +202,23 @@ pub enum Reason {
 const ATTEMPT_STOPPING: &str = "attempt_stopping";
 const BATCH_FAILED: &str = "batch_failed";
 const WORKERS_STOPPING: &str = "workers_stopping";
+pub(crate) const KEY_IN_USE: &str = "unique_key_in_use";
+pub(crate) const GROUP_HELD: &str = "group_held";
+pub(crate) const GROUP_ORDER: &str = "group_order";
+pub(crate) const GROUP_AT_LIMIT: &str = "group_at_limit";
+pub(crate) const GROUP_RATE: &str = "group_rate";
+
+/// The names of the [`Reason::Other`] reasons that prevent an assignment.
+const BLOCKING: [&str; 8] = [
+    ATTEMPT_STOPPING,
+    BATCH_FAILED,
+    WORKERS_STOPPING,
+    KEY_IN_USE,
+    GROUP_HELD,
+    GROUP_ORDER,
+    GROUP_AT_LIMIT,
+    GROUP_RATE,
+];
 
 #[cfg(feature = "server")]
 impl Reason {
@@ -315,9 +332,7 @@ impl Reason {
             | Self::Interrupted { .. }
             | Self::Running { .. }
             | Self::Ended { .. } => false,
-            Self::Other { name, .. } => {
-                [ATTEMPT_STOPPING, BATCH_FAILED, WORKERS_STOPPING].contains(&name.as_str())
-            }
+            Self::Other { name, .. } => BLOCKING.contains(&name.as_str()),
         }
     }
 }
@@ -518,7 +533,7 @@ fn ended_so(exit_code: Option<i32>, error: Option<&str>) -> String {
 }
 
 /// Formats a count: `1 job`, `2 jobs`.
-fn count(number: u64, one: &str, many: &str) -> String {
+pub(crate) fn count(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
 

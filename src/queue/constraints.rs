@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::next_step::NextStep;
 use crate::queue::digest::Fold;
-use crate::types::Millis;
+use crate::types::{JobId, Millis};
 
 /// Constraints on when a job may start and when its attempt must end. Most jobs have none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,19 @@ pub struct Constraints {
     /// Marks the retry of this pending job, as a position in finish order. A prerequisite that
     /// failed before that position does not fail the job again.
     pub retried_at: Option<u64>,
+    /// Set once `run-now` has skipped the start time, so that a manual retry does not wait for it.
+    pub skips_start_time: bool,
+    /// Set on an unfinished job that released its unique key when it started.
+    pub has_released_key: bool,
+    /// Set while this pending job waits for the job that released the same unique key.
+    pub awaits_key: bool,
+    /// How many retries since the last manual retry had a requested delay. They do not lengthen the
+    /// backoff.
+    pub timed_retries: u32,
+    /// What the running attempt wants to happen if it fails.
+    pub next_step: NextStep,
+    /// The job that the running attempt is waiting for.
+    pub awaits_job: Option<JobId>,
 }
 
 impl Constraints {
@@ -40,6 +54,12 @@ impl Constraints {
             awaits_retries,
             has_lost_member,
             retried_at,
+            skips_start_time,
+            has_released_key,
+            awaits_key,
+            timed_retries,
+            next_step,
+            awaits_job,
         } = *self;
         let time = |at: Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         fold.u8(b'c').u64(time(blocked_until_ms)).u64(time(deadline_ms)).u64(extension_ms);
@@ -47,5 +67,15 @@ impl Constraints {
         for flag in [ignores_after, counts_members, awaits_retries, has_lost_member] {
             fold.u8(u8::from(flag));
         }
+        for flag in [skips_start_time, has_released_key, awaits_key, awaits_job.is_some()] {
+            fold.u8(u8::from(flag));
+        }
+        fold.u64(u64::from(timed_retries)).id(&awaits_job.unwrap_or_default().0);
+        match next_step {
+            NextStep::Usual => fold.u8(0),
+            NextStep::Final => fold.u8(1),
+            NextStep::RetryAfter(ms) => fold.u8(2).u64(ms),
+            NextStep::HoldGroup(ms) => fold.u8(3).u64(ms),
+        };
     }
 }

@@ -4,20 +4,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::jobs::command_setup::JobDetails;
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::{
     Assignment, AttemptView, Body, ERROR_BYTES_MAX, JobView, NewJob, OUTPUT_BYTES_MAX, Status,
-    Verdict,
+    Verdict, with_details,
 };
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
 use crate::queue::digest::{Content, Fold};
+use crate::queue::index::groups::GROUP_BYTES;
 use crate::queue::index::ready_lines::{Class, Lane, Work};
 use crate::queue::index::unique_keys;
 use crate::queue::job_extra::{Extra, Past, options_weight};
 use crate::queue::payload_store::{Kept, Whole, stored_bytes};
-use crate::types::{Fence, Incarnation, JobId, Millis, QueueName, WorkerId};
+use crate::types::{Fence, GroupName, Incarnation, JobId, Millis, QueueName, WorkerId};
 
 /// The fixed overhead of a job in all byte limits. It covers the job's record, its map entries and
 /// allocator overhead. A test with a million pending jobs measured 273 bytes per job.
@@ -84,7 +86,7 @@ pub struct Job {
     pub extra: Option<Arc<Extra>>,
 }
 
-/// The highest sequence number. In a ready-line position, the higher bits contain the priority.
+/// The highest sequence number. In [`Job::place`], the higher bits contain the priority.
 pub const SEQUENCE_MAX: u64 = (1 << PRIORITY_SHIFT) - 1;
 
 const PRIORITY_SHIFT: u32 = 60;
@@ -333,10 +335,20 @@ impl Job {
     /// Returns the job's ready line, even if the job is not ready yet.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        Lane { queue: self.queue.clone(), class: self.class() }
+        Lane { queue: self.queue.clone(), rank: self.rank(), class: self.class() }
     }
 
-    /// Returns the job's position in a ready line: by descending priority, then in commit order.
+    /// See [`Lane::rank`].
+    pub(in crate::queue) fn rank(&self) -> u8 {
+        PRIORITY_MAX.saturating_sub(self.options().priority)
+    }
+
+    #[must_use]
+    pub fn group(&self) -> Option<&GroupName> {
+        self.asked()?.group.as_ref()
+    }
+
+    /// Returns a key that sorts by descending priority, then in commit order.
     #[must_use]
     pub fn place(&self) -> u64 {
         self.first_place() | self.sequence
@@ -345,8 +357,7 @@ impl Job {
     /// Returns the first position that a job of this priority can have.
     #[must_use]
     pub fn first_place(&self) -> u64 {
-        let priority = self.options().priority.min(PRIORITY_MAX);
-        u64::from(PRIORITY_MAX - priority) << PRIORITY_SHIFT
+        u64::from(self.rank()) << PRIORITY_SHIFT
     }
 
     /// Returns whether the job is waiting for a start time or for other jobs. Such a job is in no
@@ -354,9 +365,17 @@ impl Job {
     #[must_use]
     pub fn is_held(&self) -> bool {
         let is_held = |extra: &Arc<Extra>| {
-            extra.held_ms.is_some() || extra.is_tied_up() || extra.blocked_until_ms().is_some()
+            extra.held_ms.is_some()
+                || extra.is_tied_up()
+                || extra.blocked_until_ms().is_some()
+                || extra.awaits_key()
         };
         self.status == Status::Pending && self.extra.as_ref().is_some_and(is_held)
+    }
+
+    /// Returns whether the job waits only for a worker, or for its queue's or group's rules.
+    pub(in crate::queue) fn is_ready(&self) -> bool {
+        self.status == Status::Pending && !self.is_held()
     }
 
     /// Returns one bit per awaited prerequisite. Returns 0 unless the job is pending.
@@ -534,9 +553,15 @@ impl Job {
             fence,
             timeout_ms: self.options().timeout_ms,
             body: self.unpack(whole),
-            setup: self.options().setup.clone(),
+            setup: self.asked().and_then(|it| with_details(it.setup.clone(), self.details())),
             clean: clean && self.kind == Kind::Command,
         }
+    }
+
+    fn details(&self) -> JobDetails {
+        let retries = self.options().retries;
+        let retries_left = retries.saturating_sub(self.attempts_used().saturating_sub(1));
+        JobDetails { group: self.group().cloned(), retries, retries_left }
     }
 
     /// Hashes the job, using the stored hashes of its body and output.
@@ -586,7 +611,14 @@ impl Job {
 #[must_use]
 pub fn weight(new: &NewJob) -> u64 {
     let key = new.options.as_deref().map_or(0, |it| unique_keys::weight_of_new(&new.queue, it));
-    JOB_OVERHEAD_BYTES + new.body.len() as u64 + options_weight(new.options.as_deref()) + key
+    // The job may be the first of its group.
+    let group = new.options.as_ref().and_then(|it| it.group.as_ref());
+    let group = group.map_or(0, |name| GROUP_BYTES + name.as_str().len() as u64);
+    JOB_OVERHEAD_BYTES
+        + new.body.len() as u64
+        + options_weight(new.options.as_deref())
+        + key
+        + group
 }
 
 /// Returns how many of a new job's bytes are only on disk.

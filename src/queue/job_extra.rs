@@ -21,7 +21,7 @@ const EXTRA_BYTES: u64 = 128;
 
 const MEMBERS_BYTES: u64 = 64;
 
-const CONSTRAINTS_BYTES: u64 = 64;
+const CONSTRAINTS_BYTES: u64 = 112;
 
 /// The accounting overhead of a progress report, excluding its note.
 const PROGRESS_BYTES: u64 = 64;
@@ -119,6 +119,11 @@ impl Extra {
     /// Returns when to recheck a job that a stopping attempt blocks.
     pub(in crate::queue) fn blocked_until_ms(&self) -> Option<Millis> {
         self.constraints.as_ref()?.blocked_until_ms
+    }
+
+    /// See [`Constraints::awaits_key`].
+    pub(in crate::queue) fn awaits_key(&self) -> bool {
+        self.constraints.as_ref().is_some_and(|it| it.awaits_key)
     }
 
     /// Records a finished attempt, evicting the oldest if necessary.

@@ -10,6 +10,7 @@ use crate::jobs::access::By;
 use crate::jobs::change::Change;
 use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped, StatusUpdate};
 use crate::jobs::job::{JobView, NewJob, Status};
+use crate::jobs::next_step::NextStep;
 use crate::queue::apply::draining_workers::Draining;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::job_changes::Before;
@@ -17,6 +18,7 @@ use crate::queue::apply::stopping_attempts::Stopping;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
 use crate::queue::index::crons::Crons;
 use crate::queue::index::dependencies::Dependencies;
+use crate::queue::index::groups::Member;
 use crate::queue::index::jobs::Indexes;
 use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::sorted_map::Ordered;
@@ -196,6 +198,7 @@ impl Machine {
         };
         self.dependencies.end_search();
         self.settle(&mut events);
+        self.sweep_groups();
         self.retain(events.iter().filter(|it| matches!(it, Event::Ended { .. })).count());
         self.take_digest();
         self.assert_invariants();
@@ -213,7 +216,7 @@ impl Machine {
         predicted.now = self.now.max(now);
         predicted.fire(&mut events);
         for report in reports {
-            predicted.report(report, &mut events);
+            predicted.report(report, NextStep::Usual, &mut events);
         }
         predicted.settle(&mut events);
         predicted
@@ -234,9 +237,23 @@ impl Machine {
             Command::RegisterWorker(registration) => {
                 Outcome::Registered(self.register(registration, events))
             }
-            Command::UpdateJobStatus(update) => Outcome::Updated(vec![self.report(update, events)]),
+            Command::UpdateJobStatus(update) => {
+                Outcome::Updated(vec![self.report(update, NextStep::Usual, events)])
+            }
             Command::BatchUpdateJobStatus(updates) => {
-                Outcome::Updated(updates.iter().map(|update| self.report(update, events)).collect())
+                let each = updates.iter().map(|it| self.report(it, NextStep::Usual, events));
+                Outcome::Updated(each.collect())
+            }
+            Command::ReportAttempts(reports) => {
+                let each = reports.iter().map(|it| self.report(&it.update, it.next, events));
+                Outcome::Updated(each.collect())
+            }
+            Command::NoteAttempt(note) => Outcome::ProgressNoted(self.note_attempt(note)),
+            Command::RunNow(ids) => {
+                Outcome::RanNow(ids.iter().map(|id| self.run_now(*id)).collect())
+            }
+            Command::ChangeGroupRules(name, change) => {
+                Outcome::QueueChanged(self.change_group_rules(name, *change))
             }
             Command::CancelJob(ids) => {
                 Outcome::Cancelled(ids.iter().map(|id| self.cancel(*id, events)).collect())
@@ -566,7 +583,7 @@ impl Machine {
     pub(in crate::queue) fn change(&mut self, id: JobId, change: impl FnOnce(&mut Job)) {
         let slot = self.jobs.get_mut(&id).expect("the job being changed exists");
         self.indexes.leave(slot);
-        let before = Before::of(slot);
+        let (before, member) = (Before::of(slot), Member::of(slot));
         let waited = slot.waits();
         if slot.status == Status::Running
             && let Some(run) = &slot.run
@@ -577,6 +594,7 @@ impl Machine {
         change(job);
         job.drop_stale_constraints();
         self.indexes.enter(job);
+        self.indexes.move_member(job, member, self.now);
         if job.status == Status::Running
             && let Some(run) = &job.run
         {
@@ -594,6 +612,7 @@ impl Machine {
     /// Panics if a job with this id exists.
     pub(in crate::queue) fn insert(&mut self, job: Job) {
         self.indexes.enter(&job);
+        self.indexes.move_member(&job, None, self.now);
         if job.ending.is_some() {
             // The job finished earlier, not in this entry.
             self.indexes.take_touched();

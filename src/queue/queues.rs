@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::queue::digest::Fold;
+use crate::queue::index::groups::fold_rules;
 use crate::queue::job::{Job, Kind};
 use crate::types::{Millis, QueueName};
 
@@ -119,6 +121,10 @@ pub struct Rules {
     /// The rate limit has closed the queue until `next_start_us`.
     pub rests: bool,
     pub retain: Option<Retaining>,
+    /// From [`crate::types::Level::GROUPS`] on. Must stay last, because the default is not
+    /// serialized.
+    #[serde(default, skip_serializing_if = "GroupRules::is_empty")]
+    pub per_group: GroupRules,
 }
 
 impl Rules {
@@ -155,9 +161,9 @@ impl Rules {
     /// Returns whether no rule is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        let Self { paused_ms, draining_ms, limit, rate, retain, .. } = self;
+        let Self { paused_ms, draining_ms, limit, rate, retain, per_group, .. } = self;
         let is_closed = paused_ms.is_some() || draining_ms.is_some();
-        !is_closed && limit.is_none() && rate.is_none() && retain.is_none()
+        !is_closed && limit.is_none() && rate.is_none() && retain.is_none() && per_group.is_empty()
     }
 
     /// Returns how many more jobs may start now.
@@ -197,7 +203,8 @@ impl Rules {
 
     #[must_use]
     pub fn record(&self, queue: &QueueName) -> u128 {
-        let Self { paused_ms, draining_ms, limit, rate, next_start_us, rests, retain } = self;
+        let Self { paused_ms, draining_ms, limit, rate, next_start_us, rests, retain, per_group } =
+            self;
         let number = |value: Option<u64>| value.map_or(0, |value| value.saturating_add(1));
         let mut record = Fold::new(b'q');
         record
@@ -209,6 +216,9 @@ impl Rules {
             .u64(number(rate.map(|rate| rate.per_ms)))
             .u64(*next_start_us)
             .u8(u8::from(*rests));
+        if !per_group.is_empty() {
+            fold_rules(*per_group, record.u8(b'g'));
+        }
         let Some(Retaining { rule, scanned, until, wakes_ms }) = retain else {
             return record.finish();
         };
@@ -277,7 +287,7 @@ impl Queue {
     /// Returns whether the queue can be removed.
     #[must_use]
     pub fn is_gone(&self) -> bool {
-        self.rules.is_none() && self.counts.total() == 0 && self.stopping == 0
+        self.rules.is_none() && self.counts.total() + self.stopping == 0 && self.tagged_lines == 0
     }
 }
 

@@ -4,7 +4,8 @@ use crate::jobs::access::TOKENS_MAX;
 use crate::jobs::change::Position;
 use crate::jobs::command::{
     AtomicOutcome, CancelOutcome, CloseOutcome, CronAddOutcome, KeyOutcome, NotTaken, Outcome,
-    PurgeOutcome, QueueOutcome, RetryOutcome, SubmitOutcome, Untied, UpdateOutcome, WorkerOutcome,
+    PurgeOutcome, QueueOutcome, RetryOutcome, RunNowOutcome, SubmitOutcome, Untied, UpdateOutcome,
+    WorkerOutcome,
 };
 use crate::jobs::cron::CRONS_MAX;
 use crate::jobs::job::Status;
@@ -28,6 +29,7 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         }
         Outcome::QueueChanged(result) => queue_changed(result),
         Outcome::Retried(results) => Reply::Retried(results.iter().map(retried).collect()),
+        Outcome::RanNow(results) => Reply::Retried(results.iter().map(ran_now).collect()),
         Outcome::Purged(results) => Reply::Purged(results.iter().map(purged).collect()),
         Outcome::WorkerChanged(result) => worker_changed(*result),
         Outcome::BatchClosed(result) => batch_closed(*result),
@@ -87,7 +89,8 @@ pub(super) fn untied(why: Untied) -> Refusal {
         }
         Untied::HolderRuns(holder) => Refusal::failed_precondition(format!(
             "job {holder} holds the unique key and is running, so it was not replaced; run `raftq \
-             cancel {holder}`, then submit again"
+             cancel {holder}`, then submit again. To let a job wait behind a running one, submit \
+             both with --unique-until started"
         )),
         Untied::HolderEnded(holder) => Refusal::failed_precondition(format!(
             "job {holder} has finished but holds the unique key until its `unique-for` period \
@@ -227,6 +230,17 @@ pub(super) fn retried(outcome: &RetryOutcome) -> Result<(), Refusal> {
              this job's batch; cancel job {other}, or wait until it has finished"
         ))),
         RetryOutcome::NotFound => Err(Refusal::not_found("no such job (any more)")),
+    }
+}
+
+fn ran_now(outcome: &RunNowOutcome) -> Result<(), Refusal> {
+    match outcome {
+        RunNowOutcome::Due => Ok(()),
+        RunNowOutcome::NotPending(status) => Err(Refusal::failed_precondition(format!(
+            "the job is {}: only a pending job has a delay to skip",
+            status.as_str()
+        ))),
+        RunNowOutcome::NotFound => Err(Refusal::not_found("no such job (any more)")),
     }
 }
 

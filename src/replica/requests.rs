@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use crate::jobs::access::KeyChange;
 use crate::jobs::command::{Command, Registration};
+use crate::jobs::intake::ProgressReport;
+use crate::jobs::next_step::AttemptReport;
 use crate::queue::job::Job;
 use crate::raft::core::Role;
 use crate::replica::capacity::cycle_searches::too_much_to_join;
 use crate::replica::core::Replica;
 use crate::replica::reads::serving::deadline;
 use crate::replica::reads::{Parked, Read};
-use crate::replica::waiters::{PROPOSAL_TICKS_MAX, Waits};
-use crate::types::{JobId, NodeId, Ticks};
+use crate::replica::waiters::{PROPOSAL_TICKS_MAX, Report, Waits};
+use crate::types::{JobId, Level, NodeId, Ticks};
 use crate::wire::message::{Code, RESERVE_JOBS_MAX, Refusal, Reply, Request};
 
 impl<W> Replica<W> {
@@ -38,6 +40,14 @@ impl<W> Replica<W> {
             }
             Request::UpdateJobStatus(update) => self.update(vec![update], waiter, arrived),
             Request::BatchUpdateJobStatus(updates) => self.update(updates, waiter, arrived),
+            Request::ReportAttempts(reports) => self.report_attempts(reports, waiter, arrived),
+            Request::NoteAttempt(note) => {
+                self.propose_at_level(Command::NoteAttempt(note), waiter, arrived)
+            }
+            Request::RunNow { ids } => self.propose_at_level(Command::RunNow(ids), waiter, arrived),
+            Request::ChangeGroupRules { queue, change } => {
+                self.propose_at_level(Command::ChangeGroupRules(queue, change), waiter, arrived);
+            }
             Request::ReleaseJobs(release) => {
                 self.propose_single(Command::ReleaseJob(release), waiter, arrived);
             }
@@ -66,14 +76,7 @@ impl<W> Replica<W> {
             Request::CloseBatch { id } => {
                 self.propose_single(Command::CloseBatch(id), waiter, arrived);
             }
-            Request::ReportProgress(report) => {
-                // A progress report may overtake this turn's submits and reports, so there is no
-                // need to propose the drafts first.
-                if let Some(waiter) = self.admit(waiter, arrived) {
-                    let command = Command::ReportProgress(report);
-                    self.propose(command, arrived, Waits::Whole { waiter });
-                }
-            }
+            Request::ReportProgress(report) => self.report_progress(report, waiter, arrived),
             Request::AddCron(cron, placing) => self.add_cron(*cron, placing, waiter, arrived),
             Request::ChangeCron { name, change } => {
                 self.change_cron(name, change, waiter, arrived);
@@ -87,6 +90,7 @@ impl<W> Replica<W> {
             | Request::ListJobs(_)
             | Request::WaitJobs { .. }
             | Request::ListQueues(_)
+            | Request::ListGroups { .. }
             | Request::ListCrons(_)
             | Request::WhyJob { .. }
             | Request::ListTokens
@@ -97,15 +101,7 @@ impl<W> Replica<W> {
             Request::ReadAt { consistency, .. } => {
                 self.read_at(consistency, request, waiter, arrived);
             }
-            Request::GetClusterStatus { local } => {
-                if local || self.raft.role() == Role::Leader {
-                    let status = self.cluster_status();
-                    self.answer(waiter, Reply::ClusterStatus(Box::new(status)));
-                } else {
-                    let refusal = self.not_leader();
-                    self.refuse(waiter, refusal);
-                }
-            }
+            Request::GetClusterStatus { local } => self.get_cluster_status(local, waiter),
             Request::ListLog { from, limit } => self.list_log(from, limit, waiter),
             Request::TransferLeadership { to } => self.transfer(to, waiter),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
@@ -118,6 +114,35 @@ impl<W> Replica<W> {
                 self.refuse(waiter, Refusal::internal("a replica cannot serve command output"));
             }
         }
+    }
+
+    fn get_cluster_status(&mut self, local: bool, waiter: W) {
+        if local || self.raft.role() == Role::Leader {
+            let status = self.cluster_status();
+            self.answer(waiter, Reply::ClusterStatus(Box::new(status)));
+        } else {
+            let refusal = self.not_leader();
+            self.refuse(waiter, refusal);
+        }
+    }
+
+    /// A progress report may overtake this turn's submits and reports, so there is no need to
+    /// propose the drafts first.
+    fn report_progress(&mut self, report: ProgressReport, waiter: W, arrived: Ticks) {
+        if let Some(waiter) = self.admit(waiter, arrived) {
+            self.propose(Command::ReportProgress(report), arrived, Waits::Whole { waiter });
+        }
+    }
+
+    /// Gives these reports their own entry, which suspends refills until it is applied. A refill
+    /// therefore never overlooks a hold on a group.
+    fn report_attempts(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
+        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        if let Some(refusal) = self.below_level(Level::GROUPS) {
+            return self.refuse(waiter, refusal);
+        }
+        let waits = Waits::Reports(vec![Report { waiter, count: reports.len() }]);
+        self.propose_next(Command::ReportAttempts(reports), arrived, waits);
     }
 
     fn change_keys(&mut self, change: KeyChange, waiter: W, arrived: Ticks) {

@@ -8,11 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::KeyChange;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron};
+use crate::jobs::groups::{GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
 use crate::jobs::limits::LimitsChange;
+use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::QueueChange;
@@ -83,6 +85,11 @@ impl Request {
                 let updates = updates.iter().map(UpdateBody::from).collect();
                 named::append(&UpdatesBody { updates }, out);
             }
+            Self::ReportAttempts(reports) => {
+                let updates = reports.iter().map(UpdateBody::from).collect();
+                named::append(&UpdatesBody { updates }, out);
+            }
+            Self::NoteAttempt(note) => named::append(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
             Self::Reserve { worker, incarnation, after, max, wait_ms } => {
                 let body = ReserveBody {
@@ -102,12 +109,21 @@ impl Request {
             Self::WaitJobs { ids, wait_ms } => {
                 named::append(&WaitBody { ids: ids.clone(), wait_ms: *wait_ms }, out);
             }
-            Self::CancelJobs { ids } | Self::RetryJobs { ids } | Self::PurgeJobs { ids } => {
+            Self::CancelJobs { ids }
+            | Self::RetryJobs { ids }
+            | Self::PurgeJobs { ids }
+            | Self::RunNow { ids } => {
                 named::append(&IdsBody { ids: ids.clone() }, out);
             }
             Self::ListQueues(filter) => named::append(filter, out),
             Self::ChangeQueue { queue, change } => {
                 named::append(&ChangeBody { queue: queue.clone(), change: *change }, out);
+            }
+            Self::ChangeGroupRules { queue, change } => {
+                named::append(&ChangeBody { queue: queue.clone(), change: *change }, out);
+            }
+            Self::ListGroups { queues, limit } => {
+                named::append(&ListGroupsBody { queues: queues.clone(), limit: *limit }, out);
             }
             Self::ChangeWorker { worker, intake } => {
                 named::append(&IntakeBody { worker: worker.clone(), intake: *intake }, out);
@@ -175,13 +191,11 @@ impl Request {
             kind::CHANGE_LIMITS => change_limits(name, body),
             kind::PURGE_JOBS => ids(name, body).map(|ids| Self::PurgeJobs { ids }),
             kind::LIST_QUEUES => list_queues(name, body),
-            kind::CHANGE_QUEUE => {
-                let ChangeBody { queue, change } = named::decode(name, body)?;
-                match change.fault() {
-                    None => Ok(Self::ChangeQueue { queue, change }),
-                    Some(reason) => Err(WireError::Invalid { name, reason }),
-                }
-            }
+            kind::CHANGE_QUEUE => change_queue(name, body),
+            kind::CHANGE_GROUP_RULES => change_group_rules(name, body),
+            kind::LIST_GROUPS => list_groups(name, body),
+            kind::RUN_NOW => ids(name, body).map(|ids| Self::RunNow { ids }),
+            kind::NOTE_ATTEMPT => note_attempt(name, body),
             kind::ADD_CRON => add_cron(name, body),
             kind::CHANGE_CRON => change_cron(name, body),
             kind::LIST_CRONS => list_crons(name, body),
@@ -212,7 +226,12 @@ impl Request {
             kind::RESERVE => reserve(name, body),
             kind::UPDATE_JOB_STATUS => {
                 let update: UpdateBody = named::decode(name, body)?;
-                update.checked(name).map(Self::UpdateJobStatus)
+                Ok(match update.checked(name)? {
+                    AttemptReport { update, next: NextStep::Usual } => {
+                        Self::UpdateJobStatus(update)
+                    }
+                    report => Self::ReportAttempts(vec![report]),
+                })
             }
             kind::BATCH_UPDATE_JOB_STATUS => batch_update(name, body),
             kind::WATCH => watch(name, body),
@@ -298,6 +317,38 @@ fn list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(Request::ListQueues(QueueFilter { limit, ..filter }))
 }
 
+fn change_queue(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let ChangeBody::<QueueChange> { queue, change } = named::decode(name, body)?;
+    check_fault(name, change.fault())?;
+    Ok(Request::ChangeQueue { queue, change })
+}
+
+fn change_group_rules(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let ChangeBody::<GroupRuleChange> { queue, change } = named::decode(name, body)?;
+    check_fault(name, change.fault())?;
+    Ok(Request::ChangeGroupRules { queue, change })
+}
+
+fn list_groups(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let ListGroupsBody { queues, limit } = named::decode(name, body)?;
+    check_count(name, "queues", queues.len(), LIST_QUEUES_MAX)?;
+    let limit_max = u32::try_from(LIST_GROUPS_MAX / queues.len().max(1)).unwrap_or(u32::MAX);
+    Ok(Request::ListGroups { queues, limit: limit.min(limit_max) })
+}
+
+fn note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let NoteBody { job, fence, awaits, is_final, retry_after_ms, hold_group } =
+        named::decode(name, body)?;
+    let invalid = |reason| WireError::Invalid { name, reason };
+    let note = match (awaits, NextStep::from_keys(is_final, retry_after_ms, hold_group)) {
+        (_, Err(reason)) => return Err(invalid(reason)),
+        (Some(other), Ok(NextStep::Usual)) => Note::Awaits(other),
+        (Some(_), Ok(_)) => return Err(invalid("send `awaits` in a note of its own".into())),
+        (None, Ok(next)) => Note::Next(next),
+    };
+    Ok(Request::NoteAttempt(AttemptNote::new(job, fence, note)))
+}
+
 fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let watch: Watch = named::decode(name, body)?;
     if watch.after.is_some() && watch.oldest {
@@ -348,7 +399,7 @@ fn batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let UpdatesBody { updates } = named::decode(name, body)?;
     check_count(name, "reports", updates.len(), BATCH_UPDATES_MAX)?;
     let updates = updates.into_iter().map(|update| update.checked(name));
-    Ok(Request::BatchUpdateJobStatus(updates.collect::<Result<_, _>>()?))
+    Ok(Request::reporting(updates.collect::<Result<_, _>>()?))
 }
 
 #[derive(Serialize, Deserialize)]
@@ -434,6 +485,12 @@ struct UpdateBody {
     error: Option<String>,
     #[serde(default, skip_serializing_if = "Layout::is_empty")]
     layout: Layout,
+    #[serde(rename = "final", default, skip_serializing_if = "std::ops::Not::not")]
+    is_final: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retry_after_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    hold_group: bool,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
@@ -441,20 +498,76 @@ impl From<&StatusUpdate> for UpdateBody {
         let Verdict { completed, exit_code, output, output_cut, error, layout } =
             update.verdict.clone();
         let StatusUpdate { job, fence, .. } = *update;
-        Self { job, fence, completed, exit_code, output, output_cut, error, layout }
+        let (is_final, retry_after_ms, hold_group) = NextStep::Usual.keys();
+        Self {
+            job,
+            fence,
+            completed,
+            exit_code,
+            output,
+            output_cut,
+            error,
+            layout,
+            is_final,
+            retry_after_ms,
+            hold_group,
+        }
+    }
+}
+
+impl From<&AttemptReport> for UpdateBody {
+    fn from(report: &AttemptReport) -> Self {
+        let (is_final, retry_after_ms, hold_group) = report.next.keys();
+        Self { is_final, retry_after_ms, hold_group, ..Self::from(&report.update) }
     }
 }
 
 impl UpdateBody {
-    /// Rejects oversized output, truncates a long error, and drops an invalid layout.
-    fn checked(self, name: &'static str) -> Result<StatusUpdate, WireError> {
+    /// Rejects oversized output and conflicting keys, truncates a long error, and drops an invalid
+    /// layout.
+    fn checked(self, name: &'static str) -> Result<AttemptReport, WireError> {
         check_count(name, "bytes of output", self.output.len(), OUTPUT_BYTES_MAX)?;
-        let Self { job, fence, completed, exit_code, output, output_cut, error, layout } = self;
+        let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
+            .map_err(|reason| WireError::Invalid { name, reason })?;
+        let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;
         let layout = if layout.fits(output.len()) { layout } else { Layout::NONE };
         let error = error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned());
         let verdict = Verdict { completed, exit_code, output, output_cut, error, layout };
-        Ok(StatusUpdate { job, fence, verdict })
+        let report = AttemptReport::new(StatusUpdate { job, fence, verdict }, next);
+        check_fault(name, report.fault()).map(|()| report)
     }
+}
+
+#[derive(Serialize, Deserialize)]
+struct NoteBody {
+    job: JobId,
+    fence: Fence,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    awaits: Option<JobId>,
+    #[serde(rename = "final", default, skip_serializing_if = "std::ops::Not::not")]
+    is_final: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retry_after_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    hold_group: bool,
+}
+
+impl From<&AttemptNote> for NoteBody {
+    fn from(&AttemptNote { job, fence, note }: &AttemptNote) -> Self {
+        let (awaits, next) = match note {
+            Note::Awaits(other) => (Some(other), NextStep::Usual),
+            Note::Next(next) => (None, next),
+        };
+        let (is_final, retry_after_ms, hold_group) = next.keys();
+        Self { job, fence, awaits, is_final, retry_after_ms, hold_group }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ListGroupsBody {
+    queues: Vec<QueueName>,
+    #[serde(default)]
+    limit: u32,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -526,9 +639,9 @@ struct LimitsBody {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ChangeBody {
+struct ChangeBody<C> {
     queue: QueueName,
-    change: QueueChange,
+    change: C,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -70,6 +70,10 @@ kinds! {
     CLOSE_BATCH = 0x26,
     /// Extends the timeout of a running attempt.
     EXTEND_ATTEMPT = 0x27,
+    /// Ends the delays of pending jobs.
+    RUN_NOW = 0x28,
+    /// Leaves a note on a running attempt.
+    NOTE_ATTEMPT = 0x29,
 
     /// Adds a cron.
     ADD_CRON = 0x30,
@@ -101,6 +105,10 @@ kinds! {
     GET_LIMITS = 0x3b,
     /// Changes limits of the cluster.
     CHANGE_LIMITS = 0x3c,
+    /// Changes a queue's rules for groups.
+    CHANGE_GROUP_RULES = 0x3d,
+    /// Reads the rules for groups and the busiest groups of some queues.
+    LIST_GROUPS = 0x3e,
 
     /// Raft: pre-vote.
     PRE_VOTE = 0x40,
@@ -168,9 +176,9 @@ kinds! {
     TRANSFERRED = 0x9a,
     /// The response to [`LIST_QUEUES`].
     QUEUES = 0x9b,
-    /// The response to [`CHANGE_QUEUE`].
+    /// The response to [`CHANGE_QUEUE`] and [`CHANGE_GROUP_RULES`].
     QUEUE_CHANGED = 0x9c,
-    /// The response to [`RETRY_JOBS`].
+    /// The response to [`RETRY_JOBS`] and [`RUN_NOW`].
     RETRIED = 0x9d,
     /// The response to [`PURGE_JOBS`].
     PURGED = 0x9e,
@@ -196,7 +204,7 @@ kinds! {
     CRONS = 0xb2,
     /// The response to [`CHANGE_WORKER`].
     WORKER_CHANGED = 0xb3,
-    /// The response to [`REPORT_PROGRESS`] and [`EXTEND_ATTEMPT`].
+    /// The response to [`REPORT_PROGRESS`], [`EXTEND_ATTEMPT`] and [`NOTE_ATTEMPT`].
     PROGRESS_NOTED = 0xb4,
     /// The response to [`WHY_JOB`].
     EXPLAINED = 0xb5,
@@ -212,6 +220,8 @@ kinds! {
     MEMBERS_CHANGED = 0xba,
     /// The response to [`GET_LIMITS`] and [`CHANGE_LIMITS`].
     LIMITS = 0xbb,
+    /// The response to [`LIST_GROUPS`].
+    GROUPS = 0xbe,
 }
 
 /// Set in the kind of every response.
@@ -237,7 +247,7 @@ const fn names() -> [Option<&'static str>; 256] {
 /// Returns whether this is a client's or worker's request, which gets exactly one response.
 #[must_use]
 pub fn is_request(kind: u8) -> bool {
-    matches!(kind, PING..=WATCH | REGISTER_WORKER..=EXTEND_ATTEMPT | ADD_CRON..=CHANGE_LIMITS)
+    matches!(kind, PING..=WATCH | REGISTER_WORKER..=NOTE_ATTEMPT | ADD_CRON..=LIST_GROUPS)
 }
 
 /// Returns whether this is a Raft message.
@@ -290,12 +300,19 @@ mod tests {
             ];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
-        assert!(!is_request(0x28) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
+        assert!(!is_request(0x2f) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
     }
 
     #[test]
     fn replies_carry_their_requests_number() {
-        let shares_a_reply = [BATCH_UPDATE_JOB_STATUS, EXTEND_ATTEMPT, CHANGE_LIMITS];
+        let shares_a_reply = [
+            BATCH_UPDATE_JOB_STATUS,
+            EXTEND_ATTEMPT,
+            RUN_NOW,
+            NOTE_ATTEMPT,
+            CHANGE_LIMITS,
+            CHANGE_GROUP_RULES,
+        ];
         for (kind, name) in ALL {
             if is_request(kind) && !shares_a_reply.contains(&kind) {
                 assert!(is_reply(kind | REPLY_BIT), "{name}");

@@ -7,6 +7,7 @@ use crate::jobs::change::{Event, Position};
 use crate::jobs::command::Limits;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
+use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::options::Tags;
@@ -90,6 +91,8 @@ pub enum Reply {
         more: bool,
     },
     QueueChanged(QueueChanged),
+    /// One item for each requested queue, in order.
+    Groups(Vec<QueueGroups>),
     /// A result for each job, in order.
     Retried(Vec<Result<(), Refusal>>),
     /// A result for each job, in order.
@@ -114,8 +117,8 @@ pub enum Reply {
     ReadAt {
         /// The last entry that the read saw.
         index: Index,
-        /// Always a [`Reply::Job`], `Jobs`, `Workers` or `Queues`. [`Reply::Explained`] has its own
-        /// index.
+        /// Always a [`Reply::Job`], `Jobs`, `Workers`, `Queues` or `Groups`. [`Reply::Explained`]
+        /// has its own index.
         reply: Box<Self>,
     },
     Refused(Refusal),

@@ -18,14 +18,19 @@ pub use crate::wire::consistency::Consistency;
 pub fn is_read(kind: u8) -> bool {
     matches!(
         kind,
-        kind::GET_JOB | kind::LIST_JOBS | kind::LIST_WORKERS | kind::LIST_QUEUES | kind::WHY_JOB
+        kind::GET_JOB
+            | kind::LIST_JOBS
+            | kind::LIST_WORKERS
+            | kind::LIST_QUEUES
+            | kind::LIST_GROUPS
+            | kind::WHY_JOB
     )
 }
 
 /// Returns whether this kind of response can have `index`.
 #[must_use]
 pub fn tells_index(kind: u8) -> bool {
-    matches!(kind, kind::JOB | kind::JOBS | kind::WORKERS | kind::QUEUES)
+    matches!(kind, kind::JOB | kind::JOBS | kind::WORKERS | kind::QUEUES | kind::GROUPS)
 }
 
 #[derive(Serialize, Deserialize)]

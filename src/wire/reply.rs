@@ -7,10 +7,11 @@ use tokio_util::codec::Encoder;
 
 use crate::jobs::access::TokenView;
 use crate::jobs::cron::CronView;
+use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Status};
 use crate::msgpack::unpack::list;
-use crate::types::{JobId, NodeId, Term};
+use crate::types::{GroupName, JobId, NodeId, Term};
 use crate::wire::bodies::{HoldBody, Nothing};
 use crate::wire::crons::CRON_BYTES;
 use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
@@ -68,6 +69,7 @@ impl Reply {
             Self::Tokens { .. } => kind::TOKENS,
             Self::Queues { .. } => kind::QUEUES,
             Self::QueueChanged(_) => kind::QUEUE_CHANGED,
+            Self::Groups(_) => kind::GROUPS,
             Self::Retried(_) => kind::RETRIED,
             Self::Purged(_) => kind::PURGED,
             Self::Watched(_) => kind::WATCHED,
@@ -154,6 +156,9 @@ impl Reply {
                 results.len().saturating_mul(RESULT_BYTES)
             }
             Self::Queues { queues, .. } => queues.len().saturating_mul(ITEM_OVERHEAD_BYTES),
+            Self::Groups(queues) => {
+                queues.iter().map(|it| (1 + it.busiest.len()) * ITEM_OVERHEAD_BYTES).sum()
+            }
             Self::Watched(watched) => watched.events.len().saturating_mul(ITEM_OVERHEAD_BYTES),
             Self::Cancelled(results) => results.len().saturating_mul(RESULT_BYTES),
             Self::HeartbeatAck { withdrawn, .. } => {
@@ -222,6 +227,9 @@ impl Reply {
             kind::QUEUES => named::decode(name, body)
                 .map(|QueuesBody { queues, more }| Self::Queues { queues, more }),
             kind::QUEUE_CHANGED => named::decode(name, body).map(Self::QueueChanged),
+            kind::GROUPS => {
+                named::decode(name, body).map(|GroupsBody { queues }| Self::Groups(queues))
+            }
             kind::CRON_ADDED => named::decode(name, body).map(Self::CronAdded),
             kind::CRON_CHANGED => named::decode(name, body).map(Self::CronChanged),
             kind::CRONS => named::decode(name, body)
@@ -314,6 +322,7 @@ impl Reply {
             }
             Self::Queues { queues, more } => named::encode(&QueuesOut { queues, more: *more }),
             Self::QueueChanged(changed) => named::encode(changed),
+            Self::Groups(queues) => named::encode(&List { key: "queues", items: queues }),
             Self::CronAdded(added) => named::encode(added),
             Self::CronChanged(changed) => named::encode(changed),
             Self::Crons { crons, more } => named::encode(&CronsOut { crons, more: *more }),
@@ -359,6 +368,7 @@ impl Reply {
                 | Self::ClusterStatus(_)
                 | Self::Log(_)
                 | Self::Queues { .. }
+                | Self::Groups(_)
                 | Self::Watched(_)
                 | Self::Crons { .. }
                 | Self::Explained(_)
@@ -392,7 +402,8 @@ fn job_bytes_max(job: &JobView) -> usize {
 
 fn assignment_bytes_max(job: &Assignment) -> usize {
     let setup = job.setup.as_ref().map_or(0, |setup| setup.memory());
-    ITEM_OVERHEAD_BYTES + setup + body_bytes_max(&job.body)
+    let group = job.details().group.as_ref().map_or(0, |_| GroupName::BYTES_MAX);
+    ITEM_OVERHEAD_BYTES + setup + group + body_bytes_max(&job.body)
 }
 
 fn line_bytes_max(line: &LogLine) -> usize {
@@ -581,6 +592,12 @@ struct QueuesBody {
 #[derive(Serialize, Deserialize)]
 struct StatusBody {
     status: Status,
+}
+
+#[derive(Deserialize)]
+struct GroupsBody {
+    #[serde(deserialize_with = "list")]
+    queues: Vec<QueueGroups>,
 }
 
 #[derive(Deserialize)]

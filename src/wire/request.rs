@@ -6,12 +6,15 @@ use crate::jobs::access::{By, KeyChange, Right};
 use crate::jobs::change::Position;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
+use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::limits::LimitsChange;
+use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{
-    CronName, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag, WorkerId,
+    CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
+    WorkerId,
 };
 use crate::wire::calls::{AnsweredBy, BEGINS, CHANGES, Call, Lane, ONCE, SIGNED, row};
 use crate::wire::consistency::Consistency;
@@ -88,6 +91,11 @@ pub enum Request {
     UpdateJobStatus(StatusUpdate),
     /// Reports several results: `Reply::Updated`. Leader only.
     BatchUpdateJobStatus(Vec<StatusUpdate>),
+    /// Like [`Request::BatchUpdateJobStatus`], but at least one failed attempt says what happens
+    /// next. See [`Request::reporting`].
+    ReportAttempts(Vec<AttemptReport>),
+    /// Leaves a note on a running attempt: `Reply::ProgressNoted`. Leader only.
+    NoteAttempt(AttemptNote),
     /// Requeues a worker's jobs: `Reply::Released`. Leader only.
     ReleaseJobs(Release),
     /// Waits for assignments with a fence above `after`: `Reply::Reserved`. Any node. Repeating
@@ -148,6 +156,21 @@ pub enum Request {
         /// The queue does not need to have any jobs.
         queue: QueueName,
         change: QueueChange,
+    },
+    /// Changes a queue's rules for groups: `Reply::QueueChanged`. Leader only.
+    ChangeGroupRules { queue: QueueName, change: GroupRuleChange },
+    /// Reads the rules for groups and the busiest groups: `Reply::Groups`. Linearizable on any
+    /// node.
+    ListGroups {
+        /// At most [`LIST_QUEUES_MAX`].
+        queues: Vec<QueueName>,
+        /// Groups per queue. The total is capped at [`crate::jobs::groups::LIST_GROUPS_MAX`].
+        limit: u32,
+    },
+    /// Ends the delays of pending jobs: `Reply::Retried`. Leader only.
+    RunNow {
+        /// At most [`WAIT_JOBS_MAX`].
+        ids: Vec<JobId>,
     },
     /// Requeues failed or cancelled jobs: `Reply::Retried`. Leader only.
     RetryJobs {
@@ -212,12 +235,23 @@ pub enum Request {
     /// index.
     ReadAt {
         consistency: Consistency,
-        /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues` or `WhyJob`.
+        /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues`, `ListGroups` or
+        /// `WhyJob`.
         read: Box<Self>,
     },
 }
 
 impl Request {
+    /// Builds the request for these reports. The request needs [`Level::GROUPS`] only if a report
+    /// says what happens next.
+    #[must_use]
+    pub fn reporting(reports: Vec<AttemptReport>) -> Self {
+        match reports.iter().all(|report| report.next == NextStep::Usual) {
+            true => Self::BatchUpdateJobStatus(reports.into_iter().map(|it| it.update).collect()),
+            false => Self::ReportAttempts(reports),
+        }
+    }
+
     #[must_use]
     #[rustfmt::skip]
     pub fn call(&self) -> &'static Call {
@@ -234,8 +268,11 @@ impl Request {
             // Repeating the request would retry a job that has failed again in the meantime.
             Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry") },
             Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry").since(Level::ORDERING) },
+            // Repeating the request could skip the job's next backoff too.
+            Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "skip the delay of").since(Level::GROUPS) },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "purge") },
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
+            Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue").since(Level::GROUPS) },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change worker") },
             Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
             Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change cron") },
@@ -248,6 +285,7 @@ impl Request {
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
             Self::ListQueues(_) => const { &row((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
+            Self::ListGroups { .. } => const { &row((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").since(Level::GROUPS) },
             Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
             Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, BEGINS, "watch") },
             Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, BEGINS, "read the output of") },
@@ -259,6 +297,8 @@ impl Request {
             Self::Reserve { .. } => const { &row((k::RESERVE, k::RESERVED), Anybody, Reads, Work, BEGINS, "reserve jobs for") },
             Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
             Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
+            Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of").since(Level::GROUPS) },
+            Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "leave a note on").since(Level::GROUPS) },
             Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "report the progress of") },
             Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of").since(Level::ORDERING) },
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "release the jobs of") },
@@ -291,6 +331,7 @@ impl Request {
                 jobs.iter().map(NewJob::level).max().unwrap_or_default()
             }
             Self::AddCron(cron, placing) => cron.level(placing),
+            Self::ListJobs(filter) if filter.group.is_some() => Level::GROUPS,
             Self::ListJobs(filter) if filter.newest => Level::CORRECTIONS,
             Self::ChangeKeys(change) => change.level(),
             _ => self.call().level,
@@ -374,9 +415,12 @@ impl Request {
             | Self::CancelJobs { ids }
             | Self::RetryJobs { ids }
             | Self::RetryJobsIgnoringAfter { ids }
+            | Self::RunNow { ids }
             | Self::PurgeJobs { ids } => ids.clone(),
             Self::UpdateJobStatus(update) => vec![update.job],
             Self::ExtendAttempt(extension) => vec![extension.job],
+            Self::NoteAttempt(note) => vec![note.job],
+            Self::ReportAttempts(reports) => reports.iter().map(|it| it.update.job).collect(),
             Self::ReportProgress(report) => vec![report.job],
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.job).collect()
@@ -454,6 +498,9 @@ pub struct Filter {
     /// Include `JobView::preview`, if the node supports level 6.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub previews: bool,
+    /// Only jobs of this group. The node must support level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupName>,
 }
 
 /// Upper bound on an encoded job's keys, headers and names.

@@ -100,6 +100,9 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
             }
         },
         Request::ListJobs(filter) => check_queue(pass, filter.queue.as_ref()),
+        Request::ListGroups { queues, .. } => {
+            queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
+        }
         Request::Watch(watch) => check_queue(pass, watch.queue.as_ref()),
         Request::ListWorkers | Request::ListLog { .. } => check_queue(pass, None),
         _ => Ok(()),

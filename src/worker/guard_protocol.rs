@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{Assignment, Body, Verdict};
-use crate::types::{Fence, JobId, QueueName};
+use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::worker::clock::Moment;
 
 /// Maximum size of a frame body. The largest valid frame is a `Start` with a 1 MiB command or
@@ -86,6 +86,7 @@ pub struct Start {
     pub setup: Setup,
     /// See [`Assignment::clean`].
     pub clean: bool,
+    pub group: Option<GroupName>,
 }
 
 impl Start {
@@ -93,6 +94,7 @@ impl Start {
     /// the job's payload as stdin. Returns `None` if the job has the wrong kind of body.
     #[must_use]
     pub fn of(assignment: Assignment, exec: Option<&[String]>) -> Option<Self> {
+        let group = assignment.details().group.clone();
         let Assignment { id: job, queue, attempt, fence, timeout_ms, setup, clean, body } =
             assignment;
         let asked = setup.as_deref().unwrap_or(Setup::NONE);
@@ -103,7 +105,7 @@ impl Start {
             }
             (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
         };
-        Some(Self { fence, job, attempt, timeout_ms, argv, queue, setup, clean })
+        Some(Self { fence, job, attempt, timeout_ms, argv, queue, setup, clean, group })
     }
 }
 
@@ -234,6 +236,7 @@ mod tests {
             queue: QueueName::default(),
             setup: Setup { stdin: Some(Bytes::from_static(b"in")), ..Setup::default() },
             clean: true,
+            group: GroupName::new("customer 42").ok(),
         })
     }
 

@@ -24,6 +24,9 @@ pub(crate) const ENV_FENCE: &str = "RAFTQ_FENCE";
 
 pub(super) const ENV_QUEUE: &str = "RAFTQ_QUEUE";
 
+/// Set only if the job has a group.
+pub(super) const ENV_GROUP: &str = "RAFTQ_GROUP";
+
 /// The token of the user who started this process. It is hidden from commands.
 pub(super) const ENV_TOKEN: &str = "RAFTQ_TOKEN";
 

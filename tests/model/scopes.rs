@@ -284,6 +284,10 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::CancelFreesAtOnce
         | Bug::TimeoutUnenforced
         | Bug::RateRestarts
+        | Bug::GroupSlotFreedEarly
+        | Bug::GroupRateForgotten
+        | Bug::GroupOrderSkipsRetry
+        | Bug::GroupKeepsTurn
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly

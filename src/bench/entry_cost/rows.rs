@@ -3,8 +3,10 @@
 use crate::jobs::command::{Command, Outcome, Release, StatusUpdate};
 use crate::jobs::cron::{Missed, NewCron, Placing};
 use crate::jobs::dependencies::AFTER_MAX;
+use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{Body, NewJob, Verdict, WORKER_SLOTS_MAX};
+use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::Options;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::QueueChange;
@@ -17,7 +19,7 @@ use super::node::{Cost, Made, Node, after, id, ids, job, payload, registration, 
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 33] = [
+pub(crate) const ROWS: [Row; 39] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -81,6 +83,12 @@ pub(crate) const ROWS: [Row; 33] = [
     ("FireCron", "the maximum number of crons at once", fired, 810),
     ("CloseBatch", "a batch that contains all jobs", closed, 50),
     ("SetLimits", "retention of zero (applied alone)", limited, 410),
+    ("SubmitJob", "one job, among groups that are at their limit", among_full_groups, 50),
+    ("UpdateJobStatus", "one job of a flooded group, among groups at their limit", in_flood, 50),
+    ("ChangeGroupRules", "raise a limit that blocks all groups", unblocked_groups, 9_999),
+    ("ChangeGroupRules", "set a limit that blocks all groups", blocked_groups, 9_999),
+    ("ReportAttempts", "each report holds another group", held_groups, 9_999),
+    ("RunNow", "delayed jobs of different groups", hurried, 99_999),
 ];
 
 /// Number of dependents of the batch whose callback is job 1. Job 3 depends on job 2, which is
@@ -563,4 +571,101 @@ fn limited(jobs: u64) -> Cost {
         assert_eq!(longest.measure(|| made.apply(Command::SetLimits(limits))), Outcome::LimitsSet);
     }
     longest
+}
+
+fn in_group(number: u64, group: u64, options: Options) -> NewJob {
+    job(number, "default", Options { group: format!("g{group}").parse().ok(), ..options })
+}
+
+fn at_level_7() -> Made {
+    let mut made = Made::new();
+    made.0.apply_level(made.0.applied_index().next(), Level::GROUPS);
+    made
+}
+
+/// Creates groups of two jobs on fully occupied workers. Job `n` runs in group `n`.
+fn half_running(groups: u64, rule: GroupRuleChange) -> Made {
+    let mut made = at_level_7();
+    made.apply(Command::ChangeGroupRules(QueueName::default(), rule));
+    made.submit((0..2 * groups).map(|at| in_group(at, at % groups, Options::default())));
+    for first in (0..groups).step_by(WORKER_SLOTS_MAX as usize) {
+        let slots = u32::try_from(groups - first).unwrap().min(WORKER_SLOTS_MAX);
+        made.run(first, slots, first..first + u64::from(slots));
+    }
+    made
+}
+
+/// Creates ordered groups that are at their limit, and a worker with free slots. Group 0 has `jobs`
+/// further waiting jobs.
+fn full_groups(jobs: u64) -> Node {
+    let groups = jobs / 2;
+    let mut made = half_running(groups, GroupRuleChange::OrderedLimit(1));
+    made.submit((jobs..2 * jobs).map(|number| in_group(number, 0, Options::default())));
+    made.run(groups, 4, []);
+    let mut node = Node::new(made);
+    node.hear(groups);
+    assert_eq!(node.machine().counts().running, groups);
+    node
+}
+
+fn among_full_groups(jobs: u64) -> Cost {
+    let new = in_group(2 * jobs, jobs, Options::default());
+    full_groups(jobs).longest(|node| {
+        node.ask(Request::SubmitJob(new));
+        assert!(node.machine().job(id(2 * jobs)).unwrap().run.is_some());
+    })
+}
+
+fn in_flood(jobs: u64) -> Cost {
+    let mut node = full_groups(jobs);
+    let update = completed(&node, 0);
+    node.longest(|node| {
+        node.ask(Request::UpdateJobStatus(update));
+        assert!(node.machine().job(id(jobs / 2)).unwrap().run.is_some());
+    })
+}
+
+/// Creates groups that each have one running job and one waiting job, and changes their limit.
+fn changed_limit(jobs: u64, before: u32, after: u32) -> Cost {
+    let (groups, queue) = (jobs / 2, QueueName::default());
+    let mut made = half_running(groups, GroupRuleChange::Limit(Some(before)));
+    made.run(groups, 4, []);
+    Node::new(made).longest(|node| {
+        node.ask(Request::ChangeGroupRules { queue, change: GroupRuleChange::Limit(Some(after)) });
+        node.hear(groups);
+        node.pass(20);
+        assert_eq!(node.machine().counts().running, groups + if after > 1 { 4 } else { 0 });
+    })
+}
+
+fn unblocked_groups(jobs: u64) -> Cost {
+    changed_limit(jobs, 1, 2)
+}
+
+fn blocked_groups(jobs: u64) -> Cost {
+    changed_limit(jobs, 2, 1)
+}
+
+fn held_groups(jobs: u64) -> Cost {
+    let mut node = full_groups(jobs);
+    let hold = |number| {
+        let mut update = completed(&node, number);
+        update.verdict.completed = false;
+        AttemptReport::new(update, NextStep::HoldGroup(60_000))
+    };
+    let reports = (0..BATCH_JOBS_MAX as u64).map(hold).collect();
+    node.longest(|node| {
+        node.ask(Request::ReportAttempts(reports));
+        assert_eq!(node.machine().counts().held, BATCH_JOBS_MAX as u64);
+    })
+}
+
+fn hurried(jobs: u64) -> Cost {
+    let (mut made, count) = (at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
+    let later = || Options { delay_ms: Some(3_600_000), ..Options::default() };
+    made.submit((0..jobs).map(|at| in_group(at, at, later())));
+    Node::new(made).longest(|node| {
+        node.ask(Request::RunNow { ids: ids(0..count) });
+        assert_eq!(node.machine().counts().held, jobs - count);
+    })
 }

@@ -79,9 +79,9 @@ impl Stated {
     pub(in crate::cli) fn settings(&self, line: &Setup, known: Option<&CronView>) -> Settings {
         let kept = known.and_then(|known| known.options.as_deref()).unwrap_or(Options::NONE);
         let options = self.options.as_ref().unwrap_or(kept);
-        let Setup { kill_after_ms, ok_codes, .. } = options.setup.as_deref().unwrap_or(Setup::NONE);
-        let setup =
-            Setup { kill_after_ms: *kill_after_ms, ok_codes: ok_codes.clone(), ..line.clone() };
+        let Setup { kill_after_ms, ok_codes, final_codes, .. } =
+            options.setup.as_deref().unwrap_or(Setup::NONE).for_payload();
+        let setup = Setup { kill_after_ms, ok_codes, final_codes, ..line.clone() };
         let tags = self.tags.as_ref().unwrap_or(&kept.tags).clone();
         Settings {
             queue: self

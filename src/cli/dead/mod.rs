@@ -16,7 +16,7 @@ use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::Session;
-use crate::format::display::counted_jobs;
+use crate::format::display::{counted_jobs, quote};
 use crate::format::job_references::Named;
 use crate::format::json::{ChangedShape, JobShape};
 use crate::format::number::Number;
@@ -24,7 +24,7 @@ use crate::format::values;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
 use crate::jobs::retry_order::prerequisites_first;
-use crate::types::{JobId, Millis, QueueName};
+use crate::types::{GroupName, JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
 /// Maximum characters of an error in a list. `dead show` prints all of it.
@@ -59,12 +59,12 @@ pub enum DeadVerb {
     /// for its start time and for its dependencies (--after). If a dependency has failed, the job
     /// waits until that dependency is retried and completes.
     #[command(
-        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after]\n       raftq dead retry --all [--queue Q] [--after ID] [--ignore-after]"
+        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after]"
     )]
     Retry(PickArgs),
     /// Delete failed jobs and their output.
     #[command(
-        override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--after ID]",
+        override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--after ID]",
         mut_arg("ignore_after", |arg| arg.hide(true))
     )]
     Purge(PickArgs),
@@ -76,6 +76,10 @@ pub struct DeadListArgs {
     /// Only jobs of this queue.
     #[arg(long, value_name = "Q")]
     pub queue: Option<QueueName>,
+
+    /// Only jobs of this group.
+    #[arg(long, value_name = "NAME")]
+    pub group: Option<GroupName>,
 
     /// List the newest jobs first.
     #[arg(long)]
@@ -121,6 +125,10 @@ pub struct PickArgs {
     /// With --all: only jobs of this queue.
     #[arg(long, value_name = "Q", requires = "all")]
     pub queue: Option<QueueName>,
+
+    /// With --all: only jobs of this group.
+    #[arg(long, value_name = "NAME", requires = "all", conflicts_with = "ids")]
+    pub group: Option<GroupName>,
 
     /// With --all: only jobs after this one, to resume an interrupted run.
     #[arg(long, value_name = "ID", requires = "all")]
@@ -244,6 +252,7 @@ fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
         let (jobs, more) = session.list(Filter {
             newest: args.newest,
             previews: true,
+            group: args.group.clone(),
             ..page(args.queue.as_ref(), after, left)
         })?;
         if session.json() {
@@ -476,7 +485,9 @@ fn resume_point(dead: &[FailedJob], sent: usize) -> Option<JobId> {
 fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failure> {
     let (mut dead, mut after) = (Vec::new(), args.after);
     loop {
-        let (jobs, more) = session.list(page(args.queue.as_ref(), after, u64::MAX))?;
+        let filter =
+            Filter { group: args.group.clone(), ..page(args.queue.as_ref(), after, u64::MAX) };
+        let (jobs, more) = session.list(filter)?;
         dead.extend(jobs.iter().map(|job| FailedJob {
             id: job.id,
             finished_ms: job.finished_ms,
@@ -508,8 +519,10 @@ fn rest(deed: Operation, args: &PickArgs, after: Option<JobId>, session: &Sessio
         Operation::Purge => "purge",
     };
     let queue = args.queue.as_ref().map(|queue| format!(" --queue {queue}")).unwrap_or_default();
+    let group = args.group.as_ref().map(|name| format!(" --group={}", quote(name.as_str())));
+    let group = group.unwrap_or_default();
     let after = after.map(|id| format!(" --after {id}")).unwrap_or_default();
-    format!("{} dead {verb} --all{queue}{after}", session.program())
+    format!("{} dead {verb} --all{queue}{group}{after}", session.program())
 }
 
 #[cfg(test)]

@@ -398,11 +398,12 @@ impl<'a> Sender<'a> {
 
 fn form(args: &SubmitArgs) -> Result<Form, Failure> {
     if args.csv.is_some() {
-        let JobOptions { unique, chdir, env, .. } = args.options.clone();
+        let JobOptions { unique, group, chdir, env, .. } = args.options.clone();
         let command = Some(args.command.clone());
         return Ok(Form::Csv(Box::new(JobOptions {
             command,
             unique,
+            group,
             chdir,
             env,
             ..JobOptions::default()

@@ -120,9 +120,9 @@ pub struct SubmitArgs {
 
     /// Submit one job per row of a CSV table whose first line names the columns.
     ///
-    /// In the command and in the values of --env, --chdir and --unique, {name} is replaced by the
-    /// cell in the column `name`. A cell is never split into words. Write {name?} to allow an empty
-    /// cell.
+    /// In the command and in the values of --env, --chdir, --group and --unique, {name} is replaced
+    /// by the cell in the column `name`. A cell is never split into words. Write {name?} to allow
+    /// an empty cell.
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "payload", "id"])]
     pub csv: Option<PathBuf>,
 

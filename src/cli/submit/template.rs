@@ -11,6 +11,7 @@ const NAMED_MAX: usize = 20;
 pub(in crate::cli) struct Template {
     command: Vec<Word>,
     unique: Option<Word>,
+    group: Option<Word>,
     chdir: Option<Word>,
     env: Vec<(String, Word)>,
 }
@@ -21,6 +22,7 @@ impl Template {
         let words = pattern.command.as_deref().unwrap_or_default();
         let command: Vec<Word> = words.iter().map(|text| word(text)).collect::<Result<_, _>>()?;
         let unique = pattern.unique.as_ref().map(|key| word(key.as_str())).transpose()?;
+        let group = pattern.group.as_ref().map(|name| word(name.as_str())).transpose()?;
         let chdir = pattern.chdir.as_deref().map(word).transpose()?;
         let mut env = Vec::new();
         for Variable { name, value } in pattern.env.iter().flatten() {
@@ -28,9 +30,11 @@ impl Template {
                 env.push((name.clone(), word(value)?));
             }
         }
-        let mut all =
-            command.iter().chain(&unique).chain(&chdir).chain(env.iter().map(|(_, word)| word));
-        if command.is_empty() || !all.any(|word| word.column().is_some()) {
+        let uses_column = (command.iter())
+            .chain([&unique, &group, &chdir].into_iter().flatten())
+            .chain(env.iter().map(|(_, word)| word))
+            .any(|word| word.column().is_some());
+        if command.is_empty() || !uses_column {
             return Err(format!(
                 "the command uses no column: add a placeholder, as in `--csv FILE -- ./program \
                  {{column}}`\n{}",
@@ -72,18 +76,20 @@ impl Template {
                 ));
             }
         }
-        Ok(Self { command, unique, chdir, env })
+        Ok(Self { command, unique, group, chdir, env })
     }
 
     pub(in crate::cli) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
         let fill = |word: &Word| word.fill(cells);
         let key = |word| fill(word)?.parse().map_err(|why| format!("unique: {why}"));
+        let group = |word| fill(word)?.parse().map_err(|why| format!("group: {why}"));
         let variable = |(name, word): &(String, Word)| {
             fill(word).map(|value| Variable { name: name.clone(), value: Some(value) })
         };
         Ok(JobOptions {
             command: Some(self.command.iter().map(fill).collect::<Result<_, _>>()?),
             unique: self.unique.as_ref().map(key).transpose()?,
+            group: self.group.as_ref().map(group).transpose()?,
             chdir: self.chdir.as_ref().map(fill).transpose()?,
             env: Some(self.env.iter().map(variable).collect::<Result<_, _>>()?),
             ..JobOptions::default()

@@ -9,6 +9,7 @@ pub mod exit;
 pub(super) mod job_ids;
 pub(super) mod list_style;
 pub mod output;
+pub(in crate::cli) mod own_attempt;
 #[cfg(feature = "tls")]
 pub(super) mod owned_files;
 pub(super) mod partial_grammar;

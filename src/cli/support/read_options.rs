@@ -6,10 +6,13 @@ use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::session::Session;
 use crate::client::reads::Page;
 use crate::format::values;
+use crate::jobs::groups::{GroupRules, QueueGroups};
 use crate::jobs::job::JobView;
 use crate::jobs::reason::Explanation;
-use crate::types::{Index, JobId};
-use crate::wire::message::{Filter, QueueFilter, QueueView, Reply, Request, WorkerView};
+use crate::types::{Index, JobId, QueueName};
+use crate::wire::message::{
+    Filter, LIST_QUEUES_MAX, QueueFilter, QueueView, Reply, Request, WorkerView,
+};
 use crate::wire::reads::Consistency;
 
 /// Options of every read-only subcommand.
@@ -120,6 +123,39 @@ impl ReadArgs {
         let misplaced = misplaced(&reply);
         let page = Page::of(reply).map_err(|_other_answer| misplaced)?;
         Ok(Page { index, ..page })
+    }
+
+    /// Fetches up to `limit` of a queue's busiest groups.
+    pub(in crate::cli) fn groups(
+        &self,
+        queue: &QueueName,
+        limit: u32,
+        session: &Session,
+    ) -> Result<QueueGroups, Failure> {
+        let reply =
+            self.ask(Request::ListGroups { queues: vec![queue.clone()], limit }, session)?;
+        let groups = if let Reply::Groups(queues) = &reply { queues.first() } else { None };
+        groups.cloned().ok_or_else(|| misplaced(&reply))
+    }
+
+    /// Fetches each queue's rules for groups, in order.
+    pub(in crate::cli) fn group_rules(
+        &self,
+        queues: &[QueueView],
+        session: &Session,
+    ) -> Result<Vec<GroupRules>, Failure> {
+        let mut rules = Vec::new();
+        for page in queues.chunks(LIST_QUEUES_MAX) {
+            let names = page.iter().map(|queue| queue.name.clone()).collect();
+            let read = Request::ListGroups { queues: names, limit: 0 };
+            match session.read_if_supported(read, self.consistency())? {
+                Some(Reply::Groups(page)) => rules.extend(page.iter().map(|queue| queue.rules)),
+                Some(reply) => return Err(misplaced(&reply)),
+                // A cluster that has an older node cannot have these rules.
+                None => return Ok(vec![GroupRules::default(); queues.len()]),
+            }
+        }
+        Ok(rules)
     }
 
     /// Fetches the queues that have jobs or rules, sorted by name.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, narrate};
+use crate::cli::support::own_attempt::WaitNotes;
 use crate::cli::support::session::{REQUEST_TIME, Session, each};
 use crate::client::moment::Moment;
 use crate::client::wait::{Poll, Waiting};
@@ -148,6 +149,7 @@ impl Drop for Collector {
 fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> End {
     let mut outage = None;
     let mut was_reported = false;
+    let mut notes = WaitNotes::new();
     loop {
         let poll = shared.take(|state| match state.end {
             Some(_) => Some(None),
@@ -164,10 +166,12 @@ fn collect(shared: &Shared, session: &Session, deadline: Deadline) -> End {
         match session.poll_jobs(&poll.ids, wait, limit) {
             Ok(results) => {
                 outage = None;
+                let note = notes.after_poll(results.iter().flatten());
                 shared.change(|state| {
                     state.waiting.record(&poll, results, sent);
                     not_before = state.waiting.not_before();
                 });
+                note.into_iter().for_each(|note| notes.send(note, session));
             }
             Err(failure) if failure.exit == Exit::Unreachable && session.was_answered() => {
                 if limit >= OUTAGE_REPORTED && !std::mem::replace(&mut was_reported, true) {

@@ -42,10 +42,16 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
         (Request::BatchUpdateJobStatus(updates), Reply::Updated(results)) => {
             updates.len() == results.len()
         }
+        (Request::ReportAttempts(reports), Reply::Updated(results)) => {
+            reports.len() == results.len()
+        }
+        (Request::ListGroups { queues, .. }, Reply::Groups(all)) => queues.len() == all.len(),
         (Request::WaitJobs { ids, .. }, Reply::Waited(results)) => ids.len() == results.len(),
         (Request::CancelJobs { ids }, Reply::Cancelled(results)) => ids.len() == results.len(),
         (
-            Request::RetryJobs { ids } | Request::RetryJobsIgnoringAfter { ids },
+            Request::RetryJobs { ids }
+            | Request::RetryJobsIgnoringAfter { ids }
+            | Request::RunNow { ids },
             Reply::Retried(results),
         )
         | (Request::PurgeJobs { ids }, Reply::Purged(results)) => ids.len() == results.len(),
@@ -68,7 +74,9 @@ pub(crate) fn describe(request: &Request) -> String {
         reason = "the other requests concern jobs or have no named target"
     )]
     let about = match request.plain() {
-        Request::ChangeQueue { queue, .. } => queue.to_string(),
+        Request::ChangeQueue { queue, .. } | Request::ChangeGroupRules { queue, .. } => {
+            queue.to_string()
+        }
         Request::ChangeWorker { worker, .. }
         | Request::Heartbeat { worker, .. }
         | Request::Reserve { worker, .. } => worker.to_string(),

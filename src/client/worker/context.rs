@@ -9,9 +9,10 @@ use futures::future::{FutureExt, Shared};
 
 use crate::client::clock;
 use crate::client::moment::Moment;
+use crate::jobs::command_setup::JobDetails;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
 use crate::jobs::job::{Assignment, Status};
-use crate::types::{Fence, JobId, QueueName};
+use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::wire::refusal::cut;
 
 /// Why a worker abandoned an attempt before it finished.
@@ -110,6 +111,7 @@ pub struct Context {
     attempt: u32,
     fence: Fence,
     timeout: Option<Duration>,
+    details: JobDetails,
     ties: Arc<SharedState>,
     /// Completes when the worker drops its `ContextHandle`.
     over: Shared<oneshot::Receiver<()>>,
@@ -171,6 +173,7 @@ impl Context {
             attempt: assignment.attempt,
             fence: assignment.fence,
             timeout: assignment.timeout_ms.map(Duration::from_millis),
+            details: assignment.details().clone(),
             ties,
             over: over.shared(),
         };
@@ -187,6 +190,25 @@ impl Context {
     #[must_use]
     pub fn queue(&self) -> &QueueName {
         &self.queue
+    }
+
+    /// Returns the job's group, if it has one.
+    #[must_use]
+    pub fn group(&self) -> Option<&GroupName> {
+        self.details.group.as_ref()
+    }
+
+    /// Returns the job's `retries` option. Nodes of earlier releases always report 0.
+    #[must_use]
+    pub fn retries(&self) -> u32 {
+        self.details.retries
+    }
+
+    /// Returns how many retries remain if this attempt fails. If it is 0, an ordinary failure fails
+    /// the job. Nodes of earlier releases always report 0.
+    #[must_use]
+    pub fn retries_left(&self) -> u32 {
+        self.details.retries_left
     }
 
     /// Returns the attempt number, starting at 1. A higher number means that an earlier attempt

@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -13,13 +12,18 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::client::worker::context::Context;
+use crate::client::worker::failure::Failure;
 use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Verdict};
+use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
 use crate::types::QueueName;
 use crate::wire::refusal::cut;
 
+/// An attempt's result, and what happens next if it failed.
+pub(crate) type Ended = (Verdict, NextStep);
+
 /// A type-erased async or blocking handler.
-pub(crate) type Handler = Arc<dyn Fn(Context, Bytes) -> BoxFuture<'static, Verdict> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Context, Bytes) -> BoxFuture<'static, Ended> + Send + Sync>;
 
 pub(crate) type Handlers = BTreeMap<QueueName, Handler>;
 
@@ -28,7 +32,7 @@ where
     H: Fn(Context, Bytes) -> F + Send + Sync + 'static,
     F: Future<Output = Result<O, E>> + Send + 'static,
     O: Into<Bytes>,
-    E: fmt::Display,
+    E: Into<Failure>,
 {
     Arc::new(move |context, payload| {
         // The handler itself may panic before it returns its future.
@@ -37,11 +41,11 @@ where
                 .catch_unwind()
                 .map(move |result| match result {
                     Ok(Ok(output)) => verdict(Ok(output.into())),
-                    Ok(Err(error)) => verdict(Err(error.to_string())),
-                    Err(panic) => verdict(Err(panic_text(panic.as_ref()))),
+                    Ok(Err(error)) => verdict(Err(error.into())),
+                    Err(panic) => verdict(Err(panicked(panic.as_ref()))),
                 })
                 .boxed(),
-            Err(panic) => futures::future::ready(verdict(Err(panic_text(panic.as_ref())))).boxed(),
+            Err(panic) => futures::future::ready(verdict(Err(panicked(panic.as_ref())))).boxed(),
         }
     })
 }
@@ -51,7 +55,7 @@ pub(crate) fn of_blocking<H, O, E>(handler: H) -> Handler
 where
     H: Fn(Context, Bytes) -> Result<O, E> + Send + Sync + 'static,
     O: Into<Bytes>,
-    E: fmt::Display,
+    E: Into<Failure>,
 {
     let handler = Arc::new(handler);
     Arc::new(move |context, payload| {
@@ -61,8 +65,8 @@ where
             let _running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(Ok(output.into())),
-                Ok(Err(error)) => verdict(Err(error.to_string())),
-                Err(panic) => verdict(Err(panic_text(panic.as_ref()))),
+                Ok(Err(error)) => verdict(Err(error.into())),
+                Err(panic) => verdict(Err(panicked(panic.as_ref()))),
             }
         })
         .boxed()
@@ -73,18 +77,19 @@ pub(crate) fn run(
     handlers: &Handlers,
     context: Context,
     assignment: Assignment,
-) -> BoxFuture<'static, Verdict> {
+) -> BoxFuture<'static, Ended> {
     let why = match (handlers.get(&assignment.queue), assignment.body) {
         (Some(handler), Body::Payload(payload)) => return handler(context, payload),
-        (Some(_), Body::Command(_)) => "this worker cannot run commands".into(),
+        (Some(_), Body::Command(_)) => "this worker cannot run commands".to_owned(),
         (None, _) => format!("this worker has no handler for the queue {}", assignment.queue),
     };
-    futures::future::ready(verdict(Err(why))).boxed()
+    futures::future::ready(verdict(Err(Failure::new(why)))).boxed()
 }
 
 /// Converts a handler's result to a verdict. An oversized result fails the attempt, because a
 /// partial result is worse than none. An oversized error is truncated.
-fn verdict(handled: Result<Bytes, String>) -> Verdict {
+fn verdict(handled: Result<Bytes, Failure>) -> Ended {
+    let next = handled.as_ref().err().map(Failure::next).unwrap_or_default();
     let (completed, output, error) = match handled {
         Ok(output) if output.len() > OUTPUT_BYTES_MAX => {
             let error = format!(
@@ -95,17 +100,18 @@ fn verdict(handled: Result<Bytes, String>) -> Verdict {
             (false, Bytes::new(), Some(error))
         }
         Ok(output) => (true, output, None),
-        Err(error) => (false, Bytes::new(), Some(cut(&error, ERROR_BYTES_MAX).to_owned())),
+        Err(error) => (false, Bytes::new(), Some(cut(error.message(), ERROR_BYTES_MAX).to_owned())),
     };
-    Verdict { completed, exit_code: None, output, output_cut: false, error, layout: Layout::NONE }
+    let layout = Layout::NONE;
+    (Verdict { completed, exit_code: None, output, output_cut: false, error, layout }, next)
 }
 
-fn panic_text(panic: &(dyn Any + Send)) -> String {
+fn panicked(panic: &(dyn Any + Send)) -> Failure {
     let text = panic
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())
         .or_else(|| panic.downcast_ref::<String>().cloned());
-    format!("the handler panicked: {}", text.as_deref().unwrap_or("no message"))
+    Failure::new(format!("the handler panicked: {}", text.as_deref().unwrap_or("no message")))
 }
 
 #[cfg(test)]
@@ -128,6 +134,10 @@ mod tests {
     }
 
     fn handle(handler: Handler, body: Body) -> Verdict {
+        ended(handler, body).0
+    }
+
+    fn ended(handler: Handler, body: Body) -> Ended {
         let handlers = Handlers::from([(QueueName::new("mail").unwrap(), handler)]);
         let assignment = assignment(body);
         let (context, _hold) =
@@ -168,6 +178,22 @@ mod tests {
         let wrong = of_blocking(|_, _| Err::<Bytes, _>("é".repeat(ERROR_BYTES_MAX)));
         let error = handle(wrong, Body::Payload(Bytes::new())).error.unwrap();
         assert_eq!(error.len(), ERROR_BYTES_MAX);
+    }
+
+    #[test]
+    fn failure_says_what_happens_next() {
+        let days = |days: u64| std::time::Duration::from_secs(days * 86_400);
+        let too_long = "cannot retry after 31d: the maximum is 30d; no";
+        for (failure, next, error) in [
+            (Failure::from("no"), NextStep::Usual, "no"),
+            (Failure::final_("no"), NextStep::Final, "no"),
+            (Failure::hold_group(days(1), "no"), NextStep::HoldGroup(86_400_000), "no"),
+            (Failure::retry_after(days(31), "no"), NextStep::Usual, too_long),
+        ] {
+            let handler = of_blocking(move |_, _| Err::<Bytes, _>(failure.clone()));
+            let expected = (Verdict::failed(error.into()), next);
+            assert_eq!(ended(handler, Body::Payload(Bytes::new())), expected);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The library worker, which runs Rust handlers for payload jobs.
 
 pub mod context;
+pub(crate) mod failure;
 pub mod handler;
 
 use std::collections::BTreeMap;
@@ -20,11 +21,12 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
-use crate::client::worker::handler::{Handler, Handlers, of_async, of_blocking, run};
+use crate::client::worker::failure::Failure;
+use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
 use crate::client::worker_protocol::{
     Ask, Order, Profile, Runs, Source, StopReport, Timing, WorkerProtocol,
 };
-use crate::jobs::job::{Assignment, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::job::{Assignment, Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::Reply;
@@ -94,7 +96,8 @@ impl Worker {
         self
     }
 
-    /// Serves a queue with an async handler, which returns the job's result or an error.
+    /// Serves a queue with an async handler, which returns the job's result or an error. The error
+    /// can be a [`Failure`], which says what happens next, or any type that implements `Display`.
     ///
     /// The attempt also fails if the handler panics or returns more than
     /// [`OUTPUT_BYTES_MAX`](crate::jobs::job::OUTPUT_BYTES_MAX) bytes. The handler must not block
@@ -106,7 +109,7 @@ impl Worker {
         H: Fn(Context, Bytes) -> F + Send + Sync + 'static,
         F: Future<Output = Result<O, E>> + Send + 'static,
         O: Into<Bytes>,
-        E: fmt::Display,
+        E: Into<Failure>,
     {
         self.serve(queue.as_ref(), of_async(handler))
     }
@@ -120,7 +123,7 @@ impl Worker {
     where
         H: Fn(Context, Bytes) -> Result<O, E> + Send + Sync + 'static,
         O: Into<Bytes>,
-        E: fmt::Display,
+        E: Into<Failure>,
     {
         self.serve(queue.as_ref(), of_blocking(handler))
     }
@@ -268,7 +271,7 @@ struct WorkerLoop {
     /// Abandoned handlers that may still be running.
     abandoned: BTreeMap<Fence, WeakHandle>,
     /// Results of finished handlers. Bounded by the number of running handlers.
-    ended: mpsc::UnboundedSender<(Fence, Verdict)>,
+    ended: mpsc::UnboundedSender<(Fence, Ended)>,
     /// Signals that a handler has pending updates.
     wake: mpsc::Sender<()>,
     lease: Lease,
@@ -279,7 +282,7 @@ impl WorkerLoop {
     async fn work(
         mut self,
         mut protocol: WorkerProtocol,
-        mut endings: mpsc::UnboundedReceiver<(Fence, Verdict)>,
+        mut endings: mpsc::UnboundedReceiver<(Fence, Ended)>,
         mut woken: mpsc::Receiver<()>,
         shutdown: impl Future<Output = ()>,
     ) -> StopReport {
@@ -323,13 +326,13 @@ impl WorkerLoop {
                     let now = clock::now();
                     // Put all finished attempts into one report.
                     let mut next = Some(first);
-                    while let Some((fence, verdict)) = next {
+                    while let Some((fence, (verdict, step))) = next {
                         self.forward_updates(fence, &mut protocol, now);
                         match self.running.remove(&fence) {
                             // The handler detected that the lease had expired, and may have
                             // returned early.
                             Some(running) if running.hold.is_let_go() => protocol.gave_back(fence),
-                            Some(_) | None => protocol.ended(fence, verdict, now),
+                            Some(_) | None => protocol.ended_then(fence, verdict, step, now),
                         }
                         next = endings.next().now_or_never().flatten();
                     }

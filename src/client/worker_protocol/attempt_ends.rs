@@ -11,6 +11,7 @@ use crate::client::worker_protocol::lease::is_over;
 use crate::client::worker_protocol::{Ask, CALL_TIME, Order, Running, Runs, WorkerProtocol};
 use crate::jobs::command::{Release, StatusUpdate};
 use crate::jobs::job::Verdict;
+use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::queue_rules::in_words;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
@@ -26,7 +27,19 @@ const STOPPING_MAX: usize = 4096;
 
 impl WorkerProtocol {
     /// Records that an attempt finished with a verdict.
+    #[cfg(any(test, feature = "server"))]
     pub(crate) fn ended(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
+        self.ended_then(fence, verdict, NextStep::Usual, now);
+    }
+
+    /// Records that an attempt finished with a verdict. `next` applies if the attempt failed.
+    pub(crate) fn ended_then(
+        &mut self,
+        fence: Fence,
+        verdict: Verdict,
+        next: NextStep,
+        now: Moment,
+    ) {
         self.stopped(fence);
         // A command may have completed just before it was abandoned. Report the result anyway. If
         // the fencing token is still current, the report saves the job from running again.
@@ -35,7 +48,7 @@ impl WorkerProtocol {
         if let Some(report) = self.notes.last_word(fence, now) {
             self.call_progress(report);
         }
-        self.outbox.push_back(StatusUpdate { job, fence, verdict });
+        self.outbox.push_back(AttemptReport::new(StatusUpdate { job, fence, verdict }, next));
     }
 
     /// Records that an attempt ended without a verdict. The job is requeued, and the attempt does
@@ -77,7 +90,8 @@ impl WorkerProtocol {
         {
             self.running.remove(&fence);
             let error = format!("timed out after {}", in_words(clock::whole_ms(timeout)));
-            self.outbox.push_back(StatusUpdate { job, fence, verdict: Verdict::failed(error) });
+            self.outbox
+                .push_back(StatusUpdate { job, fence, verdict: Verdict::failed(error) }.into());
         }
     }
 

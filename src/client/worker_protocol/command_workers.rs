@@ -57,13 +57,13 @@ impl WorkerProtocol {
 
     /// Returns the results that no leader has acknowledged.
     pub(crate) fn unreported(&self) -> Vec<StatusUpdate> {
-        self.reported.iter().chain(&self.outbox).cloned().collect()
+        self.reported.iter().chain(&self.outbox).map(|report| report.update.clone()).collect()
     }
 
     /// Takes over unsent reports and incarnations from the previous process. Before registering,
     /// the worker sends the reports and deregisters the old incarnations.
     pub(crate) fn inherit(&mut self, leavers: Vec<Incarnation>, reports: Vec<StatusUpdate>) {
         self.leavers = leavers;
-        self.outbox = reports.into();
+        self.outbox = reports.into_iter().map(Into::into).collect();
     }
 }

@@ -26,9 +26,9 @@ use crate::client::moment::Moment;
 use crate::client::worker::context::Abandoned;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::progress_throttle::ProgressThrottle;
-use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::{Assignment, Serves};
+use crate::jobs::next_step::AttemptReport;
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, JobId, WorkerId};
 use crate::wire::message::{Reply, Request};
@@ -241,9 +241,9 @@ pub(crate) struct WorkerProtocol {
     ends_wait: Option<Moment>,
     /// Results to report. There is at most one result per slot, because a slot stays occupied until
     /// the leader acknowledges the result.
-    outbox: VecDeque<StatusUpdate>,
+    outbox: VecDeque<AttemptReport>,
     /// The results that are currently being reported.
-    reported: Vec<StatusUpdate>,
+    reported: Vec<AttemptReport>,
     reporting: Backoff,
     /// Counts how many reports in a row the leader has rejected temporarily.
     reports_put_off: u32,

@@ -4,8 +4,10 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{Ask, CALL_TIME, WorkerProtocol};
-use crate::jobs::command::StatusUpdate;
-use crate::wire::message::{BATCH_UPDATES_MAX, Refusal, Reply, Request};
+use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER};
+use crate::jobs::next_step::{AttemptReport, NextStep};
+use crate::wire::message::{BATCH_UPDATES_MAX, Code, Refusal, Reply, Request};
+use crate::wire::refusal::cut;
 use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 
 /// A worker normally delivers its reports before it registers. It stops waiting after this many
@@ -30,15 +32,15 @@ impl WorkerProtocol {
             return;
         }
         let mut bytes = 0;
-        while let Some(update) = self.outbox.front() {
-            bytes += update_bytes_max(update);
+        while let Some(report) = self.outbox.front() {
+            bytes += update_bytes_max(&report.update);
             let is_full = self.reported.len() == BATCH_UPDATES_MAX || bytes > BATCH_BYTES_MAX / 2;
             if is_full && !self.reported.is_empty() {
                 break;
             }
             self.reported.extend(self.outbox.pop_front());
         }
-        let request = Request::BatchUpdateJobStatus(self.reported.clone());
+        let request = Request::reporting(self.reported.clone());
         self.call(Ask::Report, request, CALL_TIME);
     }
 
@@ -49,6 +51,10 @@ impl WorkerProtocol {
             Ok(Reply::Updated(results)) if results.len() == reported.len() => {
                 let answered = reported.into_iter().zip(results);
                 answered.filter_map(|(update, result)| self.settle(update, result)).collect()
+            }
+            Err(error) if is_below_level(&error, &reported) => {
+                log::warn!("worker {}: {error}; reporting ordinary failures", self.profile.worker);
+                reported.into_iter().map(without_next_step).collect()
             }
             Err(error) if self.is_final(&error) => {
                 log::error!("worker {}: {error}; dropping its reports", self.profile.worker);
@@ -69,18 +75,39 @@ impl WorkerProtocol {
     /// Handles the response for one result. Returns the update if it must be resent.
     fn settle(
         &mut self,
-        update: StatusUpdate,
+        report: AttemptReport,
         result: Result<(), Refusal>,
-    ) -> Option<StatusUpdate> {
+    ) -> Option<AttemptReport> {
         match result {
             Ok(()) => self.finished += 1,
-            Err(refusal) if refusal.is_retryable() || refusal.unknown => return Some(update),
+            Err(refusal) if refusal.is_retryable() || refusal.unknown => return Some(report),
             // The job was reassigned or cancelled.
             Err(refusal) => {
-                let (worker, job) = (&self.profile.worker, update.job);
+                let (worker, job) = (&self.profile.worker, report.update.job);
                 log::info!("worker {worker}: the result of job {job} was rejected: {refusal}");
             }
         }
         None
     }
+}
+
+/// Returns whether the cluster rejected reports because it does not support next steps yet.
+fn is_below_level(error: &Error, reports: &[AttemptReport]) -> bool {
+    error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
+        && reports.iter().any(|report| report.next != NextStep::Usual)
+}
+
+/// Converts a report to the closest form that every cluster accepts. Dropping the report instead
+/// would leave its job running.
+fn without_next_step(AttemptReport { mut update, next }: AttemptReport) -> AttemptReport {
+    if next != NextStep::Usual {
+        let verdict = &mut update.verdict;
+        let error = format!(
+            "the cluster is below level 7, so the usual retry rules apply: {}",
+            verdict.error.as_deref().unwrap_or_default()
+        );
+        verdict.error = Some(cut(&error, ERROR_BYTES_MAX).to_owned());
+        verdict.exit_code = next.retry_after_ms().map(|_| EXIT_TRY_LATER);
+    }
+    update.into()
 }

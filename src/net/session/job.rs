@@ -9,7 +9,9 @@ use std::time::Duration;
 use futures::StreamExt;
 
 use crate::jobs::access::Pass;
+use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::JobView;
+use crate::jobs::next_step::AttemptNote;
 use crate::net::auth::job_token::Attempt;
 use crate::net::auth::login;
 use crate::net::connection;
@@ -42,7 +44,10 @@ async fn respond(ctx: &Ctx, attempt: Attempt, request: Request) -> Result<Reply,
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
     let ids = match &request {
         Request::Ping => return Ok(Reply::Pong),
-        Request::ReportProgress(it) if Attempt { job: it.job, fence: it.fence } == attempt => {
+        Request::ReportProgress(ProgressReport { job, fence, .. })
+        | Request::NoteAttempt(AttemptNote { job, fence, .. })
+            if Attempt { job: *job, fence: *fence } == attempt =>
+        {
             let pass = Arc::new(Pass::full(""));
             return Ok(forward::to_leader(ctx, &pass, request).await);
         }

@@ -522,7 +522,8 @@ fn queues(look: &Look, limit: usize) -> String {
         ];
         let mut cells = vec![name.to_string()];
         cells.extend(numbers.iter().map(ToString::to_string));
-        cells.push(queue_view(name, queue).rules_in_words());
+        let per_group = queue.rules.as_ref().map(|rules| rules.per_group).unwrap_or_default();
+        cells.push(per_group.appended_to(queue_view(name, queue).rules_in_words()));
         table.row(cells);
     }
     local(look) + &table.render()

@@ -7,7 +7,8 @@ use crate::jobs::command::{
     CancelOutcome, Event, Pair, StatusUpdate, SubmitOutcome, UpdateOutcome,
 };
 use crate::jobs::job::{NewJob, Status};
-use crate::jobs::options::Options;
+use crate::jobs::next_step::NextStep;
+use crate::jobs::options::{Options, UniqueUntil};
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::job;
@@ -87,7 +88,8 @@ impl Machine {
         self.lock_for_a_time(&job);
         self.note_submitted(&job);
         self.insert(job);
-        if options.is_some() && !self.stopping.is_empty() || self.stopping.get(new.id).is_some() {
+        let may_be_blocked = !self.stopping.is_empty() || self.uniques.has_released();
+        if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
             self.update_block(new.id);
         }
         if let Some(tie) = tie {
@@ -127,6 +129,7 @@ impl Machine {
             let fence = Fence::new(self.applied, position);
             let Some(run) = self.run(job, pair, fence) else { continue };
             let deadline_ms = self.deadline_of(job, &run);
+            let releases_key = job.options().unique_until == UniqueUntil::Started;
             if self.may_be_premature(job) && self.hold_if_premature(pair.job) {
                 continue;
             }
@@ -144,10 +147,17 @@ impl Machine {
                         extra.expires_ms = None;
                         extra.progress = None;
                     });
-                    job.with_constraints(|it| it.deadline_ms = deadline_ms);
+                    if deadline_ms.is_some() || releases_key {
+                        job.with_constraints(|it| {
+                            (it.deadline_ms, it.has_released_key) = (deadline_ms, releases_key);
+                        });
+                    }
                 }
             });
-            self.count_start(pair.job);
+            if releases_key {
+                self.release_key(pair.job);
+            }
+            self.count_start(pair.job, &pair.worker);
             held += 1;
         }
         held
@@ -157,12 +167,12 @@ impl Machine {
     fn run(&self, job: &Job, pair: &Pair, fence: Fence) -> Option<Run> {
         let worker = self.registry.get(&pair.worker)?;
         let class = job.class();
-        let fits = job.status == Status::Pending
-            && !job.is_held()
+        let fits = job.is_ready()
             && worker.incarnation == pair.incarnation
             && worker.is_free()
             && worker.takes(&class)
-            && self.indexes.queues().get(&job.queue).is_none_or(|it| it.room(self.now) > 0);
+            && self.indexes.queues().get(&job.queue).is_none_or(|it| it.room(self.now) > 0)
+            && self.group_admits(job);
         fits.then(|| Run {
             worker: worker.id.clone(),
             incarnation: worker.incarnation,
@@ -176,6 +186,7 @@ impl Machine {
     pub(in crate::queue) fn report(
         &mut self,
         update: &StatusUpdate,
+        next: NextStep,
         events: &mut Vec<Event>,
     ) -> UpdateOutcome {
         // If the attempt was withdrawn, the report is rejected below. The report still proves that
@@ -186,7 +197,7 @@ impl Machine {
         let is_open = job.status == Status::Running
             || is_planted(Bug::CompletedAfterCancel) && job.status == Status::Cancelled;
         if current && is_open {
-            self.end_attempt(update.job, End::reported(&update.verdict), events);
+            self.end_attempt(update.job, End::reported(&update.verdict), next, events);
             return UpdateOutcome::Applied;
         }
         // Workers resend a report until they get a response, so accept duplicates. An earlier

@@ -7,6 +7,7 @@ pub mod cycle_search_cost;
 mod dependencies;
 pub(super) mod draining_workers;
 pub(super) mod entry_jobs;
+mod groups;
 mod intake_and_progress;
 pub(super) mod job_changes;
 mod jobs;

@@ -6,12 +6,16 @@ use crate::jobs::queue_rules::QueueChange;
 use crate::queue::machine::Machine;
 use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{JobId, Level, QueueName};
+use crate::types::{JobId, Level, QueueName, WorkerId};
 
 impl Machine {
-    /// Counts a start against the queue's rate limit, which may close the queue.
-    pub(in crate::queue) fn count_start(&mut self, id: JobId) {
+    /// Uses up the turn of a started job's queue, and counts the start against its rate limit.
+    pub(in crate::queue) fn count_start(&mut self, id: JobId, worker: &WorkerId) {
         let Some(job) = self.jobs.get(&id) else { return };
+        if self.level >= Level::GROUPS {
+            let tags = || self.registry.get(worker).map(|it| it.tags.clone()).unwrap_or_default();
+            self.indexes.take_turn(job, tags);
+        }
         if self.rules(&job.queue).is_some_and(|rules| rules.rate.is_some()) {
             let (queue, now) = (job.queue.clone(), self.now);
             self.indexes.change_rules(&queue, |rules| rules.started(now));
@@ -29,11 +33,8 @@ impl Machine {
         name: &QueueName,
         change: QueueChange,
     ) -> QueueOutcome {
-        if let Some(fault) = change.fault() {
-            return QueueOutcome::Invalid(fault);
-        }
-        if self.rules(name).is_none() && self.indexes.ruled() >= RULED_QUEUES_MAX {
-            return QueueOutcome::Exhausted;
+        if let Some(rejection) = self.rejection_of_rule(name, change.fault()) {
+            return rejection;
         }
         let (now, next_ending) = (self.now, self.next_ending);
         let keeps_last_start = self.level >= Level::ORDERING && !is_planted(Bug::RateRestarts);
@@ -47,7 +48,27 @@ impl Machine {
         if matches!(change, QueueChange::Retain(Some(_))) {
             self.indexes.touch(name);
         }
-        let (queue, rule) = (Some(name.clone()), Some(Box::new(change)));
+        self.queue_changed(name, Some(change))
+    }
+
+    /// Rejects a rule that is invalid, or that would give too many queues rules.
+    pub(super) fn rejection_of_rule(
+        &self,
+        name: &QueueName,
+        fault: Option<String>,
+    ) -> Option<QueueOutcome> {
+        let is_full = self.rules(name).is_none() && self.indexes.ruled() >= RULED_QUEUES_MAX;
+        fault.map(QueueOutcome::Invalid).or(is_full.then_some(QueueOutcome::Exhausted))
+    }
+
+    /// Notifies watchers of a rule change, and returns the queue's counts. `change` is `None` for a
+    /// rule for groups, because released clients cannot decode another kind of [`QueueChange`].
+    pub(super) fn queue_changed(
+        &mut self,
+        name: &QueueName,
+        change: Option<QueueChange>,
+    ) -> QueueOutcome {
+        let (queue, rule) = (Some(name.clone()), change.map(Box::new));
         self.note(Change { queue, rule, ..Change::new(What::QueueChanged) });
         let queue = self.indexes.queues().get(name);
         let (pending, running) =

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::jobs::command::{Event, PurgeOutcome, RetryOutcome};
+use crate::jobs::command::{Event, PurgeOutcome, RetryOutcome, RunNowOutcome, UpdateOutcome};
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
+use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
 use crate::queue::apply::retry_ordering::Unmet;
 use crate::queue::digest::Fold;
+use crate::queue::index::groups::Group;
 use crate::queue::job::{End, Job, cut};
 use crate::queue::job_extra::{PAST_ERROR_BYTES_MAX, Past};
 use crate::queue::machine::Machine;
@@ -27,24 +29,81 @@ pub(in crate::queue) const INTERRUPTION_MS_MIN: u64 = 1000;
 const CYCLE_SEARCHES_MAX: usize = 4;
 
 impl Machine {
-    /// Ends a running attempt, and either finishes the job or schedules a retry.
-    pub(in crate::queue) fn end_attempt(&mut self, id: JobId, end: End, events: &mut Vec<Event>) {
-        let Some(job) = self.jobs.get(&id) else { return };
-        let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
-        let asks_for_later =
-            end.reported && end.exit_code == Some(EXIT_TRY_LATER) && put_off < RETRIES_MAX;
-        if end.status != Status::Failed
-            || !asks_for_later && job.attempts_used() > job.options().retries
-        {
+    /// Ends a running attempt, and either finishes the job or schedules a retry. `next` is what the
+    /// attempt's report requests.
+    pub(in crate::queue) fn end_attempt(
+        &mut self,
+        id: JobId,
+        end: End,
+        next: NextStep,
+        events: &mut Vec<Event>,
+    ) {
+        if end.status != Status::Failed {
             return self.end(id, end, events);
         }
+        let Some(job) = self.jobs.get(&id) else { return };
+        let next = next_step(job, &end, next);
+        let delay_ms = next.retry_after_ms();
+        let put_off = job.extra.as_ref().map_or(0, |extra| extra.put_off);
+        let asks_for_later =
+            delay_ms.is_some() || end.reported && end.exit_code == Some(EXIT_TRY_LATER);
+        let is_free = asks_for_later && put_off < RETRIES_MAX;
+        let is_over =
+            next == NextStep::Final || !is_free && job.attempts_used() > job.options().retries;
         let failed = job.attempts_used().saturating_add(put_off);
-        let pause = backoff_ms(job.options(), failed, id, job.fence());
+        let failed = failed.saturating_sub(job.constraints().timed_retries);
+        let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));
         let held = Millis(self.now.0.saturating_add(pause));
-        self.try_again(id, &end, Some(held));
-        if asks_for_later {
-            self.change(id, |job| job.with_extra(|extra| extra.put_off = put_off + 1));
+        if matches!(next, NextStep::HoldGroup(1..)) {
+            let (queue, group) = (job.queue.clone(), job.group().cloned());
+            self.change_group(&queue, group.as_ref(), |group| group.hold(held));
         }
+        if is_over {
+            return self.end(id, end, events);
+        }
+        self.try_again(id, &end, Some(held));
+        if is_free {
+            self.change(id, |job| {
+                job.with_extra(|extra| extra.put_off = put_off + 1);
+                job.with_constraints(|it| {
+                    it.timed_retries = it.timed_retries.saturating_add(delay_ms.is_some().into());
+                });
+            });
+        }
+    }
+
+    /// Records a running attempt's note.
+    pub(in crate::queue) fn note_attempt(&mut self, note: &AttemptNote) -> UpdateOutcome {
+        if let Some(rejection) = self.rejection_unless_running(note.job, note.fence) {
+            return rejection;
+        }
+        self.change(note.job, |job| {
+            job.with_constraints(|it| match note.note {
+                Note::Awaits(other) => it.awaits_job = Some(other),
+                Note::Next(next) => it.next_step = next,
+            });
+        });
+        UpdateOutcome::Applied
+    }
+
+    /// Ends a pending job's delay or backoff, and any hold on its group. The job still waits for
+    /// other jobs and for the rules of its queue.
+    pub(in crate::queue) fn run_now(&mut self, id: JobId) -> RunNowOutcome {
+        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
+        let Some(job) = job else { return RunNowOutcome::NotFound };
+        if job.status != Status::Pending {
+            return RunNowOutcome::NotPending(job.status);
+        }
+        let is_early = job.start_ms().is_some_and(|at| at > self.now);
+        let (queue, group) = (job.queue.clone(), job.group().cloned());
+        if job.held_ms().is_some() {
+            self.change(id, |job| {
+                job.with_extra(|extra| extra.held_ms = None);
+                job.with_constraints(|it| it.skips_start_time |= is_early);
+            });
+        }
+        self.change_group(&queue, group.as_ref(), Group::end_hold);
+        RunNowOutcome::Due
     }
 
     /// Requeues a running job for its next attempt. If `held` is set, the job waits until that
@@ -231,6 +290,19 @@ impl Machine {
                 PurgeOutcome::Purged
             }
         }
+    }
+}
+
+/// Decides what follows a failed attempt. The report takes precedence over the job's final exit
+/// codes, which take precedence over the attempt's note.
+fn next_step(job: &Job, end: &End, reported: NextStep) -> NextStep {
+    if reported != NextStep::Usual || !end.reported {
+        return reported;
+    }
+    let setup = job.options().setup.as_ref();
+    match setup.zip(end.exit_code).is_some_and(|(setup, code)| setup.is_final(code)) {
+        true => NextStep::Final,
+        false => job.constraints().next_step,
     }
 }
 

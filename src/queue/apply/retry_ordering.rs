@@ -6,6 +6,7 @@
 
 use crate::jobs::dependencies::AfterFailed;
 use crate::jobs::job::Status;
+use crate::jobs::next_step::NextStep;
 use crate::queue::constraints::Constraints;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -40,13 +41,21 @@ impl Job {
 
     /// Drops the constraints that do not apply to the job's status.
     pub(in crate::queue) fn drop_stale_constraints(&mut self) {
+        if self.extra.as_ref().is_none_or(|extra| extra.constraints.is_none()) {
+            return;
+        }
         let status = self.status;
         self.with_constraints(|it| {
             if status != Status::Pending {
                 (it.blocked_until_ms, it.awaits_retries, it.retried_at) = (None, false, None);
+                it.awaits_key = false;
             }
             if status != Status::Running {
                 (it.deadline_ms, it.extension_ms) = (None, 0);
+                (it.next_step, it.awaits_job) = (NextStep::Usual, None);
+            }
+            if status.is_final() {
+                (it.has_released_key, it.timed_retries) = (false, 0);
             }
         });
     }
@@ -58,11 +67,11 @@ impl Job {
         Some(Millis(deadline.0.saturating_add(constraints.extension_ms)))
     }
 
-    /// Returns the earliest start time that the submit requested.
+    /// Returns the earliest start time that the submit requested, unless `run-now` skipped it.
     pub(crate) fn start_ms(&self) -> Option<Millis> {
         let options = self.options();
         let delayed = options.delay_ms.map(|ms| Millis(self.created_ms.0.saturating_add(ms)));
-        delayed.or(options.at_ms)
+        delayed.or(options.at_ms).filter(|_| !self.constraints().skips_start_time)
     }
 
     /// Returns whether this job finished before the prerequisite at `bit` had completed.

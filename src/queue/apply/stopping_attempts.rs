@@ -1,9 +1,9 @@
 //! Attempts that were cancelled or expired, but whose processes may still be running.
 //!
-//! From [`Level::ORDERING`] on, such an attempt still counts toward its queue's limit, holds its
-//! unique key and blocks its dependents. The attempt ends when its worker confirms the stop or goes
-//! away. The leader can also expire the attempt. The record is separate from the job, which may be
-//! retried or purged meanwhile.
+//! From [`Level::ORDERING`] on, such an attempt still counts toward the limits of its queue and
+//! group, holds its unique key and blocks its dependents. The attempt ends when its worker confirms
+//! the stop or goes away. The leader can also expire the attempt. The record is separate from the
+//! job, which may be retried or purged meanwhile.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,9 @@ use crate::queue::index::unique_keys::Place;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Fence, Incarnation, JobId, Level, Millis, QueueName, UniqueKey, WorkerId};
+use crate::types::{
+    Fence, GroupName, Incarnation, JobId, Level, Millis, QueueName, UniqueKey, WorkerId,
+};
 
 /// The size of one record for the purposes of the resident limit.
 const ATTEMPT_BYTES: u64 = 768;
@@ -41,6 +43,7 @@ pub(crate) struct StoppingAttempt {
     pub(crate) batch: Option<JobId>,
     pub(crate) withdrawn_ms: Millis,
     pub(crate) deadline_ms: Millis,
+    pub(crate) group: Option<GroupName>,
 }
 
 impl StoppingAttempt {
@@ -60,6 +63,7 @@ impl StoppingAttempt {
             .id(&self.batch.unwrap_or(FIRST_ID).0)
             .millis(self.withdrawn_ms)
             .millis(self.deadline_ms)
+            .bytes(self.group.as_ref().map_or("", GroupName::as_str).as_bytes())
             .finish()
     }
 }
@@ -181,12 +185,18 @@ impl Machine {
             batch: options.batch,
             withdrawn_ms: self.now,
             deadline_ms: Millis(self.now.0.saturating_add(grace_ms(options))),
+            group: options.group.clone(),
         });
     }
 
     pub(in crate::queue) fn add_stopping(&mut self, attempt: StoppingAttempt) {
-        self.indexes.change_stopping(&attempt.queue, |count| count + 1);
+        self.count_stopping(&attempt, |count| count + 1);
         self.stopping.insert(attempt);
+    }
+
+    fn count_stopping(&mut self, attempt: &StoppingAttempt, change: fn(u64) -> u64) {
+        self.indexes.change_stopping(&attempt.queue, change);
+        self.change_group(&attempt.queue, attempt.group.as_ref(), |it| it.change_stopping(change));
     }
 
     /// Ends a stopping attempt and releases its resources. Does nothing for any other attempt.
@@ -195,7 +205,7 @@ impl Machine {
             return;
         }
         let Some(attempt) = self.stopping.remove(id) else { return };
-        self.indexes.change_stopping(&attempt.queue, |count| count - 1);
+        self.count_stopping(&attempt, |count| count - 1);
         match self.status_of(id).unwrap_or(Status::Cancelled) {
             // The job was retried, so its dependents wait for the new attempt.
             Status::Pending | Status::Running => self.update_block(id),
@@ -220,8 +230,8 @@ impl Machine {
         }
     }
 
-    /// Blocks a pending job if a stopping attempt conflicts with the job, and unblocks the job
-    /// otherwise.
+    /// Blocks a pending job if a stopping attempt conflicts with the job, or if another job is
+    /// using its unique key. Unblocks the job otherwise.
     ///
     /// Ending an attempt immediately unblocks only two jobs: the attempt's own job and the holder
     /// of the unique key. Other jobs are checked again at the attempt's deadline. This limits the
@@ -232,8 +242,12 @@ impl Machine {
         };
         let soonest = Millis(self.now.0.saturating_add(RECHECK_MS));
         let until = self.stopping.blocker_of(job).map(|attempt| attempt.deadline_ms.max(soonest));
-        if until != job.constraints().blocked_until_ms {
-            self.change(id, |job| job.with_constraints(|it| it.blocked_until_ms = until));
+        let block = (until, self.key_user(job).is_some());
+        let constraints = job.constraints();
+        if block != (constraints.blocked_until_ms, constraints.awaits_key) {
+            self.change(id, |job| {
+                job.with_constraints(|it| (it.blocked_until_ms, it.awaits_key) = block);
+            });
         }
     }
 }

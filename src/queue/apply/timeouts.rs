@@ -7,6 +7,7 @@ use crate::jobs::command::{Event, UpdateOutcome};
 use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::Status;
+use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{DURATION_MS_MAX, Options};
 use crate::jobs::queue_rules::in_words;
 use crate::queue::apply::jobs::withdrawn;
@@ -87,7 +88,7 @@ impl Machine {
         // The deadline is measured from the assignment. After a network delay, the attempt may have
         // only just started. The worker then needs time to stop the attempt.
         self.begin_stop(id);
-        self.end_attempt(id, End::decided(Status::Failed, &reason), events);
+        self.end_attempt(id, End::decided(Status::Failed, &reason), NextStep::Usual, events);
         self.update_block(id);
     }
 

@@ -1,4 +1,4 @@
-//! Timers on the log clock: start times, TTLs, rate limits and retention.
+//! Timers on the log clock: start times, TTLs, rate limits, holds and retention.
 
 use crate::jobs::command::Event;
 use crate::jobs::job::Status;
@@ -19,11 +19,13 @@ impl Machine {
         if self.dependencies.is_due() || self.beyond_limits().is_some() {
             return Some(self.now);
         }
-        self.indexes.timers().get_min().map(|((at, _), ())| *at)
+        let timer = self.indexes.timers().get_min().map(|((at, _), ())| *at);
+        timer.into_iter().chain(self.groups_wake_ms()).min()
     }
 
-    /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers.
+    /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.
     pub(in crate::queue) fn fire(&mut self, events: &mut Vec<Event>) {
+        self.wake_groups();
         for _ in 0..FIRED_PER_ENTRY_MAX {
             let Some(((at, timer), ())) = self.indexes.timers().get_min() else { break };
             if *at > self.now {

@@ -1,15 +1,18 @@
 //! Acquires and releases unique keys.
+//!
+//! A job with [`UniqueUntil::Started`] releases its key at its first start, but remains the key's
+//! *user* until it finishes. The key's next holder waits for the user, so the two never overlap.
 
 use crate::jobs::command::{SubmitOutcome, Untied};
 use crate::jobs::job::{NewJob, Status};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, UniqueUntil};
 use crate::queue::index::unique_keys::{Lock, Place};
 use crate::queue::job;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Level, Millis, QueueName};
 
-/// Returns the unique key that a job holds until finishing. Returns `None` for a timed key.
+/// Returns the unique key that a job holds or uses until it ends. Returns `None` for a timed key.
 #[must_use]
 pub fn held_until_end(job: &Job) -> Option<Place> {
     let options = job.options();
@@ -25,7 +28,23 @@ impl Machine {
         options: &Options,
     ) -> Option<JobId> {
         let key = options.unique.as_ref()?;
-        self.uniques.holder(&(queue.clone(), key.clone()), self.now)
+        let place = (queue.clone(), key.clone());
+        // Only a job that is itself unique until it starts may queue up behind the key's user.
+        let is_exclusive = options.unique_until == UniqueUntil::Finished;
+        let user = || self.uniques.released_by(&place).filter(|_| is_exclusive);
+        self.uniques.holder(&place, self.now).or_else(user)
+    }
+
+    /// Returns the other job that released this job's unique key and has not finished.
+    pub(in crate::queue) fn key_user(&self, job: &Job) -> Option<JobId> {
+        self.uniques.released_by(&held_until_end(job)?).filter(|user| *user != job.id)
+    }
+
+    /// Turns a job that has started from its key's holder into the key's user.
+    pub(in crate::queue) fn release_key(&mut self, id: JobId) {
+        let Some(place) = self.jobs.get(&id).and_then(|job| held_until_end(job)) else { return };
+        self.unlock(id);
+        self.uniques.set_released(place, id);
     }
 
     /// Checks whether a new job may take its unique key. Returns the pending job to replace, if
@@ -89,8 +108,10 @@ impl Machine {
 
     /// Acquires the key of an unfinished job, unless the key is held for a fixed period.
     pub(in crate::queue) fn lock_until_end(&mut self, job: &Job) {
-        if let Some(place) = held_until_end(job).filter(|_| !job.status.is_final()) {
-            self.uniques.lock(place, Lock { job: job.id, until: None });
+        let Some(place) = held_until_end(job).filter(|_| !job.status.is_final()) else { return };
+        match job.constraints().has_released_key {
+            true => self.uniques.set_released(place, job.id),
+            false => self.uniques.lock(place, Lock { job: job.id, until: None }),
         }
     }
 
@@ -121,8 +142,12 @@ impl Machine {
             return;
         }
         let Some(place) = self.jobs.get(&id).and_then(|job| held_until_end(job)) else { return };
-        if self.uniques.holder(&place, self.now) == Some(id) {
+        let holder = self.uniques.holder(&place, self.now);
+        if holder == Some(id) {
             self.uniques.unlock(&place);
+        } else if self.uniques.released_by(&place) == Some(id) {
+            self.uniques.clear_released(&place);
+            holder.into_iter().for_each(|successor| self.update_block(successor));
         }
     }
 }

@@ -1,14 +1,17 @@
-//! The job indexes: ready lines, timers, finish order, counts, sizes and the hash sum.
+//! The job indexes: ready lines, groups, timers, finish order, counts, sizes and the hash sum.
 
 use imbl::OrdMap;
 
+use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
+use crate::jobs::options::Tags;
 use crate::queue::digest::Sum;
-use crate::queue::index::ready_lines::{Class, Lane, Work};
+use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
+use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, ReadyLines, Turn};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
 use crate::queue::queues::{Queue, QueueCounts, RULES_BYTES, Rules};
-use crate::types::{JobId, Millis, QueueName};
+use crate::types::{GroupName, JobId, Millis, QueueName};
 
 /// The owner of a timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,11 +36,9 @@ pub struct Ended {
 /// The job indexes. Every change to a job calls [`Indexes::leave`] with the old state and then
 /// [`Indexes::enter`] with the new state. Each index contains exactly the following:
 ///
-/// - `lines`: the pending jobs that are ready to run, by lane and position. No line is empty.
-/// - `fronts`: for each open line, the name of its queue. The map is keyed by class, then by the
-///   position of the line's first job. No class is empty. Tagged lines of wide queues are omitted,
-///   so many tags do not slow down opening or closing a queue.
-/// - `wide`: the queues that are open and wide ([`Queue::is_wide`]).
+/// - `ready`: the ready jobs that have no group, and the groups that may start a job.
+/// - `groups`: the unfinished jobs that have a group. [`Indexes::move_member`] updates this index
+///   in one step, so that a group keeps its state while its only job changes.
 /// - `timers`: the jobs and queues that have a timer.
 /// - `deadlines`: the running jobs whose timeout the leader enforces.
 /// - `finished`: the completed and cancelled jobs, in finish order.
@@ -49,9 +50,8 @@ pub struct Ended {
 /// - `queues`: the queues that have jobs, stopping attempts or rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Indexes {
-    lines: OrdMap<Lane, Ordered<u64, JobId>>,
-    fronts: OrdMap<Class, Ordered<u64, QueueName>>,
-    wide: OrdMap<QueueName, ()>,
+    ready: ReadyLines,
+    groups: Groups,
     timers: Ordered<(Millis, Timer), ()>,
     deadlines: Ordered<(Millis, JobId), ()>,
     finished: Ordered<u64, JobId>,
@@ -80,21 +80,18 @@ impl Indexes {
         self.job_bytes += job.weight();
         self.stored_bytes += job.stored_bytes();
         self.totals.add(job);
-        let mut retains = None;
-        let closes = match self.queues.get_mut(&job.queue) {
-            Some(queue) => {
-                retains = queue.rules.as_ref().and_then(|rules| rules.retain);
-                let was_open = queue.is_open();
-                queue.counts.add(job);
-                was_open && !queue.is_open()
-            }
-            None => {
-                self.queues.entry(job.queue.clone()).or_default().counts.add(job);
-                false
-            }
+        let queue = match self.queues.get_mut(&job.queue) {
+            Some(queue) => queue,
+            None => self.queues.entry(job.queue.clone()).or_default(),
         };
-        if closes {
-            self.close(&job.queue);
+        let retains = queue.rules.as_ref().and_then(|rules| rules.retain);
+        let was_open = queue.is_open();
+        queue.counts.add(job);
+        if was_open != queue.is_open() {
+            self.ready.follow_queue(&job.queue, queue);
+        }
+        if job.is_ready() && job.group().is_none() {
+            self.ready.add_job(&job.lane(), queue, job.sequence, job.id);
         }
         if let Some(at) = job.wakes_ms() {
             self.timers.insert((at, Timer::Job(job.id)), ());
@@ -103,7 +100,6 @@ impl Indexes {
             self.deadlines.insert((at, job.id), ());
         }
         match (job.status, &job.ending) {
-            (Status::Pending, _) if !job.is_held() => self.stand(job),
             (Status::Pending | Status::Running, _) | (_, None) => {}
             (Status::Failed, Some(ending)) => {
                 self.dead_bytes += job.weight();
@@ -189,7 +185,6 @@ impl Indexes {
         self.stored_bytes -= job.stored_bytes();
         self.totals.take(job);
         match (job.status, &job.ending) {
-            (Status::Pending, _) if !job.is_held() => self.remove_from_line(job),
             (Status::Pending | Status::Running, _) | (_, None) => {}
             (Status::Failed, Some(ending)) => {
                 self.dead_bytes -= job.weight();
@@ -213,13 +208,15 @@ impl Indexes {
         let queue = self.queues.get_mut(&job.queue).expect("a job's queue is indexed");
         let was_open = queue.is_open();
         let retains = queue.rules.as_ref().and_then(|rules| rules.retain);
+        if job.is_ready() && job.group().is_none() {
+            self.ready.remove_job(&job.lane(), queue, job.sequence);
+        }
         queue.counts.take(job);
-        let opens = !was_open && queue.is_open();
+        if was_open != queue.is_open() {
+            self.ready.follow_queue(&job.queue, queue);
+        }
         if queue.is_gone() {
             self.queues.remove(&job.queue);
-        }
-        if opens {
-            self.open(&job.queue);
         }
         if let (Some(retaining), Some(ending)) = (retains, &job.ending)
             && retaining.has(ending.order)
@@ -228,116 +225,118 @@ impl Indexes {
         }
     }
 
-    /// Adds a job to its ready line.
-    fn stand(&mut self, job: &Job) {
-        let (lane, place) = (job.lane(), job.place());
-        let line = match self.lines.get_mut(&lane) {
-            Some(line) => line,
-            None => {
-                self.count_line(&lane, true);
-                self.lines.entry(lane.clone()).or_default()
-            }
-        };
-        let first = line.get_min().map(|(first, _)| *first);
-        line.insert(place, job.id);
-        if first.is_none_or(|first| place < first) && self.has_front(&lane) {
-            if let Some(first) = first {
-                unfront(&mut self.fronts, &lane.class, first);
-            }
-            front(&mut self.fronts, &lane, place);
-        }
-    }
-
-    /// Removes a job from its ready line.
-    fn remove_from_line(&mut self, job: &Job) {
-        let (lane, place) = (job.lane(), job.place());
-        let line = self.lines.get_mut(&lane).expect("a ready job's line exists");
-        let was_first = line.get_min().is_some_and(|(first, _)| *first == place);
-        line.remove(&place).expect("a ready job is in its line");
-        let next = line.get_min().map(|(next, _)| *next);
-        if was_first && self.has_front(&lane) {
-            unfront(&mut self.fronts, &lane.class, place);
-            if let Some(next) = next {
-                front(&mut self.fronts, &lane, next);
-            }
-        }
-        if next.is_none() {
-            self.lines.remove(&lane);
-            self.count_line(&lane, false);
-        }
-    }
-
-    /// Returns whether a line belongs in `fronts`.
-    fn has_front(&self, lane: &Lane) -> bool {
-        let is_fit = |queue: &Queue| lane.class.tags.is_empty() || !queue.is_wide();
-        self.queues.get(&lane.queue).is_none_or(|queue| queue.is_open() && is_fit(queue))
-    }
-
-    /// Updates a queue's line count. Call this before adding a line or after removing a line. If
-    /// the queue becomes wide or stops being wide, also updates `fronts` for the queue's other
-    /// lines.
-    fn count_line(&mut self, lane: &Lane, comes: bool) {
-        if lane.class.tags.is_empty() {
+    /// Updates the group of a job that has just entered the indexes. `before` describes the job
+    /// before its change.
+    pub(in crate::queue) fn move_member(&mut self, job: &Job, before: Option<Member>, now: Millis) {
+        let Some(name) = job.group() else { return };
+        let after = Member::of(job);
+        if before == after {
             return;
         }
-        let queue = self.queues.get_mut(&lane.queue).expect("a ready line's queue is indexed");
-        let was_wide = queue.is_wide();
-        queue.tagged_lines = if comes { queue.tagged_lines + 1 } else { queue.tagged_lines - 1 };
-        if was_wide == queue.is_wide() || !queue.is_open() {
+        let (rules, ready) = (self.group_rules(&job.queue), &self.ready);
+        let offers = self.groups.change(&job.queue, name, |group| {
+            group.adopt(rules, now);
+            before.iter().for_each(|member| group.remove(member));
+            after.iter().for_each(|member| group.add(member, |lane| ready.newcomer_turn(lane)));
+            if let (Some(Member::Pending { lane: Some(lane), .. }), Some(Member::Running)) =
+                (&before, &after)
+            {
+                group.count_start(lane, ready.next_turn(), now);
+            }
+        });
+        self.move_offers(&job.queue, name, &offers);
+    }
+
+    /// Brings a group under its queue's current rules, and then changes it.
+    pub(in crate::queue) fn change_group(
+        &mut self,
+        queue: &QueueName,
+        name: &GroupName,
+        now: Millis,
+        change: impl FnOnce(&mut Group),
+    ) {
+        let rules = self.group_rules(queue);
+        let offers = self.groups.change(queue, name, |group| {
+            group.adopt(rules, now);
+            change(group);
+        });
+        self.move_offers(queue, name, &offers);
+    }
+
+    /// Adds the new offers first, so that a line keeps its turn if its only offer is replaced.
+    fn move_offers(&mut self, name: &QueueName, group: &GroupName, offers: &Offers) {
+        let Offers { before, after } = offers;
+        if before == after {
             return;
         }
-        let others = self.all_firsts(&lane.queue);
-        for (lane, first) in others.into_iter().filter(|(lane, _)| !lane.class.tags.is_empty()) {
-            match was_wide {
-                true => front(&mut self.fronts, &lane, first),
-                false => unfront(&mut self.fronts, &lane.class, first),
-            }
+        let queue = self.queues.get_mut(name).expect("the queue of a group with jobs is indexed");
+        for offer in after.iter().filter(|offer| !before.contains(offer)) {
+            let front = GroupFront { group: group.clone(), job: offer.job };
+            self.ready.add_group(&offer.lane, queue, offer.position, front);
         }
-        match was_wide {
-            true => self.wide.remove(&lane.queue),
-            false => self.wide.insert(lane.queue.clone(), ()),
-        };
-    }
-
-    /// Returns a queue's lines, each with the position of its first job.
-    fn all_firsts(&self, queue: &QueueName) -> Vec<(Lane, u64)> {
-        let from = Lane::first_of(queue.clone());
-        let lines = self.lines.range(from..).take_while(|(lane, _)| lane.queue == *queue);
-        lines.filter_map(|(lane, line)| Some((lane.clone(), *line.get_min()?.0))).collect()
-    }
-
-    /// Like [`Indexes::all_firsts`], but omits the tagged lines of a wide queue, as `fronts` does.
-    fn firsts(&self, queue: &QueueName) -> Vec<(Lane, u64)> {
-        if !self.is_wide(queue) {
-            return self.all_firsts(queue);
-        }
-        let untagged = [Work::Commands, Work::Payloads(queue.clone())].map(Class::untagged);
-        let lanes = untagged.map(|class| Lane { queue: queue.clone(), class });
-        let first = |lane: Lane| {
-            let first = *self.lines.get(&lane)?.get_min()?.0;
-            Some((lane, first))
-        };
-        lanes.into_iter().filter_map(first).collect()
-    }
-
-    fn is_wide(&self, queue: &QueueName) -> bool {
-        self.queues.get(queue).is_some_and(Queue::is_wide)
-    }
-
-    fn open(&mut self, queue: &QueueName) {
-        for (lane, first) in self.firsts(queue) {
-            front(&mut self.fronts, &lane, first);
-        }
-        if self.is_wide(queue) {
-            self.wide.insert(queue.clone(), ());
+        for offer in before.iter().filter(|offer| !after.contains(offer)) {
+            self.ready.remove_group(&offer.lane, queue, offer.position);
         }
     }
 
-    fn close(&mut self, queue: &QueueName) {
-        for (lane, first) in self.firsts(queue) {
-            unfront(&mut self.fronts, &lane.class, first);
+    pub(in crate::queue) fn group_rules(&self, queue: &QueueName) -> GroupRules {
+        let rules = self.queues.get(queue).and_then(|queue| queue.rules.as_ref());
+        rules.map(|rules| rules.per_group).unwrap_or_default()
+    }
+
+    /// Starts or moves the sweep of a queue's groups. See [`Groups::set_sweep`].
+    pub(in crate::queue) fn set_sweep(&mut self, queue: &QueueName, last: Option<GroupName>) {
+        self.groups.set_sweep(queue, last);
+    }
+
+    /// Brings at most `max` groups under their queues' current rules.
+    pub(in crate::queue) fn sweep_groups(&mut self, mut max: usize, now: Millis) {
+        while max > 0
+            && let Some((queue, names)) = self.groups.advance_sweep(max)
+        {
+            max -= names.len().max(1);
+            names.iter().for_each(|name| self.change_group(&queue, name, now, |_| {}));
         }
-        self.wide.remove(queue);
+    }
+
+    /// Moves the queue of a job that has just started to the back of the rotation.
+    pub(in crate::queue) fn take_turn(&mut self, job: &Job, worker_tags: impl FnOnce() -> Tags) {
+        let queue = self.queues.get_mut(&job.queue).expect("a job's queue is indexed");
+        self.ready.take_turn(&job.lane(), queue, job.group().is_some(), worker_tags);
+    }
+
+    /// Sets a group's state from an image.
+    pub(in crate::queue) fn restore_group(
+        &mut self,
+        queue: &QueueName,
+        name: &GroupName,
+        state: GroupState,
+    ) {
+        let offers = self.groups.change(queue, name, |group| group.restore(state));
+        self.move_offers(queue, name, &offers);
+    }
+
+    /// Sets the number of starts from an image.
+    pub(in crate::queue) fn restore_starts(&mut self, starts: u64) {
+        self.ready.restore_starts(starts);
+    }
+
+    /// Sets the turns of a line from an image: the queue's, and that of the jobs without a group.
+    pub(in crate::queue) fn restore_turns(&mut self, lane: &Lane, turns: (Turn, Turn)) {
+        if let Some(queue) = self.queues.get_mut(&lane.queue) {
+            self.ready.restore_turns(lane, queue, turns);
+        }
+    }
+
+    /// Sets a group's turn from an image.
+    pub(in crate::queue) fn restore_group_turn(
+        &mut self,
+        lane: &Lane,
+        name: &GroupName,
+        turn: Turn,
+    ) {
+        let offers = self.groups.change(&lane.queue, name, |group| group.set_turn(lane, turn));
+        self.move_offers(&lane.queue, name, &offers);
     }
 
     /// Changes a queue's rules. An empty rule set is dropped.
@@ -387,14 +386,11 @@ impl Indexes {
     /// Opens, closes or drops a queue that has just been changed.
     fn follow_queue(&mut self, name: &QueueName, was_open: bool) {
         let Some(queue) = self.queues.get(name) else { return };
-        let is_open = queue.is_open();
+        if was_open != queue.is_open() {
+            self.ready.follow_queue(name, queue);
+        }
         if queue.is_gone() {
             self.queues.remove(name);
-        }
-        match (was_open, is_open) {
-            (false, true) => self.open(name),
-            (true, false) => self.close(name),
-            (true, true) | (false, false) => {}
         }
     }
 
@@ -405,18 +401,26 @@ impl Indexes {
     }
 
     #[must_use]
-    pub fn lines(&self) -> &OrdMap<Lane, Ordered<u64, JobId>> {
-        &self.lines
+    pub fn lines(&self) -> &OrdMap<Lane, Line> {
+        self.ready.lines()
     }
 
     #[must_use]
-    pub fn fronts(&self) -> &OrdMap<Class, Ordered<u64, QueueName>> {
-        &self.fronts
+    pub fn fronts(&self) -> &Fronts {
+        self.ready.fronts()
     }
 
     #[must_use]
     pub fn wide(&self) -> &OrdMap<QueueName, ()> {
-        &self.wide
+        self.ready.wide()
+    }
+
+    pub(in crate::queue) fn ready(&self) -> &ReadyLines {
+        &self.ready
+    }
+
+    pub(in crate::queue) fn groups(&self) -> &Groups {
+        &self.groups
     }
 
     #[must_use]
@@ -453,10 +457,10 @@ impl Indexes {
         &self.totals
     }
 
-    /// Returns the weight of all jobs and rules.
+    /// Returns the weight of all jobs, rules and groups.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.job_bytes + self.ruled as u64 * RULES_BYTES
+        self.job_bytes + self.ruled as u64 * RULES_BYTES + self.groups.bytes()
     }
 
     /// Returns how many bytes of job data are only on disk.
@@ -491,22 +495,6 @@ impl Indexes {
 
     #[must_use]
     pub fn sum(&self) -> u128 {
-        self.sum.value()
-    }
-}
-
-fn front(fronts: &mut OrdMap<Class, Ordered<u64, QueueName>>, lane: &Lane, place: u64) {
-    let class = match fronts.get_mut(&lane.class) {
-        Some(class) => class,
-        None => fronts.entry(lane.class.clone()).or_default(),
-    };
-    class.insert(place, lane.queue.clone());
-}
-
-fn unfront(fronts: &mut OrdMap<Class, Ordered<u64, QueueName>>, class: &Class, place: u64) {
-    let lines = fronts.get_mut(class).expect("an open line's class is in `fronts`");
-    lines.remove(&place).expect("an open line's first job is in `fronts`");
-    if lines.is_empty() {
-        fronts.remove(class);
+        self.sum.value().wrapping_add(self.ready.sum()).wrapping_add(self.groups.sum())
     }
 }

@@ -3,6 +3,7 @@
 pub mod crons;
 pub(super) mod cycles;
 pub mod dependencies;
+pub(crate) mod groups;
 pub mod jobs;
 pub mod purged_ids;
 pub mod ready_lines;

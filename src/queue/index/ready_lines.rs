@@ -1,8 +1,23 @@
-//! Defines ready lines and job classes. Jobs wait for a worker in a ready line, and a class
-//! determines which workers match.
+//! The ready lines, in which jobs wait for a worker, and the order in which the lines take turns.
+//!
+//! A line contains the ready jobs that have the same queue, priority and class. A job with a group
+//! waits in its group instead ([`crate::queue::index::groups`]), and the line lists only the groups
+//! that may start a job. The scheduler therefore never sees a blocked group or a closed queue.
+//!
+//! Turns go to whatever has waited longest since its last start. Each line has its own turn, so
+//! that starts at another priority or on other kinds of workers cannot starve it.
 
-use crate::jobs::options::Tags;
-use crate::types::QueueName;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::options::{PRIORITY_MAX, Tags};
+use crate::queue::digest::{Fold, Sum};
+use crate::queue::index::sorted_map::Ordered;
+use crate::queue::queues::Queue;
+use crate::types::{GroupName, JobId, QueueName};
+
+/// An odd multiplier that spreads the number of starts over the digest.
+const STARTS_SALT: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// A kind of job. Built-in workers take commands from every queue; custom workers take the payloads
 /// of their queues.
@@ -12,8 +27,7 @@ pub enum Work {
     Payloads(QueueName),
 }
 
-/// A set of jobs that can all be run by exactly the same workers. The jobs of a class are assigned
-/// in one common order.
+/// A set of jobs that can all be run by exactly the same workers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Class {
     pub work: Work,
@@ -33,6 +47,8 @@ impl Class {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lane {
     pub queue: QueueName,
+    /// The inverted priority: 0 is the most urgent.
+    pub rank: u8,
     pub class: Class,
 }
 
@@ -40,6 +56,388 @@ impl Lane {
     /// Returns the lowest possible key of a queue's lines.
     #[must_use]
     pub fn first_of(queue: QueueName) -> Self {
-        Self { queue, class: Class::untagged(Work::Commands) }
+        Self::first_at(queue, 0)
+    }
+
+    /// Returns the lowest possible key of a queue's lines at one priority.
+    pub(in crate::queue) fn first_at(queue: QueueName, rank: u8) -> Self {
+        Self { queue, rank, class: Class::untagged(Work::Commands) }
+    }
+
+    /// Returns an odd hash. Multiplying a turn by it adds the turn to the digest without hashing
+    /// again at every start. Turn 0 adds nothing, as the lower feature levels require.
+    pub(in crate::queue) fn salt(&self) -> u128 {
+        let mut fold = Fold::new(b't');
+        fold.bytes(self.queue.as_str().as_bytes()).u8(self.rank);
+        fold.u8(u8::from(self.class.work == Work::Commands));
+        for tag in self.class.tags.as_slice() {
+            fold.bytes(tag.as_str().as_bytes());
+        }
+        fold.finish() | 1
+    }
+}
+
+/// A place in the rotation; the lowest turn goes first. The cluster's `n`th start gives the turn
+/// `2n + 1`. Below [`crate::types::Level::GROUPS`], all turns are 0, so commit order decides.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Turn(u64);
+
+impl Turn {
+    fn of_start(number: u64) -> Self {
+        Self(2 * number + 1)
+    }
+
+    /// Returns the turn of a newcomer, if `self` belongs to the latest start. A newcomer goes ahead
+    /// of that start's owner and behind everyone else. It therefore gets the next slot from a
+    /// single flood, but a stream of newcomers starves no one.
+    fn for_newcomer(self) -> Self {
+        Self(self.0 & !1)
+    }
+
+    pub(in crate::queue) fn record(self, salt: u128) -> u128 {
+        salt.wrapping_mul(u128::from(self.0))
+    }
+}
+
+/// The sort key of a line among lines, or of a group within a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    pub(in crate::queue) rank: u8,
+    pub(in crate::queue) turn: Turn,
+    /// The sequence number of the first job, which breaks ties and makes the key unique.
+    pub(in crate::queue) sequence: u64,
+}
+
+/// A group that may start a job, and that job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct GroupFront {
+    pub(in crate::queue) group: GroupName,
+    pub(in crate::queue) job: JobId,
+}
+
+/// The ready jobs of one queue, priority and class.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    /// The jobs without a group, by sequence number.
+    jobs: Ordered<u64, JobId>,
+    groups: Ordered<Position, GroupFront>,
+    /// The queue's turn among queues.
+    turn: Turn,
+    /// The turn of `jobs` among the groups. It is 0 while `jobs` is empty.
+    ungrouped_turn: Turn,
+    /// The line's position, or `None` while the line is being created or removed.
+    front: Option<Position>,
+    salt: u128,
+}
+
+impl Line {
+    fn new(lane: &Lane, turn: Turn) -> Self {
+        let (jobs, groups) = (Ordered::new(), Ordered::new());
+        Self { jobs, groups, turn, ungrouped_turn: Turn(0), front: None, salt: lane.salt() }
+    }
+
+    pub(in crate::queue) fn jobs(&self) -> &Ordered<u64, JobId> {
+        &self.jobs
+    }
+
+    pub(in crate::queue) fn groups(&self) -> &Ordered<Position, GroupFront> {
+        &self.groups
+    }
+
+    pub(in crate::queue) fn turn(&self) -> Turn {
+        self.turn
+    }
+
+    pub(in crate::queue) fn ungrouped_turn(&self) -> Turn {
+        self.ungrouped_turn
+    }
+
+    pub(in crate::queue) fn front(&self) -> Option<Position> {
+        self.front
+    }
+
+    /// Recomputes the fields that depend on the line's contents.
+    fn settle(&mut self, rank: u8) {
+        let job = self.jobs.get_min().map(|(sequence, _)| *sequence);
+        let group = (!self.groups.is_empty()).then(|| self.groups.get_min()).flatten();
+        let first = job.into_iter().chain(group.map(|(position, _)| position.sequence)).min();
+        self.front = first.map(|sequence| Position { rank, turn: self.turn, sequence });
+        if job.is_none() {
+            self.ungrouped_turn = Turn(0);
+        }
+    }
+
+    fn record(&self) -> u128 {
+        let ungrouped = self.ungrouped_turn.record(self.salt.swap_bytes() | 1);
+        self.front.map_or(0, |_| self.turn.record(self.salt).wrapping_add(ungrouped))
+    }
+}
+
+/// For each class, the queues of its open lines. No class is empty.
+pub type Fronts = OrdMap<Class, Ordered<Position, QueueName>>;
+
+/// All ready lines. Methods that take a [`Queue`] maintain its count of tagged lines.
+///
+/// - No line is empty.
+/// - `fronts` lists the lines of open queues. It omits the tagged lines of wide queues, so that
+///   many tags do not slow down opening or closing a queue.
+/// - `wide` lists the queues that are open and wide ([`Queue::is_wide`]).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct ReadyLines {
+    lines: OrdMap<Lane, Line>,
+    fronts: Fronts,
+    wide: OrdMap<QueueName, ()>,
+    /// The number of starts since turns were introduced.
+    starts: u64,
+    sum: Sum,
+}
+
+impl ReadyLines {
+    pub(in crate::queue) fn lines(&self) -> &OrdMap<Lane, Line> {
+        &self.lines
+    }
+
+    /// Iterates over a queue's lines, the most urgent first.
+    pub(in crate::queue) fn lines_of<'a>(
+        &'a self,
+        queue: &QueueName,
+    ) -> impl Iterator<Item = (&'a Lane, &'a Line)> {
+        let lines = self.lines.range(Lane::first_of(queue.clone())..);
+        lines.take_while(move |(lane, _)| lane.queue == *queue)
+    }
+
+    pub(in crate::queue) fn fronts(&self) -> &Fronts {
+        &self.fronts
+    }
+
+    pub(in crate::queue) fn wide(&self) -> &OrdMap<QueueName, ()> {
+        &self.wide
+    }
+
+    pub(in crate::queue) fn starts(&self) -> u64 {
+        self.starts
+    }
+
+    /// Returns the contribution to the digest.
+    pub(in crate::queue) fn sum(&self) -> u128 {
+        self.sum.value().wrapping_add(STARTS_SALT.wrapping_mul(u128::from(self.starts)))
+    }
+
+    /// Returns the turn that the next start gives.
+    pub(in crate::queue) fn next_turn(&self) -> Turn {
+        Turn::of_start(self.starts + 1)
+    }
+
+    /// Returns the turn of a group that joins a line now.
+    pub(in crate::queue) fn newcomer_turn(&self, lane: &Lane) -> Turn {
+        self.lines.get(lane).map_or(Turn::of_start(self.starts), Line::turn).for_newcomer()
+    }
+
+    /// Adds a job that has no group.
+    pub(in crate::queue) fn add_job(
+        &mut self,
+        lane: &Lane,
+        queue: &mut Queue,
+        sequence: u64,
+        id: JobId,
+    ) {
+        self.change(lane, queue, Missing::Create, |line| {
+            if line.jobs.is_empty() {
+                line.ungrouped_turn = line.turn.for_newcomer();
+            }
+            line.jobs.insert(sequence, id);
+        });
+    }
+
+    pub(in crate::queue) fn remove_job(&mut self, lane: &Lane, queue: &mut Queue, sequence: u64) {
+        self.change(lane, queue, Missing::Create, |line| {
+            line.jobs.remove(&sequence).expect("a ready job is in its line");
+        });
+    }
+
+    pub(in crate::queue) fn add_group(
+        &mut self,
+        lane: &Lane,
+        queue: &mut Queue,
+        position: Position,
+        front: GroupFront,
+    ) {
+        self.change(lane, queue, Missing::Create, |line| _ = line.groups.insert(position, front));
+    }
+
+    pub(in crate::queue) fn remove_group(
+        &mut self,
+        lane: &Lane,
+        queue: &mut Queue,
+        position: Position,
+    ) {
+        self.change(lane, queue, Missing::Create, |line| {
+            line.groups.remove(&position).expect("an open group is in its line");
+        });
+    }
+
+    /// Records a start from `lane`. Every line of the same queue and priority that the worker could
+    /// have served moves to the back, so that a queue gains nothing from using several tags.
+    pub(in crate::queue) fn take_turn(
+        &mut self,
+        lane: &Lane,
+        queue: &mut Queue,
+        is_grouped: bool,
+        worker_tags: impl FnOnce() -> Tags,
+    ) {
+        let turn = self.next_turn();
+        self.starts += 1;
+        let move_back = |line: &mut Line| {
+            line.turn = turn;
+            if !is_grouped {
+                line.ungrouped_turn = turn;
+            }
+        };
+        if queue.tagged_lines > 0 {
+            for lane in self.lanes_for(lane, queue, &worker_tags()) {
+                self.change(&lane, queue, Missing::Skip, move_back);
+            }
+        } else if queue.counts.waiting() > 0 {
+            self.change(lane, queue, Missing::Skip, move_back);
+        }
+    }
+
+    /// Returns the lanes that differ from `lane` only in their tags, and suit a worker with these
+    /// tags. To bound the work, a wide queue omits other lanes that have several tags.
+    fn lanes_for(&self, lane: &Lane, queue: &Queue, worker_tags: &Tags) -> Vec<Lane> {
+        let work = &lane.class.work;
+        let with = |tags| Lane { class: Class { work: work.clone(), tags }, ..lane.clone() };
+        if queue.is_wide() {
+            let single = worker_tags.as_slice().iter().map(|tag| Tags::new([tag.clone()]));
+            return single.chain([Tags::default(), lane.class.tags.clone()]).map(with).collect();
+        }
+        let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
+        let lanes = lanes.filter(|other| other.rank == lane.rank && other.class.work == *work);
+        lanes.filter(|other| other.class.tags.are_among(worker_tags)).cloned().collect()
+    }
+
+    /// Sets the number of starts from an image.
+    pub(in crate::queue) fn restore_starts(&mut self, starts: u64) {
+        self.starts = starts;
+    }
+
+    /// Sets a line's turns from an image. Does nothing if there is no such line.
+    pub(in crate::queue) fn restore_turns(
+        &mut self,
+        lane: &Lane,
+        queue: &mut Queue,
+        turns: (Turn, Turn),
+    ) {
+        self.change(lane, queue, Missing::Skip, |line| (line.turn, line.ungrouped_turn) = turns);
+    }
+
+    /// Changes a line, updates `fronts` and the digest, and drops the line if it becomes empty.
+    fn change(
+        &mut self,
+        lane: &Lane,
+        queue: &mut Queue,
+        missing: Missing,
+        change: impl FnOnce(&mut Line),
+    ) {
+        let line = match (self.lines.get_mut(lane), missing) {
+            (Some(line), _) => line,
+            (None, Missing::Skip) => return,
+            (None, Missing::Create) => {
+                self.count_line(lane, queue, true);
+                let turn = Turn::of_start(self.starts).for_newcomer();
+                self.lines.entry(lane.clone()).or_insert(Line::new(lane, turn))
+            }
+        };
+        let before = line.front;
+        self.sum.take(line.record());
+        change(line);
+        line.settle(lane.rank);
+        self.sum.add(line.record());
+        let after = line.front;
+        if queue.is_open() && (lane.class.tags.is_empty() || !queue.is_wide()) {
+            move_front(&mut self.fronts, lane, before, after);
+        }
+        if after.is_none() {
+            self.lines.remove(lane);
+            self.count_line(lane, queue, false);
+        }
+    }
+
+    /// Updates a queue's line count. Call this before adding a line or after removing a line. If
+    /// the queue becomes wide or stops being wide, also updates `fronts` for the queue's other
+    /// lines.
+    fn count_line(&mut self, lane: &Lane, queue: &mut Queue, is_new: bool) {
+        if lane.class.tags.is_empty() {
+            return;
+        }
+        let was_wide = queue.is_wide();
+        queue.tagged_lines = if is_new { queue.tagged_lines + 1 } else { queue.tagged_lines - 1 };
+        if was_wide == queue.is_wide() || !queue.is_open() {
+            return;
+        }
+        let tagged = self.lines_of(&lane.queue).filter(|(lane, _)| !lane.class.tags.is_empty());
+        let tagged = tagged.map(|(lane, line)| (lane.clone(), line.front)).collect();
+        self.list(tagged, was_wide);
+        match was_wide {
+            true => self.wide.remove(&lane.queue),
+            false => self.wide.insert(lane.queue.clone(), ()),
+        };
+    }
+
+    /// Shows or hides a queue's lines, after [`Queue::is_open`] has changed.
+    pub(in crate::queue) fn follow_queue(&mut self, name: &QueueName, queue: &Queue) {
+        let is_open = queue.is_open();
+        if !queue.is_wide() {
+            let all = self.lines_of(name).map(|(lane, line)| (lane.clone(), line.front)).collect();
+            return self.list(all, is_open);
+        }
+        let untagged = (0..=PRIORITY_MAX).flat_map(|rank| {
+            let classes = [Work::Commands, Work::Payloads(name.clone())].map(Class::untagged);
+            classes.map(|class| Lane { queue: name.clone(), rank, class })
+        });
+        let untagged = untagged.filter_map(|lane| {
+            let front = self.lines.get(&lane)?.front;
+            Some((lane, front))
+        });
+        self.list(untagged.collect(), is_open);
+        match is_open {
+            true => self.wide.insert(name.clone(), ()),
+            false => self.wide.remove(name),
+        };
+    }
+
+    /// Adds lines to `fronts`, or removes them.
+    fn list(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
+        for (lane, front) in lines {
+            let (before, after) = if is_listed { (None, front) } else { (front, None) };
+            move_front(&mut self.fronts, &lane, before, after);
+        }
+    }
+}
+
+/// What [`ReadyLines::change`] does if the line does not exist.
+#[derive(Clone, Copy)]
+enum Missing {
+    Create,
+    Skip,
+}
+
+fn move_front(fronts: &mut Fronts, lane: &Lane, before: Option<Position>, after: Option<Position>) {
+    if before == after {
+        return;
+    }
+    let lines = match fronts.get_mut(&lane.class) {
+        Some(lines) => lines,
+        None => fronts.entry(lane.class.clone()).or_default(),
+    };
+    if let Some(after) = after {
+        lines.insert(after, lane.queue.clone());
+    }
+    if let Some(before) = before {
+        lines.remove(&before).expect("an open line is in `fronts`");
+    }
+    if lines.is_empty() {
+        fronts.remove(&lane.class);
     }
 }

@@ -40,6 +40,9 @@ impl Lock {
 pub struct Uniques {
     locks: OrdMap<Place, Lock>,
     expiries: OrdMap<(Millis, Place), ()>,
+    /// The unfinished jobs that released their keys when they started. This index is derived from
+    /// the jobs, so it is not part of `sum`.
+    released: OrdMap<Place, JobId>,
     bytes: u64,
     sum: Sum,
 }
@@ -58,7 +61,29 @@ impl Uniques {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.locks.is_empty()
+        self.locks.is_empty() && !self.has_released()
+    }
+
+    pub(in crate::queue) fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+
+    /// Returns the unfinished job that released this key when it started.
+    pub(in crate::queue) fn released_by(&self, place: &Place) -> Option<JobId> {
+        self.released.get(place).copied()
+    }
+
+    pub(in crate::queue) fn set_released(&mut self, place: Place, job: JobId) {
+        let bytes = weight(&place);
+        if self.released.insert(place, job).is_none() {
+            self.bytes += bytes;
+        }
+    }
+
+    pub(in crate::queue) fn clear_released(&mut self, place: &Place) {
+        if self.released.remove(place).is_some() {
+            self.bytes -= weight(place);
+        }
     }
 
     #[must_use]

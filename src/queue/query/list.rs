@@ -7,7 +7,7 @@ use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
-use crate::types::{JobId, Millis, QueueName, Tag, WorkerId};
+use crate::types::{GroupName, JobId, Millis, QueueName, Tag, WorkerId};
 
 /// Limits a page's total bytes of output, errors and setups, so that the page fits in a frame.
 pub const LIST_BYTES_MAX: u64 = 1 << 20;
@@ -54,6 +54,7 @@ pub struct Filter {
     pub worker: Option<WorkerId>,
     /// A tag that the job requires.
     pub tag: Option<Tag>,
+    pub group: Option<GroupName>,
     /// Text in the command or payload.
     pub text: Option<Text>,
     /// The earliest submit time, inclusive.
@@ -77,6 +78,7 @@ impl Filter {
         self.status.is_none_or(|status| job.status == status)
             && self.queue.as_ref().is_none_or(|queue| job.queue == *queue)
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
+            && self.group.as_ref().is_none_or(|group| job.group() == Some(group))
             && self.is_to_come(job.id)
             && self.id_part.is_none_or(|part| part.fits(job.id))
             && self.since.is_none_or(|since| job.created_ms >= since)

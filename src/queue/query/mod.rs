@@ -4,3 +4,5 @@ mod assignments;
 pub mod list;
 mod summaries;
 pub mod why;
+mod why_groups;
+mod why_slots;

@@ -1,14 +1,15 @@
-//! Queries for overviews: the oldest waiting job, recent failures, counts and previews.
+//! Queries for overviews: the oldest waiting job, busy groups, recent failures, counts, previews.
 
 use std::sync::Arc;
 
+use crate::jobs::groups::{LIST_GROUPS_MAX, QueueGroups};
 use crate::jobs::job::Status;
-use crate::queue::index::ready_lines::Lane;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::types::{JobId, QueueName};
 
-/// Maximum number of ready lines to examine per queue. A queue has one line per set of tags.
+/// Maximum number of ready lines to examine per queue. A queue has one line per priority and tag
+/// set.
 const LINES_MAX: usize = 64;
 
 /// Maximum number of ids to examine for an abbreviated id.
@@ -21,13 +22,30 @@ impl Machine {
         [self.dead_dropped, self.crons_fired]
     }
 
-    /// Returns the longest-waiting ready job in a queue.
+    /// Returns the longest-waiting ready job in a queue. Of the groups, only those that are next in
+    /// turn are examined.
     #[must_use]
     pub fn first_waiting(&self, queue: &QueueName) -> Option<&Arc<Job>> {
-        let lines = self.indexes.lines().range(Lane::first_of(queue.clone())..);
-        let own = lines.take_while(|(lane, _)| lane.queue == *queue).take(LINES_MAX);
-        let firsts = own.filter_map(|(_, line)| self.jobs.get(line.get_min()?.1));
-        firsts.min_by_key(|job| job.created_ms)
+        let lines = self.indexes.ready().lines_of(queue).take(LINES_MAX);
+        let firsts = lines.flat_map(|(_, line)| {
+            let grouped = line.groups().get_min().map(|(_, front)| &front.job);
+            line.jobs().get_min().map(|(_, id)| id).into_iter().chain(grouped)
+        });
+        firsts.filter_map(|id| self.jobs.get(id)).min_by_key(|job| job.created_ms)
+    }
+
+    /// Returns a queue's rules for groups, and up to `limit` of its busiest groups. `limit` is
+    /// capped at [`LIST_GROUPS_MAX`]. Each group that is returned costs one lookup.
+    #[must_use]
+    pub fn groups(&self, queue: &QueueName, limit: usize) -> QueueGroups {
+        let groups = self.indexes.groups();
+        let busiest = groups.busiest(queue).take(limit.min(LIST_GROUPS_MAX));
+        QueueGroups {
+            queue: queue.clone(),
+            rules: self.indexes.group_rules(queue),
+            count: groups.count(queue),
+            busiest: busiest.map(|(name, group)| group.view(name)).collect(),
+        }
     }
 
     /// Iterates over the failed jobs, most recent first.

@@ -1,19 +1,20 @@
 //! Explains a job's status from the replicated state.
 
 use crate::jobs::job::Status;
-use crate::jobs::reason::{Chosen, Explanation, Reason};
+use crate::jobs::reason::{Chosen, Explanation, KEY_IN_USE, Reason};
 use crate::queue::apply::retries::{GIVEN_BACK, INTERRUPTION_MS_MIN};
 use crate::queue::apply::stopping_attempts::StoppingAttempt;
-use crate::queue::index::ready_lines::{Class, Work};
+use crate::queue::index::ready_lines::{Class, Lane, Work};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
+use crate::queue::query::why_slots::Shortage;
 use crate::queue::queues::Queue;
 use crate::types::{JobId, Tag};
 
 /// Limits the tree leaves read when counting the jobs ahead. The limit covers over 100,000 jobs.
 /// For a longer line, the count is reported as a lower bound.
-const AHEAD_LEAVES_MAX: usize = 4096;
+pub(super) const AHEAD_LEAVES_MAX: usize = 4096;
 
 impl Machine {
     /// Explains a job's state. The result omits what only the leader knows, such as a missed
@@ -62,17 +63,31 @@ impl Machine {
             Offer::Full(reason) => (None, Some(reason)),
             Offer::Free => (None, None),
         };
+        let group_limit = self.group_limit(job);
+        let shortage = Shortage {
+            workers: full.is_some(),
+            queue_limit: limit.is_some(),
+            queue_rate: rate.is_some(),
+            group_limit: group_limit.is_some(),
+        };
         let found = [
             time(job),
             self.prerequisites(job),
             batch(job),
             self.stopping.blocker_of(job).or(self.stopping.in_batch(job.id)).map(stopping),
+            self.key_user(job).map(key_in_use),
             rules.paused_ms.map(|since_ms| Reason::Paused { since_ms }),
             lack,
+            self.group_hold(job),
+            self.group_order(job),
+            group_limit,
+            self.group_rate(job),
             limit.map(|limit| Reason::AtLimit { running, limit }),
             rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }),
             full,
+            self.waiting_holders(job, shortage),
             self.behind(job),
+            self.turn(job, shortage),
         ];
         let mut reasons: Vec<Reason> = found.into_iter().flatten().collect();
         if !reasons.iter().any(|it| it.holds() || matches!(it, Reason::Behind { .. })) {
@@ -150,19 +165,25 @@ impl Machine {
         })
     }
 
-    /// Counts the jobs that are ahead of this job in its ready line. Returns `None` if the job is
-    /// not ready.
+    /// Counts the jobs of the same queue, group and class that are ahead of this job. Returns
+    /// `None` if the job is not ready, or if [`Machine::group_order`] does the counting.
     fn behind(&self, job: &Job) -> Option<Reason> {
-        let line = self.indexes.lines().get(&job.lane())?;
-        if job.is_held() {
+        let group = self.group_of(job);
+        if job.is_held() || group.is_some() && self.indexes.group_rules(&job.queue).ordered {
             return None;
         }
-        let (higher, is_all_higher) = line.count_below(&job.first_place(), AHEAD_LEAVES_MAX);
-        let (before, is_all) = line.count_below(&job.place(), AHEAD_LEAVES_MAX);
-        let ahead = before.saturating_sub(higher);
-        let is_more = !is_all || !is_all_higher;
-        let priority = job.options().priority;
-        (before > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
+        let own = job.lane();
+        let jobs_at = |rank| {
+            let lane = Lane { rank, ..own.clone() };
+            match group {
+                Some(group) => group.lines().get(&lane).map(|line| &line.jobs),
+                None => self.indexes.lines().get(&lane).map(|line| line.jobs()),
+            }
+        };
+        let higher = (0..own.rank).filter_map(jobs_at).map(|jobs| jobs.len() as u64).sum();
+        let (ahead, is_all) = jobs_at(own.rank)?.count_below(&job.sequence, AHEAD_LEAVES_MAX);
+        let (priority, is_more) = (job.options().priority, !is_all);
+        (ahead + higher > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
     }
 }
 
@@ -205,6 +226,12 @@ fn batch(job: &Job) -> Option<Reason> {
 fn stopping(attempt: &StoppingAttempt) -> Reason {
     let grace_ms = attempt.deadline_ms.since(attempt.withdrawn_ms);
     Reason::attempt_stopping(attempt.job, &attempt.worker, grace_ms)
+}
+
+fn key_in_use(user: JobId) -> Reason {
+    let text =
+        format!("It is waiting for job {user}, which has the same unique key and has started.");
+    Reason::Other { name: KEY_IN_USE.into(), text }
 }
 
 fn interrupted(job: &Job) -> Option<Reason> {

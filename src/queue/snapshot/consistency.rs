@@ -54,6 +54,8 @@ impl Machine {
             assert!(job.run.iter().all(|run| run.chosen.is_possible()), "job {}", job.id);
             assert!(job.ending.iter().all(|ending| ending.order < self.next_ending));
             assert!(self.forgotten.get(job.id).is_none(), "job {} exists but is purged", job.id);
+            let awaits_key = job.status == Status::Pending && self.key_user(job).is_some();
+            assert_eq!(job.constraints().awaits_key, awaits_key, "job {}", job.id);
             if job.status == Status::Running {
                 let run = job.run.as_ref().expect("a running job has an assignment");
                 let worker = self.registry.get(&run.worker).expect("its worker is registered");
@@ -151,6 +153,12 @@ impl Machine {
             }
             rebuilt.insert(job);
         }
+        self.group_records().for_each(|group| rebuilt.restore_group(&group));
+        for (queue, last) in self.indexes.groups().sweeps() {
+            rebuilt.indexes.set_sweep(queue, last.clone());
+        }
+        rebuilt.indexes.restore_starts(self.indexes.ready().starts());
+        self.turn_records().for_each(|turn| rebuilt.restore_turn(turn));
         for (id, forgotten) in self.forgotten.iter() {
             rebuilt.forgotten.keep(id, forgotten);
         }

@@ -3,9 +3,10 @@
 //!
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, jobs, purged ids, timed unique keys, pending notifications, tokens, revocations,
-//! stopping attempts, draining workers, and a trailer with the counts and the digest. Each kind is
-//! sorted by key. Indexes, counts and hashes are not written. A restore rebuilds these values with
-//! the normal update code, and the digest verifies the result.
+//! stopping attempts, draining workers, groups, sweeps, the number of starts, turns, and a trailer
+//! with the counts and the digest. Each kind is sorted by key. Indexes, counts and hashes are not
+//! written. A restore rebuilds these values with the normal update code, and the digest verifies
+//! the result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ const GROUP_TOKENS: usize = 256;
 
 const GROUP_DUE: usize = 1024;
 
-/// Stopping attempts or draining workers per record.
+/// Stopping attempts, draining workers, groups, sweeps or turns per record.
 const GROUP_ATTEMPTS: usize = 256;
 
 /// The highest index or counter in an image. A fence is 4096 times an index.
@@ -99,6 +100,13 @@ pub(in crate::queue) const REVOKED: u8 = 10;
 pub(in crate::queue) const STOPPING: u8 = 11;
 /// The names of draining workers, from [`Level::ORDERING`] on.
 pub(in crate::queue) const DRAINING: u8 = 12;
+/// The state of each group. This and the following kinds exist from [`Level::GROUPS`] on.
+pub(in crate::queue) const GROUPS: u8 = 13;
+/// The unfinished sweeps of groups.
+pub(in crate::queue) const SWEEPS: u8 = 14;
+/// The number of starts, unless it is 0.
+pub(in crate::queue) const STARTS: u8 = 15;
+pub(in crate::queue) const TURNS: u8 = 16;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -443,7 +451,16 @@ impl Machine {
             .chain(key_records(&keys).into_iter().map(|record| Ok(Part::of(record))))
             .chain(grouped(STOPPING, self.stopping.iter()))
             .chain(grouped(DRAINING, self.draining.iter()))
+            .chain(self.group_parts())
             .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
+    }
+
+    fn group_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> {
+        let starts = self.indexes.ready().starts();
+        grouped(GROUPS, self.group_records())
+            .chain(grouped(SWEEPS, self.indexes.groups().sweeps().iter()))
+            .chain((starts > 0).then(|| part(STARTS, &starts)))
+            .chain(grouped(TURNS, self.turn_records()))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Writes the state machine as snapshot records, and restores it from those records.
 
 pub mod consistency;
+mod groups;
 pub mod image;
 pub mod rebase;
 pub mod restore;

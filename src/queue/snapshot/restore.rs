@@ -19,7 +19,9 @@ use crate::queue::codec;
 use crate::queue::digest::{DIGEST_EVERY, DIGESTS_KEPT, Digest};
 use crate::queue::index::crons::Cron;
 use crate::queue::index::dependencies::Due;
+use crate::queue::index::groups::are_valid;
 use crate::queue::index::purged_ids::Forgotten;
+use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::unique_keys::{Lock, Place};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job;
@@ -27,16 +29,19 @@ use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::{Kept, Placed};
 use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
+use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
-    COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN, ForgottenRecord, HEADER,
-    Header, ImageError, JOBS, JobRecord, KEYS, QUEUES, RECORD_BYTES_MAX, REVOKED, STOPPING,
-    TRAILER, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
+    COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN, ForgottenRecord, GROUPS,
+    HEADER, Header, ImageError, JOBS, JobRecord, KEYS, QUEUES, RECORD_BYTES_MAX, REVOKED, STARTS,
+    STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, contradiction, ending_in, fence_is_past, fits,
 };
 use crate::queue::tokens::{Keys, REVOKED_MAX, Revocations, Token};
-use crate::types::{CronName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{
+    CronName, GroupName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,
+};
 
 /// Builds a state machine from an image. Each record is validated before it is indexed, so corrupt
 /// input can only cause an error.
@@ -62,9 +67,8 @@ pub struct Restore {
     members: BTreeMap<JobId, Vec<u64>>,
     /// The callbacks that are counting their members, as (id, sequence number, unfinished members).
     callbacks: Vec<(JobId, u64, u64)>,
-    /// All sequence numbers. Sequence numbers must be unique, because any job may enter a ready
-    /// line later.
-    sequences: Vec<u64>,
+    /// All sequence numbers. A duplicate would corrupt the ready lines and the groups.
+    sequences: Ordered<u64, ()>,
     /// Interned names of unregistered workers that still appear in jobs.
     names: BTreeSet<WorkerId>,
 }
@@ -99,15 +103,17 @@ impl Restore {
         if place(code) < place(self.last) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
                 "expected header, queues, crons, workers, jobs, purged ids, unique keys, \
-                 notifications, tokens, revocations, stopping attempts, draining workers, trailer",
+                 notifications, tokens, revocations, stopping attempts, draining workers, \
+                 groups, sweeps, starts, turns, trailer",
             ));
         }
         self.last = code;
         match code {
             HEADER => self.header(argument(record)?),
             QUEUES => {
-                let List::<(QueueName, Rules)>(group) = argument(record)?;
-                group.into_iter().try_for_each(|(name, rules)| self.queue(name, rules))
+                // Without the box, a full record would exceed the decoder's memory allowance.
+                let List::<(QueueName, Box<Rules>)>(group) = argument(record)?;
+                group.into_iter().try_for_each(|(name, rules)| self.queue(name, *rules))
             }
             CRONS => {
                 let List::<CronRecord>(group) = argument(record)?;
@@ -149,6 +155,7 @@ impl Restore {
                 let List::<WorkerId>(group) = argument(record)?;
                 group.iter().try_for_each(|worker| self.draining(worker))
             }
+            GROUPS | SWEEPS | STARTS | TURNS => self.groups(code, record),
             TRAILER => self.trailer(&argument(record)?),
             code => Err(ImageError::Malformed(format!("unknown record kind {code}"))),
         }
@@ -209,6 +216,8 @@ impl Restore {
             && machine.indexes.ruled() < RULED_QUEUES_MAX
             && QueueChange::Limit(rules.limit).fault().is_none()
             && QueueChange::Rate(rules.rate).fault().is_none()
+            && are_valid(rules.per_group)
+            && (rules.per_group.is_empty() || machine.level >= Level::GROUPS)
             && (rules.rate.is_some() || !rules.rests && rules.next_start_us == 0)
             && rules.retain.is_none_or(|it| {
                 let is_place = it.scanned <= it.until && it.until <= machine.next_ending;
@@ -334,12 +343,18 @@ impl Restore {
             return Err(wrong(&fault));
         }
         fits(machine, &job).map_err(wrong)?;
-        if let Some(place) = unique_keys::held_until_end(&job).filter(|_| !job.status.is_final())
-            && machine.uniques.holder(&place, Millis(0)).is_some()
-        {
-            return Err(wrong("a unique key that another job holds"));
+        if let Some(place) = unique_keys::held_until_end(&job).filter(|_| !job.status.is_final()) {
+            let other = match job.constraints().has_released_key {
+                true => machine.uniques.released_by(&place),
+                false => machine.uniques.holder(&place, Millis(0)),
+            };
+            if other.is_some() {
+                return Err(wrong("a unique key that another job holds"));
+            }
         }
-        self.sequences.push(job.sequence);
+        if self.sequences.insert(job.sequence, ()).is_some() {
+            return Err(wrong("the same sequence number as another job"));
+        }
         if let Some((callback, place)) = job.batch().filter(|_| !job.status.is_final()) {
             self.members.entry(callback).or_default().push(place);
         }
@@ -448,6 +463,38 @@ impl Restore {
         Ok(())
     }
 
+    /// Restores one of the records in [`crate::queue::snapshot::groups`].
+    fn groups(&mut self, code: u8, record: &[u8]) -> Result<(), ImageError> {
+        let machine = machine(&mut self.machine)?;
+        if machine.level < Level::GROUPS {
+            return Err(contradiction("groups and turns need a higher feature level"));
+        }
+        match code {
+            GROUPS => {
+                let List::<GroupRecord>(groups) = argument(record)?;
+                if !groups.iter().all(|group| group.state.is_valid()) {
+                    return Err(contradiction("a group has invalid rules"));
+                }
+                groups.iter().for_each(|group| machine.restore_group(group));
+            }
+            SWEEPS => {
+                let List::<(QueueName, Option<GroupName>)>(sweeps) = argument(record)?;
+                sweeps
+                    .into_iter()
+                    .for_each(|(queue, last)| machine.indexes.set_sweep(&queue, last));
+            }
+            STARTS => match argument(record)? {
+                starts @ ..=COUNTER_MAX => machine.indexes.restore_starts(starts),
+                _ => return Err(contradiction("a counter is out of bounds")),
+            },
+            _ => {
+                let List::<TurnRecord>(turns) = argument(record)?;
+                turns.into_iter().for_each(|turn| machine.restore_turn(turn));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that no job would wait forever.
     fn check_waits(&self, machine: &Machine) -> Result<(), ImageError> {
         let mut due = BTreeMap::new();
@@ -480,10 +527,6 @@ impl Restore {
         }
         if machine.crons.len() as u64 != trailer.crons {
             return Err(contradiction("the cron count does not match the trailer"));
-        }
-        self.sequences.sort_unstable();
-        if !self.sequences.is_sorted_by(|one, next| one < next) {
-            return Err(contradiction("two jobs have the same sequence number"));
         }
         if let Some(machine) = &self.machine {
             self.check_waits(machine)?;

@@ -6,7 +6,6 @@ use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, Progress};
 use crate::jobs::job::{ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, PAST_MAX, Status};
 use crate::jobs::options::{Options, RETRIES_MAX};
 use crate::queue::constraints::Constraints;
-use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job;
 use crate::queue::job::{Ending, Job, Run};
 use crate::queue::job_extra::{Extra, PAST_ERROR_BYTES_MAX, Past};
@@ -14,7 +13,7 @@ use crate::queue::machine::Machine;
 use crate::queue::snapshot::image::{
     COUNTER_MAX, EndingRecord, ExtraRecord, ImageError, PastRecord, RunRecord,
 };
-use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, JobId, Level, WorkerId};
+use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, Level, WorkerId};
 
 /// Checks that a job is consistent with the state restored so far.
 pub(in crate::queue) fn fits(machine: &Machine, job: &Job) -> Result<(), &'static str> {
@@ -46,15 +45,6 @@ pub(in crate::queue) fn fits(machine: &Machine, job: &Job) -> Result<(), &'stati
             || machine.indexes.dead().contains_key(&ending.order))
     {
         return Err("an invalid or duplicate position in finish order");
-    }
-    // Reject a duplicate now if it would corrupt the indexes. All jobs are checked for duplicates
-    // when the trailer is read.
-    let stands = |line: &Ordered<u64, JobId>| line.contains_key(&job.place());
-    let is_front =
-        machine.indexes.fronts().get(&job.class()).is_some_and(|it| it.contains_key(&job.place()));
-    let is_taken = machine.indexes.lines().get(&job.lane()).is_some_and(stands);
-    if job.status == Status::Pending && (is_front || is_taken) {
-        return Err("the same sequence number as another job");
     }
     if job.status != Status::Running {
         return Ok(());

@@ -290,6 +290,17 @@ impl<W> Replica<W> {
                 let own = updates.into_iter().map(|update| self.own_report(owner, update));
                 Ok(Request::BatchUpdateJobStatus(own.collect::<Result<_, _>>()?))
             }
+            Request::ReportAttempts(mut reports) => {
+                for report in &mut reports {
+                    let update = &mut report.update;
+                    update.fence = self.own_fence(owner, update.job, update.fence)?;
+                }
+                Ok(Request::ReportAttempts(reports))
+            }
+            Request::NoteAttempt(mut note) => {
+                note.fence = self.own_fence(owner, note.job, note.fence)?;
+                Ok(Request::NoteAttempt(note))
+            }
             Request::ReportProgress(mut report) => {
                 report.fence = self.own_fence(owner, report.job, report.fence)?;
                 Ok(Request::ReportProgress(report))

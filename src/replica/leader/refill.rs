@@ -2,11 +2,12 @@
 //!
 //! The reports and the assignments are then written together, so a slot is empty for one commit
 //! instead of two. The leader applies the reports to a copy of the state and runs the ordinary
-//! scheduler on that copy. Limits, priorities, retries and dependents therefore need no special
-//! handling, and the state machine validates each assignment again.
+//! scheduler on that copy. Limits, priorities, groups, retries and dependents therefore need no
+//! special handling, and the state machine validates each assignment again.
 //!
 //! The copy lacks all other unapplied entries. A job is not assigned early if one of those entries
-//! could put another job ahead of it.
+//! could put another job ahead of it. A submit of the same priority does not count: its queue or
+//! group joins the rotation when the submit is applied, which is before it is acknowledged.
 
 use std::collections::VecDeque;
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 
 use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::Verdict;
+use crate::jobs::next_step::{AttemptNote, Note};
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::output_layout::Layout;
 use crate::replica::core::Replica;
@@ -74,6 +76,7 @@ impl Refills {
             | Command::BatchUpdateJobStatus(_)
             | Command::ReportProgress(_)
             | Command::ExtendAttempt(_)
+            | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })
             | Command::Tick => {}
             Command::By(_, command) => self.proposed(index, command),
             _ => self.reordered = index,

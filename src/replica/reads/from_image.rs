@@ -38,6 +38,10 @@ pub fn answer(machine: &Machine, request: &Request) -> Reply {
             Reply::Workers(machine.workers().map(|worker| worker_view(worker)).collect())
         }
         Request::ListQueues(filter) => list_queues(machine, filter),
+        Request::ListGroups { queues, limit } => {
+            let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
+            Reply::Groups(queues.iter().map(|queue| machine.groups(queue, limit)).collect())
+        }
         Request::ListCrons(filter) => list_crons(machine, filter),
         Request::GetLimits => Reply::Limits(Box::new(*machine.limits())),
         Request::ListTokens => Reply::Tokens {
@@ -133,6 +137,7 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         queue: filter.queue.clone(),
         worker: filter.worker.clone(),
         tag: filter.tag.clone(),
+        group: filter.group.clone(),
         text: filter.text.as_deref().map(Text::new),
         since: filter.since_ms,
         until: filter.until_ms,

@@ -136,6 +136,7 @@ impl<W> Replica<W> {
             Request::ListJobs(_)
             | Request::ListWorkers
             | Request::ListQueues(_)
+            | Request::ListGroups { .. }
             | Request::ListCrons(_)
             | Request::ListTokens
             | Request::GetLimits

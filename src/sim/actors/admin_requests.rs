@@ -6,6 +6,7 @@ use crate::jobs::intake::Intake;
 use crate::jobs::options::DURATION_MS_MAX;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::sim::actors::crons;
+use crate::sim::actors::groups;
 use crate::sim::actors::worker;
 use crate::sim::actors::workflows;
 use crate::types::QueueName;
@@ -18,6 +19,9 @@ const WORKERS_MAX: u64 = 10;
 pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Request> {
     if workflows::is_active(now) && rng.bool() {
         return Some(workflows::draw(now, may_hang, rng));
+    }
+    if groups::is_active(now) && rng.bool() {
+        return Some(groups::draw(now, rng));
     }
     if rng.u32(0..60) == 0 {
         return Some(crons::draw(rng));
@@ -38,6 +42,7 @@ pub(super) fn is_decision(request: &Request) -> bool {
     matches!(
         request,
         Request::ChangeQueue { .. }
+            | Request::ChangeGroupRules { .. }
             | Request::ChangeWorker { .. }
             | Request::AddCron(..)
             | Request::ChangeCron { .. }
@@ -52,7 +57,7 @@ pub(super) fn taken_back() -> impl Iterator<Item = Request> {
     });
     let workers = (0..WORKERS_MAX)
         .map(|number| Request::ChangeWorker { worker: worker::name(number), intake: Intake::Open });
-    queues.chain(workers).chain(crons::removals())
+    queues.chain(workers).chain(crons::removals()).chain(groups::removals())
 }
 
 fn queue(name: &str) -> QueueName {

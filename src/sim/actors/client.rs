@@ -310,7 +310,8 @@ impl Client {
             if admin_requests::is_decision(&done.request) {
                 self.enforces_timeouts |= done.result.is_ok()
                     && matches!(*done.request, Request::RetryJobsIgnoringAfter { .. });
-                self.rules_changed |= done.result.as_ref().is_err_and(|error| !is_answered(error));
+                self.rules_changed |=
+                    done.result.as_ref().is_err_and(|error| !is_answered(&done.request, error));
                 continue;
             }
             let (acknowledged, reads) = write_down(self.number, &done, now, recorder);
@@ -320,9 +321,12 @@ impl Client {
     }
 }
 
-/// Returns whether the state machine rejected the request. In that case there is nothing to undo.
-fn is_answered(error: &Error) -> bool {
-    matches!(fault(error), Fault::Refused(Code::NotFound | Code::AlreadyExists))
+/// Returns whether the state machine or the cluster's level rejected the request. In that case
+/// there is nothing to undo.
+fn is_answered(request: &Request, error: &Error) -> bool {
+    let Fault::Refused(code) = fault(error) else { return false };
+    matches!(code, Code::NotFound | Code::AlreadyExists)
+        || code == Code::FailedPrecondition && matches!(request, Request::ChangeGroupRules { .. })
 }
 
 /// Records a finished call. Returns the counts of acknowledged submits and completed reads.

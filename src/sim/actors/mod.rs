@@ -5,6 +5,7 @@ mod admin_requests;
 pub mod calls;
 pub mod client;
 pub mod crons;
+mod groups;
 mod guard;
 mod job_behaviour;
 pub mod newcomer;

@@ -613,12 +613,13 @@ pub fn name(number: u64) -> WorkerId {
 }
 
 /// Returns the reports in a request.
-fn reports(request: &Request) -> &[StatusUpdate] {
+fn reports(request: &Request) -> Vec<&StatusUpdate> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else reports")]
     match request {
-        Request::BatchUpdateJobStatus(updates) => updates,
-        Request::UpdateJobStatus(update) => std::slice::from_ref(update),
-        _ => &[],
+        Request::BatchUpdateJobStatus(updates) => updates.iter().collect(),
+        Request::ReportAttempts(reports) => reports.iter().map(|it| &it.update).collect(),
+        Request::UpdateJobStatus(update) => vec![update],
+        _ => Vec::new(),
     }
 }
 

@@ -9,6 +9,7 @@ use fastrand::Rng;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::{Ask, Order, Profile, Runs, WorkerProtocol};
 use crate::jobs::job::Serves;
+use crate::sim::actors::groups::next_step;
 use crate::sim::actors::guard::Guard;
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::sim::actors::workflows::hangs;
@@ -105,8 +106,10 @@ impl Process {
                 protocol.heard(ask, answer, Moment(now));
             }
         }
-        for (fence, _) in handlers.extract_if(.., |_, (_, ends)| *ends <= now) {
-            protocol.ended(fence, habits.verdict(fence, rng), Moment(now));
+        for (fence, (job, _)) in handlers.extract_if(.., |_, (_, ends)| *ends <= now) {
+            let verdict = habits.verdict(fence, rng);
+            let next = next_step(job, &verdict, rng);
+            protocol.ended_then(fence, verdict, next, Moment(now));
         }
         let mut calls = Vec::new();
         for order in protocol.step(Moment(now)) {

@@ -13,7 +13,7 @@ use crate::types::{JobId, Millis, QueueName, UniqueKey};
 use crate::wire::message::Request;
 
 /// All clients work on the same workflow for this long.
-const PERIOD_MS: u64 = 6000;
+pub(super) const PERIOD_MS: u64 = 6000;
 
 const TTL_MS: u64 = 3000;
 
@@ -25,7 +25,7 @@ const HANGING: u8 = 9;
 
 const CALLBACK: u8 = 4;
 
-fn id(now: u64, number: u8) -> JobId {
+pub(super) fn id(now: u64, number: u8) -> JobId {
     JobId::new(Millis(now - now % PERIOD_MS), MARK << 8 | u128::from(number))
 }
 

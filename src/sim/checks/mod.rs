@@ -1,6 +1,8 @@
 //! The invariants that are checked after every step and at the end of each round.
 
 mod bounded;
+mod fairness;
+mod groups;
 pub(super) mod healing;
 pub mod holders;
 pub(super) mod oracle;

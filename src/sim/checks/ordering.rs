@@ -69,6 +69,11 @@ impl OrderWatch {
         self.stopping.clear();
     }
 
+    /// Returns the jobs of the withdrawn attempts that may still be running.
+    pub(super) fn stopping(&self) -> impl Iterator<Item = &Job> {
+        self.stopping.values().map(|(job, _)| &**job)
+    }
+
     /// Checks a command that has just been applied.
     pub(in crate::sim) fn applied(
         &mut self,
@@ -89,6 +94,9 @@ impl OrderWatch {
             Command::UpdateJobStatus(StatusUpdate { job, fence, .. }) => confirm(*job, *fence),
             Command::BatchUpdateJobStatus(all) => {
                 all.iter().for_each(|it| confirm(it.job, it.fence))
+            }
+            Command::ReportAttempts(all) => {
+                all.iter().for_each(|it| confirm(it.update.job, it.update.fence))
             }
             Command::ReleaseJob(release) => {
                 release.jobs.iter().for_each(|(id, fence)| confirm(*id, *fence))
@@ -131,7 +139,7 @@ impl OrderWatch {
             if is_workflow(job.id) && self.since_ms.is_none_or(|since| job.created_ms <= since) {
                 continue;
             }
-            if job.constraints().ignores_after {
+            if job.constraints().ignores_after || job.constraints().skips_start_time {
                 continue;
             }
             let options = job.options();

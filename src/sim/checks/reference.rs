@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::command::{Command, Event, Fired, Outcome};
 use crate::jobs::cron::CronChange;
+use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
 use crate::queue::apply::unique_keys;
 use crate::queue::codec;
 use crate::queue::index::unique_keys::Place;
-use crate::queue::job::Job;
+use crate::queue::job::{Job, SEQUENCE_MAX};
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
+use crate::queue::queues::Rules;
 use crate::raft::core::Role;
 use crate::raft::message::EntryKind;
 use crate::replica::core::Replica;
@@ -18,9 +20,11 @@ use crate::replica::membership::level;
 use crate::sim::actors::crons::CronWatch;
 use crate::sim::actors::watcher::Told;
 use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::fairness::FairnessWatch;
+use crate::sim::checks::groups::{Failures, GroupWatch};
 use crate::sim::checks::ordering::{Before, OrderWatch};
 use crate::sim::violation::Violation;
-use crate::types::{Fence, Index, JobId, NodeId, QueueName, Term, WorkerId};
+use crate::types::{Fence, GroupName, Index, JobId, Level, NodeId, QueueName, Term, WorkerId};
 
 /// Maximum bytes of entries fetched from a replica per call.
 const BYTES_MAX: usize = 1 << 30;
@@ -93,6 +97,12 @@ pub struct Reference {
     held: BTreeSet<JobId>,
     /// The last index at which each queue had rules. A queue with rules may withhold ready jobs.
     ruled: BTreeMap<QueueName, Index>,
+    /// The same for the rules for groups.
+    group_ruled: BTreeMap<QueueName, Index>,
+    /// The last index at which each group was on hold.
+    group_held: BTreeMap<(QueueName, GroupName), Index>,
+    /// The last index at which turns were not yet in force.
+    without_turns: Index,
     /// The index of each job's newest assignment, whether or not the assignment took effect.
     named: BTreeMap<JobId, Index>,
     newest_fence: Fence,
@@ -108,6 +118,8 @@ pub struct Reference {
     assignments: u64,
     crons: CronWatch,
     order: OrderWatch,
+    groups: GroupWatch,
+    fairness: FairnessWatch,
 }
 
 impl Reference {
@@ -187,9 +199,12 @@ impl Reference {
                     let command = without_author(&stamped.command);
                     let together = Together::before(&self.machine, command);
                     let before = Before::of(&self.machine, command);
+                    let failures = Failures::of(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.order.applied(&self.machine, command, before)?;
                     self.order.assigned(&self.machine, &applied.events, &self.members)?;
+                    self.groups.applied(&self.machine, command, failures)?;
+                    self.groups.assigned(&self.machine, &applied.events, &self.order)?;
                     self.place_named(command, entry.index);
                     self.told.push(entry.index, self.machine.now(), applied.changes);
                     self.release_held(entry.index);
@@ -247,14 +262,18 @@ impl Reference {
             Command::RetryJob(ids) | Command::RetryJobIgnoringAfter(ids) => {
                 ids.iter().for_each(|job| self.place(*job, index));
             }
-            Command::AssignJob(pairs) => pairs.iter().for_each(|pair| self.place(pair.job, index)),
+            Command::AssignJob(pairs) => {
+                pairs.iter().for_each(|pair| self.place(pair.job, index));
+                let jobs = pairs.iter().filter_map(|pair| self.machine.job(pair.job));
+                jobs.for_each(|job| self.fairness.served(job));
+            }
             _ => {}
         }
     }
 
     /// Checks that a submitted job is the only holder of its unique key.
     fn check_unique_key(&mut self, id: JobId) -> Result<(), Violation> {
-        let is_open = |job: &Job| !job.status.is_final();
+        let is_open = |job: &Job| !job.status.is_final() && !job.constraints().has_released_key;
         let Some(job) = self.machine.job(id).filter(|job| is_open(job)) else { return Ok(()) };
         let Some(place) = unique_keys::held_until_end(job) else { return Ok(()) };
         let former = self.unique.insert(place.clone(), id).filter(|former| *former != id);
@@ -317,14 +336,18 @@ impl Reference {
         self.held.clear();
         self.members.clear();
         self.order.jump();
-        let mut filter = Filter { status: Some(Status::Pending), limit: PAGE, ..Filter::default() };
-        loop {
-            let (jobs, more) = self.machine.list(&filter);
-            let since = self.machine.applied_index();
-            jobs.iter().for_each(|job| self.place(job.id, since));
-            filter.after = jobs.last().map(|job| job.id);
-            if !more || filter.after.is_none() {
-                break;
+        self.groups.jump(machine);
+        self.fairness = FairnessWatch::default();
+        for status in [Status::Pending, Status::Running] {
+            let mut filter = Filter { status: Some(status), limit: PAGE, ..Filter::default() };
+            loop {
+                let (jobs, more) = self.machine.list(&filter);
+                let since = self.machine.applied_index();
+                jobs.iter().for_each(|job| self.place(job.id, since));
+                filter.after = jobs.last().map(|job| job.id);
+                if !more || filter.after.is_none() {
+                    break;
+                }
             }
         }
     }
@@ -333,8 +356,10 @@ impl Reference {
     fn place(&mut self, id: JobId, since: Index) {
         let Some(job) = self.machine.job(id) else { return };
         let place = job.place();
+        self.groups.track(job);
         if job.status != Status::Pending || job.is_held() {
             self.line.remove(&place);
+            self.fairness.forget(id);
         } else {
             self.line.entry(place).or_insert(Waiting { job: id, since });
         }
@@ -354,16 +379,36 @@ impl Reference {
         }
     }
 
-    /// Records which queues have rules.
+    /// Records which queues have rules, and which groups are on hold.
     fn note_rules(&mut self, index: Index) {
+        if self.machine.level() < Level::GROUPS {
+            self.without_turns = index;
+        }
         for (name, queue) in self.machine.queues() {
-            if queue.rules.is_some() {
+            let rules = queue.rules.as_deref().copied().unwrap_or_default();
+            if !(Rules { per_group: GroupRules::default(), ..rules }).is_empty() {
                 self.ruled.insert(name.clone(), index);
             }
+            if !rules.per_group.is_empty() {
+                self.group_ruled.insert(name.clone(), index);
+            }
+            let groups = self.machine.groups(name, usize::MAX).busiest;
+            let held = groups.into_iter().filter(|group| group.held_until_ms.is_some());
+            self.group_held.extend(held.map(|group| ((name.clone(), group.name), index)));
         }
     }
 
-    /// Checks an entry's assignments: fences increase, and no older job was skipped.
+    /// Returns whether a rule or a hold may have blocked a ready job at or after `index`.
+    fn may_be_blocked(&self, job: &Job, index: Index) -> bool {
+        let applies = |last: Option<&Index>| last.is_some_and(|last| *last >= index);
+        applies(self.ruled.get(&job.queue))
+            || job.group().is_some_and(|group| {
+                applies(self.group_ruled.get(&job.queue))
+                    || applies(self.group_held.get(&(job.queue.clone(), group.clone())))
+            })
+    }
+
+    /// Checks an entry's assignments: fences increase, and no job was skipped unfairly.
     fn assigned(&mut self, index: Index, term: Term, events: &[Event]) -> Result<(), Violation> {
         for event in events {
             if let Event::Assigned { job, .. } = event {
@@ -383,36 +428,48 @@ impl Reference {
                     "worker {worker} is quiet, and the entry {index} gives it job {job}"
                 ));
             }
-            let Some(job_now) = self.machine.job(*job) else { continue };
-            let place = job_now.place();
-            if let Some(knew) = knew
-                && let Some(passed) = self.passed_over(place, worker, knew)
-            {
-                return Err(format!(
-                    "job {passed} waited longer, worker {worker} takes it, and the entry {index} gives it job {job}"
-                ));
+            if let Some(knew) = knew {
+                self.check_choice(*job, worker, index, knew).map_err(|why| {
+                    format!(
+                        "{why}, worker {worker} takes it, and the entry {index} gives it job {job}"
+                    )
+                })?;
             }
         }
         Ok(())
     }
 
-    /// Finds an older unassigned job that the worker could run. A job counts only if the leader
-    /// knew that the job was ready.
-    fn passed_over(&self, place: u64, worker: &WorkerId, knew: Index) -> Option<JobId> {
-        let worker = self.machine.worker(worker)?;
-        let older = self.line.range(..place).map(|(_, waiting)| waiting);
-        let mut known = older.filter(|waiting| {
+    /// Checks a started job against the other jobs that its worker could have run. A job counts
+    /// only if the leader knew that the job was ready.
+    fn check_choice(
+        &mut self,
+        started: JobId,
+        worker: &WorkerId,
+        index: Index,
+        knew: Index,
+    ) -> Result<(), Violation> {
+        let (Some(worker), Some(started)) =
+            (self.machine.worker(worker), self.machine.job(started))
+        else {
+            return Ok(());
+        };
+        let has_turns = self.machine.level() >= Level::GROUPS;
+        if has_turns && knew <= self.without_turns {
+            // The leader may have chosen before turns were in force.
+            return Ok(());
+        }
+        for (_, waiting) in self.line.range(..=started.first_place() | SEQUENCE_MAX) {
             let is_named = self.named.get(&waiting.job).is_some_and(|at| *at > knew);
-            waiting.since <= knew && !is_named
-        });
-        let passed = known.find(|waiting| {
-            let job = self.machine.job(waiting.job);
-            job.is_some_and(|job| {
-                let is_ruled = self.ruled.get(&job.queue).is_some_and(|until| *until >= knew);
-                !is_ruled && worker.takes(&job.class())
-            })
-        });
-        passed.map(|waiting| waiting.job)
+            if waiting.since <= knew
+                && !is_named
+                && let Some(job) = self.machine.job(waiting.job)
+                && !self.may_be_blocked(job, knew)
+                && worker.takes(&job.class())
+            {
+                self.fairness.passed(job, started, index, has_turns)?;
+            }
+        }
+        Ok(())
     }
 }
 

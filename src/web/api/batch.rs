@@ -181,6 +181,12 @@ pub(super) async fn retry(mut call: Call) -> Result<Response, Refusal> {
     Ok(changed(&ids, &results, |()| "pending"))
 }
 
+pub(super) async fn run_now(mut call: Call) -> Result<Response, Refusal> {
+    let ids = ids(&mut call).await?;
+    let results = call.client().run_now(&ids).await?;
+    Ok(changed(&ids, &results, |()| "pending"))
+}
+
 pub(super) async fn purge(mut call: Call) -> Result<Response, Refusal> {
     let ids = ids(&mut call).await?;
     let results = call.client().purge(&ids).await?;

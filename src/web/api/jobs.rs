@@ -19,7 +19,7 @@ use crate::jobs::text_search::Text;
 use crate::net::http::messages::Response;
 use crate::queue::query::list::Filter;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
-use crate::types::{Fence, JobId, QueueName};
+use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::web::api::lossy_text::LossyText;
 use crate::web::query::Query;
 use crate::web::reads;
@@ -41,12 +41,16 @@ pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
     if before.is_some() && after.is_some() {
         return Err(Refusal::invalid("specify before or after, not both"));
     }
+    // `Query::get` would trim the name, and spaces are significant in it.
+    let group = query.text("group")?.map(|name| GroupName::new(&name)).transpose();
+    let group = group.map_err(|why| Refusal::invalid(format!("group: {why}")))?;
     let limit = query.by("limit", values::count)?.unwrap_or(LIMIT_DEFAULT);
     Ok(Filter {
         status: query.by("status", values::status)?,
         queue: query.get("queue")?,
         worker: query.get("worker")?,
         tag: query.get("tag")?,
+        group,
         text,
         since: query.by("since", times::past_here)?,
         until: query.by("until", times::past_here)?,

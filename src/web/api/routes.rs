@@ -31,7 +31,7 @@ macro_rules! route {
 
 pub(super) const ROUTES: &[Route] = &[
     route!("GET" "jobs", Queue, "List jobs, newest first. If `after` is set, the oldest come first.",
-        ["status", "queue", "worker", "tag", "text", "since", "until", "limit", "before", "after", "consistency", "min_index", "at_index"],
+        ["status", "queue", "group", "worker", "tag", "text", "since", "until", "limit", "before", "after", "consistency", "min_index", "at_index"],
         "" => "Jobs", jobs::list),
     route!("POST" "jobs", Asked, "Submit a job. An id is generated unless the body has one.", ["wait"], "NewJob" => "Submitted", jobs::post),
     route!("PUT" "jobs/{id}", Asked, "Submit a job with a client-chosen id. Safe to retry.", ["wait"], "NewJob" => "Submitted", jobs::put),
@@ -45,8 +45,11 @@ pub(super) const ROUTES: &[Route] = &[
     route!("POST" "jobs:batch", Asked, "Submit many jobs. If `atomic` is set, either all or none of them are accepted.", [], "NewJobs" => "Results", batch::submit),
     route!("POST" "jobs:cancel", Asked, "Cancel unfinished jobs.", [], "Ids" => "Results", batch::cancel),
     route!("POST" "jobs:retry", Asked, "Retry failed or cancelled jobs.", [], "Retry" => "Results", batch::retry),
+    route!("POST" "jobs:run-now", Asked, "Skip the delay or backoff of pending jobs, and end any hold on their groups.", [], "Ids" => "Results", batch::run_now),
     route!("POST" "jobs:purge", Asked, "Purge finished jobs.", [], "Ids" => "Results", batch::purge),
     route!("GET" "queues", All, "List the queues that have jobs or rules.", ["after", "consistency", "min_index", "at_index"], "" => "Queues", queues::list),
+    route!("GET" "queues/{name}/groups", Queue, "List the groups of a queue that have the most unfinished jobs.",
+        ["limit", "consistency", "min_index", "at_index"], "" => "Groups", queues::groups),
     route!("PATCH" "queues/{name}", Asked, "Change a queue's rules: pause, drain or limit it.", [], "QueueRules" => "QueueChanged", queues::patch),
     route!("GET" "workers", All, "List the workers.", ["consistency", "min_index", "at_index"], "" => "Workers", workers::list),
     route!("PATCH" "workers/{name}", Asked, "Set whether a worker is assigned jobs.", [], "Intake" => "WorkerChanged", workers::patch),

@@ -21,12 +21,14 @@ use crate::jobs::job::{
     Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX,
     WORKER_SLOTS_MAX, exit_error,
 };
+use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
+use crate::jobs::queue_rules::in_words;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::replica::reads::from_image::worker_view;
-use crate::types::{Fence, IdError, Incarnation, JobId, QueueName, Tag, WorkerId};
+use crate::types::{Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId};
 use crate::web::api::lossy_text::LossyText;
 use crate::web::reads;
 use crate::web::request::{Call, wait_ms};
@@ -184,6 +186,9 @@ struct AssignedShape {
     attempt: u32,
     fence: Number,
     timeout_ms: Option<Number>,
+    group: Option<GroupName>,
+    retries: u32,
+    retries_left: u32,
     #[serde(flatten)]
     setup: Option<SetupShape>,
     #[serde(flatten)]
@@ -194,12 +199,16 @@ impl From<&Assignment> for AssignedShape {
     fn from(assignment: &Assignment) -> Self {
         let Assignment { id, queue, attempt, fence, timeout_ms, body, setup, clean: _ } =
             assignment;
+        let details = assignment.details();
         Self {
             id: id.to_string(),
             queue: queue.to_string(),
             attempt: *attempt,
             fence: Number(fence.0),
             timeout_ms: timeout_ms.map(Number),
+            group: details.group.clone(),
+            retries: details.retries,
+            retries_left: details.retries_left,
             setup: setup.clone().map(SetupShape),
             body: BodyShape::from(body),
         }
@@ -296,7 +305,8 @@ pub(super) async fn heartbeat(mut call: Call) -> Result<Response, Refusal> {
     Ok(response::json(StatusCode::OK, &beaten))
 }
 
-/// The result of an attempt. The attempt succeeded unless it has an error or a failing exit code.
+/// The result of an attempt. The attempt succeeded unless it has an error, a failing exit code,
+/// `final` or `retry_after_ms`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EndBody {
@@ -310,10 +320,25 @@ struct EndBody {
     output_base64: Option<String>,
     #[serde(default)]
     exit_code: Option<i32>,
+    #[serde(default, rename = "final")]
+    is_final: bool,
+    #[serde(default)]
+    retry_after_ms: Option<Number>,
+    #[serde(default)]
+    hold_group: bool,
 }
 
 impl EndBody {
-    fn update(self) -> Result<StatusUpdate, Refusal> {
+    fn report(self) -> Result<AttemptReport, Refusal> {
+        let retry_after_ms = self.retry_after_ms.map(|ms| ms.0);
+        let next = NextStep::from_keys(self.is_final, retry_after_ms, self.hold_group);
+        let next = next.map_err(Refusal::invalid)?;
+        let implied = match retry_after_ms {
+            _ if self.exit_code.is_some() => None,
+            Some(ms) => Some(format!("asked to be retried after {}", in_words(ms))),
+            None => self.is_final.then(|| "failed, and asked not to be retried".into()),
+        };
+        let error = self.error.map(|text| cut(&text.0, ERROR_BYTES_MAX).to_owned()).or(implied);
         let (job, fence) = HeldBody { id: self.id, fence: self.fence }.pair()?;
         let output = match (self.output, self.output_base64) {
             (Some(_), Some(_)) => return Err(Refusal::invalid("specify only one output field")),
@@ -322,14 +347,14 @@ impl EndBody {
         };
         let dropped = output.len().saturating_sub(OUTPUT_BYTES_MAX);
         let verdict = Verdict {
-            completed: self.error.is_none(),
+            completed: error.is_none(),
             exit_code: self.exit_code,
             output: output.slice(dropped..),
             output_cut: dropped > 0,
-            error: self.error.map(|text| cut(&text.0, ERROR_BYTES_MAX).to_owned()),
+            error,
             layout: Layout::NONE,
         };
-        Ok(StatusUpdate { job, fence, verdict })
+        Ok(AttemptReport::new(StatusUpdate { job, fence, verdict }, next))
     }
 }
 
@@ -364,18 +389,23 @@ pub(super) async fn report(mut call: Call) -> Result<Response, Refusal> {
             format!("the request has {} reports; the limit is {BATCH_UPDATES_MAX}", jobs.len());
         return Err(Refusal::invalid(text));
     }
-    let updates = jobs.into_iter().map(EndBody::update).collect::<Result<Vec<_>, _>>()?;
+    let updates = jobs.into_iter().map(EndBody::report).collect::<Result<Vec<_>, _>>()?;
     if updates.is_empty() {
         return Err(Refusal::invalid("the report has no jobs"));
     }
     let updates = judge_exit_codes(&call, updates).await?;
+    if let Some(fault) = updates.iter().find_map(AttemptReport::fault) {
+        return Err(Refusal::invalid(fault));
+    }
     let results = send_updates(&call, &updates).await?;
-    let each = updates.iter().zip(&results).map(|(update, result)| ReportedShape {
-        id: update.job.to_string(),
-        output_cut: update.verdict.output_cut,
-        taken: result.is_ok(),
-        code: result.as_ref().err().map(|refusal| refusal.code.as_str()),
-        error: result.as_ref().err().map(|refusal| refusal.message.clone()),
+    let each = updates.iter().map(|report| &report.update).zip(&results).map(|(update, result)| {
+        ReportedShape {
+            id: update.job.to_string(),
+            output_cut: update.verdict.output_cut,
+            taken: result.is_ok(),
+            code: result.as_ref().err().map(|refusal| refusal.code.as_str()),
+            error: result.as_ref().err().map(|refusal| refusal.message.clone()),
+        }
     });
     let each: Vec<ReportedShape> = each.collect();
     Ok(response::json(StatusCode::OK, &serde_json::json!({ "jobs": each })))
@@ -384,16 +414,16 @@ pub(super) async fn report(mut call: Call) -> Result<Response, Refusal> {
 /// Marks an attempt as failed if the job's ok-codes do not include the exit code.
 async fn judge_exit_codes(
     call: &Call,
-    mut updates: Vec<StatusUpdate>,
-) -> Result<Vec<StatusUpdate>, Refusal> {
+    mut updates: Vec<AttemptReport>,
+) -> Result<Vec<AttemptReport>, Refusal> {
     let undecided = |verdict: &Verdict| verdict.exit_code.filter(|_| verdict.completed);
-    if updates.iter().all(|update| undecided(&update.verdict).is_none()) {
+    if updates.iter().all(|report| undecided(&report.update.verdict).is_none()) {
         return Ok(updates);
     }
     // The read is linearizable, because the worker may have reserved the job through a more
     // up-to-date node.
     let judged = replica_queries::queue(&call.ctx, Consistency::Linearizable, move |machine| {
-        for StatusUpdate { job, verdict, .. } in &mut updates {
+        for StatusUpdate { job, verdict, .. } in updates.iter_mut().map(|it| &mut it.update) {
             let Some(code) = undecided(verdict) else { continue };
             let setup = machine.job(*job).and_then(|job| job.options().setup.as_deref());
             verdict.error = exit_error(code, setup.unwrap_or(Setup::NONE));
@@ -407,18 +437,17 @@ async fn judge_exit_codes(
 /// Sends reports, splitting them over several requests if necessary. Repeating a report is safe.
 async fn send_updates(
     call: &Call,
-    mut updates: &[StatusUpdate],
+    mut updates: &[AttemptReport],
 ) -> Result<Vec<Result<(), Refusal>>, Refusal> {
     let mut results = Vec::with_capacity(updates.len());
     while !updates.is_empty() {
         let mut bytes = 0;
-        let fitting = updates.iter().take_while(|update| {
-            bytes += update_bytes_max(update);
+        let fitting = updates.iter().take_while(|report| {
+            bytes += update_bytes_max(&report.update);
             bytes < BATCH_BYTES_MAX
         });
         let (part, rest) = updates.split_at(fitting.count().max(1));
-        let Reply::Updated(more) = call.ask(Request::BatchUpdateJobStatus(part.to_vec())).await?
-        else {
+        let Reply::Updated(more) = call.ask(Request::reporting(part.to_vec())).await? else {
             return Err(misplaced());
         };
         results.extend(more);

@@ -11,8 +11,8 @@ use clap::Args;
 use crate::format::variable::Variable;
 use crate::worker::guard_protocol::Start;
 use crate::worker::proc::{
-    ENV_ADDRS, ENV_ATTEMPT, ENV_CA, ENV_CERT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE,
-    ENV_TOKEN,
+    ENV_ADDRS, ENV_ATTEMPT, ENV_CA, ENV_CERT, ENV_FENCE, ENV_GROUP, ENV_GUARD, ENV_JOB_ID,
+    ENV_QUEUE, ENV_TOKEN,
 };
 use crate::worker::user::User;
 
@@ -125,8 +125,11 @@ impl Surroundings {
         for variable in &defaults.command_env {
             variable.value_here().into_iter().for_each(|value| found.set(&variable.name, value));
         }
+        // The worker may itself run inside a job that has a group.
+        found.variables.remove(OsStr::new(ENV_GROUP));
         start.setup.env.iter().for_each(|(name, value)| found.set(name, value));
         identity(start).into_iter().for_each(|(name, value)| found.set(name, value));
+        start.group.iter().for_each(|group| found.set(ENV_GROUP, group.as_str()));
         env::var_os(ENV_GUARD).into_iter().for_each(|guard| found.set(ENV_GUARD, guard));
         found
     }

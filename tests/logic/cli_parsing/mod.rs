@@ -166,11 +166,11 @@ fn batch_line_without_a_queue_takes_that_of_the_command_line() {
 fn batch_line_asks_for_what_flags_ask_for() {
     let text = r#"{"command":["true"],"priority":9,"in":"10m","ttl":"1h","job-timeout":"30s",
         "retries":3,"interruptions":2,"backoff":"1s","backoff-max":"1m","tag":["gpu","zone=a"],
-        "unique":"k","unique-for":"2m","after":["0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b",
+        "group":"a","unique":"k","unique-for":"2m","after":["0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b",
         "0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a"],"after-failed":"cancel",
         "in-batch":"0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"}"#;
     let words = "raftq submit --priority 9 --in 10m --ttl 1h --job-timeout 30s --retries 3 --interruptions 2 \
-        --backoff 1s --backoff-max 1m --tag zone=a --tag gpu --unique k \
+        --backoff 1s --backoff-max 1m --tag zone=a --tag gpu --group a --unique k \
         --unique-for 2m --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a,0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
         --after-failed cancel --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c -- true";
     let Verb::Submit(args) = Cli::try_parse_from(words.split_whitespace()).unwrap().verb else {
@@ -196,8 +196,8 @@ fn batch_line_asks_for_what_flags_ask_for() {
         batch: Some(JobId([0xc; 16])),
         hold: false,
         interruptions: Some(2),
-        replace: false,
-        setup: None,
+        group: "a".parse().ok(),
+        ..Options::default()
     };
     assert_eq!(asked.as_deref(), Some(&expected));
 

@@ -188,7 +188,7 @@ fn with_sequence(records: &mut [Vec<u8>], from: u8, to: u8) {
 
 #[test]
 fn restore_two_jobs_in_one_place_is_refused_whatever_their_queues() {
-    for (priority, told) in [(5, "as another job"), (6, "two jobs have the same")] {
+    for priority in [5, 6] {
         let mut rig = Rig::new();
         for (number, name) in [(1, "a"), (2, "b")] {
             let priority = if number == 2 { priority } else { 5 };
@@ -199,7 +199,7 @@ fn restore_two_jobs_in_one_place_is_refused_whatever_their_queues() {
         let mut records = records(&rig.machine);
         with_sequence(&mut records, 2, 1);
         let Err(ImageError::Contradiction(why)) = restore(&records) else { panic!("restored") };
-        assert!(why.contains(told), "{why}");
+        assert!(why.contains("the same sequence number"), "{why}");
     }
 }
 

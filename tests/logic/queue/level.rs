@@ -205,6 +205,7 @@ fn setup_and_layout_survive_the_log_and_an_image() {
         kill_after_ms: Some(0),
         ok_codes: [0, 255].into(),
         stdin: Some("in".into()),
+        ..Setup::default()
     };
     let options = Options::shared(Options { setup: setup.shared(), ..Options::default() });
     let job = NewJob { options, ..command(1) };

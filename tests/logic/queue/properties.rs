@@ -12,9 +12,11 @@ use raftq::jobs::command::{
 };
 use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use raftq::jobs::dependencies::{AfterFailed, JobIds};
+use raftq::jobs::groups::GroupRuleChange;
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Status, Verdict};
-use raftq::jobs::options::{Options, Tags};
+use raftq::jobs::next_step::{AttemptReport, NextStep};
+use raftq::jobs::options::{Options, Tags, UniqueUntil};
 use raftq::jobs::queue_rules::{QueueChange, Rate, Retain};
 use raftq::jobs::reason::Reason;
 use raftq::queue::codec::{decode, encode};
@@ -24,7 +26,8 @@ use raftq::queue::machine::{Applied, Machine};
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::queue::snapshot::restore::Restore;
 use raftq::types::{
-    CronName, Fence, Incarnation, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
+    CronName, Fence, GroupName, Incarnation, Index, JobId, Millis, QueueName, Tag, UniqueKey,
+    WorkerId,
 };
 
 use super::support::{id, queue, verdict, worker};
@@ -57,6 +60,11 @@ pub(crate) enum Op {
     ChangeCron(u8, CronChange),
     FireCron(u64),
     Close(u64),
+    // The remaining steps require level 7.
+    SubmitToGroup(Vec<(u64, u8, u8)>),
+    ChangeGroupRules(u8, GroupRuleChange),
+    Fail(u64, NextStep),
+    RunNow(u64),
 }
 
 fn limits() -> impl Strategy<Value = Limits> {
@@ -96,7 +104,7 @@ fn change() -> impl Strategy<Value = QueueChange> {
     ]
 }
 
-fn op() -> impl Strategy<Value = Op> {
+pub(crate) fn op() -> impl Strategy<Value = Op> {
     let job = || 0u64..24;
     let who = || 0usize..4;
     prop_oneof![
@@ -199,6 +207,15 @@ pub(crate) fn new_job(number: u64, shape: u8) -> NewJob {
     }
 }
 
+fn in_group(job: NewJob, group: u8) -> NewJob {
+    let mut options = job.options.as_deref().cloned().unwrap_or_default();
+    options.group = GroupName::new(&format!("g{group}")).ok();
+    if options.unique.is_some() && options.unique_for_ms.is_none() && group > 0 {
+        options.unique_until = UniqueUntil::Started;
+    }
+    NewJob { options: Options::shared(options), ..job }
+}
+
 /// A job depends on the jobs with half and a third of its number.
 fn tied(number: u64, asks: u8) -> Options {
     let none = Options::default();
@@ -254,6 +271,16 @@ fn fence_of(machine: &Machine, job: JobId) -> Fence {
     machine.job(job).and_then(|job| job.fence()).unwrap_or_default()
 }
 
+fn served(which: u8) -> Serves {
+    match which {
+        0..4 => Serves::Commands,
+        4 => Serves::Payloads(vec![queue("p")]),
+        5 => Serves::Payloads(vec![queue("r"), queue("q")]),
+        6 => Serves::Payloads(vec![queue("p"), queue("p")]),
+        _ => Serves::Payloads(vec![]),
+    }
+}
+
 fn command(machine: &Machine, op: &Op) -> Option<Command> {
     let name = |which: usize| worker(WORKERS[which]);
     Some(match op {
@@ -281,13 +308,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
                 worker: name(*worker),
                 incarnation: Incarnation(*start),
                 slots: *slots,
-                serves: match serves {
-                    0..4 => Serves::Commands,
-                    4 => Serves::Payloads(vec![queue("p")]),
-                    5 => Serves::Payloads(vec![queue("r"), queue("q")]),
-                    6 => Serves::Payloads(vec![queue("p"), queue("p")]),
-                    _ => Serves::Payloads(vec![]),
-                },
+                serves: served(*serves),
                 tags: options([0, 2, 5][(*slots % 3) as usize]).tags,
                 gave_up: gave_up.map(Incarnation),
             })
@@ -346,8 +367,26 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         }
         Op::Close(number) => Command::CloseBatch(id(*number)),
         Op::FireCron(ahead) => Command::FireCron(fires(machine, *ahead)),
+        Op::SubmitToGroup(jobs) => Command::SubmitJob(
+            jobs.iter()
+                .map(|(number, shape, it)| in_group(new_job(*number, *shape), *it))
+                .collect(),
+        ),
+        Op::ChangeGroupRules(which, change) => {
+            Command::ChangeGroupRules(queue(["p", "q", "r"][usize::from(*which)]), *change)
+        }
+        Op::Fail(nth, next) => failure(machine, *nth, *next)?,
+        Op::RunNow(number) => Command::RunNow(vec![id(*number)]),
         Op::Noop | Op::Wait(_) => return None,
     })
+}
+
+/// Fails one of the running jobs, if there is any.
+fn failure(machine: &Machine, nth: u64, next: NextStep) -> Option<Command> {
+    let mut jobs = (0..24).filter_map(|number| machine.job(id((nth + number) % 24)));
+    let job = jobs.find(|job| job.status == Status::Running)?;
+    let update = StatusUpdate { job: job.id, fence: job.fence()?, verdict: verdict(false) };
+    Some(Command::ReportAttempts(vec![AttemptReport::new(update, next)]))
 }
 
 /// Called after each entry with the machine, the command (`None` for a no-op) and the result.
@@ -379,14 +418,37 @@ fn is_put_off(job: &Arc<Job>) -> bool {
     job.extra.as_ref().is_some_and(|extra| extra.put_off > 0)
 }
 
-fn records(machine: &Machine) -> Vec<Vec<u8>> {
+pub(crate) fn records(machine: &Machine) -> Vec<Vec<u8>> {
     machine.records().collect()
 }
 
-fn restored(records: &[Vec<u8>]) -> Machine {
+pub(crate) fn restored(records: &[Vec<u8>]) -> Machine {
     let mut restore = Restore::new();
     records.iter().for_each(|record| restore.push(record).unwrap());
     restore.finish().unwrap()
+}
+
+/// Checks that `why` agrees with the scheduler.
+pub(crate) fn check_reasons(machine: &Machine) {
+    let pairs = schedule(machine, &|_, _| true, &Proposed::default(), usize::MAX);
+    for job in (0..24).map(id) {
+        let why = machine.why(job);
+        assert_eq!(why.is_some(), machine.job(job).is_some());
+        let Some(why) = why else { continue };
+        assert!(!why.reasons.is_empty(), "{why:?}");
+        let is_held_up = why.reasons.iter().any(Reason::holds);
+        let is_given = pairs.iter().any(|pair| pair.job == job);
+        // One round may start several jobs of an ordered group, each of which unblocks the next.
+        let is_first = pairs.first().is_some_and(|pair| pair.job == job);
+        let is_order =
+            |it: &Reason| matches!(it, Reason::Other { name, .. } if name == "group_order");
+        let is_blocked = why.reasons.iter().any(|it| it.holds() && (is_first || !is_order(it)));
+        assert!(!(is_given && is_blocked), "given in spite of {why:?}");
+        // If nothing blocks this job, some job must be assigned: this one, an earlier one,
+        // or one from another queue.
+        let waits = why.status == Status::Pending && !is_held_up;
+        assert!(!waits || !pairs.is_empty(), "not given, and nobody else: {why:?}");
+    }
 }
 
 proptest! {
@@ -483,22 +545,7 @@ proptest! {
 
     #[test]
     fn reasons_agree_with_the_scheduler(ops in ops()) {
-        run(&mut Machine::new(), &ops, &mut |machine, _, _| {
-            let pairs = schedule(machine, &|_, _| true, &Proposed::default(), usize::MAX);
-            for job in (0..24).map(id) {
-                let why = machine.why(job);
-                assert_eq!(why.is_some(), machine.job(job).is_some());
-                let Some(why) = why else { continue };
-                assert!(!why.reasons.is_empty(), "{why:?}");
-                let is_held_up = why.reasons.iter().any(Reason::holds);
-                let is_given = pairs.iter().any(|pair| pair.job == job);
-                assert!(!(is_given && is_held_up), "given in spite of {why:?}");
-                // If nothing blocks this job, some job must be assigned: this one, an earlier one,
-                // or one from another queue.
-                let waits = why.status == Status::Pending && !is_held_up;
-                assert!(!waits || !pairs.is_empty(), "not given, and nobody else: {why:?}");
-            }
-        });
+        run(&mut Machine::new(), &ops, &mut |machine, _, _| check_reasons(machine));
     }
 
     #[test]
@@ -731,7 +778,10 @@ fn generated_commands_reach_every_kind_of_answer() {
                 Outcome::Assigned(count) => vec![format!("assigned {}", *count > 1)],
                 Outcome::Released(count) => vec![format!("released {}", *count > 1)],
                 Outcome::Lost(count) => vec![format!("lost {count}")],
-                Outcome::LimitsSet | Outcome::LimitsChanged(_) | Outcome::Ticked => vec![],
+                Outcome::LimitsSet
+                | Outcome::LimitsChanged(_)
+                | Outcome::Ticked
+                | Outcome::RanNow(_) => vec![],
                 Outcome::QueueChanged(outcome) => vec![format!("queue {outcome:?}")],
                 Outcome::Retried(outcomes) => {
                     outcomes.iter().map(|it| format!("retry {it:?}")).collect()

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raftq::jobs::dependencies::JobIds;
+use raftq::jobs::groups::GroupRuleChange;
 use raftq::jobs::intake::Intake;
 use raftq::jobs::options::Options;
 use raftq::jobs::queue_rules::QueueChange;
@@ -20,12 +21,15 @@ fn in_queue(number: u16, queue: &str) -> NewJob {
 impl World {
     /// Starts a leader whose worker runs the first of these jobs.
     fn with_backlog(slots: u32, setup: Vec<Request>, jobs: Vec<NewJob>) -> Self {
-        let mut world = Self::leader(3);
-        world.register(slots);
+        Self::leader(3).backlogged(slots, setup, jobs)
+    }
+
+    fn backlogged(mut self, slots: u32, setup: Vec<Request>, jobs: Vec<NewJob>) -> Self {
+        self.register(slots);
         for request in setup.into_iter().chain(jobs.into_iter().map(Request::SubmitJob)) {
-            world.turn(vec![world.ask(9, request)]);
+            self.turn(vec![self.ask(9, request)]);
         }
-        world
+        self
     }
 
     fn report_of(&self, number: u16, completed: bool) -> Input<u64> {
@@ -97,6 +101,24 @@ fn queue_at_its_limit_is_refilled_only_behind_its_own_reports() {
     assert_eq!(world.assigned_behind(world.report_of(3, true)), [4]);
     assert_eq!(world.assigned_behind(world.report_of(1, true)), [2]);
     assert_eq!(world.running_after_commit(), [2, 4]);
+}
+
+#[test]
+fn refill_obeys_the_order_and_the_turns_of_groups() {
+    let mut world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
+    // The level rises by one every 10 s.
+    world.turns(6_600);
+    let (queue, change) = (QueueName::default(), GroupRuleChange::OrderedLimit(1));
+    let member = |(number, group): (u16, &str)| {
+        with(number, Options { group: group.parse().ok(), retries: 1, ..Options::default() })
+    };
+    let jobs = (1..).zip(["a", "a", "b", "b", "c"]).map(member).collect();
+    let mut world = world.backlogged(2, vec![Request::ChangeGroupRules { queue, change }], jobs);
+    assert_eq!(world.running_after_commit(), [1, 3]);
+    // Job 2 must wait for the retry of job 1.
+    assert_eq!(world.assigned_behind(world.report_of(1, false)), [5]);
+    assert_eq!(world.assigned_behind(world.report_of(3, true)), [4]);
+    assert_eq!(world.running_after_commit(), [4, 5]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! One sample message of each kind, for the wire protocol tests.
 
+mod groups;
 mod seeing;
 
 use bytes::{Bytes, BytesMut};
@@ -194,6 +195,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(together());
     samples.extend(tied());
     samples.extend(queues());
+    samples.extend(groups::samples());
     samples.extend(crons());
     samples.extend(seeing::samples());
     samples.extend(views());

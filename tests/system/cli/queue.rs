@@ -7,6 +7,7 @@ use raftq::types::{Millis, QueueName};
 use raftq::wire::message::{Code, QueueChanged, QueueView, Reply, Request};
 
 use crate::cli::fake_node::{FakeNode, json, no_changes, node_that_refuses, stderr, stdout};
+use raftq::queue::machine::Machine;
 
 fn queue(name: &str, pending: u64, running: u64) -> QueueView {
     QueueView {
@@ -45,6 +46,9 @@ fn node() -> FakeNode {
             let known = queues.iter().find(|it| it.name == *queue);
             let pending = known.map_or(0, |it| it.pending);
             Some(Reply::QueueChanged(QueueChanged { pending, running: 0 }))
+        }
+        Request::ListGroups { queues, .. } => {
+            Some(Reply::Groups(queues.iter().map(|it| Machine::new().groups(it, 0)).collect()))
         }
         Request::GetLimits => Some(Reply::Limits(Box::default())),
         _ => None,

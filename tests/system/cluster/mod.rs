@@ -7,6 +7,7 @@ mod commands;
 mod crons;
 mod disk_space;
 mod founding;
+mod groups;
 pub(crate) mod healing;
 mod joining;
 mod keys;

@@ -26,6 +26,8 @@ use raftq::wire::output::ReadOutput;
 
 use crate::support::net_client::{Client, exchange, job};
 use crate::support::net_node::{Node, Plan};
+use raftq::jobs::groups::GroupRuleChange;
+use raftq::jobs::next_step::{AttemptNote, Note};
 
 /// The fixed time of the test nodes' clock.
 const NOW: Millis = Millis(1_700_000_000_000);
@@ -165,6 +167,13 @@ fn requests() -> Vec<Request> {
         Request::ExtendAttempt(raftq::jobs::intake::Extension::new(id, fence, 1)),
         Request::GetLimits,
         Request::ChangeLimits(raftq::jobs::limits::LimitsChange::default()),
+        Request::RunNow { ids: vec![id] },
+        Request::NoteAttempt(AttemptNote::new(id, fence, Note::Awaits(id))),
+        Request::ChangeGroupRules {
+            queue: QueueName::default(),
+            change: GroupRuleChange::Limit(None),
+        },
+        Request::ListGroups { queues: vec![QueueName::default()], limit: 1 },
     ]
 }
 
@@ -208,11 +217,11 @@ fn every_request_in_every_role_is_let_through_or_refused_as_its_row_says() {
     assert_eq!(needing(Right::Any), "PING GET_CLUSTER_STATUS");
     assert_eq!(
         needing(Right::Submit),
-        "SUBMIT_JOB SUBMIT_BATCH CANCEL_JOBS RETRY_JOBS CLOSE_BATCH"
+        "SUBMIT_JOB SUBMIT_BATCH CANCEL_JOBS RETRY_JOBS CLOSE_BATCH RUN_NOW"
     );
     assert_eq!(
         needing(Right::Admin),
-        "TRANSFER_LEADERSHIP CHANGE_QUEUE PURGE_JOBS ADD_CRON CHANGE_CRON CHANGE_WORKER HOLD_LEVEL CHANGE_MEMBERS CHANGE_KEYS LIST_TOKENS CHANGE_LIMITS"
+        "TRANSFER_LEADERSHIP CHANGE_QUEUE PURGE_JOBS ADD_CRON CHANGE_CRON CHANGE_WORKER HOLD_LEVEL CHANGE_MEMBERS CHANGE_KEYS LIST_TOKENS CHANGE_LIMITS CHANGE_GROUP_RULES"
     );
 }
 
@@ -240,6 +249,9 @@ fn token_for_payloads_of_some_queues_is_good_for_nothing_else() {
     let filter = Filter { queue: Some(queue.clone()), ..Filter::default() };
     assert_eq!(refused(&mut client, &Request::ListJobs(Box::new(filter))), None);
     assert_eq!(refused(&mut client, &Request::Watch(Watch::default())), denied);
+    let groups = |queues| Request::ListGroups { queues, limit: 1 };
+    assert_eq!(refused(&mut client, &groups(vec![queue.clone()])), None);
+    assert_eq!(refused(&mut client, &groups(vec![queue.clone(), QueueName::default()])), denied);
     assert_eq!(refused(&mut with(&node, &shell), &of(&queue, &command)), None);
     let register = |serves| {
         let (worker, tags) = (worker(), Tags::default());

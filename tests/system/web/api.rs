@@ -25,6 +25,12 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("PUT", format!("jobs/{}", new_id()), json!({"payload": "x", "queue": "q", "in": "1h"})),
         ("POST", "jobs".into(), json!({"payload_base64": "/w==", "queue": "tour"})),
         ("POST", "jobs:batch".into(), json!({"jobs": [{"command": ["true"]}], "atomic": true})),
+        ("POST", "jobs".into(), json!({"payload": "x", "queue": "q", "group": "a b"})),
+        ("GET", "jobs?group=a%20b".into(), NONE),
+        ("PATCH", "queues/q".into(), json!({"limit_per_group": 1, "ordered": true})),
+        ("PATCH", "queues/q".into(), json!({"rate_per_group": "1/1s"})),
+        ("GET", "queues/q/groups?limit=5".into(), NONE),
+        ("POST", "jobs:run-now".into(), json!({"ids": [failed]})),
         ("POST", "jobs:cancel".into(), json!({"ids": [held, "0".repeat(32)]})),
         ("POST", "jobs:retry".into(), json!({"ids": [failed]})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),
@@ -158,6 +164,7 @@ fn query_takes_the_names_that_are_described_and_no_others() {
             continue;
         }
         let filled = path.replace("jobs/{id}", &format!("jobs/{id}")).replace("{id}", "1");
+        let filled = filled.replace("{name}", "default");
         let answer = get(addr, &format!("/api/v1{filled}?zz=1"));
         assert_eq!(answer.status, 400, "{path}: {}", answer.text());
         let said = answer.json()["message"].as_str().unwrap().to_owned();

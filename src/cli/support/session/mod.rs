@@ -22,13 +22,14 @@ use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::limits::LimitsChange;
+use crate::jobs::next_step::AttemptNote;
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{CronName, Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::crons::{CronAdded, CronChanged};
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{
-    ClusterStatus, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request, Submitted,
-    WorkerView,
+    ClusterStatus, Code, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request,
+    Submitted, WorkerView,
 };
 use crate::wire::reads::{Consistency, told_index};
 
@@ -163,17 +164,46 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
+        self.told_read(self.send_read(read, consistency), consistency)
+    }
+
+    /// Like [`Session::read`], but returns `None` if the node is too old for the request.
+    pub(in crate::cli) fn read_if_supported(
+        &self,
+        read: Request,
+        consistency: Option<Consistency>,
+    ) -> Result<Option<Reply>, Failure> {
+        match self.send_read(read, consistency) {
+            Err(Error::Refused { refusal, .. }) if refusal.code == Code::FailedPrecondition => {
+                Ok(None)
+            }
+            answer => self.told_read(answer, consistency).map(|(reply, _)| Some(reply)),
+        }
+    }
+
+    fn send_read(
+        &self,
+        read: Request,
+        consistency: Option<Consistency>,
+    ) -> Result<(Reply, Option<Index>), Error> {
         let options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
         let Some(consistency) = consistency else {
-            return self.told(self.client.call(read, options), Effect::Reads).map(told_index);
+            return self.client.call(read, options).map(told_index);
         };
         let options = match self.target.addrs.as_slice() {
             [only] if consistency != Consistency::Linearizable => options.node(only.clone()),
             _ => options,
         };
-        let answer = self.told(self.client.read(read, consistency, options), Effect::Reads);
-        let told = answer.map(|(reply, index)| (reply, Some(index)));
-        told.map_err(|failure| match consistency {
+        self.client.read(read, consistency, options).map(|(reply, index)| (reply, Some(index)))
+    }
+
+    fn told_read<T>(
+        &self,
+        answer: Result<T, Error>,
+        consistency: Option<Consistency>,
+    ) -> Result<T, Failure> {
+        let told = self.told(answer, Effect::Reads);
+        told.map_err(|failure| match consistency.unwrap_or(Consistency::Linearizable) {
             Consistency::MinIndex(index) | Consistency::AtIndex(index)
                 if failure.exit == Exit::Unreachable =>
             {
@@ -375,6 +405,23 @@ impl Session {
     /// Returns the tokens, and whether they are required.
     pub fn tokens(&self) -> Result<(bool, Vec<TokenView>), Failure> {
         self.told(self.client.tokens(), Effect::Reads)
+    }
+
+    pub(in crate::cli) fn run_now(
+        &self,
+        ids: &[JobId],
+    ) -> Result<Vec<Result<(), Failure>>, Failure> {
+        self.each_written(self.client.run_now(ids))
+    }
+
+    /// Leaves a note on a running attempt. The request times out after `limit`, if that is set.
+    pub(in crate::cli) fn note_attempt(
+        &self,
+        note: AttemptNote,
+        limit: Option<Duration>,
+    ) -> Result<(), Failure> {
+        let options = CallOptions::timeout(limit.or(self.timeout).unwrap_or(REQUEST_TIME));
+        self.told(self.client.call(Request::NoteAttempt(note), options), Effect::Writes).map(drop)
     }
 
     /// Returns the underlying client for simple requests. Pass the results to [`Session::told`].

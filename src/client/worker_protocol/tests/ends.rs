@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::client::worker_protocol::backoff::PAUSE_MAX;
+use crate::jobs::command::StatusUpdate;
 
 impl WorkerProtocol {
     fn with_commands(mut self) -> Self {

@@ -41,6 +41,7 @@ use raftq::wire::peer::bulk::BulkMessage;
 use raftq::wire::request::LIST_LOG_MAX;
 
 use crate::support::samples::Any;
+use raftq::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note, RETRY_AFTER_MS_MAX};
 
 fn job_id() -> impl Strategy<Value = JobId> {
     any::<[u8; 16]>().prop_map(JobId)
@@ -940,6 +941,15 @@ pub(crate) fn any_message() -> impl Strategy<Value = Any> {
     ]
 }
 
+fn next_step() -> impl Strategy<Value = NextStep> {
+    prop_oneof![
+        Just(NextStep::Usual),
+        Just(NextStep::Final),
+        (0..=RETRY_AFTER_MS_MAX).prop_map(NextStep::RetryAfter),
+        (0..=RETRY_AFTER_MS_MAX).prop_map(NextStep::HoldGroup),
+    ]
+}
+
 fn level_7_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::GetLimits),
@@ -952,5 +962,22 @@ fn level_7_request() -> impl Strategy<Value = Request> {
             raftq::jobs::intake::Extension::new(job, Fence(fence), ms)
         )),
         vec(job_id(), 0..9).prop_map(|ids| Request::RetryJobsIgnoringAfter { ids }),
+        vec(job_id(), 0..9).prop_map(|ids| Request::RunNow { ids }),
+        (vec(queue(), 0..4), 0u32..9)
+            .prop_map(|(queues, limit)| Request::ListGroups { queues, limit }),
+        (queue(), 1u32..9).prop_map(|(queue, limit)| Request::ChangeGroupRules {
+            queue,
+            change: raftq::jobs::groups::GroupRuleChange::OrderedLimit(limit)
+        }),
+        (job_id(), number(), next_step()).prop_map(|(job, fence, next)| {
+            Request::NoteAttempt(AttemptNote::new(job, Fence(fence), Note::Next(next)))
+        }),
+        vec((update(), next_step()), 1..4).prop_map(|reports| {
+            let failed = reports.into_iter().map(|(mut update, next)| {
+                update.verdict.completed = false;
+                AttemptReport::new(update, next)
+            });
+            Request::reporting(failed.collect())
+        }),
     ]
 }

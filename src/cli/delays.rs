@@ -1,0 +1,81 @@
+//! The `retry-after` and `run-now` subcommands, which set and skip the delay before an attempt.
+
+use clap::Args;
+
+use crate::cli::jobs::{ASKED_AT_ONCE_MAX, show_failed};
+use crate::cli::support::exit::{Exit, Failure, Outcome, worse};
+use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::output::Out;
+use crate::cli::support::own_attempt::own_attempt;
+use crate::cli::support::session::Session;
+use crate::format::job_options::Pause;
+use crate::format::job_references::Named;
+use crate::format::json::ChangedShape;
+use crate::jobs::job::Status;
+use crate::jobs::next_step::{AttemptNote, NextStep, Note};
+
+/// Options of `retry-after`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "If the command then fails, its job runs again after DUR, and the retry \
+        uses no attempt. If the command succeeds, the request has no effect. The exit code is 1 if \
+        this attempt no longer owns the job.\n\n\
+        Example:\n  \
+        raftq retry-after 30s --hold-group; exit 1")]
+#[non_exhaustive]
+pub struct RetryAfterArgs {
+    /// The delay, such as 30s or 2h; at most 30d.
+    #[arg(value_name = "DUR", allow_hyphen_values = true)]
+    delay: Pause,
+
+    /// Also start no other job of this job's group during the delay.
+    #[arg(long)]
+    hold_group: bool,
+}
+
+/// Options of `run-now`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "Also ends a hold on each job's group. The jobs still wait for their \
+        prerequisites, for workers, and for the rules of their queues; raftq why ID explains any \
+        remaining wait.\n\n\
+        Prints one line per job, in the order given. Exit codes: 1 if a job is not pending, 3 if a \
+        job does not exist, 6 if the outcome is unknown.")]
+#[non_exhaustive]
+pub struct RunNowArgs {
+    /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
+    /// output of `raftq list`.
+    #[arg(value_name = "ID", required = true)]
+    ids: Vec<Named>,
+}
+
+pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
+    let next = NextStep::from_keys(false, Some(args.delay.0), args.hold_group);
+    let next = next.map_err(Failure::usage)?;
+    let (job, fence) = own_attempt("retry-after")?;
+    session.note_attempt(AttemptNote::new(job, fence, Note::Next(next)), None).map(|()| Exit::Ok)
+}
+
+pub(super) fn run_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {
+    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
+    let (mut exit, pending) = (Exit::Ok, Status::Pending.as_str());
+    for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
+        let results = session.run_now(chunk).map_err(|failure| {
+            let failure = Failure { exit: worse(exit, failure.exit), ..failure };
+            match ids.len() > chunk.len() {
+                true => failure.hint("Only the jobs printed above are known to be changed."),
+                false => failure,
+            }
+        })?;
+        for (&id, result) in chunk.iter().zip(results) {
+            match result {
+                Ok(()) if session.json() => out.json(&ChangedShape::new(id, pending))?,
+                Ok(()) => out.line(&format!("{id}  {pending}"))?,
+                Err(failure) => {
+                    show_failed(id, &failure, "not changed", session, out)?;
+                    exit = worse(exit, failure.exit);
+                }
+            }
+        }
+        out.flush()?;
+    }
+    Ok(exit)
+}

@@ -1,0 +1,111 @@
+//! The parts of the `queue` subcommand that concern groups.
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::cli::queues::{again, warn_if_unused};
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
+use crate::cli::support::list_style::ListStyle;
+use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::session::Session;
+use crate::format::display::or_nothing;
+use crate::format::json::{GroupRulesShape, GroupShape};
+use crate::format::number::Number;
+use crate::format::queue_rules::per_group;
+use crate::jobs::groups::{GroupRuleChange, GroupRules};
+use crate::jobs::queue_rules::QueueChange;
+use crate::types::QueueName;
+
+/// Options of `queue groups`.
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Lists the groups with the most unfinished jobs. A group is listed while it \
+        has unfinished jobs, is on hold, or waits for its rate limit. BLOCKED-UNTIL is the end of \
+        the hold or of the rate limit's interval."
+)]
+#[non_exhaustive]
+pub struct GroupsArgs {
+    /// The queue.
+    #[arg(value_name = "Q")]
+    queue: QueueName,
+
+    /// Maximum number of groups to list, up to 1000.
+    #[arg(long, value_name = "N", default_value_t = 20, allow_negative_numbers = true)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
+    limit: u32,
+
+    /// Read options.
+    #[command(flatten)]
+    reads: ReadArgs,
+}
+
+pub(super) fn list(args: &GroupsArgs, session: &Session, out: &mut Out) -> Outcome {
+    let queue = args.reads.groups(&args.queue, args.limit, session)?;
+    if session.json() {
+        queue.busiest.iter().try_for_each(|group| out.json(&GroupShape::from(group)))?;
+    } else {
+        // Scripts select columns by position, so the column that may contain spaces comes last.
+        let mut table = Table::new(&[
+            Column::Right("PENDING"),
+            Column::Right("RUNNING"),
+            Column::Left("BLOCKED-UNTIL"),
+            Column::Left("GROUP"),
+        ]);
+        let style = ListStyle::of_stdout();
+        for group in &queue.busiest {
+            let until = group.held_until_ms.max(group.next_start_ms).map(|at| style.time(at));
+            let (pending, running) = (group.pending.to_string(), group.running.to_string());
+            table.row(vec![pending, running, or_nothing(until), group.name.to_string()]);
+        }
+        table.write(out, true)?;
+    }
+    out.flush()?;
+    if queue.count > queue.busiest.len() as u64 {
+        narrate(&format!("raftq: these are the busiest {} of {} groups", args.limit, queue.count));
+    }
+    Ok(Exit::Ok)
+}
+
+/// The JSON output of a change.
+#[derive(Serialize)]
+struct ChangeShape<'a> {
+    queue: &'a QueueName,
+    change: &'static str,
+    #[serde(flatten)]
+    rule: GroupRulesShape,
+    pending: Number,
+    running: Number,
+}
+
+/// Applies a limit or a rate to each group of a queue.
+pub(super) fn change(
+    queue: &QueueName,
+    change: QueueChange,
+    ordered: bool,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let change = per_group(change, ordered).map_err(Failure::usage)?;
+    let answer = session.client().change_group_rules(queue.clone(), change);
+    let changed =
+        session.told(answer, Effect::Writes).map_err(|failure| again(failure, session))?;
+    let (pending, running) = (changed.pending, changed.running);
+    if session.json() {
+        let is_rate = matches!(change, GroupRuleChange::Rate(_));
+        out.json(&ChangeShape {
+            queue,
+            change: if is_rate { "rate_per_group" } else { "limit_per_group" },
+            rule: GroupRules::default().changed(change).into(),
+            pending: Number(pending),
+            running: Number(running),
+        })?;
+    } else {
+        out.line(&format!("{queue}  {}  {pending} pending, {running} running", change.in_words()))?;
+    }
+    out.flush()?;
+    if !GroupRules::default().changed(change).is_empty() {
+        warn_if_unused(queue, changed, session);
+    }
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,65 @@
+//! The attempt that this process belongs to, if it runs inside a job.
+
+use std::time::Duration;
+
+use crate::cli::support::exit::{Exit, Failure};
+use crate::cli::support::session::Session;
+use crate::jobs::job::{JobView, Status};
+use crate::jobs::next_step::{AttemptNote, Note};
+use crate::types::{Fence, JobId};
+use crate::worker::proc::{ENV_FENCE, ENV_JOB_ID};
+
+/// Time limit for noting a wait.
+const NOTE_TIME: Duration = Duration::from_secs(1);
+
+/// Reads the attempt from the environment. `subcommand` is used in the error.
+pub(in crate::cli) fn own_attempt(subcommand: &str) -> Result<(JobId, Fence), Failure> {
+    let job = variable(ENV_JOB_ID, subcommand, |text| text.parse().ok())?;
+    Ok((job, variable(ENV_FENCE, subcommand, |text| text.parse().ok().map(Fence))?))
+}
+
+fn variable<T>(name: &str, subcommand: &str, parse: fn(&str) -> Option<T>) -> Result<T, Failure> {
+    let text = std::env::var(name).map_err(|_unset| {
+        Failure::usage(format!(
+            "{name} is not set: raftq {subcommand} is for commands that run as a job"
+        ))
+    })?;
+    parse(&text).ok_or_else(|| Failure::usage(format!("invalid {name}: {text:?}")))
+}
+
+/// Tells the cluster when this attempt holds its slot while waiting for a pending job, so that
+/// `raftq why` can explain a deadlock. The wait does not depend on the note, so errors are ignored.
+pub(super) struct WaitNotes {
+    /// `None` outside a job, and once the cluster has rejected a note.
+    attempt: Option<(JobId, Fence)>,
+    noted: Option<JobId>,
+}
+
+impl WaitNotes {
+    pub(super) fn new() -> Self {
+        Self { attempt: own_attempt("wait").ok(), noted: None }
+    }
+
+    /// Returns the note to send after a poll, if any. An earlier note stays valid while its job is
+    /// unfinished.
+    pub(super) fn after_poll<'a>(
+        &self,
+        jobs: impl Iterator<Item = &'a JobView> + Clone,
+    ) -> Option<AttemptNote> {
+        let (job, fence) = self.attempt?;
+        if jobs.clone().any(|it| Some(it.id) == self.noted && !it.status.is_final()) {
+            return None;
+        }
+        // The last job is likely to finish last, so it needs the fewest notes.
+        let awaited = jobs.filter(|it| it.status == Status::Pending).last()?;
+        Some(AttemptNote::new(job, fence, Note::Awaits(awaited.id)))
+    }
+
+    pub(super) fn send(&mut self, note: AttemptNote, session: &Session) {
+        match (session.note_attempt(note, Some(NOTE_TIME)), note.note) {
+            (Ok(()), Note::Awaits(id)) => self.noted = Some(id),
+            (Err(failure), _) if matches!(failure.exit, Exit::Unknown | Exit::Unreachable) => {}
+            _ => self.attempt = None,
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The error by which a handler says what happens after its attempt.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use crate::client::clock;
+use crate::jobs::next_step::NextStep;
+
+/// A failed attempt, and what happens to its job next.
+///
+/// A handler may return any error that implements [`Display`]. Such an error converts to a
+/// `Failure` that leaves the decision to the job's `retries`, so `?` works in a handler that
+/// returns a `Failure`. To allow that conversion, `Failure` itself does not implement `Display`.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use raftq::Failure;
+///
+/// fn check(status: &str) -> Result<&'static str, Failure> {
+///     match status.parse::<u16>()? {
+///         200 => Ok("charged"),
+///         402 => Err(Failure::final_("card declined")),
+///         429 => Err(Failure::hold_group(Duration::from_secs(30), "too many requests")),
+///         other => Err(Failure::new(format!("status {other}"))),
+///     }
+/// }
+/// # assert_eq!(check("402").unwrap_err().message(), "card declined");
+/// ```
+///
+/// The constructors other than [`Failure::new`] require cluster level 7. In an older cluster, the
+/// job's `retries` and backoff apply instead, and the job's error says so.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Failure {
+    message: String,
+    next: NextStep,
+}
+
+impl Failure {
+    /// Creates an ordinary failure. The job is retried if it has retries left.
+    #[must_use]
+    pub fn new(error: impl Display) -> Self {
+        Self { message: error.to_string(), next: NextStep::Usual }
+    }
+
+    /// Fails the job now, even if it has retries left.
+    #[must_use]
+    pub fn final_(error: impl Display) -> Self {
+        Self { next: NextStep::Final, ..Self::new(error) }
+    }
+
+    /// Runs the job again after `delay`. Up to 1000 such retries use no attempt. A delay of more
+    /// than 30 days makes this an ordinary failure, whose message says why.
+    #[must_use]
+    pub fn retry_after(delay: Duration, error: impl Display) -> Self {
+        Self::delayed(delay, false, error)
+    }
+
+    /// Like [`Failure::retry_after`], and no other job of the same group starts during the delay.
+    /// If the job has no group, only the job waits.
+    #[must_use]
+    pub fn hold_group(delay: Duration, error: impl Display) -> Self {
+        Self::delayed(delay, true, error)
+    }
+
+    fn delayed(delay: Duration, hold_group: bool, error: impl Display) -> Self {
+        match NextStep::from_keys(false, Some(clock::whole_ms(delay)), hold_group) {
+            Ok(next) => Self { next, ..Self::new(error) },
+            Err(why) => Self::new(format_args!("{why}; {error}")),
+        }
+    }
+
+    /// Returns the text that becomes the attempt's error.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    pub(crate) fn next(&self) -> NextStep {
+        self.next
+    }
+}
+
+impl<E: Display> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::new(error)
+    }
+}

@@ -1,0 +1,134 @@
+//! The rules that a queue applies to each of its groups, and the views of those groups.
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::queue_rules::{QueueChange, Rate, in_words};
+use crate::msgpack::unpack::list;
+use crate::types::{GroupName, Millis, QueueName};
+
+/// Maximum number of groups in one response.
+pub const LIST_GROUPS_MAX: usize = 1000;
+
+/// The rules that apply separately to each group of a queue. Jobs without a group are exempt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct GroupRules {
+    /// Maximum number of concurrent jobs per group.
+    pub limit: Option<u32>,
+    /// Whether a group's jobs start in submission order. Requires `limit`.
+    pub ordered: bool,
+    /// Maximum rate of job starts per group.
+    pub rate: Option<Rate>,
+}
+
+impl GroupRules {
+    /// Returns whether no rule is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the rules after a change.
+    #[must_use]
+    pub fn changed(self, change: GroupRuleChange) -> Self {
+        match change {
+            GroupRuleChange::Limit(limit) => Self { limit, ordered: false, ..self },
+            GroupRuleChange::OrderedLimit(limit) => {
+                Self { limit: Some(limit), ordered: true, ..self }
+            }
+            GroupRuleChange::Rate(rate) => Self { rate, ..self },
+        }
+    }
+
+    /// Appends these rules, as in `per-group(limit=1,ordered)`, to the result of
+    /// `QueueView::rules_in_words`.
+    #[must_use]
+    pub fn appended_to(&self, queue_rules: String) -> String {
+        let words = [
+            self.limit.map(|limit| format!("limit={limit}")),
+            self.ordered.then(|| "ordered".to_owned()),
+            self.rate.map(|rate| format!("rate={}/{}", rate.count, in_words(rate.per_ms))),
+        ];
+        let words = words.into_iter().flatten().collect::<Vec<_>>().join(",");
+        match (queue_rules.as_str(), words.as_str()) {
+            (_, "") => queue_rules,
+            ("-", _) => format!("per-group({words})"),
+            _ => format!("{queue_rules},per-group({words})"),
+        }
+    }
+}
+
+/// A change of a queue's [`GroupRules`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum GroupRuleChange {
+    /// Set or remove the concurrency limit, and stop enforcing order.
+    Limit(Option<u32>),
+    /// Set the concurrency limit, and start each group's jobs in submission order. A job that waits
+    /// for a retry, a start time or a prerequisite then blocks the later jobs of its group.
+    OrderedLimit(u32),
+    /// Set or remove the rate limit.
+    Rate(Option<Rate>),
+}
+
+impl GroupRuleChange {
+    /// Returns why the change is invalid, if it is.
+    #[must_use]
+    pub fn fault(&self) -> Option<String> {
+        match *self {
+            Self::Limit(limit) => QueueChange::Limit(limit).fault(),
+            Self::OrderedLimit(limit) => QueueChange::Limit(Some(limit)).fault(),
+            Self::Rate(rate) => QueueChange::Rate(rate).fault(),
+        }
+    }
+
+    /// Describes the change, as in `limit 1 per group, ordered`.
+    #[must_use]
+    pub fn in_words(&self) -> String {
+        match self {
+            Self::Limit(None) => "no limit per group".into(),
+            Self::Limit(Some(limit)) => format!("limit {limit} per group"),
+            Self::OrderedLimit(limit) => format!("limit {limit} per group, ordered"),
+            Self::Rate(None) => "no rate per group".into(),
+            Self::Rate(Some(rate)) => {
+                format!("rate {}/{} per group", rate.count, in_words(rate.per_ms))
+            }
+        }
+    }
+}
+
+/// A queue's rules for groups, and its busiest groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QueueGroups {
+    /// The queue's name.
+    pub queue: QueueName,
+    /// The rules for each group.
+    pub rules: GroupRules,
+    /// The number of active groups. A group is active while it has unfinished jobs, is on hold, or
+    /// waits for its rate limit.
+    pub count: u64,
+    /// The groups with the most unfinished jobs, in descending order.
+    #[serde(deserialize_with = "list")]
+    pub busiest: Vec<GroupView>,
+}
+
+/// The state of one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GroupView {
+    /// The group's name.
+    pub name: GroupName,
+    /// Number of pending jobs.
+    pub pending: u64,
+    /// Number of running attempts, including cancelled attempts that have not stopped yet.
+    pub running: u64,
+    /// The end of the hold that a failed attempt requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_until_ms: Option<Millis>,
+    /// When the rate limit allows the next start, if that time is in the future.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_start_ms: Option<Millis>,
+}

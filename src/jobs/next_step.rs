@@ -1,0 +1,148 @@
+//! What happens after a failed attempt, and the reports and notes that request it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::command::StatusUpdate;
+use crate::jobs::queue_rules::in_words;
+use crate::types::{Fence, JobId};
+
+/// The longest delay that an attempt may request: 30 days.
+pub const RETRY_AFTER_MS_MAX: u64 = 30 * 24 * 3_600_000;
+
+/// What happens to a job after a failed attempt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NextStep {
+    /// The job's `retries` and backoff decide.
+    #[default]
+    Usual,
+    /// The job fails now, whatever its `retries`.
+    Final,
+    /// The job runs again after this many milliseconds. Up to
+    /// [`RETRIES_MAX`](crate::jobs::options::RETRIES_MAX) such retries use no attempt.
+    RetryAfter(u64),
+    /// Like `RetryAfter`, and no other job of the job's group starts during the delay.
+    HoldGroup(u64),
+}
+
+impl NextStep {
+    /// Interprets the keys `final`, `retry_after_ms` and `hold_group` of a report.
+    ///
+    /// # Errors
+    /// Returns a message if the keys conflict or the delay is too long.
+    pub fn from_keys(
+        is_final: bool,
+        retry_after_ms: Option<u64>,
+        hold_group: bool,
+    ) -> Result<Self, String> {
+        match (is_final, retry_after_ms, hold_group) {
+            (_, None, true) => Err("`hold_group` needs a duration: set `retry_after_ms`".into()),
+            (true, Some(_), _) => {
+                Err("`final` and `retry_after_ms` conflict: set only one of them".into())
+            }
+            (false, Some(ms), _) if ms > RETRY_AFTER_MS_MAX => Err(format!(
+                "cannot retry after {}: the maximum is {}",
+                in_words(ms),
+                in_words(RETRY_AFTER_MS_MAX)
+            )),
+            (true, None, false) => Ok(Self::Final),
+            (false, None, false) => Ok(Self::Usual),
+            (false, Some(ms), false) => Ok(Self::RetryAfter(ms)),
+            (false, Some(ms), true) => Ok(Self::HoldGroup(ms)),
+        }
+    }
+
+    /// The inverse of [`NextStep::from_keys`].
+    pub(crate) fn keys(self) -> (bool, Option<u64>, bool) {
+        (self == Self::Final, self.retry_after_ms(), matches!(self, Self::HoldGroup(_)))
+    }
+
+    /// Returns the requested delay in milliseconds, if any.
+    #[must_use]
+    pub fn retry_after_ms(self) -> Option<u64> {
+        match self {
+            Self::RetryAfter(ms) | Self::HoldGroup(ms) => Some(ms),
+            Self::Usual | Self::Final => None,
+        }
+    }
+}
+
+/// The result of an attempt, and what happens next if the attempt failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AttemptReport {
+    pub update: StatusUpdate,
+    pub next: NextStep,
+}
+
+impl AttemptReport {
+    #[must_use]
+    pub fn new(update: StatusUpdate, next: NextStep) -> Self {
+        Self { update, next }
+    }
+
+    /// Returns an error message if the report contradicts itself.
+    #[must_use]
+    pub fn fault(&self) -> Option<String> {
+        (self.update.verdict.completed && self.next != NextStep::Usual).then(|| {
+            format!(
+                "job {} is reported as completed, but `final` and `retry_after_ms` apply only to \
+                 a failed attempt",
+                self.update.job
+            )
+        })
+    }
+}
+
+impl From<StatusUpdate> for AttemptReport {
+    fn from(update: StatusUpdate) -> Self {
+        Self::new(update, NextStep::Usual)
+    }
+}
+
+/// A note that a running attempt leaves for the cluster. The note expires with the attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AttemptNote {
+    pub job: JobId,
+    pub fence: Fence,
+    pub note: Note,
+}
+
+impl AttemptNote {
+    #[must_use]
+    pub fn new(job: JobId, fence: Fence, note: Note) -> Self {
+        Self { job, fence, note }
+    }
+}
+
+/// The content of an [`AttemptNote`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Note {
+    /// The attempt holds its slot while it waits for this job. Only `why` uses this note.
+    Awaits(JobId),
+    /// What happens if the attempt fails, unless its report says otherwise.
+    Next(NextStep),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conflicting_keys_and_long_delays_are_rejected() {
+        let longest = Some(RETRY_AFTER_MS_MAX);
+        let hold = NextStep::HoldGroup(RETRY_AFTER_MS_MAX);
+        assert_eq!(NextStep::from_keys(false, longest, true), Ok(hold));
+        for (keys, text) in [
+            ((false, Some(RETRY_AFTER_MS_MAX + 1), false), "the maximum is 30d"),
+            ((true, Some(1), false), "conflict"),
+            ((false, None, true), "set `retry_after_ms`"),
+        ] {
+            assert!(NextStep::from_keys(keys.0, keys.1, keys.2).unwrap_err().contains(text));
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Applies changes to the rules for groups, holds on groups, and the timers of groups.
+
+use crate::jobs::command::QueueOutcome;
+use crate::jobs::groups::GroupRuleChange;
+use crate::queue::apply::timers::FIRED_PER_ENTRY_MAX;
+use crate::queue::index::groups::Group;
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::types::{GroupName, Millis, QueueName};
+
+/// Maximum number of groups that one entry brings under changed rules.
+const SWEPT_PER_ENTRY_MAX: usize = 256;
+
+impl Machine {
+    /// Changes a queue's rules for groups. Assignments obey the new rules immediately. Groups that
+    /// the change unblocks are found by a sweep, which may take several entries.
+    pub(in crate::queue) fn change_group_rules(
+        &mut self,
+        name: &QueueName,
+        change: GroupRuleChange,
+    ) -> QueueOutcome {
+        if let Some(rejection) = self.rejection_of_rule(name, change.fault()) {
+            return rejection;
+        }
+        let before = self.indexes.group_rules(name);
+        let after = before.changed(change);
+        self.indexes.change_rules(name, |rules| rules.per_group = after);
+        if after != before && self.indexes.groups().count(name) > 0 {
+            self.indexes.set_sweep(name, None);
+        }
+        self.queue_changed(name, None)
+    }
+
+    pub(in crate::queue) fn sweep_groups(&mut self) {
+        self.indexes.sweep_groups(SWEPT_PER_ENTRY_MAX, self.now);
+    }
+
+    /// Returns when a group next needs an entry.
+    pub(in crate::queue) fn groups_wake_ms(&self) -> Option<Millis> {
+        let groups = self.indexes.groups();
+        match groups.sweeps().is_empty() {
+            true => groups.next_timer().map(|(at, ..)| *at),
+            false => Some(self.now),
+        }
+    }
+
+    /// Ends at most [`FIRED_PER_ENTRY_MAX`] holds and rate intervals that have elapsed.
+    pub(in crate::queue) fn wake_groups(&mut self) {
+        let now = self.now;
+        for _ in 0..FIRED_PER_ENTRY_MAX {
+            let due = self.indexes.groups().next_timer().filter(|(at, ..)| *at <= now);
+            let Some((_, queue, name)) = due.cloned() else { break };
+            self.indexes.change_group(&queue, &name, now, |group| group.wake(now));
+        }
+    }
+
+    pub(in crate::queue) fn group_of(&self, job: &Job) -> Option<&Group> {
+        self.indexes.groups().get(&job.queue, job.group()?)
+    }
+
+    /// Returns whether a ready job's group lets the job start now.
+    pub(in crate::queue) fn group_admits(&self, job: &Job) -> bool {
+        let rules = || self.indexes.group_rules(&job.queue);
+        self.group_of(job).is_none_or(|group| group.admits(job, rules(), self.now))
+    }
+
+    /// Changes a group. Does nothing if `name` is `None`.
+    pub(in crate::queue) fn change_group(
+        &mut self,
+        queue: &QueueName,
+        name: Option<&GroupName>,
+        change: impl FnOnce(&mut Group),
+    ) {
+        if let Some(name) = name {
+            self.indexes.change_group(queue, name, self.now, change);
+        }
+    }
+}

@@ -1,0 +1,539 @@
+//! The groups of each queue: their unfinished jobs, their timers, and which jobs they may start.
+//!
+//! A group exists only while it has unfinished jobs, a stopping attempt, a hold, or a rate interval
+//! that has not elapsed. An unblocked group *offers* its first jobs to their ready lines.
+//!
+//! A queue may have millions of groups, so a rule change cannot update them all in one entry. Each
+//! group therefore records the rules that its offers reflect, and a *sweep* updates a few groups
+//! per entry. Assignments are always checked against the queue's current rules.
+
+use std::cmp::Reverse;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::groups::{GroupRules, GroupView};
+use crate::jobs::job::Status;
+use crate::queue::digest::{Fold, Sum};
+use crate::queue::index::ready_lines::{Lane, Position, Turn};
+use crate::queue::index::sorted_map::Ordered;
+use crate::queue::job::Job;
+use crate::queue::queues::Rules;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{GroupName, JobId, Millis, QueueName};
+
+/// The accounting overhead of a group, excluding its name.
+pub(in crate::queue) const GROUP_BYTES: u64 = 1024;
+
+/// A group offers at most this many lines, the most urgent first. This bounds the work of blocking
+/// or unblocking a group whose jobs have many different tags.
+const OFFERS_MAX: usize = 32;
+
+/// The part of a group that cannot be derived from its jobs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::queue) struct GroupState {
+    /// The rules as of the group's last change.
+    pub(in crate::queue) rules: GroupRules,
+    /// See [`Rules::next_start_us`].
+    next_start_us: u64,
+    /// See [`Rules::rests`].
+    rests: bool,
+    pub(in crate::queue) held_until_ms: Option<Millis>,
+}
+
+impl GroupState {
+    /// Returns the limit and the rate as a queue's rules, which work the same way.
+    fn limiter(&self) -> Rules {
+        let Self { rules: GroupRules { limit, rate, .. }, next_start_us, rests, .. } = *self;
+        Rules { limit, rate, next_start_us, rests, ..Rules::default() }
+    }
+
+    fn with_limiter(self, change: impl FnOnce(&mut Rules)) -> Self {
+        let mut limiter = self.limiter();
+        change(&mut limiter);
+        Self { next_start_us: limiter.next_start_us, rests: limiter.rests, ..self }
+    }
+
+    /// Returns the state under the queue's current rules.
+    pub(in crate::queue) fn under(self, rules: GroupRules, now: Millis) -> Self {
+        if self.rules == rules {
+            return self;
+        }
+        let state = match rules.rate {
+            Some(rate) => self.with_limiter(|limiter| limiter.change_rate(rate, now)),
+            None => Self { next_start_us: 0, rests: false, ..self },
+        };
+        Self { rules, ..state }
+    }
+
+    /// Returns when the rate limit allows the next start, if it blocks the group.
+    pub(in crate::queue) fn next_start_ms(&self) -> Option<Millis> {
+        self.rests.then(|| Millis(self.next_start_us.div_ceil(1000)))
+    }
+
+    fn wakes_ms(&self) -> Option<Millis> {
+        self.next_start_ms().into_iter().chain(self.held_until_ms).min()
+    }
+
+    /// Returns whether the fields agree with each other.
+    pub(in crate::queue) fn is_valid(&self) -> bool {
+        are_valid(self.rules)
+            && (self.rules.rate.is_some() || !self.rests && self.next_start_us == 0)
+    }
+}
+
+/// Returns whether changes could have produced these rules.
+pub(in crate::queue) fn are_valid(rules: GroupRules) -> bool {
+    use crate::jobs::groups::GroupRuleChange::{Limit, Rate};
+    (rules.limit.is_some() || !rules.ordered)
+        && Limit(rules.limit).fault().is_none()
+        && Rate(rules.rate).fault().is_none()
+}
+
+pub(in crate::queue) fn fold_rules(rules: GroupRules, fold: &mut Fold) {
+    let GroupRules { limit, ordered, rate } = rules;
+    let (count, per_ms) = rate.map_or((0, 0), |rate| (rate.count, rate.per_ms));
+    fold.u64(u64::from(limit.unwrap_or(0))).u8(u8::from(ordered)).u64(u64::from(count)).u64(per_ms);
+}
+
+/// What a group needs to know about one of its unfinished jobs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) enum Member {
+    Running,
+    Pending {
+        sequence: u64,
+        id: JobId,
+        /// The job's lane, unless the job is held.
+        lane: Option<Lane>,
+        /// Whether the job blocks later jobs if the group is ordered.
+        keeps_order: bool,
+    },
+}
+
+impl Member {
+    /// Returns `None` if the job has no group or has finished.
+    pub(in crate::queue) fn of(job: &Job) -> Option<Self> {
+        job.group()?;
+        match job.status {
+            Status::Running => Some(Self::Running),
+            Status::Pending => Some(Self::Pending {
+                sequence: job.sequence,
+                id: job.id,
+                lane: (!job.is_held()).then(|| job.lane()),
+                keeps_order: keeps_order(job),
+            }),
+            Status::Completed | Status::Failed | Status::Cancelled => None,
+        }
+    }
+}
+
+/// A job that may be waiting for *later* jobs must not block them. That applies to a batch
+/// callback, and to a manually retried job whose unique key is in use.
+fn keeps_order(job: &Job) -> bool {
+    let Some(extra) = &job.extra else { return true };
+    let awaits_batch = extra.members.as_ref().is_some_and(|members| !members.released);
+    let awaits_key = extra.forgiven > 0 && extra.awaits_key();
+    let is_overtaken = extra.held_ms.is_some() && is_planted(Bug::GroupOrderSkipsRetry);
+    !(awaits_batch || awaits_key || is_overtaken)
+}
+
+/// A pending job in its group's commit order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct Queued {
+    pub(in crate::queue) id: JobId,
+    /// The job's lane, unless the job is held.
+    lane: Option<Arc<Lane>>,
+}
+
+/// A group's ready jobs in one lane.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct GroupLine {
+    pub(in crate::queue) lane: Arc<Lane>,
+    pub(in crate::queue) turn: Turn,
+    /// By sequence number. Never empty.
+    pub(in crate::queue) jobs: Ordered<u64, JobId>,
+}
+
+impl GroupLine {
+    pub(in crate::queue) fn offer(&self) -> Option<Offer> {
+        let (sequence, job) = self.jobs.get_min()?;
+        let position = Position { rank: self.lane.rank, turn: self.turn, sequence: *sequence };
+        Some(Offer { position, job: *job, lane: Arc::clone(&self.lane) })
+    }
+}
+
+/// A job that a group may start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct Offer {
+    pub(in crate::queue) position: Position,
+    pub(in crate::queue) job: JobId,
+    pub(in crate::queue) lane: Arc<Lane>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct Group {
+    state: GroupState,
+    pending: u64,
+    running: u64,
+    /// Cancelled or expired attempts that may still be running.
+    stopping: u64,
+    /// The pending jobs that keep their order, by sequence number. The index is maintained under
+    /// any rules, so that switching order on takes constant time.
+    order: Ordered<u64, Queued>,
+    lines: Ordered<Arc<Lane>, GroupLine>,
+    /// The turns of `lines`, for the digest.
+    turns: Sum,
+}
+
+impl Group {
+    pub(in crate::queue) fn state(&self) -> GroupState {
+        self.state
+    }
+
+    pub(in crate::queue) fn order(&self) -> &Ordered<u64, Queued> {
+        &self.order
+    }
+
+    pub(in crate::queue) fn lines(&self) -> &Ordered<Arc<Lane>, GroupLine> {
+        &self.lines
+    }
+
+    pub(in crate::queue) fn stopping(&self) -> u64 {
+        self.stopping
+    }
+
+    /// Returns how many attempts count toward the group's limit.
+    pub(in crate::queue) fn active(&self) -> u64 {
+        self.running + if is_planted(Bug::GroupSlotFreedEarly) { 0 } else { self.stopping }
+    }
+
+    /// Returns how many more jobs may start now under the queue's current rules.
+    pub(in crate::queue) fn room(&self, rules: GroupRules, now: Millis) -> u64 {
+        match self.state.held_until_ms {
+            Some(_) => 0,
+            None => self.state.under(rules, now).limiter().room(self.active(), now),
+        }
+    }
+
+    /// Returns whether a ready job may start now under the queue's current rules.
+    pub(in crate::queue) fn admits(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
+        let is_first = || self.order.get_min().is_some_and(|(_, first)| first.id == job.id);
+        self.room(rules, now) > 0 && (!rules.ordered || is_first())
+    }
+
+    pub(in crate::queue) fn view(&self, name: &GroupName) -> GroupView {
+        GroupView {
+            name: name.clone(),
+            pending: self.pending,
+            running: self.running + self.stopping,
+            held_until_ms: self.state.held_until_ms,
+            next_start_ms: self.state.next_start_ms(),
+        }
+    }
+
+    /// Brings the group under the queue's current rules.
+    pub(in crate::queue) fn adopt(&mut self, rules: GroupRules, now: Millis) {
+        let is_new = self.is_unused();
+        self.state = self.state.under(rules, now);
+        if is_new && rules.rate.is_some() {
+            // The group may have been dropped a moment ago, so it gets no credit for idle time.
+            self.state.next_start_us = now.0.saturating_mul(1000);
+        }
+    }
+
+    /// Adds a job. `newcomer_turn` gives the turn for a lane in which the group has no jobs yet.
+    pub(in crate::queue) fn add(&mut self, member: &Member, newcomer_turn: impl Fn(&Lane) -> Turn) {
+        let Member::Pending { sequence, id, lane, keeps_order } = member else {
+            self.running += 1;
+            return;
+        };
+        self.pending += 1;
+        let lane = lane.as_ref().map(|lane| {
+            if !self.lines.contains_key(lane) {
+                let (lane, turn) = (Arc::new(lane.clone()), newcomer_turn(lane));
+                self.turns.add(turn.record(lane.salt()));
+                self.lines
+                    .insert(Arc::clone(&lane), GroupLine { lane, turn, jobs: Ordered::new() });
+            }
+            let line = self.lines.get_mut(lane).expect("the line was just created");
+            line.jobs.insert(*sequence, *id);
+            Arc::clone(&line.lane)
+        });
+        if *keeps_order {
+            self.order.insert(*sequence, Queued { id: *id, lane });
+        }
+    }
+
+    pub(in crate::queue) fn remove(&mut self, member: &Member) {
+        let Member::Pending { sequence, lane, .. } = member else {
+            self.running -= 1;
+            return;
+        };
+        self.pending -= 1;
+        self.order.remove(sequence);
+        let Some(lane) = lane else { return };
+        let line = self.lines.get_mut(lane).expect("a ready job's line exists");
+        line.jobs.remove(sequence).expect("a ready job is in its line");
+        if line.jobs.is_empty() {
+            self.turns.take(line.turn.record(lane.salt()));
+            self.lines.remove(lane);
+        }
+    }
+
+    /// Counts a start against the rate limit, and moves the job's line to the back.
+    pub(in crate::queue) fn count_start(&mut self, lane: &Lane, turn: Turn, now: Millis) {
+        self.state = self.state.with_limiter(|limiter| limiter.started(now));
+        if !is_planted(Bug::GroupKeepsTurn) {
+            self.set_turn(lane, turn);
+        }
+    }
+
+    /// Does nothing if the group has no ready job in this lane.
+    pub(in crate::queue) fn set_turn(&mut self, lane: &Lane, turn: Turn) {
+        let Some(line) = self.lines.get_mut(lane) else { return };
+        let salt = lane.salt();
+        self.turns.take(std::mem::replace(&mut line.turn, turn).record(salt));
+        self.turns.add(turn.record(salt));
+    }
+
+    pub(in crate::queue) fn change_stopping(&mut self, change: fn(u64) -> u64) {
+        self.stopping = change(self.stopping);
+    }
+
+    /// Blocks the group until at least this time.
+    pub(in crate::queue) fn hold(&mut self, until: Millis) {
+        self.state.held_until_ms = self.state.held_until_ms.max(Some(until));
+    }
+
+    pub(in crate::queue) fn end_hold(&mut self) {
+        self.state.held_until_ms = None;
+    }
+
+    /// Ends the hold and the rate interval if they have elapsed.
+    pub(in crate::queue) fn wake(&mut self, now: Millis) {
+        self.state.rests = self.state.next_start_ms().is_some_and(|at| at > now);
+        self.state.held_until_ms = self.state.held_until_ms.filter(|at| *at > now);
+    }
+
+    /// Sets the state from an image.
+    pub(in crate::queue) fn restore(&mut self, state: GroupState) {
+        self.state = state;
+    }
+
+    fn offers(&self) -> Vec<Offer> {
+        let GroupRules { limit, ordered, .. } = self.state.rules;
+        let is_full = limit.is_some_and(|limit| self.active() >= u64::from(limit));
+        if is_full || self.state.wakes_ms().is_some() {
+            return Vec::new();
+        }
+        if !ordered {
+            return self.lines.values().take(OFFERS_MAX).filter_map(GroupLine::offer).collect();
+        }
+        // The oldest pending job is also the first in its line.
+        let lane = self.order.get_min().and_then(|(_, first)| first.lane.as_ref());
+        lane.and_then(|lane| self.lines.get(lane)?.offer()).into_iter().collect()
+    }
+
+    fn unfinished(&self) -> u64 {
+        self.pending + self.running
+    }
+
+    fn is_unused(&self) -> bool {
+        let rests = self.state.rests && !is_planted(Bug::GroupRateForgotten);
+        self.unfinished() + self.stopping == 0 && !rests && self.state.held_until_ms.is_none()
+    }
+
+    /// Returns the values that the indexes of [`Groups`] depend on, or `None` for an unused group.
+    fn summary(&self) -> Option<Summary> {
+        let unfinished = self.unfinished();
+        (!self.is_unused()).then_some(Summary { state: self.state, turns: self.turns, unfinished })
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Summary {
+    state: GroupState,
+    turns: Sum,
+    unfinished: u64,
+}
+
+fn record(queue: &QueueName, name: &GroupName, (state, turns): (GroupState, Sum)) -> u128 {
+    let GroupState { rules, next_start_us, rests, held_until_ms } = state;
+    let mut fold = Fold::new(b'g');
+    fold.bytes(queue.as_str().as_bytes()).bytes(name.as_str().as_bytes());
+    fold_rules(rules, &mut fold);
+    fold.u64(next_start_us).u8(u8::from(rests)).id(&turns.value().to_le_bytes());
+    fold.u64(held_until_ms.map_or(0, |at| at.0.saturating_add(1))).finish()
+}
+
+/// The groups of one queue. The scheduler visits groups in no particular key order, so these maps
+/// have narrow nodes, which are cheap to copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct QueueIndex {
+    by_name: OrdMap<GroupName, Arc<Group>>,
+    /// By descending number of unfinished jobs.
+    by_size: OrdMap<(Reverse<u64>, GroupName), ()>,
+}
+
+/// A group's offers before and after a change.
+pub(in crate::queue) struct Offers {
+    pub(in crate::queue) before: Vec<Offer>,
+    pub(in crate::queue) after: Vec<Offer>,
+}
+
+/// All groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct Groups {
+    /// No entry is empty.
+    queues: OrdMap<QueueName, QueueIndex>,
+    /// The end of each hold or rate interval.
+    timers: OrdMap<(Millis, QueueName, GroupName), ()>,
+    /// The queues that are being swept, each with the last group that was updated.
+    sweeps: OrdMap<QueueName, Option<GroupName>>,
+    bytes: u64,
+    sum: Sum,
+}
+
+impl Groups {
+    pub(in crate::queue) fn get(&self, queue: &QueueName, name: &GroupName) -> Option<&Group> {
+        #[cfg(test)]
+        crate::queue::step_counter::count();
+        self.queues.get(queue)?.by_name.get(name).map(|group| &**group)
+    }
+
+    /// Iterates by queue and name.
+    pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = (&QueueName, &GroupName, &Group)> {
+        self.queues.iter().flat_map(|(queue, index)| {
+            index.by_name.iter().map(move |(name, group)| (queue, name, &**group))
+        })
+    }
+
+    pub(in crate::queue) fn count(&self, queue: &QueueName) -> u64 {
+        self.queues.get(queue).map_or(0, |index| index.by_name.len() as u64)
+    }
+
+    /// Iterates over a queue's groups by descending number of unfinished jobs.
+    pub(in crate::queue) fn busiest(
+        &self,
+        queue: &QueueName,
+    ) -> impl Iterator<Item = (&GroupName, &Group)> {
+        self.queues.get(queue).into_iter().flat_map(|index| {
+            index.by_size.keys().filter_map(|(_, name)| Some((name, &**index.by_name.get(name)?)))
+        })
+    }
+
+    pub(in crate::queue) fn next_timer(&self) -> Option<&(Millis, QueueName, GroupName)> {
+        self.timers.get_min().map(|(timer, ())| timer)
+    }
+
+    pub(in crate::queue) fn sweeps(&self) -> &OrdMap<QueueName, Option<GroupName>> {
+        &self.sweeps
+    }
+
+    pub(in crate::queue) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the contribution to the digest.
+    pub(in crate::queue) fn sum(&self) -> u128 {
+        self.sum.value()
+    }
+
+    /// Changes a group, creating or dropping it as needed. The caller updates the ready lines.
+    pub(in crate::queue) fn change(
+        &mut self,
+        queue: &QueueName,
+        name: &GroupName,
+        change: impl FnOnce(&mut Group),
+    ) -> Offers {
+        #[cfg(test)]
+        crate::queue::step_counter::count();
+        let index = match self.queues.get_mut(queue) {
+            Some(index) => index,
+            None => self.queues.entry(queue.clone()).or_default(),
+        };
+        let group = Arc::make_mut(match index.by_name.get_mut(name) {
+            Some(group) => group,
+            None => index.by_name.entry(name.clone()).or_default(),
+        });
+        let (before, offered) = (group.summary(), group.offers());
+        change(group);
+        let after = group.summary();
+        let offers = Offers { before: offered, after: group.offers() };
+
+        let [from, to] = [before, after].map(|it| it.map(|it| Reverse(it.unfinished)));
+        move_key(&mut index.by_size, from, to, |size| (size, name.clone()));
+        if after.is_none() {
+            index.by_name.remove(name);
+        }
+        if index.by_name.is_empty() {
+            self.queues.remove(queue);
+        }
+        let [from, to] = [before, after].map(|it| it?.state.wakes_ms());
+        move_key(&mut self.timers, from, to, |at| (at, queue.clone(), name.clone()));
+        let [from, to] = [before, after].map(|it| it.map(|it| (it.state, it.turns)));
+        if from != to {
+            self.sum.take(from.map_or(0, |it| record(queue, name, it)));
+            self.sum.add(to.map_or(0, |it| record(queue, name, it)));
+            let bytes = GROUP_BYTES + name.as_str().len() as u64;
+            self.bytes = self.bytes + to.map_or(0, |_| bytes) - from.map_or(0, |_| bytes);
+        }
+        offers
+    }
+
+    /// Starts or moves a queue's sweep, so that it continues after the group `last`.
+    pub(in crate::queue) fn set_sweep(&mut self, queue: &QueueName, last: Option<GroupName>) {
+        self.end_sweep(queue);
+        self.sum.add(sweep_record(queue, last.as_ref()));
+        self.sweeps.insert(queue.clone(), last);
+    }
+
+    fn end_sweep(&mut self, queue: &QueueName) {
+        if let Some(last) = self.sweeps.remove(queue) {
+            self.sum.take(sweep_record(queue, last.as_ref()));
+        }
+    }
+
+    /// Advances the first sweep by at most `max` groups, and returns those groups.
+    pub(in crate::queue) fn advance_sweep(
+        &mut self,
+        max: usize,
+    ) -> Option<(QueueName, Vec<GroupName>)> {
+        let (queue, last) = self.sweeps.get_min()?.clone();
+        let rest = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let names: Vec<GroupName> = self.queues.get(&queue).map_or_else(Vec::new, |index| {
+            let groups = index.by_name.range::<_, GroupName>(rest);
+            groups.take(max).map(|(name, _)| name.clone()).collect()
+        });
+        match names.len() < max {
+            true => self.end_sweep(&queue),
+            false => self.set_sweep(&queue, names.last().cloned()),
+        }
+        Some((queue, names))
+    }
+}
+
+fn sweep_record(queue: &QueueName, last: Option<&GroupName>) -> u128 {
+    let last = last.map_or("", GroupName::as_str);
+    Fold::new(b'G').bytes(queue.as_str().as_bytes()).bytes(last.as_bytes()).finish()
+}
+
+/// Replaces the key that was built from `from` with the key built from `to`.
+fn move_key<T: PartialEq, K: Ord + Clone>(
+    set: &mut OrdMap<K, ()>,
+    from: Option<T>,
+    to: Option<T>,
+    key: impl Fn(T) -> K,
+) {
+    if from == to {
+        return;
+    }
+    if let Some(to) = to {
+        set.insert(key(to), ());
+    }
+    if let Some(from) = from {
+        set.remove(&key(from));
+    }
+}

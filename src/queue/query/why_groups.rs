@@ -1,0 +1,101 @@
+//! Explains how a pending job's group blocks the job.
+//!
+//! These reasons are [`Reason::Other`], because a new variant would break programs that match on
+//! `Reason`. Their sentences are final, so they give absolute times.
+
+use crate::jobs::job::Status;
+use crate::jobs::queue_rules::in_words;
+use crate::jobs::reason::{GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, Reason, count};
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::queue::query::why::AHEAD_LEAVES_MAX;
+use crate::queue::query::why_slots::NAMED_MAX;
+use crate::types::Millis;
+
+impl Machine {
+    pub(super) fn group_hold(&self, job: &Job) -> Option<Reason> {
+        let until = utc(self.group_of(job)?.state().held_until_ms?);
+        let text = format!(
+            "is on hold until {until}, at the request of a failed attempt. To end the hold: raftq \
+             run-now {}",
+            job.id
+        );
+        about_group(GROUP_HELD, job, &text)
+    }
+
+    /// Counts the earlier pending jobs of an ordered group, and says what the first one waits for.
+    pub(super) fn group_order(&self, job: &Job) -> Option<Reason> {
+        let order = self.group_of(job)?.order();
+        if !self.indexes.group_rules(&job.queue).ordered {
+            return None;
+        }
+        let first =
+            self.jobs.get(&order.get_min()?.1.id).filter(|it| it.sequence < job.sequence)?;
+        let (ahead, is_all) = order.count_below(&job.sequence, AHEAD_LEAVES_MAX);
+        let waits = match first.held_ms() {
+            Some(at) if first.run.is_some() => format!(", which is retried at {}", utc(at)),
+            Some(at) => format!(", which is scheduled for {}", utc(at)),
+            None if first.is_held() => ", which is waiting for other jobs".into(),
+            None => String::new(),
+        };
+        let text = format!(
+            "is ordered, and {}{} ahead. The first is job {}{waits}.",
+            if is_all { "" } else { "more than " },
+            count(ahead, "job is", "jobs are"),
+            first.id
+        );
+        about_group(GROUP_ORDER, job, &text)
+    }
+
+    /// Names the attempts that fill the group's limit.
+    pub(super) fn group_limit(&self, job: &Job) -> Option<Reason> {
+        let group = self.group_of(job)?;
+        let (active, limit) = (group.active(), self.indexes.group_rules(&job.queue).limit?);
+        if active < u64::from(limit) {
+            return None;
+        }
+        let running = self.running_jobs().map(|(_, other)| other);
+        let running =
+            running.filter(|other| other.queue == job.queue && other.group() == job.group());
+        let running = running.take(usize::try_from(active - group.stopping()).unwrap_or(NAMED_MAX));
+        let stopping = self.stopping.iter();
+        let stopping =
+            stopping.filter(|it| it.queue == job.queue && it.group.as_ref() == job.group());
+        let stopping = stopping.map(|attempt| match self.status_of(attempt.job) {
+            Some(Status::Cancelled) => format!("{} (cancelled, still stopping)", attempt.job),
+            Some(_) | None => format!("{} (still stopping)", attempt.job),
+        });
+        let holders = running.map(|other| other.id.to_string()).chain(stopping);
+        let mut holders: Vec<String> = holders.take(NAMED_MAX).collect();
+        if let unnamed @ 1.. = active.saturating_sub(holders.len() as u64) {
+            holders.push(format!("{unnamed} more"));
+        }
+        let text = format!(
+            "is at its limit: {active} of {limit} jobs are running: {}.",
+            holders.join(", ")
+        );
+        about_group(GROUP_AT_LIMIT, job, &text)
+    }
+
+    pub(super) fn group_rate(&self, job: &Job) -> Option<Reason> {
+        let state =
+            self.group_of(job)?.state().under(self.indexes.group_rules(&job.queue), self.now);
+        let (rate, next) = (state.rules.rate?, utc(state.next_start_ms()?));
+        let text = format!(
+            "starts at most {} in {}; the next starts at {next}.",
+            count(u64::from(rate.count), "job", "jobs"),
+            in_words(rate.per_ms)
+        );
+        about_group(GROUP_RATE, job, &text)
+    }
+}
+
+fn about_group(name: &str, job: &Job, predicate: &str) -> Option<Reason> {
+    Some(Reason::Other { name: name.into(), text: format!("Group '{}' {predicate}", job.group()?) })
+}
+
+/// Formats a time as in `2026-11-27T10:00:00Z`, rounded up to a second.
+fn utc(at: Millis) -> String {
+    let seconds = i64::try_from(at.0.div_ceil(1000)).unwrap_or(i64::MAX);
+    jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
+}

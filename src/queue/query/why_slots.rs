@@ -1,0 +1,133 @@
+//! Explains who holds the slots that a pending job needs, and who gets a slot before it.
+
+use std::collections::BTreeSet;
+
+use crate::jobs::reason::{Reason, count};
+use crate::queue::index::ready_lines::{Lane, Position};
+use crate::queue::index::workers::{Worker, WorkerState};
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::queue::query::why::AHEAD_LEAVES_MAX;
+use crate::types::Level;
+
+/// Maximum number of jobs that one reason names.
+pub(super) const NAMED_MAX: usize = 3;
+
+/// Maximum number of running jobs to examine.
+const RUNNING_MAX: usize = 16_384;
+
+/// Maximum number of workers, classes and lines to examine when counting the queues ahead.
+const EXAMINED_MAX: usize = 256;
+
+const HOLDERS_WAITING: &str = "holders_waiting";
+const TURN: &str = "turn";
+
+/// The limits that a job shares with other jobs and that are currently reached.
+#[derive(Clone, Copy)]
+pub(super) struct Shortage {
+    pub(super) workers: bool,
+    pub(super) queue_limit: bool,
+    pub(super) queue_rate: bool,
+    pub(super) group_limit: bool,
+}
+
+impl Machine {
+    /// Iterates over at most [`RUNNING_MAX`] running jobs, each with its worker.
+    pub(super) fn running_jobs(&self) -> impl Iterator<Item = (&Worker, &Job)> {
+        let ids =
+            self.registry.iter().flat_map(|it| it.running.values().map(move |id| (&**it, id)));
+        ids.take(RUNNING_MAX).filter_map(|(worker, id)| Some((worker, &**self.jobs.get(id)?)))
+    }
+
+    /// Finds running jobs that hold a slot which this job needs while they wait for other jobs.
+    ///
+    /// The caller's token may be limited to this job's queue. A job of another queue is therefore
+    /// named only if it waits for this job.
+    pub(super) fn waiting_holders(&self, job: &Job, shortage: Shortage) -> Option<Reason> {
+        if !(shortage.workers || shortage.queue_limit || shortage.group_limit) {
+            return None;
+        }
+        let class = job.class();
+        let (mut total, mut named) = (0, Vec::new());
+        for (worker, holder) in self.running_jobs() {
+            let awaited = holder.constraints().awaits_job.and_then(|id| self.jobs.get(&id));
+            let Some(awaited) = awaited.filter(|it| !it.status.is_final()) else { continue };
+            let is_sibling = holder.queue == job.queue;
+            let holds_slot = shortage.workers && worker.takes(&class)
+                || shortage.queue_limit && is_sibling
+                || shortage.group_limit && is_sibling && holder.group() == job.group();
+            total += u64::from(holds_slot);
+            if holds_slot && awaited.id == job.id {
+                named.insert(0, format!("job {} waits for this job", holder.id));
+            } else if holds_slot && is_sibling && awaited.queue == job.queue {
+                named.push(format!("job {} waits for {}", holder.id, awaited.id));
+            } else if holds_slot && is_sibling {
+                named.push(format!("job {} waits for a job of another queue", holder.id));
+            }
+            named.truncate(NAMED_MAX);
+        }
+        let examples =
+            if named.is_empty() { String::new() } else { format!(": {}", named.join("; ")) };
+        let text = format!(
+            "{} that it needs while waiting for other jobs{examples}. If all holders wait, no job \
+             can start: add slots, or use --after instead of waiting inside a job.",
+            count(total, "running job holds a slot", "running jobs hold slots")
+        );
+        (total > 0).then(|| Reason::Other { name: HOLDERS_WAITING.into(), text })
+    }
+
+    /// Counts the other groups and queues whose turn comes before this job's.
+    pub(super) fn turn(&self, job: &Job, shortage: Shortage) -> Option<Reason> {
+        let is_contended = shortage.workers || shortage.queue_limit || shortage.queue_rate;
+        if self.level < Level::GROUPS || !is_contended || job.is_held() {
+            return None;
+        }
+        let lane = job.lane();
+        let front = self.indexes.lines().get(&lane)?.front()?;
+        let (groups, has_all_groups) = self.groups_ahead(job, &lane)?;
+        let (queues, has_all_queues) =
+            if shortage.workers { self.queues_ahead(&lane, front) } else { (0, true) };
+        let ahead = [
+            (groups > 0)
+                .then(|| format!("{} of its queue", count(groups, "other group", "other groups"))),
+            (queues > 0).then(|| count(queues, "other queue", "other queues")),
+        ];
+        let ahead: Vec<String> = ahead.into_iter().flatten().collect();
+        let at_least = if has_all_groups && has_all_queues { "" } else { "at least " };
+        let text = format!("It is waiting for its turn, behind {at_least}{}.", ahead.join(" and "));
+        (!ahead.is_empty()).then(|| Reason::Other { name: TURN.into(), text })
+    }
+
+    /// Counts the groups that are ahead of a ready job in its line. The jobs without a group count
+    /// as one group. Also returns whether the count is complete.
+    fn groups_ahead(&self, job: &Job, lane: &Lane) -> Option<(u64, bool)> {
+        let line = self.indexes.lines().get(lane)?;
+        let ungrouped = line.jobs().get_min().map(|(sequence, _)| Position {
+            rank: lane.rank,
+            turn: line.ungrouped_turn(),
+            sequence: *sequence,
+        });
+        let own = match self.group_of(job) {
+            Some(group) => group.lines().get(lane)?.offer()?.position,
+            None => ungrouped?,
+        };
+        let (groups, is_all) = line.groups().count_below(&own, AHEAD_LEAVES_MAX);
+        Some((groups + u64::from(ungrouped.is_some_and(|it| it < own)), is_all))
+    }
+
+    /// Counts the other queues that are ahead of a line and share workers with it. Also returns
+    /// whether the count is complete.
+    fn queues_ahead(&self, lane: &Lane, front: Position) -> (u64, bool) {
+        let live = self.registry.iter().filter(|it| it.state == WorkerState::Live);
+        let workers: Vec<_> = live.filter(|it| it.takes(&lane.class)).take(EXAMINED_MAX).collect();
+        let fronts = self.indexes.fronts();
+        let shared = fronts.iter().take(EXAMINED_MAX);
+        let shared = shared.filter(|(class, _)| workers.iter().any(|it| it.takes(class)));
+        let lines =
+            shared.flat_map(|(_, lines)| lines.iter().take_while(move |(it, _)| **it < front));
+        let lines: Vec<_> = lines.map(|(_, queue)| queue).take(EXAMINED_MAX).collect();
+        let is_all = workers.len().max(fronts.len()).max(lines.len()) < EXAMINED_MAX;
+        let queues: BTreeSet<_> = lines.into_iter().filter(|queue| **queue != lane.queue).collect();
+        (queues.len() as u64, is_all)
+    }
+}

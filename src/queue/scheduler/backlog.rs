@@ -1,0 +1,248 @@
+//! Chooses the next job among the ready jobs that one queue has at one priority.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+
+use crate::jobs::command::Pair;
+use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn, Work};
+use crate::queue::index::sorted_map::{Iter, Ordered};
+use crate::queue::job::Kind;
+use crate::queue::machine::Machine;
+use crate::queue::scheduler::proposed::{Proposed, Start};
+use crate::queue::scheduler::quota::Quota;
+use crate::queue::scheduler::workers::Workers;
+use crate::types::{GroupName, JobId, Level, WorkerId};
+
+/// A turn that reflects proposals, which sort after all applied assignments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Recency {
+    Applied(Turn),
+    Proposed(u64),
+}
+
+/// A turn, and the sequence number that breaks ties.
+pub(super) type Key = (Recency, u64);
+
+/// The lines of one queue and priority during one round.
+pub(super) struct Backlog<'a> {
+    machine: &'a Machine,
+    proposed: &'a Proposed,
+    lines: Vec<OpenLine<'a>>,
+}
+
+struct OpenLine<'a> {
+    lane: &'a Lane,
+    pool: usize,
+    /// The best worker, as of the last [`Backlog::refresh`].
+    worker: Option<WorkerId>,
+    turn: Recency,
+    ungrouped: Cursor<'a>,
+    /// The groups that this round has not examined, in turn order.
+    unexamined: Peekable<Iter<'a, Position, GroupFront>>,
+    groups: BTreeMap<Key, (&'a GroupName, Cursor<'a>)>,
+}
+
+/// The unproposed jobs of one group in a line, or those without a group.
+struct Cursor<'a> {
+    turn: Recency,
+    first: Option<(u64, JobId)>,
+    rest: Iter<'a, u64, JobId>,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(turn: Turn, jobs: &'a Ordered<u64, JobId>) -> Self {
+        Self { turn: Recency::Applied(turn), first: None, rest: jobs.iter() }
+    }
+
+    /// Moves to the next unproposed job. Returns the number of the latest proposal skipped.
+    fn advance(&mut self, proposed: &Proposed) -> Option<u64> {
+        let mut latest = None;
+        let next = self.rest.find(|(_, id)| {
+            let number = proposed.number_of(**id);
+            latest = latest.max(number);
+            number.is_none()
+        });
+        self.first = next.map(|(sequence, id)| (*sequence, *id));
+        latest
+    }
+
+    fn key(&self) -> Option<Key> {
+        self.first.map(|(sequence, _)| (self.turn, sequence))
+    }
+}
+
+impl<'a> OpenLine<'a> {
+    fn has_jobs(&mut self) -> bool {
+        self.ungrouped.first.is_some()
+            || !self.groups.is_empty()
+            || self.unexamined.peek().is_some()
+    }
+
+    fn first_group(&self) -> Option<Key> {
+        self.groups.first_key_value().map(|(key, _)| *key)
+    }
+
+    /// Examines groups until the first of `groups` is the one whose turn it is.
+    fn find_group(&mut self, quota: &mut Quota<'a>, proposed: &Proposed) {
+        loop {
+            let first = self.first_group();
+            let is_earlier = |(position, _): &(&Position, _)| {
+                first.is_none_or(|first| {
+                    (Recency::Applied(position.turn), position.sequence) < first
+                })
+            };
+            if quota.may_examine_groups()
+                && let Some((_, front)) = self.unexamined.next_if(is_earlier)
+            {
+                self.examine(&front.group, quota, proposed);
+                continue;
+            }
+            let Some(first) = self.groups.first_entry() else { return };
+            let (name, sequence) = (first.get().0, first.key().1);
+            if quota.admits(name, sequence) {
+                return;
+            }
+            quota.skip(name);
+            first.remove();
+        }
+    }
+
+    fn examine(&mut self, name: &'a GroupName, quota: &mut Quota<'a>, proposed: &Proposed) {
+        let Some(line) = quota.examine(name).and_then(|it| it.lines().get(self.lane)) else {
+            return;
+        };
+        let mut cursor = Cursor::new(line.turn, &line.jobs);
+        if let Some(number) = cursor.advance(proposed) {
+            cursor.turn = Recency::Proposed(number);
+        }
+        self.groups.extend(cursor.key().map(|key| (key, (name, cursor))));
+    }
+
+    /// Returns the line's key among lines, or `None` if it has no job that may start.
+    fn key(&self) -> Option<Key> {
+        let firsts = self.ungrouped.key().into_iter().chain(self.first_group());
+        firsts.map(|(_, sequence)| (self.turn, sequence)).min()
+    }
+
+    fn kind(&self) -> Kind {
+        match self.lane.class.work {
+            Work::Commands => Kind::Command,
+            Work::Payloads(_) => Kind::Payload,
+        }
+    }
+}
+
+impl<'a> Backlog<'a> {
+    /// Opens lines that have the same queue and priority. Omits lines that no free worker can
+    /// serve.
+    pub(super) fn new(
+        machine: &'a Machine,
+        proposed: &'a Proposed,
+        workers: &Workers<'a>,
+        lines: impl Iterator<Item = (&'a Lane, &'a Line)>,
+    ) -> Self {
+        let open = |(lane, line): (&'a Lane, &'a Line)| {
+            let pool = workers.pool_of(&lane.class)?;
+            let mut ungrouped = Cursor::new(line.ungrouped_turn(), line.jobs());
+            ungrouped.advance(proposed);
+            Some(OpenLine {
+                lane,
+                pool,
+                worker: None,
+                turn: Recency::Applied(line.turn()),
+                ungrouped,
+                unexamined: line.groups().iter().peekable(),
+                groups: BTreeMap::new(),
+            })
+        };
+        let mut backlog = Self { machine, proposed, lines: lines.filter_map(open).collect() };
+        if let Some(lane) = backlog.lines.first().map(|line| line.lane) {
+            for (start, number) in proposed.starts(&lane.queue) {
+                backlog.take_turn(start, *number);
+            }
+        }
+        backlog
+    }
+
+    /// Drops the lines that cannot start a job, and returns the queue's key among queues. A round
+    /// never frees slots or capacity, so a dropped line stays unusable.
+    pub(super) fn refresh(
+        &mut self,
+        quota: &mut Quota<'a>,
+        workers: &mut Workers<'a>,
+    ) -> Option<Key> {
+        if quota.is_exhausted() {
+            return None;
+        }
+        self.lines.retain_mut(|line| {
+            line.worker = line.has_jobs().then(|| workers.best(line.pool)).flatten();
+            if line.worker.is_some() {
+                line.find_group(quota, self.proposed);
+            }
+            line.worker.is_some() && line.key().is_some()
+        });
+        self.lines.iter().filter_map(OpenLine::key).min()
+    }
+
+    /// Assigns the job whose turn it is. Call [`Backlog::refresh`] first.
+    pub(super) fn take(
+        &mut self,
+        quota: &mut Quota<'a>,
+        workers: &mut Workers<'a>,
+    ) -> Option<Pair> {
+        let (at, is_grouped) = self.next_line()?;
+        let is_alone = self.lines.len() == 1;
+        let line = self.lines.get_mut(at)?;
+        let worker = line.worker.take()?;
+        let (incarnation, number) = workers.take_slot(&worker)?;
+        let job = if is_grouped {
+            let (_, (name, mut cursor)) = line.groups.pop_first()?;
+            let (_, job) = cursor.first?;
+            quota.take(Some(name));
+            cursor.turn = Recency::Proposed(number);
+            cursor.advance(self.proposed);
+            line.groups.extend(cursor.key().map(|key| (key, (name, cursor))));
+            job
+        } else {
+            let (_, job) = line.ungrouped.first?;
+            quota.take(None);
+            line.ungrouped.advance(self.proposed);
+            job
+        };
+        if self.machine.level() >= Level::GROUPS {
+            // The worker's other tags matter only if there are other lines.
+            let tags =
+                if is_alone { &line.lane.class.tags } else { &self.machine.worker(&worker)?.tags };
+            let (rank, kind) = (line.lane.rank, line.kind());
+            let start = Start { rank, kind, worker_tags: tags.clone(), is_grouped };
+            self.take_turn(&start, number);
+        }
+        Some(Pair { job, worker, incarnation })
+    }
+
+    /// Returns the line of the next job, and whether that job has a group. The jobs without a group
+    /// share one turn across all lines, so that they start in commit order.
+    fn next_line(&self) -> Option<(usize, bool)> {
+        let lines = || self.lines.iter().enumerate();
+        let ungrouped = || lines().filter_map(|(at, line)| Some((line.ungrouped.key()?, at)));
+        let turn = ungrouped().map(|((turn, _), _)| turn).min();
+        let ungrouped =
+            ungrouped().filter_map(|((_, first), at)| Some(((turn?, first), at, false)));
+        let grouped = lines().filter_map(|(at, line)| Some((line.first_group()?, at, true)));
+        ungrouped.chain(grouped).min().map(|(_, at, is_grouped)| (at, is_grouped))
+    }
+
+    /// Anticipates [`crate::queue::index::ready_lines::ReadyLines::take_turn`].
+    fn take_turn(&mut self, start: &Start, number: u64) {
+        for line in &mut self.lines {
+            if (line.lane.rank, line.kind()) == (start.rank, start.kind)
+                && line.lane.class.tags.are_among(&start.worker_tags)
+            {
+                line.turn = Recency::Proposed(number);
+                if !start.is_grouped {
+                    line.ungrouped.turn = line.turn;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Assigns jobs to workers. The scheduler is a pure function that the leader calls.
+
+mod backlog;
+mod proposed;
+mod quota;
+mod workers;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Bound;
+
+use crate::jobs::command::Pair;
+use crate::jobs::job::{Body, NewJob};
+use crate::jobs::options::PRIORITY_MAX;
+use crate::queue::index::ready_lines::{Class, Lane, Line, Position, Work};
+use crate::queue::index::sorted_map::Iter;
+use crate::queue::index::worker_classes::offered;
+use crate::queue::machine::Machine;
+use crate::queue::scheduler::backlog::{Backlog, Key, Recency};
+use crate::queue::scheduler::quota::Quota;
+use crate::queue::scheduler::workers::Workers;
+use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, QueueName, WorkerId};
+
+pub use crate::queue::scheduler::proposed::Proposed;
+
+/// Chooses workers for at most `max` pending jobs. The result always fits in one entry.
+///
+/// Jobs are considered by priority. Within a priority, queues take turns. Within a queue, groups
+/// take turns, and the jobs without a group count as one group. Each group starts its oldest job.
+///
+/// A job is skipped if its queue or group is blocked, or if no suitable live worker has a free
+/// slot. A skipped job blocks other jobs only in an ordered group. Each job goes to the least
+/// loaded suitable worker, counting proposed assignments. Ties go to the least recently chosen
+/// worker, and then are broken by name.
+///
+/// A round without ready jobs or free slots costs a few index lookups. Otherwise each proposed job
+/// costs about one lookup, as does each class that a worker can accept now. Each new assignment
+/// costs a few lookups. Workers, queues and groups are examined lazily, in order. Blocked groups,
+/// and jobs that no free worker can run, cost nothing.
+#[must_use]
+pub fn schedule(
+    machine: &Machine,
+    alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
+    proposed: &Proposed,
+    max: usize,
+) -> Vec<Pair> {
+    let most = max.min(usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX));
+    let mut pairs = Vec::new();
+    if machine.registry.offers().is_empty() {
+        return pairs;
+    }
+    let mut run = Round::new(machine, alive, proposed);
+    while pairs.len() < most {
+        let Some(pair) = run.next_pair() else { break };
+        pairs.push(pair);
+    }
+    pairs
+}
+
+/// Chooses workers for jobs whose submit has not been applied yet. Returns `None` unless every job
+/// gets a worker. To avoid overtaking waiting jobs, the jobs must have no options, and their queues
+/// must have no rules or waiting jobs.
+#[must_use]
+pub fn place(
+    machine: &Machine,
+    alive: &dyn Fn(&WorkerId, Incarnation) -> bool,
+    proposed: &Proposed,
+    jobs: &[NewJob],
+) -> Option<Vec<Pair>> {
+    let offers = machine.registry.offers();
+    let most = usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX);
+    if offers.is_empty() || jobs.len() > most {
+        return None;
+    }
+    let mut classes: Vec<Class> = Vec::new();
+    let mut of_jobs = Vec::with_capacity(jobs.len());
+    for job in jobs {
+        let queue = machine.indexes.queues().get(&job.queue);
+        let is_free = queue.is_none_or(|it| it.rules.is_none() && it.counts.waiting() == 0);
+        let work = match job.body {
+            Body::Command(_) => Work::Commands,
+            Body::Payload(_) => Work::Payloads(job.queue.clone()),
+        };
+        // A job whose id is already known or proposed may already have an assignment.
+        let is_new = machine.is_new(job) && proposed.number_of(job.id).is_none();
+        if !is_new || job.options.is_some() || !is_free || !offers.contains_key(&work) {
+            return None;
+        }
+        let known = classes.iter().position(|class| class.work == work);
+        of_jobs.push(known.unwrap_or(classes.len()));
+        if known.is_none() {
+            classes.push(Class::untagged(work));
+        }
+    }
+    let mut workers = Workers::new(machine, alive, proposed, classes.iter());
+    let pair = |(job, pool): (&NewJob, usize)| {
+        let worker = workers.best(pool)?;
+        let (incarnation, _) = workers.take_slot(&worker)?;
+        Some(Pair { job: job.id, worker, incarnation })
+    };
+    jobs.iter().zip(of_jobs).map(pair).collect()
+}
+
+/// A candidate for the next start.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Head<'a> {
+    /// An unopened line of the class with this pool.
+    Front(usize, &'a QueueName),
+    /// An opened backlog.
+    Open(&'a QueueName),
+}
+
+/// A queue that this round has examined.
+struct OpenQueue<'a> {
+    quota: Quota<'a>,
+    /// The backlogs that were opened, each with its rank.
+    backlogs: Vec<(u8, Backlog<'a>)>,
+}
+
+/// One run of the scheduler.
+struct Round<'a> {
+    machine: &'a Machine,
+    proposed: &'a Proposed,
+    workers: Workers<'a>,
+    /// The unexamined lines of each pool, in turn order. Wide queues are opened at the start.
+    fronts: Vec<Option<Iter<'a, Position, QueueName>>>,
+    queues: BTreeMap<&'a QueueName, OpenQueue<'a>>,
+    /// The candidates, by rank and key. There is one for each open backlog, and one for each pool
+    /// that has unexamined lines. A backlog's key is a lower bound until it is refreshed.
+    heads: BinaryHeap<Reverse<((u8, Key), Head<'a>)>>,
+}
+
+impl<'a> Round<'a> {
+    /// Starts a round over all ready jobs.
+    fn new(
+        machine: &'a Machine,
+        alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
+        proposed: &'a Proposed,
+    ) -> Self {
+        let fronts = machine.indexes.fronts();
+        let mut classes = offered(&machine.registry, |from| {
+            let (class, lines) = fronts.range::<_, Class>((from, Bound::Unbounded)).next()?;
+            Some((class, Some(lines)))
+        });
+        let wide = wide_backlogs(machine);
+        if !wide.is_empty() {
+            classes.extend(wide.iter().flatten().map(|&(lane, _)| (&lane.class, None)));
+            // The sort is stable, so a class keeps its fronts.
+            classes.sort_by_key(|(class, _)| *class);
+            classes.dedup_by_key(|(class, _)| *class);
+        }
+        let mut round = Self {
+            machine,
+            proposed,
+            workers: Workers::new(machine, alive, proposed, classes.iter().map(|(it, _)| *it)),
+            fronts: classes.iter().map(|&(_, lines)| Some(lines?.iter())).collect(),
+            queues: BTreeMap::new(),
+            heads: BinaryHeap::new(),
+        };
+        (0..classes.len()).for_each(|pool| round.next_front(pool));
+        for lines in wide {
+            let first = lines.iter().filter_map(|&(lane, line)| Some((line.front()?, &lane.queue)));
+            if let Some((position, queue)) = first.min() {
+                round.open(queue, key_of(position), || lines.into_iter());
+            }
+        }
+        round
+    }
+
+    /// Adds a pool's next line to `heads`.
+    fn next_front(&mut self, pool: usize) {
+        let fronts = self.fronts.get_mut(pool).and_then(Option::as_mut);
+        if let Some((position, queue)) = fronts.and_then(Iterator::next) {
+            self.heads.push(Reverse((key_of(*position), Head::Front(pool, queue))));
+        }
+    }
+
+    /// Opens a queue's backlog at the rank in `key`, unless it is already open.
+    fn open<I: Iterator<Item = (&'a Lane, &'a Line)>>(
+        &mut self,
+        name: &'a QueueName,
+        key: (u8, Key),
+        lines: impl FnOnce() -> I,
+    ) {
+        let (machine, proposed, (rank, _)) = (self.machine, self.proposed, key);
+        let queue = self.queues.entry(name).or_insert_with(|| OpenQueue {
+            quota: Quota::new(machine, proposed, name),
+            backlogs: Vec::with_capacity(1),
+        });
+        if !queue.quota.is_exhausted() && queue.backlogs.iter().all(|(open, _)| *open != rank) {
+            queue.backlogs.push((rank, Backlog::new(machine, proposed, &self.workers, lines())));
+            self.heads.push(Reverse((key, Head::Open(name))));
+        }
+    }
+
+    /// Chooses the next job and its worker.
+    fn next_pair(&mut self) -> Option<Pair> {
+        while let Some(Reverse((key @ (rank, _), head))) = self.heads.pop() {
+            match head {
+                // If the pool has no suitable worker, all its lines are dropped from the round.
+                Head::Front(pool, _) if self.workers.best(pool).is_none() => {}
+                Head::Front(pool, queue) => {
+                    self.next_front(pool);
+                    let all = self.machine.indexes.lines();
+                    self.open(queue, key, || {
+                        let lines = all.range(Lane::first_at(queue.clone(), rank)..);
+                        lines.take_while(move |(lane, _)| lane.queue == *queue && lane.rank == rank)
+                    });
+                }
+                Head::Open(queue) => {
+                    let OpenQueue { quota, backlogs } = self.queues.get_mut(queue)?;
+                    let (_, backlog) = backlogs.iter_mut().find(|(open, _)| *open == rank)?;
+                    let Some(current) = backlog.refresh(quota, &mut self.workers) else { continue };
+                    let key = (rank, current);
+                    let is_next = self.heads.peek().is_none_or(|Reverse((next, _))| key <= *next);
+                    self.heads.push(Reverse((key, head)));
+                    if is_next {
+                        return backlog.take(quota, &mut self.workers);
+                    }
+                }
+            }
+        }
+        None
+    }
+}
+
+fn key_of(position: Position) -> (u8, Key) {
+    (position.rank, (Recency::Applied(position.turn), position.sequence))
+}
+
+/// Returns the lines of wide queues that free workers may be able to serve, grouped by queue and
+/// priority. No group of lines is empty.
+fn wide_backlogs(machine: &Machine) -> Vec<Vec<(&Lane, &Line)>> {
+    let mut backlogs = Vec::new();
+    for queue in machine.indexes.wide().keys() {
+        for rank in 0..=PRIORITY_MAX {
+            let lane = |class: &Class| Lane { queue: queue.clone(), rank, class: class.clone() };
+            let next = |from: Bound<&Class>| {
+                let from = match from {
+                    Bound::Unbounded => Bound::Included(Lane::first_at(queue.clone(), rank)),
+                    from @ (Bound::Included(_) | Bound::Excluded(_)) => from.map(lane),
+                };
+                let (lane, line) =
+                    machine.indexes.lines().range::<_, Lane>((from, Bound::Unbounded)).next()?;
+                (lane.queue == *queue && lane.rank == rank).then_some((&lane.class, (lane, line)))
+            };
+            let lines = offered(&machine.registry, next);
+            if !lines.is_empty() {
+                backlogs.push(lines.into_iter().map(|(_, line)| line).collect());
+            }
+        }
+    }
+    backlogs
+}

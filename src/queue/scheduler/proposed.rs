@@ -1,0 +1,175 @@
+//! The assignments that the leader has proposed but not yet applied.
+
+use std::collections::BTreeMap;
+
+use crate::jobs::command::Pair;
+use crate::jobs::options::Tags;
+use crate::queue::job::{Job, Kind};
+use crate::queue::machine::Machine;
+use crate::types::{GroupName, Incarnation, JobId, Level, QueueName, WorkerId};
+
+/// Assignments that the leader has proposed but not yet applied. They reserve their jobs and slots,
+/// count toward limits, and use up turns. The replica adds assignments when it proposes the result
+/// of [`schedule`](super::schedule). The assignments are removed when that entry is applied or
+/// lost. A new leader starts with an empty set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Proposed {
+    jobs: BTreeMap<JobId, Reservation>,
+    workers: BTreeMap<(WorkerId, Incarnation), Taken>,
+    queues: BTreeMap<QueueName, OfQueue>,
+    /// The number of the latest proposal. Proposals are numbered from 1.
+    last: u64,
+    /// The number of the latest proposal that was removed.
+    last_removed: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Reservation {
+    number: u64,
+    /// `None` if the job's submit had not been applied. Such a job has no group and no rules.
+    queue: Option<QueueName>,
+    group: Option<GroupName>,
+}
+
+/// The proposals for one incarnation of a worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Taken {
+    pub(super) slots: u32,
+    /// The number of the latest proposal.
+    pub(super) number: u64,
+}
+
+/// The proposals for one queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct OfQueue {
+    count: u64,
+    groups: BTreeMap<GroupName, u64>,
+    /// The number of the latest proposal of each kind.
+    starts: Vec<(Start, u64)>,
+}
+
+/// Determines which lines of its queue a start moves to the back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Start {
+    pub(super) rank: u8,
+    pub(super) kind: Kind,
+    pub(super) worker_tags: Tags,
+    pub(super) is_grouped: bool,
+}
+
+impl Proposed {
+    /// Reserves pairs that were chosen from `machine`.
+    pub fn add(&mut self, pairs: &[Pair], machine: &Machine) {
+        for pair in pairs {
+            self.last += 1;
+            if self.jobs.contains_key(&pair.job) {
+                continue;
+            }
+            let job = machine.job(pair.job);
+            if let Some(job) = job {
+                self.add_to_queue(job, &pair.worker, machine);
+            }
+            let queue = job.map(|job| job.queue.clone());
+            let group = job.and_then(|job| job.group().cloned());
+            self.jobs.insert(pair.job, Reservation { number: self.last, queue, group });
+            let taken = self.workers.entry((pair.worker.clone(), pair.incarnation)).or_default();
+            *taken = Taken { slots: taken.slots + 1, number: self.last };
+        }
+    }
+
+    fn add_to_queue(&mut self, job: &Job, worker: &WorkerId, machine: &Machine) {
+        let queue = self.queues.entry(job.queue.clone()).or_default();
+        queue.count += 1;
+        if let Some(group) = job.group() {
+            *queue.groups.entry(group.clone()).or_default() += 1;
+        }
+        if machine.level() < Level::GROUPS {
+            return;
+        }
+        let start = Start {
+            rank: job.rank(),
+            kind: job.kind,
+            worker_tags: machine.worker(worker).map(|it| it.tags.clone()).unwrap_or_default(),
+            is_grouped: job.group().is_some(),
+        };
+        queue.starts.retain(|(other, number)| *other != start && *number > self.last_removed);
+        queue.starts.push((start, self.last));
+    }
+
+    /// Releases pairs, whether or not they were applied. Unknown pairs are ignored.
+    pub fn remove(&mut self, pairs: &[Pair]) {
+        for pair in pairs {
+            let Some(Reservation { number, queue, group }) = self.jobs.remove(&pair.job) else {
+                continue;
+            };
+            self.last_removed = self.last_removed.max(number);
+            if let Some(queue) = queue {
+                self.remove_from_queue(&queue, group.as_ref());
+            }
+            let start = (pair.worker.clone(), pair.incarnation);
+            if let Some(taken) = self.workers.get_mut(&start) {
+                taken.slots = taken.slots.saturating_sub(1);
+                if taken.slots == 0 {
+                    self.workers.remove(&start);
+                }
+            }
+        }
+    }
+
+    fn remove_from_queue(&mut self, name: &QueueName, group: Option<&GroupName>) {
+        let Some(queue) = self.queues.get_mut(name) else { return };
+        queue.count -= 1;
+        if queue.count == 0 {
+            self.queues.remove(name);
+        } else if let Some(group) = group
+            && let Some(count) = queue.groups.get_mut(group)
+        {
+            *count -= 1;
+            if *count == 0 {
+                queue.groups.remove(group);
+            }
+        }
+    }
+
+    /// Drops all reservations when leadership is lost.
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.jobs.len()
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Returns the number of the proposal that assigns this job.
+    pub(super) fn number_of(&self, job: JobId) -> Option<u64> {
+        self.jobs.get(&job).map(|reservation| reservation.number)
+    }
+
+    pub(super) fn of_worker(&self, worker: &WorkerId, incarnation: Incarnation) -> Option<Taken> {
+        self.workers.get(&(worker.clone(), incarnation)).copied()
+    }
+
+    pub(super) fn in_queue(&self, queue: &QueueName) -> u64 {
+        self.queues.get(queue).map_or(0, |queue| queue.count)
+    }
+
+    pub(super) fn in_group(&self, queue: &QueueName, group: &GroupName) -> u64 {
+        self.queues.get(queue).and_then(|queue| queue.groups.get(group)).copied().unwrap_or(0)
+    }
+
+    /// Iterates over a queue's starts that are not yet part of the state, oldest first.
+    pub(super) fn starts(&self, queue: &QueueName) -> impl Iterator<Item = &(Start, u64)> {
+        let starts = self.queues.get(queue).into_iter().flat_map(|queue| &queue.starts);
+        starts.filter(|(_, number)| *number > self.last_removed)
+    }
+}

@@ -1,0 +1,110 @@
+//! How many more jobs a queue and each of its groups may start in one round.
+
+use std::collections::BTreeMap;
+
+use crate::jobs::groups::GroupRules;
+use crate::queue::index::groups::{Group, Queued};
+use crate::queue::index::sorted_map::Iter;
+use crate::queue::machine::Machine;
+use crate::queue::scheduler::proposed::Proposed;
+use crate::types::{GroupName, QueueName};
+
+/// After a rule change, a line may list blocked groups until the sweep reaches them. A round skips
+/// at most this many such groups per queue, and leaves the queue's other groups to later rounds.
+const OUTDATED_GROUPS_MAX: usize = 256;
+
+/// What remains of a queue's limits, after all proposals.
+pub(super) struct Quota<'a> {
+    machine: &'a Machine,
+    proposed: &'a Proposed,
+    queue: &'a QueueName,
+    room: u64,
+    rules: GroupRules,
+    /// The groups that this round has examined.
+    groups: BTreeMap<&'a GroupName, GroupQuota<'a>>,
+    /// How many groups were skipped because of a rule change.
+    outdated: usize,
+}
+
+struct GroupQuota<'a> {
+    group: &'a Group,
+    room: u64,
+    /// Set if the group is ordered.
+    order: Option<Order<'a>>,
+}
+
+/// The pending jobs of an ordered group that have not been proposed.
+struct Order<'a> {
+    /// The sequence number of the only job that may start.
+    first: Option<u64>,
+    rest: Iter<'a, u64, Queued>,
+}
+
+impl Order<'_> {
+    fn advance(&mut self, proposed: &Proposed) {
+        let next = self.rest.find(|(_, queued)| proposed.number_of(queued.id).is_none());
+        self.first = next.map(|(sequence, _)| *sequence);
+    }
+}
+
+impl<'a> Quota<'a> {
+    pub(super) fn new(machine: &'a Machine, proposed: &'a Proposed, queue: &'a QueueName) -> Self {
+        let known = machine.indexes.queues().get(queue);
+        let (room, rules) = match known.and_then(|it| Some((it, it.rules.as_ref()?))) {
+            Some((known, rules)) => {
+                let room = known.room(machine.now()).saturating_sub(proposed.in_queue(queue));
+                (room, rules.per_group)
+            }
+            None => (u64::MAX, GroupRules::default()),
+        };
+        Self { machine, proposed, queue, room, rules, groups: BTreeMap::new(), outdated: 0 }
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.room == 0
+    }
+
+    pub(super) fn may_examine_groups(&self) -> bool {
+        self.outdated < OUTDATED_GROUPS_MAX
+    }
+
+    /// Starts tracking a group, and returns the group unless proposals have filled its limit.
+    pub(super) fn examine(&mut self, name: &'a GroupName) -> Option<&'a Group> {
+        if let Some(known) = self.groups.get(name) {
+            return Some(known.group);
+        }
+        let proposed = self.proposed.in_group(self.queue, name);
+        if self.rules.limit.is_some_and(|limit| proposed >= u64::from(limit)) {
+            return None;
+        }
+        let group = self.machine.indexes.groups().get(self.queue, name)?;
+        let room = group.room(self.rules, self.machine.now()).saturating_sub(proposed);
+        let mut order =
+            self.rules.ordered.then(|| Order { first: None, rest: group.order().iter() });
+        order.iter_mut().for_each(|order| order.advance(self.proposed));
+        self.groups.insert(name, GroupQuota { group, room, order });
+        Some(group)
+    }
+
+    /// Returns whether an examined group may start the job with this sequence number.
+    pub(super) fn admits(&self, name: &GroupName, sequence: u64) -> bool {
+        self.groups.get(name).is_some_and(|quota| {
+            quota.room > 0 && quota.order.as_ref().is_none_or(|it| it.first == Some(sequence))
+        })
+    }
+
+    /// Records that a line listed a group which cannot start its job.
+    pub(super) fn skip(&mut self, name: &GroupName) {
+        let is_outdated = |quota: &GroupQuota<'_>| quota.group.state().rules != self.rules;
+        self.outdated += usize::from(self.groups.get(name).is_some_and(is_outdated));
+    }
+
+    /// Counts a start.
+    pub(super) fn take(&mut self, group: Option<&GroupName>) {
+        self.room -= 1;
+        if let Some(quota) = group.and_then(|name| self.groups.get_mut(name)) {
+            quota.room -= 1;
+            quota.order.iter_mut().for_each(|order| order.advance(self.proposed));
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The image records of groups, sweeps and turns.
+//!
+//! These records follow the jobs. Restoring the jobs creates the groups and lines, and the records
+//! then overwrite the state that cannot be derived. The digest detects a missing record.
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::options::Tags;
+use crate::queue::index::groups::GroupState;
+use crate::queue::index::ready_lines::{Class, Lane, Turn, Work};
+use crate::queue::machine::Machine;
+use crate::types::{GroupName, QueueName};
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct GroupRecord {
+    queue: QueueName,
+    name: GroupName,
+    pub(super) state: GroupState,
+}
+
+/// The turn of a queue or of a group in one line.
+#[derive(Serialize, Deserialize)]
+pub(super) struct TurnRecord {
+    queue: QueueName,
+    rank: u8,
+    is_payload: bool,
+    tags: Tags,
+    group: Option<GroupName>,
+    turn: Turn,
+    /// 0 in the record of a group.
+    ungrouped_turn: Turn,
+}
+
+impl TurnRecord {
+    fn new(lane: &Lane, group: Option<&GroupName>, turn: Turn, ungrouped_turn: Turn) -> Self {
+        let Lane { queue, rank, class: Class { work, tags } } = lane.clone();
+        let (is_payload, group) = (work != Work::Commands, group.cloned());
+        Self { queue, rank, is_payload, tags, group, turn, ungrouped_turn }
+    }
+}
+
+impl Machine {
+    pub(super) fn group_records(&self) -> impl Iterator<Item = GroupRecord> {
+        self.indexes.groups().iter().map(|(queue, name, group)| GroupRecord {
+            queue: queue.clone(),
+            name: name.clone(),
+            state: group.state(),
+        })
+    }
+
+    /// Returns the turns that are not 0. A restore starts every turn at 0.
+    pub(super) fn turn_records(&self) -> impl Iterator<Item = TurnRecord> {
+        let of_queues = self.indexes.lines().iter();
+        let of_queues = of_queues
+            .map(|(lane, line)| TurnRecord::new(lane, None, line.turn(), line.ungrouped_turn()));
+        let of_groups = self.indexes.groups().iter().flat_map(|(_, name, group)| {
+            let lines = group.lines().values();
+            lines.map(move |line| {
+                TurnRecord::new(&line.lane, Some(name), line.turn, Turn::default())
+            })
+        });
+        of_queues.chain(of_groups).filter(|it| it.turn.max(it.ungrouped_turn) > Turn::default())
+    }
+
+    pub(super) fn restore_group(&mut self, record: &GroupRecord) {
+        let queue = self.indexes.shared(&record.queue);
+        self.indexes.restore_group(&queue, &record.name, record.state);
+    }
+
+    pub(super) fn restore_turn(&mut self, record: TurnRecord) {
+        let TurnRecord { queue, rank, is_payload, tags, group, turn, ungrouped_turn } = record;
+        let work = if is_payload { Work::Payloads(queue.clone()) } else { Work::Commands };
+        let lane = Lane { queue, rank, class: Class { work, tags } };
+        match group {
+            Some(name) => self.indexes.restore_group_turn(&lane, &name, turn),
+            None => self.indexes.restore_turns(&lane, (turn, ungrouped_turn)),
+        }
+    }
+}
