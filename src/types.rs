@@ -111,6 +111,10 @@ impl Level {
     /// attempt can decide what happens next. A unique key can be released when its job starts.
     pub const GROUPS: Self = Self::ACCESS;
 
+    /// The same level as `ACCESS`. Jobs have metadata, and can keep large results. The inputs of an
+    /// unfinished job are retained. Crons know their jobs.
+    pub const RESULTS: Self = Self::ACCESS;
+
     /// The highest level that this version supports.
     pub const NEWEST: Self = Self::ACCESS;
 

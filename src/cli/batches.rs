@@ -12,8 +12,9 @@ use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::format::job_references::Named;
 use crate::format::json::MembersShape;
+use crate::format::number::Number;
 use crate::jobs::dependencies::Members;
-use crate::types::JobId;
+use crate::types::{JobId, QueueName};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -22,6 +23,8 @@ Examples:
   raftq submit --in-batch $B -- ./part 2
   raftq batch close $B                    ./report runs when both have finished
   raftq batch show $B                     count open, completed and failed jobs
+  raftq list --batch $B                   list its jobs in submission order
+  raftq batch cancel $B                   cancel its unfinished jobs
 
 A running job of the batch can add more jobs, even after the batch is closed. Once the batch is \
 closed and all its jobs have finished, it is over and rejects new jobs (exit code 1).
@@ -29,7 +32,8 @@ closed and all its jobs have finished, it is over and rejects new jobs (exit cod
 By default the callback runs even if a job failed or was cancelled. If the batch was opened with \
 --after-failed fail, the callback fails instead. With --after-failed cancel, the callback is \
 cancelled. If you retry a job (raftq dead retry) before the batch is over, the callback waits for \
-that job again. Cancelling the callback does not cancel the other jobs. It is safe to repeat the \
+that job again. Cancelling the callback does not cancel the other jobs. The callback reads their \
+results with raftq inputs, and they are kept until it has finished. It is safe to repeat the \
 `open`, `submit` and `close` commands with the same ids.";
 
 const OPEN_HELP: &str = "\
@@ -55,6 +59,8 @@ pub enum BatchVerb {
     Close(IdArgs),
     /// Count the jobs of a batch.
     Show(IdArgs),
+    /// Cancel the unfinished jobs of a batch.
+    Cancel(CancelArgs),
 }
 
 /// Options of `batch open`.
@@ -73,6 +79,29 @@ pub struct IdArgs {
     /// The batch's id, as printed by `batch open`.
     #[arg(value_name = "ID")]
     pub id: Named,
+}
+
+/// Options of `batch cancel`.
+#[derive(Clone, Debug, Args)]
+#[non_exhaustive]
+pub struct CancelArgs {
+    /// The batch's id, as printed by `batch open`.
+    #[arg(value_name = "ID")]
+    pub id: Named,
+
+    /// Cancel the callback too, so that it never runs and the batch accepts no more jobs.
+    #[arg(long)]
+    pub callback: bool,
+
+    /// Cancel only the jobs in this queue. A token that is limited to queues needs this option.
+    #[arg(long, value_name = "Q")]
+    pub queue: Option<QueueName>,
+}
+
+#[derive(Serialize)]
+struct CancelledShape {
+    id: String,
+    cancelled: Number,
 }
 
 impl BatchArgs {
@@ -104,6 +133,7 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             print(id, None, &members, session, out)
         }
+        BatchVerb::Cancel(args) => cancel(args, session, out),
         BatchVerb::Show(args) => {
             let job = session.get(job_ids::to_see(&args.id, session)?)?;
             let Some(members) = job.members else {
@@ -113,6 +143,18 @@ pub fn run(args: &BatchArgs, session: &Session, out: &mut Out) -> Outcome {
             print(job.id, Some(job.status.as_str()), &members, session, out)
         }
     }
+}
+
+fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
+    let id = job_ids::one(&args.id, Purpose::Change, session)?;
+    let cancelled = session.client().cancel_members(id, args.queue.clone(), args.callback);
+    let count = session.told(cancelled, Effect::Writes)?;
+    if session.json() {
+        out.json(&CancelledShape { id: id.to_string(), cancelled: Number(count) })?;
+    } else {
+        out.line(&format!("{count} {} cancelled", if count == 1 { "job" } else { "jobs" }))?;
+    }
+    out.flush().map(|()| Exit::Ok)
 }
 
 fn open(args: &SubmitArgs, session: &Session, out: &mut Out) -> Outcome {

@@ -15,12 +15,13 @@ use crate::cli::support::session::Session;
 use crate::format::display::{moment, or_nothing, plain};
 use crate::format::job_references::Named;
 use crate::format::json::{ChangedShape, FailedShape, JobShape};
+use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::timeline;
 use crate::format::{times, values};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
-use crate::types::{GroupName, JobId, Millis, QueueName, Tag, WorkerId};
+use crate::types::{CronName, GroupName, JobId, Millis, QueueName, Tag, WorkerId};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
 /// Maximum number of jobs per cancel, retry or purge request.
@@ -56,6 +57,18 @@ pub struct ListArgs {
     /// Only jobs of this group.
     #[arg(long, value_name = "NAME")]
     pub group: Option<GroupName>,
+
+    /// Only the jobs of this batch, in submission order.
+    #[arg(long, value_name = "ID")]
+    pub batch: Option<Named>,
+
+    /// Only jobs that this cron submitted.
+    #[arg(long, value_name = "NAME")]
+    pub cron: Option<CronName>,
+
+    /// Only jobs with this metadata. If you repeat the flag, a job must have all the entries.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub meta: Vec<MetaEntry>,
 
     /// Only jobs whose current or last attempt ran on this worker (node 2's worker is node-2).
     #[arg(long, value_name = "W")]
@@ -197,6 +210,9 @@ pub fn pages(
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
     let (mut after, mut left) = (args.after, limit);
     let mut is_first = true;
+    let meta = meta_filter(&args.meta).map_err(Failure::usage)?;
+    let batch = args.batch.as_ref().map(|id| job_ids::one(id, Purpose::Look(args.reads), session));
+    let batch = batch.transpose()?;
     let mut seen = Seen::default();
     let next = loop {
         let filter = Filter {
@@ -206,6 +222,9 @@ pub fn pages(
             after,
             limit: u32::try_from(left.min(page_max)).unwrap_or(u32::MAX),
             tag: args.tag.clone(),
+            batch,
+            cron: args.cron.clone(),
+            meta: meta.clone(),
             group: args.group.clone(),
             text: args.text.clone(),
             since_ms: args.since,
@@ -221,9 +240,13 @@ pub fn pages(
         }
         is_first = false;
         left = left.saturating_sub(u64::try_from(page.jobs.len()).unwrap_or(u64::MAX));
-        // Stop if the cursor does not advance.
+        // Stop if the cursor does not advance. The cursors of a batch are not ordered like ids.
         let leads_on = page.next.filter(|next| {
-            after.is_none_or(|after| if args.newest { *next < after } else { *next > after })
+            after.is_none_or(|after| match (batch, args.newest) {
+                (Some(_), _) => *next != after,
+                (None, true) => *next < after,
+                (None, false) => *next > after,
+            })
         });
         if leads_on.is_none() || left == 0 {
             break leads_on;

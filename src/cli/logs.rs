@@ -20,8 +20,9 @@ Examples:
   raftq logs -f ID            follow the output through all attempts
   raftq logs -f ID > out.txt  save only the output; notices go to stderr
 
-A node keeps the last 256 KiB of a running command's output. A finished job keeps 16 KiB, taken \
-from the start and the end of its output. If raftq logs falls behind, it reports on stderr how \
+A node keeps the last 256 KiB of a running command's output. A finished job keeps 16 KiB (see \
+submit --keep-output), taken from the start and the end of its output. A job that waits for a \
+retry has the output of its failed attempt. If raftq logs falls behind, it reports on stderr how \
 many bytes it missed. With -f, the exit code is 8 if the job failed or was cancelled.";
 
 /// Options of `logs`.
@@ -121,7 +122,7 @@ fn remark(heard: &Heard, before: u32) -> Option<String> {
             Some("a custom worker runs this job: its output appears when it finishes".into())
         }
         Heard::Dropped(count) => Some(format!("... {} bytes dropped", grouped(*count))),
-        Heard::End => Some("only a part is kept (up to 16 KiB):".into()),
+        Heard::End => Some("only a part is kept (see submit --keep-output):".into()),
         Heard::Lost { addr, why } => {
             Some(format!("lost {addr}: {}; trying other nodes", plain(why)))
         }

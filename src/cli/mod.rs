@@ -16,6 +16,7 @@ mod delays;
 pub mod doctor;
 mod groups;
 mod help;
+pub mod inputs;
 pub mod jobs;
 pub mod list_watch;
 pub mod log;
@@ -55,6 +56,7 @@ use crate::cli::cron::CronArgs;
 use crate::cli::dead::DeadArgs;
 use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
 use crate::cli::doctor::DoctorArgs;
+use crate::cli::inputs::InputsArgs;
 use crate::cli::jobs::{CancelArgs, GetArgs, ListArgs, WaitArgs};
 use crate::cli::log::LogArgs;
 use crate::cli::logs::LogsArgs;
@@ -168,6 +170,8 @@ pub enum Verb {
     Logs(LogsArgs),
     /// Print a completed job's stdout, byte for byte.
     Result(ResultArgs),
+    /// Print the results of a job's prerequisites or batch.
+    Inputs(InputsArgs),
     /// Show a job's history, attempt by attempt.
     Show(ShowArgs),
     /// Explain what a job is waiting for, or how it ended.
@@ -227,8 +231,8 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Jobs",
         &[
-            "submit", "get", "list", "wait", "cancel", "run-now", "logs", "result", "show", "why",
-            "dead",
+            "submit", "get", "list", "wait", "cancel", "run-now", "logs", "result", "inputs",
+            "show", "why", "dead",
         ],
     ),
     ("Queues and schedules", &["queue", "cron", "batch"]),
@@ -267,6 +271,7 @@ fn dispatch(cli: &Cli, partial: bool) -> Result<u8, Failure> {
         Verb::Dead(args) => dead::run(args, &session()?, out),
         Verb::Doctor(args) => doctor::run(args, json, out),
         Verb::Get(args) => jobs::get(args, &session()?, out),
+        Verb::Inputs(args) => inputs::run(args, &session()?, out),
         Verb::List(args) if args.watch => list_watch::run(args, &session()?, out),
         Verb::List(args) => jobs::list(args, &session()?, out),
         Verb::Log(args) => log::run(args, &session()?, out),
@@ -308,6 +313,7 @@ fn open_in_job(cli: &Cli) -> Option<Session> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows nothing else")]
     let (named, shows_details) = match &cli.verb {
         Verb::Progress(_) | Verb::RetryAfter(_) => (&[][..], false),
+        Verb::Inputs(args) if args.is_for_own_job() => (&[][..], false),
         Verb::Result(args) => (std::slice::from_ref(&args.id), false),
         Verb::Wait(args) => (&args.ids[..], false),
         Verb::Get(args) => (std::slice::from_ref(&args.id), true),

@@ -35,8 +35,8 @@ pub struct ProgressArgs {
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "Prints the result's bytes unchanged; for a command, that is its stdout. A job \
-        keeps 16 KiB of output. If the result was truncated, nothing is printed and the exit code \
-        is 1, unless --partial is given.\n\n\
+        keeps 16 KiB of output, or up to 1 MiB with submit --keep-output. If the result was \
+        truncated, nothing is printed and the exit code is 1, unless --partial is given.\n\n\
         Exit codes: 0 if the job completed, 8 if it failed or was cancelled, 6 if it has not \
         finished (use raftq wait ID), 3 if it does not exist.",
     // This flag is not a field, because existing programs may build this struct with a literal.

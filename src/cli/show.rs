@@ -88,7 +88,7 @@ pub fn body_in_words(job: &JobView) -> String {
 }
 
 /// Options that [`options_in_words`] or [`in_words`] describe. Others are shown raw.
-const IN_WORDS: [&str; 20] = [
+const IN_WORDS: [&str; 22] = [
     "priority",
     "delay_ms",
     "at_ms",
@@ -109,6 +109,8 @@ const IN_WORDS: [&str; 20] = [
     "kill_after_ms",
     "final_codes",
     "stdin_bytes",
+    "keep_output",
+    "slot_ms",
 ];
 
 /// Returns the job's options as names and values. The value is empty if the option has its default.
@@ -133,7 +135,7 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         0 => String::new(),
         retries => format!("{retries}, {pauses}"),
     };
-    let after: Vec<String> = options.after.as_slice().iter().map(ToString::to_string).collect();
+    let after: Vec<String> = options.after.in_order().map(|id| id.to_string()).collect();
     let after = match after.as_slice() {
         [] => String::new(),
         ids => format!("{}{}", ids.join(", "), if_failed(options)),
@@ -173,6 +175,14 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         ("in batch", in_batch),
         ("batch", batch),
         ("given back", interrupted),
+        (
+            "keeps",
+            options
+                .keep_output
+                .map(|_| format!("{} of output", job.output_limit_in_words()))
+                .unwrap_or_default(),
+        ),
+        ("slot", options.cron.as_ref().map(|cron| moment(cron.slot_ms)).unwrap_or_default()),
         ("kill after", span(setup.kill_after_ms)),
         ("final exit", final_codes),
         ("stdin", setup.stdin.as_ref().map(|it| format!("{} bytes", it.len())).unwrap_or_default()),

@@ -9,6 +9,7 @@ use futures::future::{Either, select};
 
 use crate::client::client;
 use crate::client::error::Error;
+use crate::client::inputs::InputReader;
 use crate::client::job::Job;
 use crate::client::output::{self, Heard};
 use crate::client::reads::Page;
@@ -293,6 +294,31 @@ impl Client {
     /// Same as the async version.
     pub fn close_batch(&self, callback: JobId) -> Result<Members, Error> {
         task::block_on(self.inner.close_batch(callback))
+    }
+
+    /// See [`client::Client::cancel_batch`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn cancel_batch(&self, callback: JobId) -> Result<u64, Error> {
+        task::block_on(self.inner.cancel_batch(callback))
+    }
+
+    /// Blocks on [`client::Client::cancel_members`].
+    #[cfg(feature = "server")]
+    pub(crate) fn cancel_members(
+        &self,
+        callback: JobId,
+        queue: Option<QueueName>,
+        with_callback: bool,
+    ) -> Result<u64, Error> {
+        task::block_on(self.inner.cancel_members(callback, queue, with_callback))
+    }
+
+    /// See [`client::Client::inputs`]. The reader has blocking methods.
+    #[must_use]
+    pub fn inputs(&self, id: JobId) -> InputReader {
+        self.inner.inputs(id)
     }
 
     /// See [`client::Client::report_progress`].

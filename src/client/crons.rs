@@ -1,6 +1,7 @@
 //! Client methods for crons, which submit a job on a schedule.
 
 use async_std::task;
+use std::sync::Arc;
 
 use crate::client::blocking;
 use crate::client::client::{Client, misplaced};
@@ -28,6 +29,7 @@ pub struct Cron {
     zone: String,
     missed: Missed,
     job: Job,
+    on_failure: Option<String>,
 }
 
 impl Cron {
@@ -36,7 +38,7 @@ impl Cron {
     #[must_use]
     pub fn new(name: impl Into<String>, spec: impl Into<String>, job: impl Into<Job>) -> Self {
         let (name, spec, zone) = (name.into(), spec.into(), UTC.into());
-        Self { name, spec, zone, missed: Missed::default(), job: job.into() }
+        Self { name, spec, zone, missed: Missed::default(), job: job.into(), on_failure: None }
     }
 
     /// Sets the schedule's time zone, such as `Europe/Berlin`. The default is UTC.
@@ -54,6 +56,14 @@ impl Cron {
         self
     }
 
+    /// Sets a shell command that a node runs whenever one of the cron's jobs has failed. Its stdin
+    /// is the job's error and output. Requires cluster level 7.
+    #[must_use]
+    pub fn on_failure(mut self, command: impl Into<String>) -> Self {
+        self.on_failure = Some(command.into());
+        self
+    }
+
     /// Validates the cron and converts it to its wire form.
     ///
     /// # Errors
@@ -64,7 +74,10 @@ impl Cron {
         })?;
         let job = self.job.into_new()?;
         let (spec, tz, missed) = (self.spec, self.zone, self.missed);
-        let (queue, body, options) = (job.queue, job.body, job.options);
+        let (queue, body, mut options) = (job.queue, job.body, job.options);
+        if let Some(command) = self.on_failure {
+            Arc::make_mut(options.get_or_insert_default()).on_failure = Some(Arc::new(command));
+        }
         let cron = NewCron { name, spec, tz, missed, queue, body, options };
         cron.fault().map_or(Ok(cron), |fault| Err(Error::Invalid(fault)))
     }

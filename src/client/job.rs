@@ -188,11 +188,11 @@ impl Job {
     /// [`AFTER_MAX`](crate::jobs::dependencies::AFTER_MAX) in total.
     ///
     /// These jobs must exist when this job is submitted. By default, this job fails if one of them
-    /// fails or is cancelled. See [`Job::after_failed`].
+    /// fails or is cancelled. See [`Job::after_failed`]. [`crate::Context::inputs`] returns their
+    /// results in the order given here.
     #[must_use]
     pub fn after(mut self, ids: impl IntoIterator<Item = JobId>) -> Self {
-        let before = self.options.after.as_slice().to_vec();
-        self.options.after = JobIds::new(before.into_iter().chain(ids));
+        self.options.after = JobIds::ordered(self.options.after.in_order().chain(ids));
         self
     }
 
@@ -217,6 +217,24 @@ impl Job {
     #[must_use]
     pub fn in_batch(mut self, callback: JobId) -> Self {
         self.options.batch = Some(callback);
+        self
+    }
+
+    /// Sets a metadata entry, which the handler reads with [`crate::Context::meta`]. A job has at
+    /// most 16 entries of 2 KiB in total. Requires cluster level 7.
+    ///
+    /// Metadata is not part of the job's identity, so a repeated submit may have other metadata.
+    #[must_use]
+    pub fn meta(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.options.meta.insert(name, value);
+        self
+    }
+
+    /// Sets the maximum size of the job's result or output, from 1 KiB to 1 MiB. The default is
+    /// 16 KiB. Requires cluster level 7.
+    #[must_use]
+    pub fn keep_output(mut self, bytes: usize) -> Self {
+        self.options.keep_output = Some(u32::try_from(bytes).unwrap_or(u32::MAX));
         self
     }
 

@@ -6,6 +6,7 @@
 
 mod admin;
 mod batch;
+mod batch_cancel;
 pub mod blocking;
 pub mod call;
 #[expect(clippy::module_inception, reason = "the file is named for the module's main type")]
@@ -17,6 +18,7 @@ pub mod crons;
 pub mod error;
 mod groups;
 pub mod http;
+pub mod inputs;
 pub mod job;
 pub mod moment;
 pub mod output;

@@ -201,6 +201,7 @@ impl OutputReader {
         self.was_told |= output.source != Source::Elsewhere;
         match output.source {
             Source::None => {
+                self.failed_attempt(&output);
                 if !std::mem::replace(&mut self.said.waits, true) {
                     self.heard.push_back(Heard::Waits);
                 }
@@ -235,6 +236,17 @@ impl OutputReader {
         let Output { attempt, worker, .. } = output;
         let (attempt, worker) = (*attempt, worker.clone());
         self.heard.push_back(Heard::Attempt { attempt, fence, worker });
+    }
+
+    /// Emits the output of the last attempt of a job that waits for a retry.
+    fn failed_attempt(&mut self, output: &Output) {
+        if output.bytes.is_empty() || self.fence.is_some() {
+            return;
+        }
+        self.begin(&Output { attempt: output.attempt.saturating_sub(1), ..output.clone() });
+        self.heard.extend(output.cut.then_some(Heard::End));
+        self.print(0, output.bytes.clone());
+        self.over = true;
     }
 
     fn live(&mut self, output: Output) {

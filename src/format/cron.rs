@@ -25,6 +25,7 @@ pub struct CronShape<'a> {
     last_slot_ms: Option<Number>,
     last_job: Option<String>,
     last_error: Option<&'a str>,
+    last_outcome: Option<OutcomeShape>,
     fired: Number,
     skipped: Number,
     missed_count: Number,
@@ -39,6 +40,16 @@ pub struct CronShape<'a> {
     command: Option<&'a [String]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_bytes: Option<Number>,
+}
+
+/// How a cron's most recently finished job ended.
+#[derive(Debug, Serialize)]
+struct OutcomeShape {
+    job: String,
+    status: &'static str,
+    finished_ms: Number,
+    exit_code: Option<i32>,
+    failures: Number,
 }
 
 /// The output of `cron add`.
@@ -99,6 +110,13 @@ impl<'a> From<&'a CronView> for CronShape<'a> {
             last_slot_ms: number(cron.last_slot_ms),
             last_job: cron.last_job.map(|id| id.to_string()),
             last_error: cron.last_error.as_deref(),
+            last_outcome: cron.last_outcome().map(|it| OutcomeShape {
+                job: it.job.to_string(),
+                status: it.status.as_str(),
+                finished_ms: Number(it.finished_ms.0),
+                exit_code: it.exit_code,
+                failures: Number(it.failures),
+            }),
             fired: Number(cron.fired),
             skipped: Number(cron.skipped),
             missed_count: Number(cron.missed_count()),

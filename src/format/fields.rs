@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use crate::format::metadata::MetaEntry;
 use crate::format::variable::Variable;
 use crate::jobs::command_setup::variable_fault;
 
@@ -45,23 +46,38 @@ where
 pub(super) fn variables<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Vec<Variable>>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected an object of strings, or a list of NAME=VALUE")]
-    enum Written {
-        One(String),
-        Many(Vec<String>),
-        Object(BTreeMap<String, Word>),
-    }
     let pair = |(name, value): (String, Word)| {
         let value = value.text();
         variable_fault(&name, &value).map_or(Ok(Variable { name, value: Some(value) }), Err)
     };
-    let variables = Option::<Written>::deserialize(deserializer)?.map(|written| match written {
-        Written::One(text) => text.parse().map(|variable| vec![variable]),
-        Written::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
-        Written::Object(pairs) => pairs.into_iter().map(pair).collect(),
+    let variables = Option::<Pairs>::deserialize(deserializer)?.map(|written| match written {
+        Pairs::One(text) => text.parse().map(|variable| vec![variable]),
+        Pairs::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
+        Pairs::Object(pairs) => pairs.into_iter().map(pair).collect(),
     });
     variables.transpose().map_err(D::Error::custom)
+}
+
+/// Reads metadata as an object, a `NAME=VALUE` string, or a list of such strings.
+pub(super) fn metadata<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Vec<MetaEntry>>, D::Error> {
+    let entries = Option::<Pairs>::deserialize(deserializer)?.map(|pairs| match pairs {
+        Pairs::One(text) => text.parse().map(|entry| vec![entry]),
+        Pairs::Many(texts) => texts.iter().map(|text| text.parse()).collect(),
+        Pairs::Object(pairs) => {
+            pairs.into_iter().map(|(name, value)| MetaEntry::new(name, value.text())).collect()
+        }
+    });
+    entries.transpose().map_err(D::Error::custom)
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected an object of strings, or a list of NAME=VALUE")]
+enum Pairs {
+    One(String),
+    Many(Vec<String>),
+    Object(BTreeMap<String, Word>),
 }
 
 /// Reads a whole number. Also accepts `3.0`, because data analysis tools use floats for any column

@@ -13,9 +13,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::format::display::quote;
-use crate::format::fields::{all_counted, command, counted, one_or_many, said, variables};
+use crate::format::fields::{
+    all_counted, command, counted, metadata, one_or_many, said, variables,
+};
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
+use crate::format::metadata::{MetaEntry, OutputSize};
 use crate::format::variable::Variable;
 use crate::format::{times, values};
 use crate::jobs::command_setup::Setup;
@@ -115,7 +118,8 @@ pub struct JobOptions {
     pub unique_until: Option<UniqueUntil>,
 
     /// Start after these jobs have finished. Specify up to 64 ids by repeating the flag or using
-    /// commas. Use @FILE, or - for stdin, to read one id per line.
+    /// commas. Use @FILE, or - for stdin, to read one id per line. The job can read their results,
+    /// in this order, with raftq inputs.
     #[arg(long = "after", value_name = "ID,...", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_many")]
     pub after: Option<Vec<Named>>,
@@ -130,6 +134,23 @@ pub struct JobOptions {
     #[arg(long, value_name = "ID")]
     #[serde(deserialize_with = "said")]
     pub in_batch: Option<Named>,
+
+    /// Attach metadata, up to 16 entries of 2 KiB in total. A command sees RAFTQ_META_NAME, and
+    /// TRACEPARENT for the name traceparent. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE")]
+    #[serde(deserialize_with = "metadata")]
+    pub meta: Option<Vec<MetaEntry>>,
+
+    /// How much stdout and stderr to keep, from 1KiB to 1MiB [default: 16KiB].
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
+    #[serde(alias = "keep_output", deserialize_with = "said")]
+    pub keep_output: Option<OutputSize>,
+
+    /// Run this shell command whenever a job of the cron has failed. Its stdin is the job's error
+    /// and output, and RAFTQ_CRON, RAFTQ_SLOT and RAFTQ_FAILED_JOB are set.
+    #[arg(long, value_name = "SHELL_COMMAND", hide = true)]
+    #[serde(alias = "on_failure")]
+    pub on_failure: Option<String>,
 
     /// Working directory on the node that runs the command. A dot (.) means your current directory
     /// [default: the node's command directory].
@@ -201,7 +222,7 @@ pub struct JobOptions {
 
 impl JobOptions {
     /// Fills in unspecified options from `defaults`. `in` and `at` are treated as one option, and
-    /// environment variables are merged.
+    /// environment variables and metadata are merged.
     #[must_use]
     pub fn or(self, defaults: &Self) -> Self {
         let says_when = self.delay.is_some() || self.at.is_some();
@@ -226,6 +247,14 @@ impl JobOptions {
             after: self.after.or_else(|| defaults.after.clone()),
             after_failed: self.after_failed.or(defaults.after_failed),
             in_batch: self.in_batch.or_else(|| defaults.in_batch.clone()),
+            meta: defaults
+                .meta
+                .clone()
+                .into_iter()
+                .chain(self.meta)
+                .reduce(|all, own| [all, own].concat()),
+            keep_output: self.keep_output.or(defaults.keep_output),
+            on_failure: self.on_failure.or_else(|| defaults.on_failure.clone()),
             chdir: self.chdir.or_else(|| defaults.chdir.clone()),
             env: defaults
                 .env
@@ -283,7 +312,7 @@ impl JobOptions {
             tags: Tags::new(self.tags.iter().flatten().cloned()),
             unique: self.unique.clone(),
             unique_for_ms: self.unique_for.map(|span| span.0),
-            after: JobIds::new(after.into_iter().flatten().copied()),
+            after: JobIds::ordered(after.into_iter().flatten().copied()),
             after_failed: self.after_failed,
             batch,
             hold: self.hold,
@@ -291,6 +320,10 @@ impl JobOptions {
             replace: self.replace.unwrap_or_default(),
             group: self.group.clone(),
             unique_until: self.unique_until.unwrap_or_default(),
+            meta: self.meta.iter().flatten().map(|it| (&*it.name, &*it.value)).collect(),
+            keep_output: self.keep_output.map(|size| size.0),
+            cron: None,
+            on_failure: self.on_failure.clone().map(Arc::new),
             setup: self.setup()?.shared(),
         };
         options.fault().map_or(Ok(Options::shared(options)), Err)
@@ -352,6 +385,9 @@ impl JobOptions {
         self.after.iter().flatten().for_each(|id| flag("after", Some(id)));
         flag("after-failed", shown(&self.after_failed));
         flag("in-batch", shown(&self.in_batch));
+        self.meta.iter().flatten().for_each(|entry| flag("meta", Some(entry)));
+        flag("keep-output", shown(&self.keep_output));
+        flag("on-failure", shown(&self.on_failure));
         flag("chdir", shown(&self.chdir));
         self.env.iter().flatten().for_each(|variable| flag("env", Some(variable)));
         flag("kill-after", shown(&self.kill_after));
@@ -376,6 +412,7 @@ pub(crate) fn json_for_copy(options: &Options) -> Map<String, Value> {
     for (name, _, value) in options.rows().filter(|(_, is_set, _)| *is_set) {
         let key = match name {
             "at_ms" | "after_failed" | "hold" | "replace" | "stdin_bytes" => continue,
+            "cron" | "slot_ms" | "failed_job" => continue,
             "delay_ms" => "in".into(),
             "timeout_ms" => "job-timeout".into(),
             "tags" => "tag".into(),

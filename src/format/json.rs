@@ -11,6 +11,7 @@ use crate::format::number::Number;
 use crate::format::timeline::{Event, error_and_note, timeline};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{Body, JobView, Serves};
@@ -136,6 +137,34 @@ impl From<&JobView> for JobShape {
     }
 }
 
+/// One of a job's inputs, as `inputs` prints it. The keys are those of [`JobShape`].
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct InputShape {
+    id: String,
+    status: &'static str,
+    exit_code: Option<i32>,
+    error: Option<String>,
+    stdout: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stdout_cut: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stdout_base64: Option<String>,
+}
+
+impl From<&Input> for InputShape {
+    fn from(input: &Input) -> Self {
+        Self {
+            id: input.id.to_string(),
+            status: input.status.as_str(),
+            exit_code: input.exit_code,
+            error: input.error.clone(),
+            stdout: String::from_utf8_lossy(&input.result).into_owned(),
+            stdout_cut: input.cut,
+            stdout_base64: base64_unless_text(&input.result),
+        }
+    }
+}
+
 /// Encodes bytes as Base64 unless they are valid UTF-8.
 #[must_use]
 pub fn base64_unless_text(bytes: &[u8]) -> Option<String> {
@@ -201,7 +230,7 @@ impl Serialize for OptionShape<'_> {
             Shown::Variables(env) => env.serialize(serializer),
             Shown::Codes(codes) => codes.serialize(serializer),
             Shown::Job(id) => serializer.collect_str(id),
-            Shown::Jobs(ids) => serializer.collect_seq(ids.as_slice().iter().map(JobId::to_string)),
+            Shown::Jobs(ids) => serializer.collect_seq(ids.in_order().map(|id| id.to_string())),
         }
     }
 }

@@ -9,6 +9,7 @@ mod fields;
 pub mod job_options;
 pub mod job_references;
 pub mod json;
+pub mod metadata;
 mod natural_time;
 pub mod new_job;
 pub mod number;

@@ -58,16 +58,12 @@ pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
 /// This function avoids `serde_json`'s `RawValue`. With that feature enabled, every `Value` parses
 /// a special key as nested JSON, with no depth limit.
 fn split_payload(text: &[u8]) -> Option<(String, &str)> {
-    fn value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
-        let mut values = serde_json::Deserializer::from_str(text).into_iter();
-        Some((values.next()?.ok()?, text.get(values.byte_offset()..)?))
-    }
     let text = str::from_utf8(text).ok()?;
     let mut rest = text.trim_start().strip_prefix('{')?;
     loop {
-        let (key, behind) = value::<String>(rest)?;
+        let (key, behind) = leading_value::<String>(rest)?;
         let start = behind.trim_start().strip_prefix(':')?.trim_start();
-        let (IgnoredAny, behind) = value(start)?;
+        let (IgnoredAny, behind) = leading_value(start)?;
         if key == "payload" && !start.starts_with(['"', 'n']) {
             let payload = start.strip_suffix(behind)?;
             let blanks: String =
@@ -79,6 +75,12 @@ fn split_payload(text: &[u8]) -> Option<(String, &str)> {
         }
         rest = behind.trim_start().strip_prefix(',')?;
     }
+}
+
+/// Parses the JSON value at the start of `text`, and returns it with the remaining text.
+pub(crate) fn leading_value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    Some((values.next()?.ok()?, text.get(values.byte_offset()..)?))
 }
 
 /// Builds a job, using `queue` and `defaults` for unspecified values.

@@ -9,6 +9,8 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::jobs::cron::CronOrigin;
+use crate::jobs::metadata::Metadata;
 use crate::types::GroupName;
 
 /// The longest path that Linux accepts.
@@ -81,10 +83,23 @@ pub struct JobDetails {
     pub retries: u32,
     /// How many retries remain if this attempt fails.
     pub retries_left: u32,
+    /// The job's metadata.
+    pub meta: Metadata,
+    /// The job's `keep_output` option.
+    pub keep_output: Option<u32>,
+    /// The cron that submitted the job.
+    pub cron: Option<Arc<CronOrigin>>,
 }
 
 impl JobDetails {
-    pub(crate) const NONE: Self = Self { group: None, retries: 0, retries_left: 0 };
+    pub(crate) const NONE: Self = Self {
+        group: None,
+        retries: 0,
+        retries_left: 0,
+        meta: Metadata::NONE,
+        keep_output: None,
+        cron: None,
+    };
 }
 
 impl Setup {

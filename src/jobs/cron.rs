@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::cron_spec::{SPEC_BYTES_MAX, Spec};
 use crate::jobs::job::Body;
 use crate::jobs::options::{Options, known};
+use crate::jobs::status::Status;
 use crate::types::{CronName, JobId, Level, Millis, QueueName};
 
 pub const CRONS_MAX: usize = 10_000;
@@ -27,6 +28,63 @@ pub const LEFT_OUT_MAX: u32 = 1000;
 
 /// Maximum length of a cron's `last_error`.
 pub const CRON_ERROR_BYTES_MAX: usize = 256;
+
+/// Maximum length of a cron's `on_failure` command.
+pub const ON_FAILURE_BYTES_MAX: usize = 4096;
+
+/// Returns an error message if a failure command is invalid.
+pub(crate) fn on_failure_fault(command: &str) -> Option<String> {
+    let is_valid = !command.trim().is_empty()
+        && command.len() <= ON_FAILURE_BYTES_MAX
+        && !command.contains('\0');
+    (!is_valid).then(|| {
+        format!(
+            "on-failure: the command must have 1 to {ON_FAILURE_BYTES_MAX} bytes and no zero byte"
+        )
+    })
+}
+
+/// The cron that submitted a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CronOrigin {
+    /// The cron's name.
+    pub name: CronName,
+    /// The scheduled time. For a triggered job, this is the time of the trigger.
+    pub slot_ms: Millis,
+    /// Set if the job is the cron's `on_failure` command: the job that failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_job: Option<JobId>,
+}
+
+/// How the most recently finished job of a cron ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CronOutcome {
+    /// The job, which may have been purged since.
+    pub job: JobId,
+    /// The job's final status.
+    pub status: Status,
+    /// When the job finished.
+    pub finished_ms: Millis,
+    /// The number of the cron's jobs that have failed since one last completed.
+    pub failures: u64,
+    /// The command's exit code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
+}
+
+impl CronOutcome {
+    /// Describes the outcome, such as `failed with exit code 1 (3 in a row)`.
+    pub(crate) fn in_words(&self) -> String {
+        let mut text = self.status.as_str().to_owned();
+        if self.status == Status::Failed {
+            text.extend(self.exit_code.map(|code| format!(" with exit code {code}")));
+            text.extend((self.failures > 1).then(|| format!(" ({} in a row)", self.failures)));
+        }
+        text
+    }
+}
 
 /// What to do with missed slots. A slot is missed if the cluster has no leader for a minute or
 /// more.
@@ -130,7 +188,11 @@ impl NewCron {
                     .into(),
             );
         }
-        self.body.fault().or_else(|| options.fault()).or_else(|| self.body.misfit(options))
+        self.body
+            .fault()
+            .or_else(|| options.fault())
+            .or_else(|| options.origin_fault())
+            .or_else(|| self.body.misfit(options))
     }
 
     /// Returns the feature level that is required to add the cron with these `Placing` settings.
@@ -180,6 +242,10 @@ pub struct LostSlots {
     pub refused: u64,
     /// The latest slot whose job was rejected.
     pub last_refused_ms: Option<Millis>,
+    /// See [`CronView::last_outcome`]. It is kept here because a new field in `CronView` would
+    /// break existing struct literals. Must stay last, because `None` is not serialized.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_outcome: Option<CronOutcome>,
 }
 
 impl LostSlots {
@@ -203,6 +269,12 @@ pub enum CronChange {
 }
 
 impl CronView {
+    /// Returns how the cron's most recently finished job ended. Requires [`Level::RESULTS`].
+    #[must_use]
+    pub fn last_outcome(&self) -> Option<CronOutcome> {
+        self.lost.last_outcome
+    }
+
     /// Returns the number of skipped slots. A result of [`LEFT_OUT_MAX`] or more is a lower bound.
     #[must_use]
     pub fn missed_count(&self) -> u64 {
@@ -232,6 +304,7 @@ impl CronView {
             (None, None) => Some("never fires again".into()),
             (None, Some(_)) => self.last_error.clone(),
         });
+        notes.extend(self.last_outcome().map(|it| format!("last job {}", it.in_words())));
         if notes.is_empty() { "-".into() } else { notes.join("; ") }
     }
 }

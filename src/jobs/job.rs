@@ -6,10 +6,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::command_setup::{JobDetails, Setup};
+use crate::jobs::cron::CronOrigin;
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
+use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, known};
 use crate::jobs::output_layout::{Layout, Stream};
+use crate::jobs::output_limit::{is_stdout_cut, limit_in_words};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, GroupName, JobId, Level, Millis, QueueName, WorkerId};
 
@@ -20,7 +23,8 @@ pub const BODY_BYTES_MAX: usize = 1 << 20;
 
 pub const COMMAND_WORDS_MAX: usize = 1024;
 
-/// Maximum output kept per attempt, stdout and stderr combined.
+/// Maximum output kept per attempt, stdout and stderr combined, unless the job has the
+/// `keep_output` option.
 pub const OUTPUT_BYTES_MAX: usize = 16 << 10;
 
 /// A longer job error is truncated.
@@ -152,7 +156,12 @@ impl NewJob {
     pub fn fault(&self) -> Option<String> {
         self.body.fault().or_else(|| {
             let options = self.options.as_ref()?;
-            options.fault().or_else(|| self.body.misfit(options)).or_else(|| {
+            if options.on_failure.is_some() {
+                let advice = "for a job, submit another job with `after` and `after_failed`";
+                return Some(format!("only a cron can have `on_failure`: {advice}"));
+            }
+            let fault = options.fault().or_else(|| options.origin_fault());
+            fault.or_else(|| self.body.misfit(options)).or_else(|| {
                 let id = self.id;
                 let is_own = options.after.contains(id);
                 let own = is_own.then(|| {
@@ -177,7 +186,8 @@ pub struct Verdict {
     /// The command's exit code. A payload job has no exit code. A command has none if it was killed
     /// by a signal or never started.
     pub exit_code: Option<i32>,
-    /// Stdout and stderr in order of arrival, limited to [`OUTPUT_BYTES_MAX`] bytes.
+    /// Stdout and stderr in order of arrival, limited to the job's `keep_output` or else to
+    /// [`OUTPUT_BYTES_MAX`] bytes.
     pub output: Bytes,
     /// Whether the output was truncated.
     pub output_cut: bool,
@@ -193,7 +203,13 @@ impl Verdict {
     /// Returns the feature level that the result requires.
     #[must_use]
     pub fn level(&self) -> Level {
-        if self.layout.is_empty() { Level::FIRST } else { Level::COMMANDS }
+        if self.output.len() > OUTPUT_BYTES_MAX {
+            Level::RESULTS
+        } else if self.layout.is_empty() {
+            Level::FIRST
+        } else {
+            Level::COMMANDS
+        }
     }
 
     /// Creates a failure without an exit code or output. A long error is truncated.
@@ -238,7 +254,8 @@ pub struct JobView {
     pub fence: Option<Fence>,
     /// See [`Verdict::exit_code`].
     pub exit_code: Option<i32>,
-    /// See [`Verdict::output`].
+    /// See [`Verdict::output`]. A job that waits for a retry has the output of its failed attempt.
+    /// Lists omit more than [`OUTPUT_BYTES_MAX`] bytes, and set `output_cut` instead.
     pub output: Bytes,
     /// See [`Verdict::output_cut`].
     pub output_cut: bool,
@@ -298,16 +315,20 @@ impl JobView {
     /// Returns whether [`JobView::stdout`] is truncated.
     #[must_use]
     pub fn is_stdout_cut(&self) -> bool {
-        self.output_cut
-            && (self.layout.has_gap(Stream::Stdout) || !self.layout.has_gap(Stream::Stderr))
+        is_stdout_cut(self.output_cut, &self.layout)
+    }
+
+    /// Formats how much output the job keeps.
+    pub(crate) fn output_limit_in_words(&self) -> String {
+        limit_in_words(self.options.as_deref().unwrap_or(Options::NONE).output_limit())
     }
 
     /// Returns the error message to show when [`JobView::is_stdout_cut`] is true.
     pub(crate) fn truncation_message(&self) -> String {
-        let kib = OUTPUT_BYTES_MAX >> 10;
         format!(
-            "the result of job {} is truncated: only {kib} KiB of output is stored per job",
-            self.id
+            "the result of job {} is truncated: only {} of its output is stored (see keep-output)",
+            self.id,
+            self.output_limit_in_words()
         )
     }
 }
@@ -354,7 +375,7 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    /// Returns the job's group and retries.
+    /// Returns the job's group, retries, metadata, output limit and cron.
     #[must_use]
     pub fn details(&self) -> &JobDetails {
         &self.setup.as_deref().unwrap_or(Setup::NONE).job
@@ -388,12 +409,19 @@ struct AssignmentBody<Q, B> {
     retries: u32,
     #[serde(default, skip_serializing_if = "is_zero")]
     retries_left: u32,
+    #[serde(default, skip_serializing_if = "Metadata::is_empty")]
+    meta: Metadata,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    keep_output: Option<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cron: Option<Arc<CronOrigin>>,
     body: B,
 }
 
 impl Serialize for Assignment {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let JobDetails { group, retries, retries_left } = self.details().clone();
+        let JobDetails { group, retries, retries_left, meta, keep_output, cron } =
+            self.details().clone();
         let Self { id, ref queue, attempt, fence, timeout_ms, ref setup, clean, ref body } = *self;
         let setup = setup.clone().filter(|setup| setup.has_settings());
         AssignmentBody {
@@ -407,6 +435,9 @@ impl Serialize for Assignment {
             group,
             retries,
             retries_left,
+            meta,
+            keep_output,
+            cron,
             body,
         }
         .serialize(serializer)
@@ -426,9 +457,15 @@ impl<'de> Deserialize<'de> for Assignment {
             group,
             retries,
             retries_left,
+            meta,
+            keep_output,
+            cron,
             body,
         } = AssignmentBody::deserialize(deserializer)?;
-        let setup = with_details(setup, JobDetails { group, retries, retries_left });
+        let setup = with_details(
+            setup,
+            JobDetails { group, retries, retries_left, meta, keep_output, cron },
+        );
         Ok(Self { id, queue, attempt, fence, timeout_ms, setup, clean, body })
     }
 }

@@ -12,9 +12,11 @@ pub mod groups;
 pub mod intake;
 pub mod job;
 pub mod limits;
+pub mod metadata;
 pub mod next_step;
 pub mod options;
 pub mod output_layout;
+pub mod output_limit;
 pub mod queue_rules;
 pub mod reason;
 #[cfg(feature = "server")]

@@ -9,7 +9,10 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::command_setup::{ENV_COUNT_MAX_LEVEL_6, Setup, known_setup};
+use crate::jobs::cron::{CronOrigin, on_failure_fault};
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
+use crate::jobs::metadata::Metadata;
+use crate::jobs::output_limit::{keep_output_fault, output_limit};
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, Level, Millis, Tag, UniqueKey};
 
@@ -36,7 +39,7 @@ pub const TAGS_MAX: usize = 16;
 const OPTIONS_BYTES: usize = 168;
 
 /// Upper bound on the keys and numbers of encoded options.
-const ENCODED_BYTES: usize = 352;
+const ENCODED_BYTES: usize = 372;
 
 /// Declares `Options` from each option's name, type and default.
 macro_rules! options {
@@ -59,7 +62,9 @@ macro_rules! options {
             /// and the value.
             pub fn rows(&self) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
                 let own = [$((stringify!($name), self.$name != Self::NONE.$name, self.$name.shown()),)*];
-                own.into_iter().chain(self.setup.as_deref().into_iter().flat_map(setup_rows))
+                let cron = self.cron.as_deref().into_iter().flat_map(cron_rows);
+                let setup = self.setup.as_deref().into_iter().flat_map(setup_rows);
+                own.into_iter().chain(cron).chain(setup)
             }
 
             /// Returns the approximate size in memory, in bytes.
@@ -156,6 +161,17 @@ options! {
     /// When the job releases its `unique` key. Conflicts with `unique_for_ms`. Requires
     /// [`Level::GROUPS`].
     unique_until: UniqueUntil = UniqueUntil::Finished,
+    /// Metadata for the job's worker and for list filters. It is not part of the job's identity.
+    /// Requires [`Level::RESULTS`].
+    meta: Metadata = Metadata::NONE,
+    /// How many bytes of output to keep, from 1 KiB to 1 MiB. `None` means 16 KiB. Requires
+    /// [`Level::RESULTS`].
+    keep_output: Option<u32> = None,
+    /// The cron that submitted the job. Only the cluster sets this, from [`Level::RESULTS`] on.
+    cron: Option<Arc<CronOrigin>> = None,
+    /// Only for a cron: a shell command that runs whenever one of its jobs has failed. Requires
+    /// [`Level::RESULTS`].
+    on_failure: Option<Arc<String>> = None,
 }
 
 impl Default for Options {
@@ -241,7 +257,36 @@ impl Options {
         if self.backoff_max_ms < self.backoff_ms {
             return Some("the maximum backoff is shorter than the initial backoff".into());
         }
-        self.tags.fault().or_else(|| self.setup.as_ref()?.fault())
+        self.tags
+            .fault()
+            .or_else(|| self.setup.as_ref()?.fault())
+            .or_else(|| self.meta.fault())
+            .or_else(|| keep_output_fault(self.keep_output?.into()))
+            .or_else(|| on_failure_fault(self.on_failure.as_ref()?))
+    }
+
+    /// Returns an error message if a caller has set the `cron` option.
+    pub(crate) fn origin_fault(&self) -> Option<String> {
+        self.cron.as_ref().map(|_| "the `cron` option is set by the cluster: omit it".into())
+    }
+
+    /// Returns how many bytes of output the job keeps.
+    pub(crate) fn output_limit(&self) -> usize {
+        output_limit(self.keep_output)
+    }
+
+    /// Returns whether any option is set that is not part of a job's identity: the metadata, the
+    /// cron, or the order of the prerequisites.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_annotations(&self) -> bool {
+        !self.meta.is_empty() || self.cron.is_some() || !self.after.order().is_empty()
+    }
+
+    /// Returns the options that identify a job. See [`Options::has_annotations`].
+    #[cfg(feature = "server")]
+    pub(crate) fn without_annotations(&self) -> Self {
+        let after = JobIds::new(self.after.as_slice().iter().copied());
+        Self { meta: Metadata::NONE, cron: None, after, ..self.clone() }
     }
 
     /// Returns an encoding that identifies these options. It is empty for the default.
@@ -268,6 +313,8 @@ impl Options {
         let has_final_codes = self.setup.as_ref().is_some_and(|it| !it.final_codes.is_empty());
         if self.group.is_some() || self.unique_until == UniqueUntil::Started || has_final_codes {
             Level::GROUPS
+        } else if !self.meta.is_empty() || self.keep_output.is_some() || self.on_failure.is_some() {
+            Level::RESULTS
         } else if self.has_large_env() {
             Level::ACCESS
         } else if self.replace {
@@ -360,6 +407,13 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
     rows.into_iter()
 }
 
+/// Like [`Options::rows`], for the details of a cron's job.
+fn cron_rows(origin: &CronOrigin) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
+    let CronOrigin { name: _, slot_ms, failed_job } = origin;
+    [("slot_ms", true, slot_ms.shown()), ("failed_job", failed_job.is_some(), failed_job.shown())]
+        .into_iter()
+}
+
 /// An option's value, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown<'a> {
@@ -407,6 +461,11 @@ option_values! {
     // The heap size includes the job's entry in its group's index.
     GroupName: it => Shown::Text(it.as_str()),
         heap it.as_str().len() + 64, encoded it.as_str().len() + 3;
+    Metadata: it => Shown::Variables(it.as_map()), heap it.memory(), encoded it.encoded_bytes_max();
+    // The heap size includes the job's entry in its cron's index.
+    Arc<CronOrigin>: it => Shown::Text(it.name.as_str()),
+        heap it.name.as_str().len() + 128, encoded it.name.as_str().len() + 64;
+    Arc<String>: it => Shown::Text(it), heap it.len() + 48, encoded it.len() + 16;
     JobIds: it => Shown::Jobs(it),
         heap it.memory(), encoded it.as_slice().len() * (size_of::<JobId>() + 2);
     Tags: it => Shown::Tags(it),
@@ -448,7 +507,7 @@ impl fmt::Display for Shown<'_> {
             }
             Self::Job(id) => id.fmt(f),
             Self::Jobs(ids) => {
-                f.write_str(&list(ids.as_slice().iter().map(ToString::to_string).collect()))
+                f.write_str(&list(ids.in_order().map(|id| id.to_string()).collect()))
             }
         }
     }
@@ -560,7 +619,7 @@ mod tests {
             tags: tags(&["gpu", "zone=a", "gpu"]),
             unique: Some(UniqueKey::new("invoice 4711").unwrap()),
             unique_for_ms: Some(u64::MAX - 8),
-            after: JobIds::new([JobId([9; 16]), JobId([8; 16]), JobId([9; 16])]),
+            after: JobIds::ordered([JobId([9; 16]), JobId([8; 16]), JobId([9; 16])]),
             after_failed: Some(AfterFailed::Cancel),
             batch: Some(JobId([7; 16])),
             hold: true,
@@ -568,6 +627,14 @@ mod tests {
             replace: true,
             group: Some(GroupName::new("customer 42").unwrap()),
             unique_until: UniqueUntil::Started,
+            meta: [("task", "charge")].into_iter().collect(),
+            keep_output: Some(u32::MAX),
+            cron: Some(Arc::new(CronOrigin {
+                name: "nightly".parse().unwrap(),
+                slot_ms: Millis(u64::MAX),
+                failed_job: Some(JobId([6; 16])),
+            })),
+            on_failure: Some(Arc::new("./notify".into())),
             setup: Setup { ok_codes: [0, 1].into(), ..Setup::default() }.shared(),
         };
         assert_eq!(rmp_serde::from_slice::<Options>(&options.to_bytes()).unwrap(), options);

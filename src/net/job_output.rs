@@ -116,6 +116,14 @@ impl<'a> Reading<'a> {
                 }
                 Place::Here(_) | Place::Waits | Place::Own => {}
             }
+            if matches!(place, Place::Waits)
+                && self.asked.fence.is_none()
+                && self.asked.wait_ms == 0
+            {
+                // The job may be waiting for a retry, and then has its failed attempt's output.
+                let (bytes, cut) = (job.output.clone(), job.output_cut);
+                return Ok(Output { bytes, cut, ..Self::shown(&job, &place) });
+            }
             if pause.is_zero() {
                 // There is no new output, so the reader keeps its position.
                 let (from, over) =

@@ -120,8 +120,10 @@ pub struct Readers {
 impl Readers {
     #[must_use]
     pub fn of(&self, request: &Request) -> &Images {
-        let has_payloads =
-            matches!(request.plain(), Request::GetJob { .. } | Request::Reserve { .. });
+        let has_payloads = matches!(
+            request.plain(),
+            Request::GetJob { .. } | Request::Reserve { .. } | Request::ReadInputs(_)
+        );
         if has_payloads { &self.payloads } else { &self.lists }
     }
 }

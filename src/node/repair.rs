@@ -1,9 +1,9 @@
 //! The thread that scrubs a node's stored data and repairs what is damaged.
 //!
-//! A running node has its whole state in memory, except for large payloads. A repair therefore has
-//! two steps. A repair first fetches each unreadable payload from a peer, and checks the copy
-//! against the hash in the state. The repair then writes a new snapshot, so the damaged files
-//! become obsolete. No file is modified in place.
+//! A running node has its whole state in memory, except for large payloads and outputs. A repair
+//! therefore has two steps. It first fetches each unreadable payload or output from a peer, and
+//! checks the copy against the hash in the state. It then writes a new snapshot, so the damaged
+//! files become obsolete. No file is modified in place.
 //!
 //! A scrub stops at the first damage, and a restart needs every file. The node therefore reports
 //! itself as damaged until a complete scrub has passed after the repair.
@@ -25,8 +25,8 @@ use crate::net::replica_queries;
 use crate::net::shared::Ctx;
 use crate::node::fatal_errors::spawn;
 use crate::queue::job::Job;
+use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
-use crate::queue::payload_store::Kept;
 use crate::replica::core::Replica;
 use crate::storage::damage::{Damage, DataFile};
 use crate::storage::log::scrub::{LogScrubber, evict_data_files};
@@ -236,29 +236,29 @@ impl Repairer {
             .map_err(|no| no.message)
     }
 
-    /// Reads every large payload, and replaces each unreadable payload with a peer's copy.
+    /// Reads every large payload and output, and replaces each unreadable one with a peer's copy.
     fn fetch_damaged_payloads(&mut self) -> Result<(), String> {
         let mut throttle = Throttle::new(SEARCH_RATE);
         let mut unreachable = BTreeSet::new();
-        let mut missing: Option<(JobId, u64)> = None;
+        let mut missing: Option<(JobId, StoredPart, u64)> = None;
         let image = self.image()?;
-        for job in image.jobs_with_stored_payloads() {
+        for (job, part, stored) in image.stored_parts() {
             if self.is_stopping() {
                 return Err("the node is stopping".into());
             }
-            throttle.count(job.body.len() as u64);
-            if job.whole().is_some() {
+            throttle.count(stored.bytes() as u64);
+            if job.read_part(part).is_some() {
                 continue;
             }
             // Since the image was taken, the job may have been purged and its segment may have been
             // released.
             let current = self.image()?.job(job.id).cloned();
-            let Some(job) = current.filter(|job| job.whole().is_none()) else { continue };
-            if !self.fetch_payload(&job, &mut unreachable)? {
-                missing.get_or_insert((job.id, 0)).1 += 1;
+            let Some(job) = current.filter(|job| job.read_part(part).is_none()) else { continue };
+            if !self.fetch_payload(&job, part, &mut unreachable)? {
+                missing.get_or_insert((job.id, part, 0)).2 += 1;
             }
         }
-        let Some((first, count)) = missing else { return Ok(()) };
+        let Some((first, part, count)) = missing else { return Ok(()) };
         let advice = match is_supported(&self.ctx) {
             true => {
                 "no reachable node has a copy. Do not restart this node. Start a node that has a \
@@ -271,7 +271,8 @@ impl Repairer {
             }
         };
         Err(format!(
-            "the payload of job {first} is damaged (damaged payloads: {count}), and {advice}"
+            "the {} of job {first} is damaged (damaged payloads: {count}), and {advice}",
+            part.as_str()
         ))
     }
 
@@ -288,9 +289,10 @@ impl Repairer {
     fn fetch_payload(
         &mut self,
         job: &Job,
+        part: StoredPart,
         unreachable: &mut BTreeSet<NodeId>,
     ) -> Result<bool, String> {
-        let Kept::Stored(payload) = &job.body else { return Ok(true) };
+        let Some(payload) = job.stored(part) else { return Ok(true) };
         if !is_supported(&self.ctx) {
             return Ok(false);
         }
@@ -298,12 +300,13 @@ impl Repairer {
             if peer == self.ctx.config.node || unreachable.contains(&peer) {
                 continue;
             }
-            let copy = block_on(fetch(&self.ctx, peer, &addr, job.id)).unwrap_or_else(|error| {
-                log::warn!("cannot fetch a payload from node {peer}: {error}");
-                unreachable.insert(peer);
-                None
-            });
-            let Some(copy) = copy.filter(|copy| job.has_body(copy)) else { continue };
+            let copy =
+                block_on(fetch(&self.ctx, peer, &addr, job.id, part)).unwrap_or_else(|error| {
+                    log::warn!("cannot fetch a payload from node {peer}: {error}");
+                    unreachable.insert(peer);
+                    None
+                });
+            let Some(copy) = copy.filter(|copy| job.has_part(part, copy)) else { continue };
             let failed = |error| format!("a fetched payload cannot be written: {error}");
             let fetched = match self.fetched.take() {
                 Some(fetched) => fetched,
@@ -311,7 +314,7 @@ impl Repairer {
             };
             self.fetched.insert(fetched).replace(payload, &copy).map_err(failed)?;
             self.shared.status.payloads_fetched.raise();
-            log::warn!("fetched the damaged payload of job {} from node {peer}", job.id);
+            log::warn!("fetched the damaged {} of job {} from node {peer}", part.as_str(), job.id);
             return Ok(true);
         }
         Ok(false)

@@ -236,8 +236,17 @@ pub fn job_content(
 ) -> Content {
     let mut fold = Fold::new(b'b');
     fold.bytes(queue.as_str().as_bytes()).u8(kind.code()).bytes(body);
-    if let Some(options) = options {
-        fold.bytes(&options.to_bytes());
+    match options {
+        Some(options) if options.has_annotations() => {
+            // A job that has only annotations is identical to a job without options.
+            if let Some(identity) = Options::shared(options.without_annotations()) {
+                fold.bytes(&identity.to_bytes());
+            }
+        }
+        Some(options) => {
+            fold.bytes(&options.to_bytes());
+        }
+        None => {}
     }
     Content::of(&fold)
 }
@@ -480,7 +489,7 @@ impl Job {
     /// Returns the part of the weight that is only on disk.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
-        self.body.stored_bytes()
+        self.body.stored_bytes() + self.kept_output().map_or(0, |it| it.bytes.stored_bytes())
     }
 
     /// Returns the combined length of output and error.
@@ -491,15 +500,16 @@ impl Job {
         })
     }
 
-    /// Returns the job's view. If `whole` is set, the view includes the body and past attempts,
-    /// which may require a disk read. Output and payload are shared, not copied.
+    /// Returns the job's view. If `whole` is set, the view includes the body, past attempts and any
+    /// kept output, which may require disk reads. If a read fails, the view has no body. Output and
+    /// payload are shared, not copied.
     #[must_use]
     pub fn view(&self, whole: bool) -> JobView {
-        let body = whole.then(|| self.unpacked()).flatten();
-        JobView { body, ..self.view_here(whole) }
+        let view = whole.then(|| self.with_output(self.view_here(true))).flatten();
+        view.map_or_else(|| self.view_here(whole), |view| JobView { body: self.unpacked(), ..view })
     }
 
-    /// Like [`Job::view`], but without the body.
+    /// Like [`Job::view`], but without the body and the kept output.
     #[must_use]
     pub fn view_here(&self, whole: bool) -> JobView {
         let ending = self.ending.as_deref();
@@ -561,7 +571,9 @@ impl Job {
     fn details(&self) -> JobDetails {
         let retries = self.options().retries;
         let retries_left = retries.saturating_sub(self.attempts_used().saturating_sub(1));
-        JobDetails { group: self.group().cloned(), retries, retries_left }
+        let Options { meta, keep_output, cron, .. } = self.options();
+        let (meta, keep_output, cron) = (meta.clone(), *keep_output, cron.clone());
+        JobDetails { group: self.group().cloned(), retries, retries_left, meta, keep_output, cron }
     }
 
     /// Hashes the job, using the stored hashes of its body and output.

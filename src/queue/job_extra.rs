@@ -9,7 +9,8 @@ use crate::jobs::job::{AttemptView, PAST_MAX};
 use crate::jobs::options::Options;
 use crate::queue::constraints::Constraints;
 use crate::queue::digest::{Content, Fold};
-use crate::types::{Fence, Millis, WorkerId};
+use crate::queue::kept_output::KeptOutput;
+use crate::types::{Fence, JobId, Millis, WorkerId};
 
 /// The accounting overhead of one entry in the dependency index.
 const EDGE_BYTES: u64 = 96;
@@ -57,6 +58,10 @@ pub struct Extra {
     pub interrupted: u32,
     /// `None` means the default.
     pub constraints: Option<Box<Constraints>>,
+    /// A finished job's large output, or a pending job's output from its last failed attempt.
+    pub output: Option<Arc<KeptOutput>>,
+    /// The unfinished job for which this finished job is retained past its retention limit.
+    pub retained_for: Option<Box<JobId>>,
 }
 
 /// An earlier attempt.
@@ -147,14 +152,15 @@ impl Extra {
         let members = self.members.as_ref().map_or(0, |_| MEMBERS_BYTES);
         let edges = u64::from(self.waits.count_ones()) * EDGE_BYTES;
         let constraints = self.constraints.as_ref().map_or(0, |_| CONSTRAINTS_BYTES);
-        EXTRA_BYTES + options + past + progress + members + edges + constraints
+        let output = self.output.as_ref().map_or(0, |output| output.weight());
+        EXTRA_BYTES + options + past + progress + members + edges + constraints + output
     }
 
     /// Hashes the fields that the job's content hash does not cover.
     #[must_use]
     pub fn record(&self) -> Content {
         let Self {
-            options: _,
+            options,
             held_ms,
             expires_ms,
             forgiven,
@@ -165,6 +171,8 @@ impl Extra {
             members,
             interrupted,
             constraints,
+            output,
+            retained_for,
         } = self;
         let time = |at: &Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         let mut fold = Fold::new(b'x');
@@ -192,7 +200,28 @@ impl Extra {
         if let Some(constraints) = constraints {
             constraints.fold(&mut fold);
         }
+        if let Some(options) = options.as_ref().filter(|options| options.has_annotations()) {
+            fold_annotations(options, &mut fold);
+        }
+        if let Some(output) = output {
+            output.fold(&mut fold);
+        }
+        if let Some(reader) = retained_for {
+            fold.u8(b'r').id(&reader.0);
+        }
         Content::of(&fold)
+    }
+}
+
+/// Hashes the options that are not part of a job's identity.
+pub(in crate::queue) fn fold_annotations(options: &Options, fold: &mut Fold) {
+    fold.u8(b'a').bytes(options.after.order()).u64(options.meta.as_map().len() as u64);
+    for (name, value) in options.meta.iter() {
+        fold.bytes(name.as_bytes()).bytes(value.as_bytes());
+    }
+    if let Some(cron) = &options.cron {
+        fold.bytes(cron.name.as_str().as_bytes()).millis(cron.slot_ms);
+        fold.id(&cron.failed_job.unwrap_or_default().0);
     }
 }
 

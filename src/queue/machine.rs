@@ -14,6 +14,7 @@ use crate::jobs::next_step::NextStep;
 use crate::queue::apply::draining_workers::Draining;
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::job_changes::Before;
+use crate::queue::apply::results::ReaderState;
 use crate::queue::apply::stopping_attempts::Stopping;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
 use crate::queue::index::crons::Crons;
@@ -21,6 +22,7 @@ use crate::queue::index::dependencies::Dependencies;
 use crate::queue::index::groups::Member;
 use crate::queue::index::jobs::Indexes;
 use crate::queue::index::purged_ids::ForgottenIds;
+use crate::queue::index::relations::Relations;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker};
@@ -63,6 +65,7 @@ pub struct Machine {
     pub(in crate::queue) forgotten: ForgottenIds,
     pub(in crate::queue) uniques: Uniques,
     pub(in crate::queue) dependencies: Dependencies,
+    pub(in crate::queue) relations: Relations,
     pub(in crate::queue) stopping: Stopping,
     pub(in crate::queue) draining: Draining,
     pub(in crate::queue) crons: Crons,
@@ -73,6 +76,8 @@ pub struct Machine {
     pub(in crate::queue) digests: OrdMap<Index, Digest>,
     /// The changes made by the current entry. Empty between entries.
     pub(in crate::queue) changes: Vec<Change>,
+    /// The jobs of crons that the current entry finished. Empty between entries.
+    pub(in crate::queue) ended_cron_jobs: Vec<JobId>,
     /// The caller of the current entry. `None` between entries.
     pub(in crate::queue) by: Option<By>,
 }
@@ -164,6 +169,7 @@ impl Machine {
             forgotten: ForgottenIds::default(),
             uniques: Uniques::default(),
             dependencies: Dependencies::default(),
+            relations: Relations::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
             crons: Crons::default(),
@@ -171,6 +177,7 @@ impl Machine {
             crons_fired: 0,
             digests: OrdMap::new(),
             changes: Vec::new(),
+            ended_cron_jobs: Vec::new(),
             by: None,
         }
     }
@@ -198,6 +205,7 @@ impl Machine {
         };
         self.dependencies.end_search();
         self.settle(&mut events);
+        self.record_cron_outcomes(&mut events);
         self.sweep_groups();
         self.retain(events.iter().filter(|it| matches!(it, Event::Ended { .. })).count());
         self.take_digest();
@@ -359,7 +367,8 @@ impl Machine {
     fn assert_invariants(&self) {
         let totals = self.indexes.totals();
         assert_eq!(totals.total(), self.jobs.len() as u64, "every job is counted once");
-        let ended = self.indexes.finished().len() + self.indexes.dead().len();
+        let retained = self.indexes.results().retained_len();
+        let ended = self.indexes.finished().len() + self.indexes.dead().len() + retained;
         assert_eq!(totals.finished(), ended as u64, "every finished job is indexed");
         assert!(totals.running <= self.registry.slots_live(), "running jobs exceed the live slots");
         assert!(self.digests.len() <= DIGESTS_KEPT);
@@ -585,6 +594,7 @@ impl Machine {
         self.indexes.leave(slot);
         let (before, member) = (Before::of(slot), Member::of(slot));
         let waited = slot.waits();
+        let was = ReaderState::of(slot);
         if slot.status == Status::Running
             && let Some(run) = &slot.run
         {
@@ -604,6 +614,11 @@ impl Machine {
             self.dependencies.change(job, waited, job.waits());
         }
         self.changes.extend(before.change(job));
+        let now = ReaderState::of(job);
+        if was != now {
+            self.relations.update_dependent(job);
+            self.reader_state_changed(id, was, now);
+        }
     }
 
     /// Adds a job.
@@ -624,8 +639,15 @@ impl Machine {
         {
             self.registry.hold(&run.worker, run.fence, job.id);
         }
-        let former = self.jobs.insert(job.id, Arc::new(job));
+        if job.extra.is_some() {
+            self.relations.add(&job);
+        }
+        let (id, state) = (job.id, ReaderState::of(&job));
+        let former = self.jobs.insert(id, Arc::new(job));
         assert!(former.is_none(), "two jobs have the same id");
+        if state.is_some() {
+            self.reader_state_changed(id, None, state);
+        }
     }
 
     /// Finishes a job and notifies its waiters.
@@ -635,12 +657,16 @@ impl Machine {
         let order = self.next_ending;
         let ending = end.at(order, self.now);
         self.next_ending += 1;
-        let mut batch = None;
+        let (mut batch, mut is_of_cron) = (None, false);
         self.change(id, |job| {
             job.status = status;
             job.ending = Some(Arc::new(ending));
-            batch = job.batch();
+            job.drop_kept_output();
+            (batch, is_of_cron) = (job.batch(), job.options().cron.is_some());
         });
+        if is_of_cron {
+            self.ended_cron_jobs.push(id);
+        }
         self.unlock_ended(id);
         self.note_ended(id, status, order, batch);
         events.push(Event::Ended { job: id, status });

@@ -12,6 +12,7 @@ pub mod digest;
 pub mod index;
 pub mod job;
 pub mod job_extra;
+pub mod kept_output;
 pub mod machine;
 pub mod payload_store;
 pub mod query;

@@ -1,4 +1,5 @@
-//! Job bodies. Small bodies stay in memory; large payloads are read from the log or a snapshot.
+//! Job bodies and large outputs. Small bodies stay in memory; the rest is read from the log or a
+//! snapshot.
 
 use std::fmt;
 use std::ops::Deref;
@@ -138,6 +139,10 @@ impl Stored {
     fn new(payload: &[u8], place: Place) -> Self {
         let start = payload.get(..START_BYTES).unwrap_or(payload);
         Self { len: payload.len(), start: Box::from(start), place: Mutex::new(place) }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.len
     }
 
     fn place(&self) -> MutexGuard<'_, Place> {

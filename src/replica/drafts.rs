@@ -1,13 +1,14 @@
 //! Collects the submits and the reports of one turn into shared log entries.
 
 use crate::jobs::command::{Command, StatusUpdate};
-use crate::jobs::job::{Body, NewJob};
+use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
 use crate::jobs::output_layout::Layout;
+use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::replica::core::Replica;
 use crate::replica::leader::refill::Refills;
 use crate::replica::waiters::{Report, Submit, Waits};
-use crate::types::Ticks;
-use crate::wire::message::Reply;
+use crate::types::{Level, Ticks};
+use crate::wire::message::{Refusal, Reply};
 
 /// Maximum number of jobs or reports per entry. A request is never split, so the last request may
 /// take the entry over this limit.
@@ -80,6 +81,9 @@ impl<W> Replica<W> {
             return;
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
+        if let Some(refusal) = updates.iter().find_map(|update| self.oversized_output(update)) {
+            return self.refuse(waiter, refusal);
+        }
         self.drafts.updates.requests.push(Report { waiter, count: updates.len() });
         let level = self.raft.configuration().level;
         for mut update in updates {
@@ -97,6 +101,28 @@ impl<W> Replica<W> {
         if self.drafts.updates.is_full() {
             self.propose_updates();
         }
+    }
+
+    /// Rejects a report with more output than its job can keep. The state machine truncates up to
+    /// [`OUTPUT_BYTES_MAX`] bytes instead, because older workers know no other limit.
+    pub(super) fn oversized_output(&self, update: &StatusUpdate) -> Option<Refusal> {
+        let len = update.verdict.output.len();
+        if len <= OUTPUT_BYTES_MAX {
+            return None;
+        }
+        let limit = match self.machine.job(update.job) {
+            _ if self.raft.configuration().level < Level::RESULTS => OUTPUT_BYTES_MAX,
+            Some(job) => job.options().output_limit(),
+            // The job was purged, or this leader has not applied its submit yet.
+            None => KEEP_OUTPUT_BYTES_MAX,
+        };
+        (len > limit).then(|| {
+            Refusal::invalid(format!(
+                "the report of job {} has {len} bytes of output; at most {limit} are allowed: \
+                 truncate the output and set `output_cut`",
+                update.job
+            ))
+        })
     }
 
     /// Proposes this turn's drafts. Reports go first, because they drain the queue and there may be

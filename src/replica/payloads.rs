@@ -1,12 +1,14 @@
-//! Finds the large payloads in log entries. These payloads are on disk, so they can be evicted from
-//! memory.
+//! Finds the large payloads and outputs in log entries. They are on disk, so they can be evicted
+//! from memory.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::jobs::command::{Command, Stamped};
-use crate::jobs::job::{Body, NewJob};
+use crate::jobs::command::{Command, Stamped, StatusUpdate};
+use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
+use crate::msgpack::{PackError, Reader};
+use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::{InEntry, Kept, STORED_BYTES_MIN, offset_in};
 use crate::raft::message::Entry;
@@ -28,8 +30,8 @@ fn large(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> {
     })
 }
 
-/// Returns the payloads that an applied entry added to the queue. The payloads are slices of the
-/// entry's data.
+/// Returns the large payloads and outputs that an applied entry added to the queue. The payloads
+/// are slices of the entry's data.
 #[must_use]
 pub fn brought(entry: &Entry, stamped: &Stamped, machine: &Machine) -> Vec<InEntry> {
     if entry.data.len() < STORED_BYTES_MIN {
@@ -43,5 +45,57 @@ pub fn brought(entry: &Entry, stamped: &Stamped, machine: &Machine) -> Vec<InEnt
         let at = offset_in(&entry.data, &whole)?;
         Some(InEntry { index: entry.index, term: entry.term, at, body: Arc::clone(body) })
     });
-    jobs.collect()
+    jobs.chain(outputs(entry, &stamped.command, machine)).collect()
+}
+
+/// Returns the large outputs that the state shares with an entry's reports.
+fn outputs(entry: &Entry, command: &Command, machine: &Machine) -> Vec<InEntry> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only reports contain outputs")]
+    let updates: Vec<&StatusUpdate> = match command {
+        _ if entry.data.len() <= OUTPUT_BYTES_MAX || !machine.has_kept_outputs() => Vec::new(),
+        Command::UpdateJobStatus(update) => vec![update],
+        Command::BatchUpdateJobStatus(updates) => updates.iter().collect(),
+        Command::ReportAttempts(reports) => reports.iter().map(|report| &report.update).collect(),
+        _ => Vec::new(),
+    };
+    if updates.iter().all(|update| update.verdict.output.len() <= OUTPUT_BYTES_MAX) {
+        return Vec::new();
+    }
+    // An output that is not found stays in memory until the next snapshot.
+    let encoded = encoded_outputs(&entry.data, command).unwrap_or_default();
+    let found = updates.into_iter().zip(encoded).filter_map(|(update, encoded)| {
+        let job = machine.job(update.job)?;
+        let body = Arc::clone(job.stored(StoredPart::Output)?);
+        let (whole, reported) = (job.kept_output()?.bytes.here()?, &update.verdict.output);
+        let is_shared = whole.as_ptr() == reported.as_ptr() && whole.len() == encoded.len();
+        let at = offset_in(&entry.data, encoded).filter(|_| is_shared)?;
+        Some(InEntry { index: entry.index, term: entry.term, at, body })
+    });
+    found.collect()
+}
+
+/// Returns the output of each report, as a slice of the encoded entry.
+fn encoded_outputs<'a>(data: &'a [u8], command: &Command) -> Result<Vec<&'a [u8]>, PackError> {
+    // Each step is the position of the next value in its array: `verdict`, then `output`.
+    let (is_list, path): (bool, &[usize]) = if matches!(command, Command::ReportAttempts(_)) {
+        (true, &[0, 2, 2])
+    } else {
+        (matches!(command, Command::BatchUpdateJobStatus(_)), &[2, 2])
+    };
+    let mut reader = Reader::new(data);
+    reader.array_head()?;
+    // The time and the command's code.
+    (0..2).try_for_each(|_| reader.skip())?;
+    let count = if is_list { reader.array_head()? } else { 1 };
+    (0..count).map(|_| bytes_at(&mut reader, path)).collect()
+}
+
+/// Consumes one value, and returns the binary at `path` in its nested arrays.
+fn bytes_at<'a>(reader: &mut Reader<'a>, path: &[usize]) -> Result<&'a [u8], PackError> {
+    let Some((position, rest)) = path.split_first() else { return reader.bytes() };
+    let fields = reader.array_head()?;
+    (0..*position).try_for_each(|_| reader.skip())?;
+    let bytes = bytes_at(reader, rest)?;
+    (position + 1..fields).try_for_each(|_| reader.skip())?;
+    Ok(bytes)
 }

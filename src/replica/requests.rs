@@ -93,6 +93,7 @@ impl<W> Replica<W> {
             | Request::ListGroups { .. }
             | Request::ListCrons(_)
             | Request::WhyJob { .. }
+            | Request::ReadInputs(_)
             | Request::ListTokens
             | Request::GetLimits
             | Request::ListWorkers => {
@@ -139,6 +140,9 @@ impl<W> Replica<W> {
     fn report_attempts(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         if let Some(refusal) = self.below_level(Level::GROUPS) {
+            return self.refuse(waiter, refusal);
+        }
+        if let Some(refusal) = reports.iter().find_map(|it| self.oversized_output(&it.update)) {
             return self.refuse(waiter, refusal);
         }
         let waits = Waits::Reports(vec![Report { waiter, count: reports.len() }]);

@@ -244,7 +244,10 @@ impl<W> Replica<W> {
     /// Responds to a wait with the current state of its jobs. A wait for many jobs is served from
     /// an image.
     pub(super) fn answer_waited(&mut self, waiter: W, ids: Vec<JobId>) {
-        if ids.len() <= WAITED_HERE_MAX {
+        let is_on_disk =
+            |id: &JobId| self.machine.job(*id).is_some_and(|it| it.stored_output_len() > 0);
+        let has_stored = || self.machine.has_kept_outputs() && ids.iter().any(is_on_disk);
+        if ids.len() <= WAITED_HERE_MAX && !has_stored() {
             let reply = from_image::waited(&self.machine, &ids);
             return self.answer(waiter, reply);
         }

@@ -102,11 +102,19 @@ impl Call {
 
     /// Parses the body as a JSON object. An empty body counts as `{}`.
     pub async fn object<T: DeserializeOwned + Send + 'static>(&mut self) -> Result<T, Refusal> {
+        self.object_by(|body| serde_json::from_slice(body)).await
+    }
+
+    /// Like [`Call::object`], with another parser.
+    pub(in crate::web) async fn object_by<T: Send + 'static>(
+        &mut self,
+        parser: fn(&[u8]) -> serde_json::Result<T>,
+    ) -> Result<T, Refusal> {
         let body = self.body().await?;
         let is_long = body.len() > PARSED_AT_ONCE;
         let parse = move || {
             let body = if body.trim_ascii().is_empty() { b"{}" } else { &*body };
-            serde_json::from_slice(body)
+            parser(body)
         };
         let parsed = if is_long { spawn_blocking(parse).await } else { parse() };
         parsed.map_err(|error| Refusal::invalid(format!("invalid body: {error}")))

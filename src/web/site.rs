@@ -193,6 +193,7 @@ async fn check_job_route(
         Method::POST => path == format!("jobs/{own}:progress"),
         Method::GET | Method::HEAD => {
             path == format!("jobs/{own}")
+                || path == format!("jobs/{own}/inputs")
                 || prerequisites.iter().any(|id| path == format!("jobs/{id}/result"))
         }
         _ => false,

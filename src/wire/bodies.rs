@@ -11,12 +11,13 @@ use crate::jobs::cron::{CronChange, NewCron};
 use crate::jobs::groups::{GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{
-    ERROR_BYTES_MAX, NewJob, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
+    ERROR_BYTES_MAX, NewJob, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
+use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::queue_rules::QueueChange;
 use crate::msgpack::unpack::list;
 use crate::types::{CronName, Fence, Incarnation, Index, JobId, NodeId, QueueName, WorkerId};
@@ -150,6 +151,7 @@ impl Request {
             Self::By { by, request } => rights::append(by, request, out),
             Self::Watch(watch) => named::append(watch, out),
             Self::ReadOutput(asked) => named::append(asked, out),
+            Self::ReadInputs(asked) => named::append(asked, out),
         }
     }
 
@@ -236,6 +238,7 @@ impl Request {
             kind::BATCH_UPDATE_JOB_STATUS => batch_update(name, body),
             kind::WATCH => watch(name, body),
             kind::READ_OUTPUT => read_output(name, body),
+            kind::READ_INPUTS => named::decode(name, body).map(Self::ReadInputs),
             kind::RELEASE_JOBS => {
                 let release: ReleaseBody = named::decode(name, body)?;
                 check_count(name, "jobs", release.jobs.len(), RELEASE_JOBS_MAX)?;
@@ -526,13 +529,14 @@ impl UpdateBody {
     /// Rejects oversized output and conflicting keys, truncates a long error, and drops an invalid
     /// layout.
     fn checked(self, name: &'static str) -> Result<AttemptReport, WireError> {
-        check_count(name, "bytes of output", self.output.len(), OUTPUT_BYTES_MAX)?;
+        check_count(name, "bytes of output", self.output.len(), KEEP_OUTPUT_BYTES_MAX)?;
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;
         let layout = if layout.fits(output.len()) { layout } else { Layout::NONE };
         let error = error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned());
-        let verdict = Verdict { completed, exit_code, output, output_cut, error, layout };
+        let verdict = Verdict { completed, exit_code, output, output_cut, error, layout }
+            .fitted(KEEP_OUTPUT_BYTES_MAX);
         let report = AttemptReport::new(StatusUpdate { job, fence, verdict }, next);
         check_fault(name, report.fault()).map(|()| report)
     }

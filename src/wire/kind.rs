@@ -76,6 +76,8 @@ kinds! {
     NOTE_ATTEMPT = 0x29,
 
     /// Adds a cron.
+    READ_INPUTS = 0x2f,
+
     ADD_CRON = 0x30,
     /// Pauses, resumes, removes or triggers a cron.
     CHANGE_CRON = 0x31,
@@ -149,6 +151,7 @@ kinds! {
     PAYLOAD = 0x57,
     /// Repair: whether the sender has damaged data.
     DAMAGE = 0x58,
+    FETCH_OUTPUT = 0x59,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -197,6 +200,7 @@ kinds! {
     /// The response to [`CLOSE_BATCH`].
     BATCH_CLOSED = 0xa6,
     /// The response to [`ADD_CRON`].
+    INPUTS = 0xaf,
     CRON_ADDED = 0xb0,
     /// The response to [`CHANGE_CRON`].
     CRON_CHANGED = 0xb1,
@@ -247,7 +251,7 @@ const fn names() -> [Option<&'static str>; 256] {
 /// Returns whether this is a client's or worker's request, which gets exactly one response.
 #[must_use]
 pub fn is_request(kind: u8) -> bool {
-    matches!(kind, PING..=WATCH | REGISTER_WORKER..=NOTE_ATTEMPT | ADD_CRON..=LIST_GROUPS)
+    matches!(kind, PING..=WATCH | REGISTER_WORKER..=NOTE_ATTEMPT | READ_INPUTS..=LIST_GROUPS)
 }
 
 /// Returns whether this is a Raft message.
@@ -265,7 +269,7 @@ pub fn is_bulk(kind: u8) -> bool {
 /// Returns whether frames of this kind belong to the repair of damaged data.
 #[must_use]
 pub fn is_repair(kind: u8) -> bool {
-    matches!(kind, FETCH_PAYLOAD..=DAMAGE)
+    matches!(kind, FETCH_PAYLOAD..=FETCH_OUTPUT)
 }
 
 #[must_use]
@@ -300,7 +304,7 @@ mod tests {
             ];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
-        assert!(!is_request(0x2f) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
+        assert!(!is_request(0x2e) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
     }
 
     #[test]

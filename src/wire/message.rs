@@ -7,6 +7,7 @@ use crate::jobs::change::{Event, Position};
 use crate::jobs::command::Limits;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::inputs::InputPage;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
@@ -112,6 +113,7 @@ pub enum Reply {
         more: bool,
     },
     Output(Box<Output>),
+    Inputs(Box<InputPage>),
     Explained(Box<Explanation>),
     /// The response to a `Request::ReadAt`.
     ReadAt {

@@ -126,7 +126,7 @@ impl Filter {
         if self.id_part.as_deref().is_some_and(|part| text_search::IdPart::new(part).is_none()) {
             return Some("a partial id must be 4 to 31 hexadecimal digits".into());
         }
-        self.text.as_deref().and_then(text_search::fault)
+        self.text.as_deref().and_then(text_search::fault).or_else(|| self.meta.fault())
     }
 }
 

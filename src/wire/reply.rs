@@ -81,6 +81,7 @@ impl Reply {
             Self::Crons { .. } => kind::CRONS,
             Self::Explained(_) => kind::EXPLAINED,
             Self::Output(_) => kind::OUTPUT,
+            Self::Inputs(_) => kind::INPUTS,
             Self::ReadAt { reply, .. } => reply.kind(),
             Self::Refused(_) => kind::REFUSED,
         }
@@ -167,6 +168,7 @@ impl Reply {
             Self::Crons { crons, .. } => crons.iter().map(cron_bytes_max).sum(),
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
+            Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.bytes_max(),
             Self::ReadAt { reply, .. } => reply.bytes_max(),
             _ => ITEM_OVERHEAD_BYTES,
         };
@@ -274,6 +276,7 @@ impl Reply {
                 .map(|RunningBody { running }| Self::WorkerChanged { running }),
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
+            kind::INPUTS => named::decode(name, body).map(Self::Inputs),
             kind::EXPLAINED => reasons::read(name, body).map(|it| Self::Explained(Box::new(it))),
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
             _ => Err(not("a reply", frame)),
@@ -352,6 +355,7 @@ impl Reply {
             Self::Refused(refusal) => named::encode(refusal),
             Self::Explained(explanation) => reasons::write(explanation),
             Self::Output(output) => named::encode(&**output),
+            Self::Inputs(page) => named::encode(&**page),
             Self::ReadAt { index, reply } => reads::put_index(*index, &reply.body()),
         }
     }
@@ -373,6 +377,7 @@ impl Reply {
                 | Self::Crons { .. }
                 | Self::Explained(_)
                 | Self::Output(_)
+                | Self::Inputs(_)
                 | Self::ReadAt { .. }
                 | Self::Refused(_)
         );
@@ -401,7 +406,7 @@ fn job_bytes_max(job: &JobView) -> usize {
 }
 
 fn assignment_bytes_max(job: &Assignment) -> usize {
-    let setup = job.setup.as_ref().map_or(0, |setup| setup.memory());
+    let setup = job.setup.as_ref().map_or(0, |it| it.memory() + it.job.meta.encoded_bytes_max());
     let group = job.details().group.as_ref().map_or(0, |_| GroupName::BYTES_MAX);
     ITEM_OVERHEAD_BYTES + setup + group + body_bytes_max(&job.body)
 }
@@ -410,17 +415,19 @@ fn line_bytes_max(line: &LogLine) -> usize {
     ITEM_OVERHEAD_BYTES + line.kind.len() + line.summary.len()
 }
 
+/// Returns the result for an awaited job that a response has no room for.
+pub(crate) fn did_not_fit() -> Refusal {
+    Refusal::exhausted("this job did not fit in the response: request it again", REST_AFTER_MS)
+}
+
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
 fn waited_fitting(results: &[Result<JobView, Refusal>]) -> Vec<Result<JobView, Refusal>> {
-    let refused = || {
-        Refusal::exhausted("this job did not fit in the response: request it again", REST_AFTER_MS)
-    };
     // An error can have a full-length message and an address.
     let refused_bytes = 2 * ITEM_OVERHEAD_BYTES;
     let mut left = LIST_BYTES_MAX.saturating_sub(results.len() * refused_bytes);
     let fitted = results.iter().map(|result| {
         let job = without_body(result.as_ref().map_err(Clone::clone)?);
-        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(refused)?;
+        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(did_not_fit)?;
         Ok(job)
     });
     fitted.collect()

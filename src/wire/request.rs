@@ -6,10 +6,12 @@ use crate::jobs::access::{By, KeyChange, Right};
 use crate::jobs::change::Position;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
+use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::limits::LimitsChange;
+use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{
@@ -218,6 +220,8 @@ pub enum Request {
     ListCrons(CronFilter),
     /// Reads a job's output from the node that runs the job: `Reply::Output`.
     ReadOutput(ReadOutput),
+    /// Reads a page of a job's inputs: `Reply::Inputs`. Linearizable on any node.
+    ReadInputs(ReadInputs),
     /// Explains a job's status: `Reply::Explained`. Linearizable on any node.
     WhyJob { id: JobId },
     /// Changes the cluster's tokens: `Reply::KeysChanged`. Leader only.
@@ -289,6 +293,8 @@ impl Request {
             Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
             Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, BEGINS, "watch") },
             Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, BEGINS, "read the output of") },
+            Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").since(Level::RESULTS) },
+            Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").since(Level::RESULTS) },
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
@@ -332,6 +338,11 @@ impl Request {
             }
             Self::AddCron(cron, placing) => cron.level(placing),
             Self::ListJobs(filter) if filter.group.is_some() => Level::GROUPS,
+            Self::ListJobs(filter)
+                if filter.batch.is_some() || filter.cron.is_some() || !filter.meta.is_empty() =>
+            {
+                Level::RESULTS
+            }
             Self::ListJobs(filter) if filter.newest => Level::CORRECTIONS,
             Self::ChangeKeys(change) => change.level(),
             _ => self.call().level,
@@ -410,6 +421,7 @@ impl Request {
             | Self::WhyJob { id }
             | Self::CloseBatch { id }
             | Self::ReadOutput(ReadOutput { id, .. })
+            | Self::ReadInputs(ReadInputs { id, .. })
             | Self::ChangeCron { change: CronChange::Trigger(id), .. } => vec![*id],
             Self::WaitJobs { ids, .. }
             | Self::CancelJobs { ids }
@@ -498,6 +510,16 @@ pub struct Filter {
     /// Include `JobView::preview`, if the node supports level 6.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub previews: bool,
+    /// Only the members of this callback's batch, in submission order. The node must support level
+    /// 7, as for the next two filters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub batch: Option<JobId>,
+    /// Only jobs that this cron submitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cron: Option<CronName>,
+    /// Only jobs that have all of this metadata.
+    #[serde(skip_serializing_if = "Metadata::is_empty")]
+    pub meta: Metadata,
     /// Only jobs of this group. The node must support level 7.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupName>,

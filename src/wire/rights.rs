@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, Pass, Right, Role, TOKEN_NAME_BYTES_MAX, TokenId};
+use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::types::QueueName;
 use crate::wire::error::WireError;
@@ -104,7 +105,11 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
             queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
         }
         Request::Watch(watch) => check_queue(pass, watch.queue.as_ref()),
-        Request::ListWorkers | Request::ListLog { .. } => check_queue(pass, None),
+        // Inputs may be in any queue. With a fence, the replica checks that the attempt is the
+        // caller's.
+        Request::ListWorkers
+        | Request::ListLog { .. }
+        | Request::ReadInputs(ReadInputs { fence: None, .. }) => check_queue(pass, None),
         _ => Ok(()),
     }
 }

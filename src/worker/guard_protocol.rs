@@ -12,9 +12,10 @@ use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{Assignment, Body, Verdict};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::worker::clock::Moment;
+use crate::worker::job_variables;
 
-/// Maximum size of a frame body. The largest valid frame is a `Start` with a 1 MiB command or
-/// payload. A longer frame closes the pipe.
+/// Maximum size of a frame body. The largest valid frame has 1 MiB of command, payload or output. A
+/// longer frame closes the pipe.
 pub const FRAME_BYTES_MAX: usize = 2 << 20;
 
 /// The length prefix is a big-endian `u32`.
@@ -87,6 +88,8 @@ pub struct Start {
     /// See [`Assignment::clean`].
     pub clean: bool,
     pub group: Option<GroupName>,
+    /// The job's `keep_output` option.
+    pub keep_output: Option<u32>,
 }
 
 impl Start {
@@ -98,14 +101,27 @@ impl Start {
         let Assignment { id: job, queue, attempt, fence, timeout_ms, setup, clean, body } =
             assignment;
         let asked = setup.as_deref().unwrap_or(Setup::NONE);
-        let (argv, setup, clean) = match (body, exec) {
+        let (argv, mut setup, clean) = match (body, exec) {
             (Body::Command(argv), None) => (argv, asked.clone(), clean),
             (Body::Payload(payload), Some(argv)) => {
                 (argv.to_vec(), Setup { stdin: Some(payload), ..asked.for_payload() }, false)
             }
             (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
         };
-        Some(Self { fence, job, attempt, timeout_ms, argv, queue, setup, clean, group })
+        job_variables::add(&mut setup.env, &asked.job.meta, asked.job.cron.as_deref());
+        let keep_output = asked.job.keep_output;
+        Some(Self {
+            fence,
+            job,
+            attempt,
+            timeout_ms,
+            argv,
+            queue,
+            setup,
+            clean,
+            group,
+            keep_output,
+        })
     }
 }
 
@@ -237,6 +253,7 @@ mod tests {
             setup: Setup { stdin: Some(Bytes::from_static(b"in")), ..Setup::default() },
             clean: true,
             group: GroupName::new("customer 42").ok(),
+            keep_output: Some(1 << 20),
         })
     }
 

@@ -15,6 +15,7 @@ pub mod guard;
 pub mod guard_link;
 pub mod guard_protocol;
 pub mod huge_pages;
+mod job_variables;
 pub mod live_output;
 pub mod orphans;
 pub(crate) mod proc;

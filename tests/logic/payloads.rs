@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raftq::jobs::command::{Limits, Registration};
-use raftq::jobs::job::{Body, NewJob, Serves};
+use raftq::jobs::command::{Limits, Registration, StatusUpdate};
+use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
 use raftq::jobs::limits::LimitsChange;
 use raftq::jobs::options::{Options as JobOptions, Tags};
 use raftq::queue::machine::Machine;
@@ -205,6 +205,44 @@ fn payload_outlives_the_log_that_brought_it() {
     }
     check(&mut node);
     assert!((1..20).all(|number| before.view(id(number)).unwrap().body.is_some()));
+}
+
+#[test]
+fn large_output_is_read_from_the_log_and_then_from_a_snapshot() {
+    let mut node = Node::new(3 * MIB);
+    let (worker, incarnation) = (WorkerId::new("w").unwrap(), Incarnation(1));
+    let serves = Serves::Payloads(vec![QueueName::new("work").unwrap()]);
+    let (tags, gave_up) = (Tags::default(), None);
+    let new = Registration { worker: worker.clone(), incarnation, slots: 9, serves, tags, gave_up };
+    node.ask(Request::RegisterWorker(new));
+    node.ask(Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() });
+    let output = |number: u8| Bytes::from(vec![number; 1 << 20]);
+    let report = |node: &mut Node, number: u8, keep_output| {
+        let options = JobOptions::shared(JobOptions { keep_output, ..JobOptions::default() });
+        node.ask(Request::SubmitJob(NewJob { options, ..job(number, 1) }));
+        let fence = node.replica.machine().job(id(number)).unwrap().fence().unwrap();
+        let verdict =
+            Verdict { completed: true, output: output(number), ..Verdict::failed(String::new()) };
+        node.ask(Request::UpdateJobStatus(StatusUpdate { job: id(number), fence, verdict }))
+    };
+    let too_large = report(&mut node, 9, Some((1 << 20) - 1));
+    assert!(matches!(too_large, Reply::Refused(no) if no.code == Code::InvalidArgument));
+    for last in 1..=5 {
+        assert_eq!(report(&mut node, last, Some(1 << 20)), Reply::Updated(vec![Ok(())]));
+        assert!(node.replica.machine().memory_bytes() < 16 << 10);
+        for number in 1..=last {
+            let Reply::Job(view) = node.ask(Request::GetJob { id: id(number) }) else { panic!() };
+            assert!(view.output == output(number) && !view.output_cut, "job {number}");
+        }
+    }
+    assert!(node.written > 0 && node.log.first_index() > Index(8));
+    let wait = Request::WaitJobs { ids: (1..=5).map(id).collect(), wait_ms: 0 };
+    let Reply::Waited(results) = node.ask(wait) else { panic!() };
+    let sizes: Vec<_> = results
+        .iter()
+        .map(|it| it.as_ref().map(|job| job.output.len()).map_err(|no| no.code))
+        .collect();
+    assert_eq!(sizes[2..4], [Ok(1 << 20), Err(Code::ResourceExhausted)]);
 }
 
 /// A backup reads such an image. Only the newest 32 segments are open.

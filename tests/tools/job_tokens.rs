@@ -29,6 +29,8 @@ const SCRIPT: &str = r#"
     try show "$RAFTQ_JOB_ID"
     "$raftq" result "$before" | tr '\n' ' '
     "$raftq" get --json "$before" | grep -c hunter2 | tr '\n' ' '
+    "$raftq" inputs | tr '\n' ' '
+    try inputs "$other"
     try result "$other"
     try list
     try submit -- true
@@ -76,6 +78,8 @@ fn check(mut cluster: Cluster) {
     assert_eq!(status(&format!("POST /api/v1/jobs/{other}:progress"), &progress), 403);
     assert_eq!(status(&format!("GET /api/v1/jobs/{job}"), ""), 200);
     assert_eq!(status(&format!("GET /api/v1/jobs/{before}/result"), ""), 200);
+    assert_eq!(status(&format!("GET /api/v1/jobs/{job}/inputs"), ""), 200);
+    assert_eq!(status(&format!("GET /api/v1/jobs/{other}/inputs"), ""), 403);
     assert_eq!(status(&format!("GET /api/v1/jobs/{before}"), ""), 403);
     assert_eq!(status(&format!("GET /api/v1/jobs/{other}/result"), ""), 403);
     let verdict = |addr: &str, probe| {
@@ -92,7 +96,8 @@ fn check(mut cluster: Cluster) {
     cluster.ok(&["wait", &job]);
     assert_eq!(
         cluster.ok(&["result", &job]),
-        "progress=0 get=0 show=0 first 0 result=7 list=7 submit=7 get=7 cancel=7 submit=7 token=7 "
+        "progress=0 get=0 show=0 first 0 first inputs=7 result=7 list=7 submit=7 \
+         get=7 cancel=7 submit=7 token=7 "
     );
     until("the token has ended with its attempt", || {
         (status(&format!("GET /api/v1/jobs/{job}"), "") == 401).then_some(())

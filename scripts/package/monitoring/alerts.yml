@@ -191,6 +191,14 @@ groups:
           summary: "Jobs of {{ $labels.job }} keep failing."
           description: See raftq dead list.
 
+      - alert: RaftqCronFails
+        expr: max by (job, cron) (raftq_cron_consecutive_failures) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last job of the cron {{ $labels.cron }} has failed."
+          description: See raftq list --cron NAME --newest.
+
       - alert: RaftqFailedJobsDropped
         expr: sum by (job) (increase(raftq_dead_dropped_total[1h])) > 0
         labels: {severity: warning}

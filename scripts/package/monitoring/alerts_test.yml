@@ -294,6 +294,16 @@ tests:
         eval_time: 50m
         exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
 
+  - name: RaftqCronFails
+    interval: 1m
+    input_series:
+      - {series: 'raftq_cron_consecutive_failures{job="raftq-bad",cron="backup"}', values: 0x5 1x10}
+      - {series: 'raftq_cron_consecutive_failures{job="raftq-good",cron="backup"}', values: 1x10 0x5}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqCronFails",alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
   - name: RaftqFailedJobsDropped
     interval: 1m
     input_series:

@@ -8,7 +8,7 @@ mod shell_command;
 pub use crate::compat::cli_cron::*;
 use std::collections::BTreeSet;
 
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 use serde::Serialize;
 
 use crate::cli::cron::import::{ApplyArgs, FileArgs};
@@ -37,11 +37,13 @@ Examples:
   crontab -l | raftq cron import -              add the lines of a crontab
   raftq cron apply shop.cron                    make the crons match the file
   raftq cron list                               show schedules and results
+  raftq list --cron backup --newest             list the jobs of a cron
   raftq cron pause backup                       skip slots until resumed
   raftq cron trigger backup                     submit an extra job now
   raftq cron remove backup                      remove the cron; its jobs remain
 
-Each slot (scheduled time) creates one job, even if the leader changes.";
+Each slot (scheduled time) creates one job, even if the leader changes. A command sees the cron \
+in RAFTQ_CRON and its slot in RAFTQ_SLOT.";
 
 const ADD_HELP: &str = "\
 SPEC has five fields, `minute hour day-of-month month day-of-week`, or six with `second` first. A \
@@ -97,11 +99,20 @@ pub enum CronVerb {
 /// and have no dependencies.
 const NOT_OF_CRONS: [&str; 4] = ["at", "after", "after_failed", "in_batch"];
 
+/// Hides the job options that a cron rejects, and shows the one that only a cron accepts.
+fn show_cron_options(arg: Arg) -> Arg {
+    match arg.get_id().as_str() {
+        "on_failure" => arg.hide(false),
+        id if NOT_OF_CRONS.contains(&id) => arg.hide(true),
+        _ => arg,
+    }
+}
+
 /// Options of `cron add`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = ADD_HELP, override_usage = "raftq cron add NAME SPEC [OPTIONS] -- CMD [ARG]...\n       \
     raftq cron add NAME SPEC [OPTIONS] --payload TEXT|@FILE|-")]
-#[command(mut_args(|arg| if NOT_OF_CRONS.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg }))]
+#[command(mut_args(show_cron_options))]
 pub struct AddArgs {
     /// The cron's name.
     #[arg(value_name = "NAME")]
@@ -355,6 +366,12 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         ("slots", next_slots(&cron.spec, &cron.tz, cron.next_ms).join("; ")),
         ("last slot", time(cron.last_slot_ms)),
         ("last job", cron.last_job.map(|id| id.to_string()).unwrap_or_default()),
+        (
+            "outcome",
+            cron.last_outcome()
+                .map(|it| format!("job {} {}", it.job, it.in_words()))
+                .unwrap_or_default(),
+        ),
         ("last error", cron.last_error.clone().unwrap_or_default()),
         ("fired", cron.fired.to_string()),
         ("skipped", cron.skipped.to_string()),

@@ -24,7 +24,7 @@ use crate::format::job_options::JobOptions;
 use crate::format::json::BatchShape;
 use crate::format::times;
 use crate::jobs::job::Status;
-use crate::types::{Index, JobId};
+use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::{BATCH_JOBS_MAX, Submitted};
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
@@ -396,11 +396,27 @@ impl<'a> Sender<'a> {
     }
 }
 
+/// Reads the payload that the cells of a table fill.
+fn payload_template(text: &str, args: &SubmitArgs) -> Result<String, Failure> {
+    if text == "-" && args.source() == Some(Path::new("-")) {
+        return Err(Failure::usage("stdin can be read only once: write --payload @FILE"));
+    }
+    String::from_utf8(submit::payload_bytes(text)?.into())
+        .map_err(|_binary| Failure::usage("with --csv, the payload must be UTF-8 text"))
+}
+
 fn form(args: &SubmitArgs) -> Result<Form, Failure> {
     if args.csv.is_some() {
         let JobOptions { unique, group, chdir, env, .. } = args.options.clone();
-        let command = Some(args.command.clone());
+        let payload =
+            args.payload.as_deref().map(|text| payload_template(text, args)).transpose()?;
+        // Without a command, the rows become payloads, which only make sense in a named queue.
+        let has_payloads =
+            payload.is_some() || args.command.is_empty() && args.queue != QueueName::default();
+        let command = (!has_payloads).then(|| args.command.clone());
         return Ok(Form::Csv(Box::new(JobOptions {
+            payload,
+            meta: args.options.meta.clone(),
             command,
             unique,
             group,

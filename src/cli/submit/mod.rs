@@ -7,6 +7,7 @@ mod csv_rows;
 mod json_objects;
 pub(super) mod local_options;
 mod past_start_times;
+mod payload_template;
 mod shell_lines;
 mod template;
 pub mod unique_conflicts;
@@ -123,7 +124,11 @@ pub struct SubmitArgs {
     /// In the command and in the values of --env, --chdir, --group and --unique, {name} is replaced
     /// by the cell in the column `name`. A cell is never split into words. Write {name?} to allow
     /// an empty cell.
-    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "payload", "id"])]
+    ///
+    /// Placeholders also work in --meta and --payload. If the payload is JSON, such as
+    /// '{"to":"{email}"}', cells are escaped. With --queue and neither a command nor --payload,
+    /// each row becomes a payload: a JSON object of its cells.
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["batch", "lines", "id"])]
     pub csv: Option<PathBuf>,
 
     /// Submit each line of a file or stdin (-) as a job for sh -c, skipping blank lines and
@@ -343,7 +348,11 @@ fn end_of_output(
     })?;
     if is_cut {
         let what = if job.is_stdout_cut() { "output" } else { "stderr" };
-        narrate(&format!("raftq: the {what} of job {} was truncated to 16 KiB", job.id));
+        narrate(&format!(
+            "raftq: the {what} of job {} was truncated to {}",
+            job.id,
+            job.output_limit_in_words()
+        ));
     }
     Ok(())
 }

@@ -1,7 +1,9 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
+use crate::cli::submit::payload_template::PayloadTemplate;
 use crate::format::display::plain;
 use crate::format::job_options::JobOptions;
+use crate::format::metadata::MetaEntry;
 use crate::format::variable::Variable;
 
 /// Maximum columns listed in an error.
@@ -10,6 +12,9 @@ const NAMED_MAX: usize = 20;
 /// The parts of a job that may contain placeholders.
 pub(in crate::cli) struct Template {
     command: Vec<Word>,
+    /// Set instead of `command`.
+    payload: Option<PayloadTemplate>,
+    meta: Vec<(String, Word)>,
     unique: Option<Word>,
     group: Option<Word>,
     chdir: Option<Word>,
@@ -30,11 +35,24 @@ impl Template {
                 env.push((name.clone(), word(value)?));
             }
         }
+        let meta = pattern.meta.iter().flatten().map(|it| Ok((it.name.clone(), word(&it.value)?)));
+        let meta: Vec<(String, Word)> = meta.collect::<Result<_, String>>()?;
+        let payload = pattern
+            .command
+            .is_none()
+            .then(|| PayloadTemplate::new(pattern.payload.as_deref(), names))
+            .transpose()?;
         let uses_column = (command.iter())
             .chain([&unique, &group, &chdir].into_iter().flatten())
-            .chain(env.iter().map(|(_, word)| word))
+            .chain(env.iter().chain(&meta).map(|(_, word)| word))
             .any(|word| word.column().is_some());
-        if command.is_empty() || !uses_column {
+        if payload.as_ref().is_some_and(|payload| !payload.uses_column() && !uses_column) {
+            return Err(format!(
+                "the payload uses no column: add a placeholder, as in `--payload '{{column}}'`\n{}",
+                columns(names)
+            ));
+        }
+        if payload.is_none() && (command.is_empty() || !uses_column) {
             return Err(format!(
                 "the command uses no column: add a placeholder, as in `--csv FILE -- ./program \
                  {{column}}`\n{}",
@@ -76,7 +94,7 @@ impl Template {
                 ));
             }
         }
-        Ok(Self { command, unique, group, chdir, env })
+        Ok(Self { command, payload, meta, unique, group, chdir, env })
     }
 
     pub(in crate::cli) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
@@ -87,7 +105,18 @@ impl Template {
             fill(word).map(|value| Variable { name: name.clone(), value: Some(value) })
         };
         Ok(JobOptions {
-            command: Some(self.command.iter().map(fill).collect::<Result<_, _>>()?),
+            command: self
+                .payload
+                .is_none()
+                .then(|| self.command.iter().map(fill).collect())
+                .transpose()?,
+            payload: self.payload.as_ref().map(|payload| payload.fill(cells)).transpose()?,
+            meta: Some(
+                self.meta
+                    .iter()
+                    .map(|(name, word)| MetaEntry::new(name.clone(), fill(word)?))
+                    .collect::<Result<_, _>>()?,
+            ),
             unique: self.unique.as_ref().map(key).transpose()?,
             group: self.group.as_ref().map(group).transpose()?,
             chdir: self.chdir.as_ref().map(fill).transpose()?,
@@ -97,7 +126,7 @@ impl Template {
     }
 }
 
-struct Word(Vec<Piece>);
+pub(super) struct Word(Vec<Piece>);
 
 enum Piece {
     Text(String),
@@ -107,7 +136,7 @@ enum Piece {
 impl Word {
     /// Parses the placeholders in a word. Only a name in braces is a placeholder, so `{}`,
     /// `${HOME}` and `{print $1}` are unchanged. `{{word}}` becomes `{word}`.
-    fn new(text: &str, names: &[String]) -> Result<Self, String> {
+    pub(super) fn new(text: &str, names: &[String]) -> Result<Self, String> {
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((head, behind)) = rest.split_once('}') {
             rest = behind;
@@ -149,7 +178,7 @@ impl Word {
         Ok(Self(pieces))
     }
 
-    fn column(&self) -> Option<&str> {
+    pub(super) fn column(&self) -> Option<&str> {
         self.0.iter().find_map(|piece| match piece {
             Piece::Cell { name, .. } => Some(name.as_str()),
             Piece::Text(_) => None,
@@ -157,6 +186,18 @@ impl Word {
     }
 
     fn fill(&self, cells: &[&str]) -> Result<String, String> {
+        self.fill_with(cells, |word, _, cell| {
+            word.push_str(cell);
+            Ok(())
+        })
+    }
+
+    /// Fills the placeholders. `append` receives the text so far, the column's name and the cell.
+    pub(super) fn fill_with(
+        &self,
+        cells: &[&str],
+        mut append: impl FnMut(&mut String, &str, &str) -> Result<(), String>,
+    ) -> Result<String, String> {
         let mut word = String::new();
         for piece in &self.0 {
             match piece {
@@ -170,7 +211,7 @@ impl Word {
                              to allow that"
                         ));
                     }
-                    word.push_str(cell);
+                    append(&mut word, name, cell)?;
                 }
             }
         }

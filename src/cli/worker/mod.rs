@@ -47,7 +47,8 @@ use crate::worker::stop_signals::without_echoes;
         raftq worker drain thumbs-1 --wait  also wait for that, showing progress\n\n\
         The --exec option must come last: every word after it belongs to the command. The command \
         runs once per job, with the payload on stdin and with RAFTQ_JOB_ID, RAFTQ_QUEUE, \
-        RAFTQ_ATTEMPT, RAFTQ_FENCE and RAFTQ_ADDRS set. The job keeps 16 KiB of output, taken \
+        RAFTQ_ATTEMPT, RAFTQ_FENCE and RAFTQ_ADDRS set. By default the job keeps 16 KiB of output, \
+        taken \
         from the start and the end. The command can report progress with: raftq progress 40 'a \
         note'\n\n\
         If the command exits with code 0, the job completes. If it exits with 75 (EX_TEMPFAIL), \

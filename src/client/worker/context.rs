@@ -7,11 +7,16 @@ use std::time::Duration;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{FutureExt, Shared};
 
+use crate::client::client::Client;
 use crate::client::clock;
+use crate::client::inputs::InputReader;
 use crate::client::moment::Moment;
 use crate::jobs::command_setup::JobDetails;
+use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
 use crate::jobs::job::{Assignment, Status};
+use crate::jobs::metadata::Metadata;
+use crate::jobs::output_limit::output_limit;
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::wire::refusal::cut;
 
@@ -112,6 +117,8 @@ pub struct Context {
     fence: Fence,
     timeout: Option<Duration>,
     details: JobDetails,
+    /// Reads the inputs. Its connections are not those of the heartbeats.
+    client: Client,
     ties: Arc<SharedState>,
     /// Completes when the worker drops its `ContextHandle`.
     over: Shared<oneshot::Receiver<()>>,
@@ -160,6 +167,7 @@ impl Context {
     /// Creates both ends for an assignment. `wake` notifies the worker of pending updates.
     pub(crate) fn new(
         assignment: &Assignment,
+        client: Client,
         lease: Lease,
         wake: mpsc::Sender<()>,
     ) -> (Self, ContextHandle) {
@@ -174,6 +182,7 @@ impl Context {
             fence: assignment.fence,
             timeout: assignment.timeout_ms.map(Duration::from_millis),
             details: assignment.details().clone(),
+            client,
             ties,
             over: over.shared(),
         };
@@ -209,6 +218,31 @@ impl Context {
     #[must_use]
     pub fn retries_left(&self) -> u32 {
         self.details.retries_left
+    }
+
+    /// Returns the job's metadata.
+    #[must_use]
+    pub fn meta(&self) -> &Metadata {
+        &self.details.meta
+    }
+
+    /// Returns the cron and the scheduled time, if a cron submitted the job.
+    #[must_use]
+    pub fn cron(&self) -> Option<&CronOrigin> {
+        self.details.cron.as_deref()
+    }
+
+    /// Returns the maximum size of the handler's result. See [`crate::Job::keep_output`].
+    #[must_use]
+    pub fn result_bytes_max(&self) -> usize {
+        output_limit(self.details.keep_output)
+    }
+
+    /// Returns a reader for the results of the job's prerequisites and batch members. It works
+    /// while the attempt is running, and needs only the worker's token.
+    #[must_use]
+    pub fn inputs(&self) -> InputReader {
+        InputReader::new(self.client.clone(), self.id, Some(self.fence))
     }
 
     /// Returns the attempt number, starting at 1. A higher number means that an earlier attempt
@@ -304,7 +338,12 @@ mod tests {
         };
         let lease = Lease::default();
         lease.set(Moment::NEVER);
-        let (context, hold) = Context::new(&assignment, lease, wake);
+        let (context, hold) = Context::new(
+            &assignment,
+            Client::builder().seeds(["127.0.0.1:1"]).build().unwrap(),
+            lease,
+            wake,
+        );
         (context, hold, woken)
     }
 

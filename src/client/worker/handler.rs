@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
-use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Verdict};
+use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
 use crate::types::QueueName;
@@ -34,13 +34,14 @@ where
     O: Into<Bytes>,
     E: Into<Failure>,
 {
-    Arc::new(move |context, payload| {
+    Arc::new(move |context: Context, payload| {
+        let limit = context.result_bytes_max();
         // The handler itself may panic before it returns its future.
         match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
             Ok(future) => AssertUnwindSafe(future)
                 .catch_unwind()
                 .map(move |result| match result {
-                    Ok(Ok(output)) => verdict(Ok(output.into())),
+                    Ok(Ok(output)) => verdict(fitting(output.into(), limit)),
                     Ok(Err(error)) => verdict(Err(error.into())),
                     Err(panic) => verdict(Err(panicked(panic.as_ref()))),
                 })
@@ -58,13 +59,14 @@ where
     E: Into<Failure>,
 {
     let handler = Arc::new(handler);
-    Arc::new(move |context, payload| {
+    Arc::new(move |context: Context, payload| {
+        let limit = context.result_bytes_max();
         let handler = Arc::clone(&handler);
         task::spawn_blocking(move || {
             // The attempt counts as running until the last clone of its context is dropped.
             let _running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
-                Ok(Ok(output)) => verdict(Ok(output.into())),
+                Ok(Ok(output)) => verdict(fitting(output.into(), limit)),
                 Ok(Err(error)) => verdict(Err(error.into())),
                 Err(panic) => verdict(Err(panicked(panic.as_ref()))),
             }
@@ -86,19 +88,22 @@ pub(crate) fn run(
     futures::future::ready(verdict(Err(Failure::new(why)))).boxed()
 }
 
-/// Converts a handler's result to a verdict. An oversized result fails the attempt, because a
-/// partial result is worse than none. An oversized error is truncated.
+/// An oversized result fails the attempt, because a partial result is worse than none.
+fn fitting(output: Bytes, limit: usize) -> Result<Bytes, Failure> {
+    if output.len() <= limit {
+        return Ok(output);
+    }
+    Err(Failure::new(format!(
+        "the result has {} bytes, but this job can store at most {limit}: raise its keep-output \
+         (up to 1 MiB), or store the result elsewhere and return its location",
+        output.len()
+    )))
+}
+
+/// Converts a handler's result to a verdict. An oversized error is truncated.
 fn verdict(handled: Result<Bytes, Failure>) -> Ended {
     let next = handled.as_ref().err().map(Failure::next).unwrap_or_default();
     let (completed, output, error) = match handled {
-        Ok(output) if output.len() > OUTPUT_BYTES_MAX => {
-            let error = format!(
-                "the result has {} bytes, but a job can store at most {OUTPUT_BYTES_MAX}: store \
-                 the result elsewhere and return its location",
-                output.len()
-            );
-            (false, Bytes::new(), Some(error))
-        }
         Ok(output) => (true, output, None),
         Err(error) => (false, Bytes::new(), Some(cut(error.message(), ERROR_BYTES_MAX).to_owned())),
     };
@@ -117,6 +122,8 @@ fn panicked(panic: &(dyn Any + Send)) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::client::Client;
+    use crate::jobs::job::OUTPUT_BYTES_MAX;
     use crate::types::{Fence, JobId};
 
     fn assignment(body: Body) -> Assignment {
@@ -140,8 +147,12 @@ mod tests {
     fn ended(handler: Handler, body: Body) -> Ended {
         let handlers = Handlers::from([(QueueName::new("mail").unwrap(), handler)]);
         let assignment = assignment(body);
-        let (context, _hold) =
-            Context::new(&assignment, Default::default(), futures::channel::mpsc::channel(1).0);
+        let (context, _hold) = Context::new(
+            &assignment,
+            Client::builder().seeds(["127.0.0.1:1"]).build().unwrap(),
+            Default::default(),
+            futures::channel::mpsc::channel(1).0,
+        );
         task::block_on(run(&handlers, context, assignment))
     }
 

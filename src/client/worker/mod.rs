@@ -100,7 +100,7 @@ impl Worker {
     /// can be a [`Failure`], which says what happens next, or any type that implements `Display`.
     ///
     /// The attempt also fails if the handler panics or returns more than
-    /// [`OUTPUT_BYTES_MAX`](crate::jobs::job::OUTPUT_BYTES_MAX) bytes. The handler must not block
+    /// [`Context::result_bytes_max`] bytes. The handler must not block
     /// its thread, because that would delay heartbeats. Use [`Worker::queue_blocking`] for a
     /// handler that blocks.
     #[must_use]
@@ -230,8 +230,10 @@ impl Worker {
         let (ended, endings) = mpsc::unbounded();
         let client = self.client.clone();
         let (wake, woken) = mpsc::channel(1);
+        let inputs_client = self.client.sibling();
         let shift = WorkerLoop {
             client,
+            inputs_client: inputs_client.clone(),
             handlers: self.handlers,
             running: BTreeMap::new(),
             abandoned: BTreeMap::new(),
@@ -242,6 +244,7 @@ impl Worker {
         };
         let report = shift.work(protocol, endings, woken, shutdown).await;
         self.client.close().await;
+        inputs_client.close().await;
         Ok(report)
     }
 }
@@ -266,6 +269,8 @@ impl Drop for Running {
 /// Drives a `WorkerProtocol` and runs the handlers.
 struct WorkerLoop {
     client: Client,
+    /// Connects only when a handler reads its inputs. Large responses thus cannot delay heartbeats.
+    inputs_client: Client,
     handlers: Handlers,
     running: BTreeMap<Fence, Running>,
     /// Abandoned handlers that may still be running.
@@ -370,7 +375,12 @@ impl WorkerLoop {
     /// Spawns the handler in its own task, so that it never delays the protocol.
     fn start(&mut self, assignment: Assignment) {
         let fence = assignment.fence;
-        let (context, hold) = Context::new(&assignment, self.lease.clone(), self.wake.clone());
+        let (context, hold) = Context::new(
+            &assignment,
+            self.inputs_client.clone(),
+            self.lease.clone(),
+            self.wake.clone(),
+        );
         let (handling, abort) = abortable(run(&self.handlers, context.clone(), assignment));
         let ended = self.ended.clone();
         self.running.insert(fence, Running { abort, hold });

@@ -133,6 +133,6 @@ pub(crate) async fn prerequisites(ctx: &Ctx, attempt: Attempt) -> Result<Vec<Job
 /// Returns the error for a request that a job token does not allow.
 pub(crate) fn beyond_job_token() -> Refusal {
     let text = "a job token allows a command only to report progress, read its own job, and read \
-                the results of that job's prerequisites: use a regular token for other requests";
+                the results of that job's inputs: use a regular token for other requests";
     Refusal::new(Code::PermissionDenied, text)
 }

@@ -13,7 +13,7 @@ use crate::net::connection::Frames;
 use crate::net::metrics::storage_status::REPORT_LIFETIME;
 use crate::net::replica_queries;
 use crate::net::shared::{Ctx, ticks_in};
-use crate::queue::payload_store::Whole;
+use crate::queue::kept_output::StoredPart;
 use crate::types::{JobId, Level, NodeId, Ticks};
 use crate::wire::hello::Role;
 use crate::wire::peer::repair::RepairMessage;
@@ -37,13 +37,8 @@ pub(super) async fn serve(
         return Err(io::Error::other(format!("node {node} is not a member")));
     }
     match message {
-        RepairMessage::FetchPayload(id) => {
-            let read = replica_queries::look(ctx, move |look| {
-                look.machine.job(id).and_then(|job| job.whole().map(Whole::into_bytes))
-            });
-            let response = RepairMessage::Payload(read.await.ok().flatten());
-            connection::write(frames, [response.to_frame()], ctx.config.patience.bulk).await
-        }
+        RepairMessage::FetchPayload(id) => send_copy(ctx, frames, id, StoredPart::Payload).await,
+        RepairMessage::FetchOutput(id) => send_copy(ctx, frames, id, StoredPart::Output).await,
         RepairMessage::Damage(is_damaged) => {
             if let Some(status) = ctx.shared.snapshots.status() {
                 status.peer_reported(node, is_damaged, (ctx.shared.clock)());
@@ -54,6 +49,12 @@ pub(super) async fn serve(
     }
 }
 
+async fn send_copy(ctx: &Ctx, frames: &mut Frames, id: JobId, part: StoredPart) -> io::Result<()> {
+    let read = replica_queries::look(ctx, move |look| look.machine.job(id)?.read_part(part));
+    let response = RepairMessage::Payload(read.await.ok().flatten());
+    connection::write(frames, [response.to_frame()], ctx.config.patience.bulk).await
+}
+
 async fn send(ctx: &Ctx, to: NodeId, addr: &str, message: RepairMessage) -> io::Result<Frames> {
     let called = connection::call(ctx, to, addr, Role::Bulk).await;
     let mut frames = called.map_err(|error| io::Error::other(error.to_string()))?.frames;
@@ -61,21 +62,26 @@ async fn send(ctx: &Ctx, to: NodeId, addr: &str, message: RepairMessage) -> io::
     Ok(frames)
 }
 
-/// Asks a peer for its copy of a job's payload. The caller must verify the copy.
+/// Asks a peer for its copy of a job's payload or output. The caller must verify the copy.
 pub(crate) async fn fetch(
     ctx: &Ctx,
     from: NodeId,
     addr: &str,
     job: JobId,
+    part: StoredPart,
 ) -> io::Result<Option<Bytes>> {
-    let mut frames = send(ctx, from, addr, RepairMessage::FetchPayload(job)).await?;
+    let request = match part {
+        StoredPart::Payload => RepairMessage::FetchPayload(job),
+        StoredPart::Output => RepairMessage::FetchOutput(job),
+    };
+    let mut frames = send(ctx, from, addr, request).await?;
     let response = async { connection::next(&mut frames).await.map_err(connection::io_error) };
     let frame = connection::within(ctx.config.patience.bulk, response).await?;
     match RepairMessage::from_frame(&frame).map_err(io::Error::other)? {
         RepairMessage::Payload(payload) => Ok(payload),
-        RepairMessage::FetchPayload(_) | RepairMessage::Damage(_) => {
-            Err(io::Error::other("the response is not a payload"))
-        }
+        RepairMessage::FetchPayload(_)
+        | RepairMessage::FetchOutput(_)
+        | RepairMessage::Damage(_) => Err(io::Error::other("the response is not a payload")),
     }
 }
 

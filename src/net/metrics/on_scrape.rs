@@ -1,5 +1,6 @@
 //! Metrics that are computed on each scrape instead of each turn: readiness, members and queues.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use async_std::future::timeout;
 use crate::net::metrics::prometheus::Page;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
+use crate::queue::index::crons::Cron;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::raft::quorum::majority;
@@ -21,6 +23,9 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Maximum number of queues with their own series. The queues with the longest wait are reported.
 const QUEUES_MAX: usize = 100;
+
+/// Maximum number of crons with their own series. The crons with the most failures are reported.
+const CRONS_MAX: usize = 100;
 
 pub(in crate::net) async fn render(ctx: &Ctx) -> String {
     let view = ctx.shared.view.load();
@@ -52,6 +57,7 @@ pub(in crate::net) async fn render(ctx: &Ctx) -> String {
         if look.cluster.from_leader {
             members(&look.cluster, &mut page);
             queues(&look.machine, now, &mut page);
+            crons(&look.machine, &mut page);
         }
         page.text
     });
@@ -111,6 +117,15 @@ fn queues(machine: &Machine, now: Millis, page: &mut Page) {
     let help = "How long the next job in this queue has waited, excluding its delay.";
     let waits = rows.iter().map(|(seconds, _, name)| (name, *seconds));
     page.gauges("queue_wait_seconds", help, "queue", waits);
+}
+
+fn crons(machine: &Machine, page: &mut Page) {
+    let failures = |cron: &Cron| cron.lost.last_outcome.map_or(0, |outcome| outcome.failures);
+    let mut rows: Vec<_> =
+        machine.crons().after(None).map(|it| (&it.new.name, failures(it))).collect();
+    rows.sort_by_key(|(_, failures)| Reverse(*failures));
+    let help = "Jobs of this cron that have failed since one last completed.";
+    page.gauges("cron_consecutive_failures", help, "cron", rows.into_iter().take(CRONS_MAX));
 }
 
 /// Returns when the job began to wait: at its submission, its requested start or the end of its

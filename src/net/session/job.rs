@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 
 use crate::jobs::access::Pass;
+use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::JobView;
 use crate::jobs::next_step::AttemptNote;
@@ -50,6 +51,10 @@ async fn respond(ctx: &Ctx, attempt: Attempt, request: Request) -> Result<Reply,
         {
             let pass = Arc::new(Pass::full(""));
             return Ok(forward::to_leader(ctx, &pass, request).await);
+        }
+        Request::ReadInputs(read) if read.id == attempt.job => {
+            let read = ReadInputs { fence: Some(attempt.fence), ..*read };
+            return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
         }
         Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,
         request => matches!(request.plain(), Request::GetJob { .. } | Request::WaitJobs { .. })

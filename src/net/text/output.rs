@@ -7,6 +7,11 @@ use crate::types::JobId;
 
 pub(super) fn answer(look: &Look, id: JobId) -> Answered {
     let Some(job) = look.machine.job(id) else { return Err(not_here(look, id)) };
+    if job.stored_output_len() > 0 {
+        return Err(format!(
+            "FAILED_PRECONDITION the output of job {id} is too large for text mode; use: raftq logs {id}"
+        ));
+    }
     let job = job.view_here(false);
     if !job.status.is_final() {
         let at = job.worker.filter(|_| job.started_ms.is_some());

@@ -385,7 +385,10 @@ fn job(look: &Look, id: JobId) -> Answered {
         ("started_ms", option(job.started_ms)),
         ("finished_ms", option(job.finished_ms)),
         body,
-        ("output_bytes", job.output.len().to_string()),
+        (
+            "output_bytes",
+            kept.kept_output().map_or(job.output.len(), |it| it.bytes.len()).to_string(),
+        ),
         ("output_cut", job.output_cut.to_string()),
     ];
     let others =

@@ -7,7 +7,6 @@ use crate::jobs::command::{
     AddCron, CronAddOutcome, CronChangeOutcome, CronFire, Event, Fired, SubmitOutcome,
 };
 use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CRONS_MAX, CronChange, ON_TIME_MS};
-use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::index::crons::{Cron, Crons, content};
 use crate::queue::machine::Machine;
 use crate::types::{CronName, Level, Millis};
@@ -109,21 +108,19 @@ impl Machine {
                 self.note_cron(What::CronRemoved, &cron, None);
                 return CronChangeOutcome::Changed { next_ms: None };
             }
-            CronChange::Trigger(id) => {
-                match self.submit(&cron.job(id), &EntryJobs::new(&[]), events) {
-                    SubmitOutcome::Created => {
-                        cron.last_job = Some(id);
-                        self.note_fired(&cron, None, Ok(id));
-                    }
-                    SubmitOutcome::Known => cron.last_job = Some(id),
-                    refused @ (SubmitOutcome::AlreadyExists
-                    | SubmitOutcome::Taken(_)
-                    | SubmitOutcome::Exhausted
-                    | SubmitOutcome::Draining
-                    | SubmitOutcome::Untied(_)
-                    | SubmitOutcome::Invalid(_)) => return CronChangeOutcome::Refused(id, refused),
+            CronChange::Trigger(id) => match self.submit_for_cron(&cron, id, self.now, events) {
+                SubmitOutcome::Created => {
+                    cron.last_job = Some(id);
+                    self.note_fired(&cron, None, Ok(id));
                 }
-            }
+                SubmitOutcome::Known => cron.last_job = Some(id),
+                refused @ (SubmitOutcome::AlreadyExists
+                | SubmitOutcome::Taken(_)
+                | SubmitOutcome::Exhausted
+                | SubmitOutcome::Draining
+                | SubmitOutcome::Untied(_)
+                | SubmitOutcome::Invalid(_)) => return CronChangeOutcome::Refused(id, refused),
+            },
         }
         let next_ms = cron.next_ms;
         self.crons.put(cron);
@@ -177,7 +174,7 @@ impl Machine {
     /// Submits a slot's job as an ordinary job, and records the outcome.
     fn submit_of(&mut self, cron: &mut Cron, slot: Millis, events: &mut Vec<Event>) -> Fired {
         let id = cron.job_id(slot);
-        let error = match self.submit(&cron.job(id), &EntryJobs::new(&[]), events) {
+        let error = match self.submit_for_cron(cron, id, slot, events) {
             SubmitOutcome::Created | SubmitOutcome::Known => {
                 (cron.last_job, cron.last_error) = (Some(id), None);
                 cron.fired += 1;

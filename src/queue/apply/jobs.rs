@@ -11,13 +11,14 @@ use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
+use crate::queue::apply::results::split_output;
 use crate::queue::job;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::job_extra::Extra;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, JobId, Millis};
+use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, JobId, Level, Millis};
 
 impl Machine {
     /// Submits one of an entry's jobs.
@@ -30,6 +31,23 @@ impl Machine {
         if let Some(fault) = new.fault() {
             return SubmitOutcome::Invalid(fault);
         }
+        // Older nodes sort the prerequisites, so their order is kept only from `Level::RESULTS` on.
+        if self.level < Level::RESULTS
+            && let Some(options) = new.options.as_ref().filter(|it| it.has_annotations())
+        {
+            let options = Some(Arc::new(options.without_annotations()));
+            return self.submit_valid(&NewJob { options, ..new.clone() }, entry, events);
+        }
+        self.submit_valid(new, entry, events)
+    }
+
+    /// Submits a job that is known to be valid.
+    pub(super) fn submit_valid(
+        &mut self,
+        new: &NewJob,
+        entry: &EntryJobs<'_>,
+        events: &mut Vec<Event>,
+    ) -> SubmitOutcome {
         let (kind, body) = job::pack(&new.body);
         let options = new.options.as_ref().filter(|options| ***options != *Options::NONE);
         let content = {
@@ -146,6 +164,7 @@ impl Machine {
                     job.with_extra(|extra| {
                         extra.expires_ms = None;
                         extra.progress = None;
+                        extra.output = None;
                     });
                     if deadline_ms.is_some() || releases_key {
                         job.with_constraints(|it| {
@@ -197,7 +216,9 @@ impl Machine {
         let is_open = job.status == Status::Running
             || is_planted(Bug::CompletedAfterCancel) && job.status == Status::Cancelled;
         if current && is_open {
+            let (update, kept) = split_output(job, update);
             self.end_attempt(update.job, End::reported(&update.verdict), next, events);
+            self.keep_output(update.job, kept.as_ref().unwrap_or(&update.verdict));
             return UpdateOutcome::Applied;
         }
         // Workers resend a report until they get a response, so accept duplicates. An earlier

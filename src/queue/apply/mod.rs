@@ -2,6 +2,7 @@
 
 mod atomic_submit;
 mod change_feed;
+mod cron_outcomes;
 mod crons;
 pub mod cycle_search_cost;
 mod dependencies;
@@ -12,6 +13,7 @@ mod intake_and_progress;
 pub(super) mod job_changes;
 mod jobs;
 mod queue_rules;
+pub(super) mod results;
 mod retention;
 pub(super) mod retries;
 mod retry_ordering;

@@ -4,11 +4,12 @@ use crate::jobs::command::Limits;
 use crate::jobs::job::Status;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::RULE_KEEPS_MS;
+use crate::queue::apply::results::ReaderState;
 use crate::queue::index::purged_ids::Forgotten;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::queues::Retaining;
+use crate::queue::queues::{QueueCounts, Retaining};
 use crate::types::{JobId, Level, Millis, QueueName};
 
 /// Base limit on the jobs and ids that one entry purges. Each job that finishes in the entry raises
@@ -51,6 +52,7 @@ impl Machine {
     /// finished.
     pub(in crate::queue) fn retain(&mut self, ended: usize) {
         let most = FORGOTTEN_PER_ENTRY_MAX.saturating_add(ended.saturating_mul(2));
+        self.release_retained(most);
         for _ in 0..most {
             if !self.forget_oldest() {
                 break;
@@ -72,9 +74,21 @@ impl Machine {
     /// Purges the oldest finished job if a limit requires it. Returns whether it did.
     fn forget_oldest(&mut self) -> bool {
         let Some((id, is_dead)) = self.beyond_limits() else { return false };
-        self.forget(id);
-        self.dead_dropped += u64::from(is_dead);
+        self.expire_job(id, is_dead);
         true
+    }
+
+    /// Purges a job that is beyond a limit, unless it is the input of an unfinished job.
+    fn expire_job(&mut self, id: JobId, is_dead: bool) {
+        if !self.retain_for_reader(id) {
+            self.forget(id);
+            self.dead_dropped += u64::from(is_dead);
+        }
+    }
+
+    /// Returns the counts of a queue's jobs to which retention applies.
+    fn purgeable_counts(&self, name: &QueueName) -> Option<QueueCounts> {
+        Some(self.indexes.results().without_retained(name, self.indexes.queues().get(name)?.counts))
     }
 
     /// Returns the oldest job beyond the cluster's limits. The flag is `true` for a failed job.
@@ -213,21 +227,20 @@ impl Machine {
     /// Returns whether a queue's retention index contains all of the queue's finished jobs.
     fn is_booked(&self, name: &QueueName) -> bool {
         let booked = self.indexes.ended(name).map_or(0, |it| it.finished.len() + it.dead.len());
-        self.indexes.queues().get(name).is_none_or(|it| it.counts.finished() == booked as u64)
+        self.purgeable_counts(name).is_none_or(|counts| counts.finished() == booked as u64)
     }
 
     /// Purges a queue's oldest finished job if its rule requires it. Returns whether it did.
     fn forget_by_rule(&mut self, name: &QueueName) -> bool {
         let Some((id, is_dead)) = self.beyond_rule(name) else { return false };
-        self.forget(id);
-        self.dead_dropped += u64::from(is_dead);
+        self.expire_job(id, is_dead);
         true
     }
 
     /// Returns a job that the queue's rule no longer retains. The flag is `true` for a failed job.
     fn beyond_rule(&self, name: &QueueName) -> Option<(JobId, bool)> {
         let Retaining { rule, scanned, until, .. } = self.retaining(name)?;
-        let counts = self.indexes.queues().get(name)?.counts;
+        let counts = self.purgeable_counts(name)?;
         let book = self.indexes.ended(name)?;
         let halves = [
             (&book.finished, counts.completed + counts.cancelled, rule.count, rule.age_ms, false),
@@ -248,7 +261,7 @@ impl Machine {
         if !retaining.is_whole() || self.beyond_rule(name).is_some() {
             return Some(self.now);
         }
-        let counts = self.indexes.queues().get(name)?.counts;
+        let counts = self.purgeable_counts(name)?;
         let book = self.indexes.ended(name)?;
         let rule = &retaining.rule;
         let halves = [
@@ -280,6 +293,12 @@ impl Machine {
         let job = self.jobs.remove(&id).expect("the job being purged exists");
         self.note_forgotten(&job);
         self.indexes.leave(&job);
+        if job.extra.is_some() {
+            self.relations.remove(&job);
+        }
+        if let state @ Some(_) = ReaderState::of(&job) {
+            self.reader_state_changed(id, state, None);
+        }
         let status = (self.level >= Level::CORRECTIONS).then_some(job.status);
         self.forgotten.keep(id, Forgotten { content: job.content, expires_ms, status });
         self.notify_purged(&job);

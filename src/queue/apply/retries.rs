@@ -245,6 +245,7 @@ impl Machine {
         let retried_at = (keeps_order && waits != 0).then_some(self.next_ending);
         let held_ms = ended.start_ms().filter(|at| keeps_start && *at > self.now);
         let start = held_ms.unwrap_or(self.now);
+        let output = self.output_after_retry(ended);
         let expires_ms = ended.options().ttl_ms.map(|ttl| Millis(start.0.saturating_add(ttl)));
         self.change(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
@@ -261,6 +262,7 @@ impl Machine {
                 extra.expires_ms = expires_ms;
                 extra.held_ms = held_ms;
                 extra.waits = waits;
+                (extra.output, extra.retained_for) = (output, None);
             });
             job.with_constraints(|it| (it.ignores_after, it.retried_at) = (false, retried_at));
         });
@@ -271,8 +273,12 @@ impl Machine {
         }
     }
 
-    /// Purges a job to free memory or disk space. A failed job is counted as dropped.
+    /// Purges a job to free memory or disk space, unless it is the input of an unfinished job. A
+    /// failed job is counted as dropped.
     pub(in crate::queue) fn drop_job(&mut self, id: JobId) -> PurgeOutcome {
+        if self.retain_for_reader(id) {
+            return PurgeOutcome::Open(Status::Pending);
+        }
         let is_dead = self.jobs.get(&id).is_some_and(|job| job.status == Status::Failed);
         self.dead_dropped += u64::from(is_dead);
         self.purge(id)

@@ -16,7 +16,10 @@ impl Machine {
     /// or if finished jobs exceed the retention limits.
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<Millis> {
-        if self.dependencies.is_due() || self.beyond_limits().is_some() {
+        if self.dependencies.is_due()
+            || self.relations.first_finished_reader().is_some()
+            || self.beyond_limits().is_some()
+        {
             return Some(self.now);
         }
         let timer = self.indexes.timers().get_min().map(|((at, _), ())| *at);

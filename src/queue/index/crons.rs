@@ -16,6 +16,7 @@ use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
 use crate::queue::digest::{Content, Fold, Sum};
 use crate::queue::job;
+use crate::queue::job_extra::fold_annotations;
 use crate::types::{CronName, Index, JobId, Millis};
 
 /// A cron's accounting overhead, excluding its definition.
@@ -157,6 +158,13 @@ impl Cron {
             fold.u64(lost.left_out).u64(number(lost.last_missed_ms));
             fold.u64(lost.refused).u64(number(lost.last_refused_ms));
             fold.bytes(source.as_ref().map_or("", CronName::as_str).as_bytes());
+            if let Some(it) = lost.last_outcome {
+                fold.id(&it.job.0)
+                    .u8(job::status_code(it.status))
+                    .millis(it.finished_ms)
+                    .u64(it.failures);
+                fold.u64(it.exit_code.map_or(u64::MAX, |code| code.cast_unsigned().into()));
+            }
         }
         fold.finish()
     }
@@ -181,6 +189,10 @@ pub(in crate::queue) fn content(new: &NewCron) -> Content {
     let mut fold = Fold::new(b'n');
     for text in [name.as_str(), spec, tz, missed.as_str()] {
         fold.bytes(text.as_bytes());
+    }
+    // Unlike a job, a cron with other metadata is a different cron.
+    if options.has_annotations() {
+        fold_annotations(options, &mut fold);
     }
     Content::of(fold.id(&job.0))
 }

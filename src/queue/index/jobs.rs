@@ -8,6 +8,7 @@ use crate::jobs::options::Tags;
 use crate::queue::digest::Sum;
 use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
 use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, ReadyLines, Turn};
+use crate::queue::index::results::Results;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
 use crate::queue::queues::{Queue, QueueCounts, RULES_BYTES, Rules};
@@ -43,6 +44,8 @@ pub struct Ended {
 /// - `deadlines`: the running jobs whose timeout the leader enforces.
 /// - `finished`: the completed and cancelled jobs, in finish order.
 /// - `dead` and `dead_ids`: the failed jobs, in finish order and by id.
+/// - `results`: kept outputs and retained jobs. A retained job is in `dead_ids` if it has failed,
+///   but not in `finished`, `dead` or `ended`.
 /// - `ended`: for each queue with a retention rule, the finished jobs that have been indexed so far
 ///   ([`crate::queue::queues::Retaining::has`]). No entry is empty.
 /// - `touched`: the queues in which the current entry finished a job, if they have a retention
@@ -57,6 +60,7 @@ pub struct Indexes {
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
+    results: Results,
     queues: OrdMap<QueueName, Queue>,
     ended: OrdMap<QueueName, Ended>,
     touched: Vec<QueueName>,
@@ -80,6 +84,9 @@ impl Indexes {
         self.job_bytes += job.weight();
         self.stored_bytes += job.stored_bytes();
         self.totals.add(job);
+        if job.extra.is_some() {
+            self.results.enter(job);
+        }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
             None => self.queues.entry(job.queue.clone()).or_default(),
@@ -101,6 +108,11 @@ impl Indexes {
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
+            (status, Some(_)) if job.retained_for().is_some() => {
+                if status == Status::Failed {
+                    self.dead_ids.insert(job.id, ());
+                }
+            }
             (Status::Failed, Some(ending)) => {
                 self.dead_bytes += job.weight();
                 self.dead_stored_bytes += job.stored_bytes();
@@ -113,7 +125,9 @@ impl Indexes {
                 self.finished.insert(ending.order, job.id);
             }
         }
-        if let (Some(retaining), Some(ending)) = (retains, &job.ending) {
+        if let (Some(retaining), Some(ending)) = (retains, &job.ending)
+            && job.retained_for().is_none()
+        {
             self.touch(&job.queue);
             if retaining.has(ending.order) {
                 self.book(job);
@@ -164,6 +178,10 @@ impl Indexes {
         [first(&self.finished), first(&self.dead)].into_iter().flatten().min()
     }
 
+    pub(in crate::queue) fn results(&self) -> &Results {
+        &self.results
+    }
+
     #[must_use]
     pub fn dead_ids(&self) -> &Ordered<JobId, ()> {
         &self.dead_ids
@@ -184,8 +202,14 @@ impl Indexes {
         self.job_bytes -= job.weight();
         self.stored_bytes -= job.stored_bytes();
         self.totals.take(job);
+        if job.extra.is_some() {
+            self.results.leave(job);
+        }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
+            (_, Some(_)) if job.retained_for().is_some() => {
+                self.dead_ids.remove(&job.id);
+            }
             (Status::Failed, Some(ending)) => {
                 self.dead_bytes -= job.weight();
                 self.dead_stored_bytes -= job.stored_bytes();

@@ -7,6 +7,8 @@ pub(crate) mod groups;
 pub mod jobs;
 pub mod purged_ids;
 pub mod ready_lines;
+pub(super) mod relations;
+pub(super) mod results;
 pub mod sorted_map;
 pub mod unique_keys;
 pub(super) mod worker_classes;

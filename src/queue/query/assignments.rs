@@ -73,7 +73,10 @@ impl Machine {
             worker.running.range((Bound::Excluded(after), Bound::Unbounded)).take(max)
         {
             let job = self.jobs.get(id).expect("a running job exists");
-            bytes = bytes.saturating_add(job.body.len() + job.options().setup_memory());
+            bytes = bytes.saturating_add(
+                job.body.len()
+                    + job.asked().map_or(0, |it| it.setup_memory() + it.meta.encoded_bytes_max()),
+            );
             if bytes > bytes_max && !assignments.is_empty() {
                 break;
             }

@@ -1,13 +1,15 @@
-//! Paginated job lists, sorted by id. Ids sort by creation time.
+//! Paginated job lists, sorted by id, which is by creation time. A batch's jobs are sorted in
+//! submission order.
 
 use std::collections::BinaryHeap;
 
 use crate::jobs::job::{JobView, Status};
+use crate::jobs::metadata::Metadata;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
-use crate::types::{GroupName, JobId, Millis, QueueName, Tag, WorkerId};
+use crate::types::{CronName, GroupName, JobId, Millis, QueueName, Tag, WorkerId};
 
 /// Limits a page's total bytes of output, errors and setups, so that the page fits in a frame.
 pub const LIST_BYTES_MAX: u64 = 1 << 20;
@@ -25,6 +27,10 @@ const READ_BYTES: usize = 64 << 10;
 /// Maximum number of running or finished ids to collect for one page. Beyond this limit, the query
 /// scans all jobs, because collecting the ids for every page would take quadratic time.
 const COLLECTED_MAX: usize = 1 << 17;
+
+/// The high half of the cursor of a batch's list. The low half is a sequence number, so the cursor
+/// stays valid if its job is purged.
+const BATCH_CURSOR: u128 = u128::MAX << 64;
 
 /// Maximum bytes of a body in [`JobView::preview`].
 const PREVIEW_BYTES: usize = 120;
@@ -55,6 +61,12 @@ pub struct Filter {
     /// A tag that the job requires.
     pub tag: Option<Tag>,
     pub group: Option<GroupName>,
+    /// The callback of the job's batch.
+    pub batch: Option<JobId>,
+    /// The cron that submitted the job.
+    pub cron: Option<CronName>,
+    /// Metadata that the job must have.
+    pub meta: Metadata,
     /// Text in the command or payload.
     pub text: Option<Text>,
     /// The earliest submit time, inclusive.
@@ -79,6 +91,11 @@ impl Filter {
             && self.queue.as_ref().is_none_or(|queue| job.queue == *queue)
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
             && self.group.as_ref().is_none_or(|group| job.group() == Some(group))
+            && self
+                .cron
+                .as_ref()
+                .is_none_or(|name| job.options().cron.as_ref().is_some_and(|it| it.name == *name))
+            && (self.meta.is_empty() || job.options().meta.includes(&self.meta))
             && self.is_to_come(job.id)
             && self.id_part.is_none_or(|part| part.fits(job.id))
             && self.since.is_none_or(|since| job.created_ms >= since)
@@ -140,6 +157,13 @@ impl Machine {
         {
             return Search::default();
         }
+        if let Some(callback) = filter.batch {
+            return self.search_batch(callback, filter);
+        }
+        if let Some(cron) = &filter.cron {
+            return self
+                .page_of(filter, self.relations.jobs_of_cron(cron, filter.after, filter.newest));
+        }
         match (filter.status, &filter.worker) {
             (Some(Status::Running), Some(worker)) => {
                 let running = self.registry.get(worker).map(|it| it.running.clone());
@@ -153,7 +177,8 @@ impl Machine {
                 self.list_ids(filter, ids)
             }
             (Some(Status::Completed | Status::Cancelled), _)
-                if self.indexes.finished().len() < COLLECTED_MAX.min(self.jobs.len() / 8) =>
+                if self.indexes.finished().len() < COLLECTED_MAX.min(self.jobs.len() / 8)
+                    && self.indexes.results().retained_len() == 0 =>
             {
                 self.list_ids(filter, self.indexes.finished().values().copied().collect())
             }
@@ -162,6 +187,46 @@ impl Machine {
             }
             _ => page(filter, filter.rest(&self.jobs).map(|(_, job)| &**job)),
         }
+    }
+
+    /// Returns an error message if a filter's cursor has no position in its batch.
+    pub(crate) fn cursor_fault(&self, filter: &Filter) -> Option<String> {
+        let after = filter.after.filter(|_| filter.batch.is_some())?;
+        self.sequence_at(after).is_none().then(|| {
+            format!(
+                "cannot list the batch after job {after}, which does not exist: use the cursor of \
+                 the previous page"
+            )
+        })
+    }
+
+    /// Returns the sequence number that a batch's cursor stands for. The cursor may also be a job.
+    fn sequence_at(&self, cursor: JobId) -> Option<u64> {
+        let encoded = u64::try_from(u128::from_be_bytes(cursor.0) ^ BATCH_CURSOR).ok();
+        encoded.or_else(|| Some(self.jobs.get(&cursor)?.sequence))
+    }
+
+    /// Lists a batch's members in submission order.
+    fn search_batch(&self, callback: JobId, filter: &Filter) -> Search {
+        let cursor = match filter.after.map(|after| self.sequence_at(after)) {
+            Some(None) => return Search::default(),
+            cursor => cursor.flatten(),
+        };
+        // Jobs that are older than the callback belong to a purged batch with the same id.
+        let first = self.jobs.get(&callback).map_or(0, |job| job.sequence);
+        let others = Filter { after: None, ..filter.clone() };
+        let mut search = if filter.newest {
+            let members = self.relations.members_before(callback, cursor.unwrap_or(u64::MAX));
+            self.page_of(&others, members.take_while(|(at, _)| *at > first).map(|(_, id)| id))
+        } else {
+            let members = self.relations.members_after(callback, cursor.unwrap_or(0).max(first));
+            self.page_of(&others, members.map(|(_, id)| id))
+        };
+        search.page.next = search.page.next.map(|last| match self.jobs.get(&last) {
+            Some(job) => JobId((BATCH_CURSOR | u128::from(job.sequence)).to_be_bytes()),
+            None => filter.after.unwrap_or(last),
+        });
+        search
     }
 
     /// Builds a page from unsorted ids. A heap is used, so that only the ids on the page are

@@ -1,6 +1,7 @@
 //! Read-only queries of the state machine.
 
 mod assignments;
+mod inputs;
 pub mod list;
 mod summaries;
 pub mod why;

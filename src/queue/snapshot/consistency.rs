@@ -13,6 +13,7 @@ use crate::queue::index::crons::{self, Cron, Crons};
 use crate::queue::index::dependencies::{Dependencies, Due};
 use crate::queue::index::jobs::Indexes;
 use crate::queue::index::purged_ids::ForgottenIds;
+use crate::queue::index::relations::Relations;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker, WorkerState};
@@ -43,6 +44,7 @@ impl Machine {
             rebuilt.stopping, self.stopping,
             "the index of stopping attempts is inconsistent"
         );
+        assert_eq!(rebuilt.relations, self.relations, "the relations do not match the jobs");
         self.assert_waits_end();
         assert_eq!(rebuilt.crons, self.crons, "the cron index is inconsistent");
         assert_eq!(rebuilt.digest(), self.digest());
@@ -116,6 +118,7 @@ impl Machine {
             forgotten: ForgottenIds::default(),
             uniques: Uniques::default(),
             dependencies: Dependencies::default(),
+            relations: Relations::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
             crons: Crons::default(),

@@ -3,10 +3,10 @@
 //!
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, jobs, purged ids, timed unique keys, pending notifications, tokens, revocations,
-//! stopping attempts, draining workers, groups, sweeps, the number of starts, turns, and a trailer
-//! with the counts and the digest. Each kind is sorted by key. Indexes, counts and hashes are not
-//! written. A restore rebuilds these values with the normal update code, and the digest verifies
-//! the result.
+//! stopping attempts, draining workers, kept outputs, retained jobs, groups, sweeps, the number of
+//! starts, turns, and a trailer with the counts and the digest. Each kind is sorted by key.
+//! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
+//! update code, and the digest verifies the result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub(in crate::queue) fn level_of(version: u32) -> Result<Level, ImageError> {
 pub const RECORD_BYTES_MAX: usize = 2 << 20;
 
 /// A group of jobs or crons is closed when it reaches this size.
-const GROUP_BYTES: usize = 64 << 10;
+pub(super) const GROUP_BYTES: usize = 64 << 10;
 
 /// Workers per record. Each worker may have a few kilobytes of queue names.
 const GROUP_WORKERS: usize = 16;
@@ -107,6 +107,10 @@ pub(in crate::queue) const SWEEPS: u8 = 14;
 /// The number of starts, unless it is 0.
 pub(in crate::queue) const STARTS: u8 = 15;
 pub(in crate::queue) const TURNS: u8 = 16;
+/// Kept outputs, from [`Level::RESULTS`] on.
+pub(in crate::queue) const OUTPUTS: u8 = 17;
+/// Retained jobs as (reader, job), from [`Level::RESULTS`] on.
+pub(in crate::queue) const RETAINED: u8 = 18;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -335,25 +339,16 @@ impl Part {
 }
 
 impl Machine {
-    /// Returns the jobs whose payloads are kept on disk.
-    pub(crate) fn jobs_with_stored_payloads(&self) -> impl Iterator<Item = &Arc<Job>> {
-        self.jobs.values().filter(|job| matches!(job.body, Kept::Stored(_)))
-    }
-
-    /// Keeps open the files that contain this image's payloads. Otherwise purging a job could
-    /// release a log file that a slow reader still needs.
+    /// Keeps open the files that contain this image's payloads and outputs. Otherwise purging a job
+    /// could release a log file that a slow reader still needs.
     #[must_use]
     pub fn pin_payloads(&self) -> Vec<Pinned> {
         if self.stored_bytes() == 0 {
             return Vec::new();
         }
         let mut shelves = BTreeMap::new();
-        for job in self.jobs.values() {
-            if let Kept::Stored(body) = &job.body
-                && let Some(shelf) = body.shelf()
-            {
-                shelves.entry(Arc::as_ptr(&shelf).addr()).or_insert(shelf);
-            }
+        for shelf in self.stored_parts().filter_map(|(_, _, stored)| stored.shelf()) {
+            shelves.entry(Arc::as_ptr(&shelf).addr()).or_insert(shelf);
         }
         shelves.values().filter_map(|shelf| shelf.pin()).collect()
     }
@@ -451,6 +446,8 @@ impl Machine {
             .chain(key_records(&keys).into_iter().map(|record| Ok(Part::of(record))))
             .chain(grouped(STOPPING, self.stopping.iter()))
             .chain(grouped(DRAINING, self.draining.iter()))
+            .chain(self.output_parts())
+            .chain(grouped(RETAINED, self.indexes.results().retained()))
             .chain(self.group_parts())
             .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
     }
@@ -490,7 +487,7 @@ fn key_records(keys: &Keys) -> Vec<Vec<u8>> {
     records
 }
 
-fn record<T: Serialize>(code: u8, argument: &T) -> Vec<u8> {
+pub(super) fn record<T: Serialize>(code: u8, argument: &T) -> Vec<u8> {
     let bytes = rmp_serde::to_vec(&(code, argument)).expect("a record fits MessagePack");
     assert!(bytes.len() <= RECORD_BYTES_MAX, "record too long: {} bytes", bytes.len());
     bytes
@@ -603,8 +600,18 @@ fn job_out<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
             layout: ending.layout(),
             error: ending.error.as_deref(),
         }),
-        extra: job.extra.as_deref().map(|extra| Box::new(extra_out(extra))),
+        extra: job
+            .extra
+            .as_deref()
+            .filter(|extra| has_record(extra))
+            .map(|extra| Box::new(extra_out(extra))),
     }
+}
+
+/// Returns whether any field is set that [`ExtraRecord`] stores. The others have their own records.
+fn has_record(extra: &Extra) -> bool {
+    extra.options.is_some()
+        || !Extra { output: None, retained_for: None, ..extra.clone() }.is_empty()
 }
 
 fn extra_out(extra: &Extra) -> ExtraRecord<'_> {

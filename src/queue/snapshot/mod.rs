@@ -6,3 +6,4 @@ pub mod image;
 pub mod rebase;
 pub mod restore;
 mod restore_job;
+mod results;

@@ -32,12 +32,14 @@ use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN, ForgottenRecord, GROUPS,
-    HEADER, Header, ImageError, JOBS, JobRecord, KEYS, QUEUES, RECORD_BYTES_MAX, REVOKED, STARTS,
-    STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
+    HEADER, Header, ImageError, JOBS, JobRecord, KEYS, OUTPUTS, QUEUES, RECORD_BYTES_MAX, RETAINED,
+    REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS,
+    WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, contradiction, ending_in, fence_is_past, fits,
 };
+use crate::queue::snapshot::results::OutputRecord;
 use crate::queue::tokens::{Keys, REVOKED_MAX, Revocations, Token};
 use crate::types::{
     CronName, GroupName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,
@@ -99,12 +101,17 @@ impl Restore {
             return Err(ImageError::Order("a record follows the trailer"));
         }
         // The trailer comes last, although record kinds that were added later have higher codes.
-        let place = |code: u8| if code == TRAILER { u8::MAX } else { code };
+        // Restoring an output re-indexes its job, which may reset a turn, so outputs precede turns.
+        let place = |code: u8| match code {
+            TRAILER => (u8::MAX, 0),
+            OUTPUTS | RETAINED => (DRAINING, code),
+            _ => (code, 0),
+        };
         if place(code) < place(self.last) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
                 "expected header, queues, crons, workers, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
-                 groups, sweeps, starts, turns, trailer",
+                 kept outputs, retained jobs, groups, sweeps, starts, turns, trailer",
             ));
         }
         self.last = code;
@@ -156,6 +163,16 @@ impl Restore {
                 group.iter().try_for_each(|worker| self.draining(worker))
             }
             GROUPS | SWEEPS | STARTS | TURNS => self.groups(code, record),
+            OUTPUTS => {
+                let (machine, List::<OutputRecord<'_>>(group)) =
+                    (machine(&mut self.machine)?, argument(record)?);
+                group.iter().try_for_each(|it| machine.restore_output(it, file))
+            }
+            RETAINED => {
+                let (machine, List::<(JobId, JobId)>(group)) =
+                    (machine(&mut self.machine)?, argument(record)?);
+                group.into_iter().try_for_each(|(reader, id)| machine.restore_retained(reader, id))
+            }
             TRAILER => self.trailer(&argument(record)?),
             code => Err(ImageError::Malformed(format!("unknown record kind {code}"))),
         }

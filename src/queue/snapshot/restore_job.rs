@@ -122,6 +122,8 @@ impl SharedNames for BTreeSet<WorkerId> {
             members: it.members.map(Box::new),
             interrupted: it.interrupted.unwrap_or_default(),
             constraints: it.constraints.map(Box::new),
+            output: None,
+            retained_for: None,
         };
         let is_unfit =
             |it: Constraints| it == Constraints::default() || machine.level < Level::ORDERING;

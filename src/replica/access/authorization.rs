@@ -305,6 +305,10 @@ impl<W> Replica<W> {
                 report.fence = self.own_fence(owner, report.job, report.fence)?;
                 Ok(Request::ReportProgress(report))
             }
+            Request::ReadInputs(mut read) => {
+                read.fence = read.fence.map(|it| self.own_fence(owner, read.id, it)).transpose()?;
+                Ok(Request::ReadInputs(read))
+            }
             Request::ExtendAttempt(mut extension) => {
                 extension.fence = self.own_fence(owner, extension.job, extension.fence)?;
                 Ok(Request::ExtendAttempt(extension))

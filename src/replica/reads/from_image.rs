@@ -2,9 +2,12 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
+use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
+use crate::jobs::job::Status;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::codec;
 use crate::queue::index::workers::Worker;
+use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::{Filter as JobFilter, Search};
 use crate::queue::queues::Queue;
@@ -12,14 +15,18 @@ use crate::queue::tokens::Token;
 use crate::raft::configuration::{self, Member};
 use crate::raft::message::{Entry, EntryKind};
 use crate::replica::leader::crons::list_crons;
-use crate::types::{JobId, Millis, QueueName};
+use crate::types::{Fence, JobId, Level, Millis, QueueName};
 use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
 };
+use crate::wire::reply::did_not_fit;
 
 /// Maximum bytes of jobs in a response to `Reserve`. One job is always included.
 pub(in crate::replica) const RESERVE_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum bytes of outputs that a response to `WaitJobs` reads from disk.
+pub(in crate::replica) const WAITED_BYTES_MAX: usize = 3 << 20;
 
 const LIST_JOBS_DEFAULT: usize = 100;
 
@@ -28,12 +35,8 @@ const LIST_JOBS_DEFAULT: usize = 100;
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other request uses an image")]
     match request {
-        Request::ListJobs(filter) => match machine.search(&job_filter(filter)) {
-            Search { damaged: Some(id), .. } => Reply::Refused(unreadable_payload(id)),
-            Search { page, damaged: None } => {
-                Reply::Jobs { jobs: page.jobs, more: page.next.is_some(), after: page.next }
-            }
-        },
+        Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
+        Request::ReadInputs(read) => inputs(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => {
             Reply::Workers(machine.workers().map(|worker| worker_view(worker)).collect())
         }
@@ -62,7 +65,7 @@ pub fn answer(machine: &Machine, request: &Request) -> Reply {
                 holder.and_then(|it| it.running.range((Excluded(*after), Unbounded)).next());
             match first {
                 Some((_, id)) if assignments.is_empty() && max > 0 => {
-                    Reply::Refused(unreadable_payload(*id))
+                    Reply::Refused(unreadable(*id, StoredPart::Payload))
                 }
                 Some(_) | None => Reply::Reserved(assignments),
             }
@@ -75,6 +78,48 @@ pub fn answer(machine: &Machine, request: &Request) -> Reply {
         Request::ReadAt { read, .. } => read_at(machine, answer(machine, read)),
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
+}
+
+fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
+    if let Some(fault) = machine.cursor_fault(filter) {
+        return Reply::Refused(Refusal::failed_precondition(fault));
+    }
+    match machine.search(filter) {
+        Search { damaged: Some(id), .. } => Reply::Refused(unreadable(id, StoredPart::Payload)),
+        Search { page, damaged: None } => {
+            Reply::Jobs { jobs: page.jobs, more: page.next.is_some(), after: page.next }
+        }
+    }
+}
+
+fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
+    let ReadInputs { id, fence, cursor, limit, partial } = *read;
+    if machine.level() < Level::RESULTS {
+        return Err(Refusal::failed_precondition(format!(
+            "reading inputs needs level {}, but the cluster has level {}; see `raftq cluster level`",
+            Level::RESULTS,
+            machine.level()
+        )));
+    }
+    // A worker may not learn anything about other jobs, not even whether they exist.
+    let is_running = |fence: Fence| {
+        machine.job(id).is_some_and(|it| it.status == Status::Running && it.fence() == Some(fence))
+    };
+    if !fence.is_none_or(is_running) {
+        return Err(Refusal::stale_fence(format!(
+            "the caller has no such running attempt of job {id}"
+        )));
+    }
+    let job = machine.job(id).ok_or_else(|| no_such_job(machine, id))?;
+    let purged = machine.purged_inputs(job);
+    if purged > 0 && !partial {
+        return Err(Refusal::failed_precondition(format!(
+            "{purged} of the inputs of job {id} were purged; use `partial` to read the others"
+        )));
+    }
+    let limit = limit.filter(|limit| *limit > 0).map_or(INPUTS_MAX, |limit| limit.min(INPUTS_MAX));
+    let page = machine.inputs(job, cursor.unwrap_or(0), limit as usize);
+    page.map(|page| Reply::Inputs(Box::new(page))).map_err(|id| unreadable(id, StoredPart::Output))
 }
 
 /// Adds the read's log index to a response. Rejections and responses that already have an index are
@@ -90,29 +135,40 @@ pub fn read_at(machine: &Machine, reply: Reply) -> Reply {
 /// Responds to a wait with the current state of its jobs.
 #[must_use]
 pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
-    let job = |id: &JobId| match machine.job(*id) {
+    let mut bytes_left = WAITED_BYTES_MAX;
+    let job = |id: &JobId| {
+        let job = machine.job(*id).ok_or_else(|| no_such_job(machine, *id))?;
         // Omit the bodies, because a thousand bodies would not fit in a frame.
-        Some(job) => Ok(job.view(false)),
-        None => Err(no_such_job(machine, *id)),
+        let view = job.view(false);
+        if !job.status.is_final() {
+            return Ok(view);
+        }
+        bytes_left = bytes_left.checked_sub(job.stored_output_len()).ok_or_else(did_not_fit)?;
+        job.with_output(view).ok_or_else(|| unreadable(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().map(job).collect())
 }
 
-/// Returns the error for a payload whose file has been released or is damaged.
+/// Returns the error for a payload or output whose file has been released or is damaged.
 #[must_use]
 pub fn no_payload(machine: &Machine, id: JobId) -> Refusal {
-    if machine.job(id).is_some_and(|job| !job.body.is_released()) {
-        return unreadable_payload(id);
+    let job = machine.job(id);
+    let (part, kept) = match job.and_then(|job| job.kept_output()) {
+        Some(output) if output.read().is_none() => (StoredPart::Output, Some(&output.bytes)),
+        Some(_) | None => (StoredPart::Payload, job.map(|job| &job.body)),
+    };
+    if kept.is_some_and(|kept| !kept.is_released()) {
+        return unreadable(id, part);
     }
-    let index = machine.applied_index();
-    let text = format!("the payload that job {id} had at entry {index} is no longer stored");
+    let (index, part) = (machine.applied_index(), part.as_str());
+    let text = format!("the {part} that job {id} had at entry {index} is no longer stored");
     Refusal::new(Code::FailedPrecondition, text)
 }
 
-fn unreadable_payload(id: JobId) -> Refusal {
+fn unreadable(id: JobId, part: StoredPart) -> Refusal {
     Refusal::unavailable(format!(
-        "the payload of job {id} is damaged on this node; use another node, or retry after the \
-         repair"
+        "the {} of job {id} is damaged on this node; use another node, or retry after the repair",
+        part.as_str()
     ))
 }
 
@@ -137,6 +193,9 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         queue: filter.queue.clone(),
         worker: filter.worker.clone(),
         tag: filter.tag.clone(),
+        batch: filter.batch,
+        cron: filter.cron.clone(),
+        meta: filter.meta.clone(),
         group: filter.group.clone(),
         text: filter.text.as_deref().map(Text::new),
         since: filter.since_ms,

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::jobs::dependencies::inputs::INPUTS_BYTES_MAX;
 use crate::queue::codec;
 use crate::queue::machine::Machine;
 use crate::raft::message::{Entry, EntryKind};
@@ -120,15 +121,22 @@ impl Image {
         self.since.extend(entries);
     }
 
-    /// Returns an upper bound on the payload bytes that a request reads from disk.
+    /// Returns an upper bound on the bytes of payloads and outputs that a request reads from disk.
     #[must_use]
     pub fn payload_bytes(&self, request: &Request) -> usize {
         #[expect(clippy::wildcard_enum_match_arm, reason = "other requests read no payloads")]
         match request.plain() {
             Request::GetJob { id } => {
                 let job = self.machine.job(*id).filter(|job| job.stored_bytes() > 0);
-                job.map_or(0, |job| job.body.len())
+                job.map_or(0, |job| job.body.len() + job.stored_output_len())
             }
+            Request::WaitJobs { ids, .. } if self.machine.has_kept_outputs() => {
+                let jobs = ids.iter().filter_map(|id| self.machine.job(*id));
+                jobs.map(|job| job.stored_output_len())
+                    .sum::<usize>()
+                    .min(from_image::WAITED_BYTES_MAX)
+            }
+            Request::ReadInputs(_) => INPUTS_BYTES_MAX,
             Request::Reserve { .. } => from_image::RESERVE_BYTES_MAX,
             _ => 0,
         }

@@ -18,8 +18,8 @@ use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_MS_MAX, Watch, Wa
 use crate::wire::reads::Consistency;
 
 /// If a job's body exceeds this size, the job is served from an image outside the Raft thread. The
-/// reason is that a command's words must be copied. A job whose payload is on disk is also served
-/// from an image.
+/// reason is that a command's words must be copied. A job whose payload or output is on disk is
+/// also served from an image.
 const BODY_HERE_BYTES_MAX: usize = 16 << 10;
 
 /// When this many rounds are open, a read for an unapplied index is rejected with
@@ -122,7 +122,9 @@ impl<W> Replica<W> {
         match request.plain() {
             Request::GetJob { id } => {
                 let is_short = |job: &Arc<Job>| {
-                    job.body.len() <= BODY_HERE_BYTES_MAX && job.body.here().is_some()
+                    job.body.len() <= BODY_HERE_BYTES_MAX
+                        && job.body.here().is_some()
+                        && job.stored_output_len() == 0
                 };
                 if !self.machine.job(*id).is_none_or(is_short) {
                     return self.answer_from_image(waiter, request);
@@ -140,6 +142,7 @@ impl<W> Replica<W> {
             | Request::ListCrons(_)
             | Request::ListTokens
             | Request::GetLimits
+            | Request::ReadInputs(_)
             | Request::WhyJob { .. } => {
                 self.answer_from_image(waiter, request);
             }

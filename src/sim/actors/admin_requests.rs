@@ -24,7 +24,8 @@ pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Re
         return Some(groups::draw(now, rng));
     }
     if rng.u32(0..60) == 0 {
-        return Some(crons::draw(rng));
+        let request = crons::draw(rng);
+        return Some(if may_hang { crons::with_failure_command(request) } else { request });
     }
     if rng.u32(0..60) == 0 {
         let intake = if rng.bool() { Intake::Quiet } else { Intake::Open };

@@ -52,6 +52,16 @@ pub fn draw(rng: &mut Rng) -> Request {
     Request::ChangeCron { name, change }
 }
 
+/// Gives a new cron metadata and a failure command, which need level 7.
+pub(super) fn with_failure_command(mut request: Request) -> Request {
+    if let Request::AddCron(cron, _) = &mut request {
+        let options = Arc::make_mut(cron.options.get_or_insert_default());
+        options.meta.insert("task", "cron");
+        options.on_failure = Some(Arc::new("true".into()));
+    }
+    request
+}
+
 fn new_cron(name: CronName, rng: &mut Rng) -> NewCron {
     let missed = Missed::ALL.get(rng.usize(0..Missed::ALL.len())).copied().unwrap_or_default();
     // The TTL ensures that the cron's jobs finish even if no worker runs commands.

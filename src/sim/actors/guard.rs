@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use fastrand::Rng;
 
 use crate::client::clock::whole_ms;
-use crate::jobs::job::Verdict;
+use crate::jobs::job::{OUTPUT_BYTES_MAX, Verdict};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::types::{Fence, JobId};
 use crate::worker::guard::TIMEOUT_GRACE;
@@ -185,7 +185,7 @@ impl Guard {
             times_out: timeout_ms.map(|timeout| now + timeout),
             // One job in 256 kills its guard on every attempt.
             is_poison: crc32fast::hash(&job.0).is_multiple_of(256),
-            verdict: self.habits.verdict(fence, &mut self.rng),
+            verdict: enlarged(self.habits.verdict(fence, &mut self.rng), start),
             is_taken: false,
         };
         self.commands.insert(fence, command);
@@ -198,4 +198,12 @@ impl Guard {
             command.cut(now, 9);
         }
     }
+}
+
+/// Gives a job that keeps large output enough of it to be stored on disk.
+fn enlarged(verdict: Verdict, start: &Start) -> Verdict {
+    if start.keep_output.is_none() {
+        return verdict;
+    }
+    Verdict { output: [&[b'.'; OUTPUT_BYTES_MAX][..], &verdict.output].concat().into(), ..verdict }
 }

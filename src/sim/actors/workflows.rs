@@ -5,9 +5,11 @@
 
 use bytes::Bytes;
 use fastrand::Rng;
+use std::sync::Arc;
 
+use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
-use crate::jobs::job::{Body, NewJob};
+use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
 use crate::jobs::options::Options;
 use crate::types::{JobId, Millis, QueueName, UniqueKey};
 use crate::wire::message::Request;
@@ -49,7 +51,7 @@ pub(super) fn is_request(request: &Request) -> bool {
     request.jobs().into_iter().any(is_workflow)
 }
 
-/// Draws a request. Set `may_hang` only if the cluster is known to enforce timeouts.
+/// Draws a request. Set `may_hang` only if the cluster is known to have level 7.
 pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Request {
     let mut ids: Vec<JobId> = (0..HANGING).map(|number| id(now, number)).collect();
     rng.shuffle(&mut ids);
@@ -57,7 +59,13 @@ pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Request {
     match rng.u32(0..16) {
         0..4 => {
             let count = HANGING + u8::from(may_hang);
-            Request::SubmitBatch((0..count).map(|number| job(now, number)).collect())
+            let jobs = (0..count).map(|number| job(now, number));
+            Request::SubmitBatch(
+                jobs.map(|job| if may_hang { with_results(job) } else { job }).collect(),
+            )
+        }
+        4 if may_hang && ids.len() > 2 => {
+            Request::ReadInputs(ReadInputs::new(id(now, CALLBACK), None))
         }
         4..8 => Request::CancelJobs { ids },
         8..13 => Request::RetryJobs { ids },
@@ -92,4 +100,13 @@ fn job(now: u64, number: u8) -> NewJob {
     };
     let queue = QueueName::new("b").unwrap_or_default();
     NewJob { id: id(now, number), queue, body, options: Options::shared(options) }
+}
+
+/// Gives a job metadata and a retry, and lets it keep large output.
+fn with_results(mut job: NewJob) -> NewJob {
+    let options = Arc::make_mut(job.options.get_or_insert_default());
+    options.meta.insert("task", "workflow");
+    options.keep_output = u32::try_from(2 * OUTPUT_BYTES_MAX).ok();
+    (options.retries, options.backoff_ms) = (u32::from(!hangs(job.id)), 100);
+    job
 }

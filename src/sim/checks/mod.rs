@@ -5,6 +5,7 @@ mod fairness;
 mod groups;
 pub(super) mod healing;
 pub mod holders;
+mod inputs;
 pub(super) mod oracle;
 mod ordering;
 mod quorums;

@@ -22,6 +22,7 @@ use crate::sim::actors::watcher::Told;
 use crate::sim::checks::bounded::keep_last;
 use crate::sim::checks::fairness::FairnessWatch;
 use crate::sim::checks::groups::{Failures, GroupWatch};
+use crate::sim::checks::inputs::InputWatch;
 use crate::sim::checks::ordering::{Before, OrderWatch};
 use crate::sim::violation::Violation;
 use crate::types::{Fence, GroupName, Index, JobId, Level, NodeId, QueueName, Term, WorkerId};
@@ -118,6 +119,7 @@ pub struct Reference {
     assignments: u64,
     crons: CronWatch,
     order: OrderWatch,
+    inputs: InputWatch,
     groups: GroupWatch,
     fairness: FairnessWatch,
 }
@@ -202,6 +204,7 @@ impl Reference {
                     let failures = Failures::of(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
                     self.order.applied(&self.machine, command, before)?;
+                    self.inputs.applied(&self.machine, command)?;
                     self.order.assigned(&self.machine, &applied.events, &self.members)?;
                     self.groups.applied(&self.machine, command, failures)?;
                     self.groups.assigned(&self.machine, &applied.events, &self.order)?;
@@ -336,6 +339,7 @@ impl Reference {
         self.held.clear();
         self.members.clear();
         self.order.jump();
+        self.inputs = InputWatch::default();
         self.groups.jump(machine);
         self.fairness = FairnessWatch::default();
         for status in [Status::Pending, Status::Running] {

@@ -52,7 +52,8 @@ pub fn seen(view: &JobView) -> Seen {
         status: view.status,
         attempt: view.attempt,
         fence: view.fence.map_or(0, |fence| fence.0),
-        result: result_of(view.exit_code, &view.output),
+        // The model has no output for a job that waits for a retry.
+        result: if view.status.is_final() { result_of(view.exit_code, &view.output) } else { 0 },
     }
 }
 

@@ -13,7 +13,7 @@ use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
 use crate::net::http::messages::Response;
 use crate::types::JobId;
-use crate::web::api::jobs;
+use crate::web::api::{jobs, json_payloads};
 use crate::web::request::Call;
 use crate::web::response;
 use crate::wire::message::{Refusal, Submitted};
@@ -97,7 +97,7 @@ struct Results<T> {
 
 pub(super) async fn submit(mut call: Call) -> Result<Response, Refusal> {
     call.query.end()?;
-    let BatchBody { jobs, atomic } = call.object().await?;
+    let BatchBody { jobs, atomic } = call.object_by(json_payloads::parse_many).await?;
     let mut new = Vec::with_capacity(jobs.len());
     for (at, asked) in (0..).zip(jobs) {
         new.push(jobs::job(asked, None).map_err(|refusal| {

@@ -11,7 +11,7 @@ use crate::format::schedule;
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
 use crate::net::http::messages::Response;
 use crate::types::{CronName, JobId};
-use crate::web::api::jobs;
+use crate::web::api::{jobs, json_payloads};
 use crate::web::reads;
 use crate::web::request::{Call, new_id};
 use crate::web::response;
@@ -58,14 +58,16 @@ fn take<T: for<'de> Deserialize<'de>>(
 pub(super) async fn put(mut call: Call) -> Result<Response, Refusal> {
     let name: CronName = call.name()?;
     call.query.end()?;
-    let mut body: Map<String, Value> = call.object().await?;
+    let mut body: Map<String, Value> = call.object_by(json_payloads::parse_one).await?;
     let spec: Option<String> = take(&mut body, "spec")?;
     let spec = spec.ok_or_else(|| {
         Refusal::invalid(r#"a cron needs a spec, such as "*/10 * * * *" or "@hourly""#)
     })?;
     let spec = schedule::spec(&spec).map_err(Refusal::invalid)?;
-    let placing =
-        Placing { replace: take(&mut body, "replace")?.unwrap_or_default(), source: None };
+    let source: Option<String> = take(&mut body, "source")?;
+    let source = source.as_deref().map(CronName::new).transpose();
+    let source = source.map_err(|error| Refusal::invalid(format!("source: {error}")))?;
+    let placing = Placing { replace: take(&mut body, "replace")?.unwrap_or_default(), source };
     let tz = take(&mut body, "tz")?.unwrap_or_else(|| UTC.into());
     let missed: Missed = take(&mut body, "missed")?.unwrap_or_default();
     let asked = serde_json::from_value(Value::Object(body));

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock;
 use crate::format::job_options::JobOptions;
 use crate::format::json::{JobShape, SubmittedShape};
+use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::number::Number;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
@@ -33,7 +34,8 @@ use crate::wire::rights;
 /// Default jobs per page.
 const LIMIT_DEFAULT: u64 = 100;
 
-/// Parses a job filter from a query. The order is newest first, unless `after` is given.
+/// Parses a job filter from a query. The order is newest first, unless `after` is given. A batch
+/// is listed oldest first, unless `before` is given.
 pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
     let text =
         query.by("text", |text| text_search::fault(text).map_or(Ok(Text::new(text)), Err))?;
@@ -45,16 +47,23 @@ pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
     let group = query.text("group")?.map(|name| GroupName::new(&name)).transpose();
     let group = group.map_err(|why| Refusal::invalid(format!("group: {why}")))?;
     let limit = query.by("limit", values::count)?.unwrap_or(LIMIT_DEFAULT);
+    let batch: Option<JobId> = query.get("batch")?;
+    let meta: Result<Vec<MetaEntry>, _> =
+        query.all("meta").iter().map(|text| text.parse()).collect();
+    let meta = meta.map_err(|why| format!("meta: {why}")).and_then(|entries| meta_filter(&entries));
     Ok(Filter {
         status: query.by("status", values::status)?,
         queue: query.get("queue")?,
         worker: query.get("worker")?,
         tag: query.get("tag")?,
+        batch,
+        cron: query.get("cron")?,
+        meta: meta.map_err(Refusal::invalid)?,
         group,
         text,
         since: query.by("since", times::past_here)?,
         until: query.by("until", times::past_here)?,
-        newest: after.is_none(),
+        newest: before.is_some() || after.is_none() && batch.is_none(),
         id_part: None,
         previews: true,
         after: after.or(before),
@@ -65,7 +74,7 @@ pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
 #[derive(Serialize)]
 struct PageShape {
     jobs: Vec<JobShape>,
-    /// The cursor for the next page. Pass the cursor as `after` if the request used `after`.
+    /// The cursor for the next page. Pass the cursor as `after` if the oldest jobs come first.
     /// Otherwise pass the cursor as `before`.
     next: Option<String>,
     index: Number,
@@ -77,6 +86,9 @@ pub(super) async fn list(mut call: Call) -> Result<Response, Refusal> {
     call.query.end()?;
     rights::check_queue(&call.pass, filter.queue.as_ref())?;
     reads::json(&call.ctx, consistency, move |machine| {
+        if let Some(fault) = machine.cursor_fault(&filter) {
+            return Err(Refusal::failed_precondition(fault));
+        }
         let page = machine.page(&filter);
         Ok(PageShape {
             jobs: page.jobs.iter().map(JobShape::from).collect(),
@@ -160,19 +172,24 @@ pub(in crate::web) fn job(asked: JobOptions, id: Option<JobId>) -> Result<NewJob
 /// Submits a job with the id in the URL. Safe to retry.
 pub(super) async fn put(mut call: Call) -> Result<Response, Refusal> {
     let id: JobId = call.name()?;
-    submit(&mut call, Some(id)).await
+    submit(&mut call, Some(id), false).await
 }
 
 /// Submits a job, generating an id unless the body has one.
 pub(super) async fn post(mut call: Call) -> Result<Response, Refusal> {
-    submit(&mut call, None).await
+    submit(&mut call, None, false).await
 }
 
-async fn submit(call: &mut Call, id: Option<JobId>) -> Result<Response, Refusal> {
+/// Submits the job in the body. With `hold`, the job is the callback of a new batch.
+pub(super) async fn submit(
+    call: &mut Call,
+    id: Option<JobId>,
+    hold: bool,
+) -> Result<Response, Refusal> {
     let wait = call.query.by("wait", values::duration)?;
     call.query.end()?;
     let asked = new_job::read(&call.body().await?).map_err(Refusal::invalid)?;
-    let job = job(asked, id)?;
+    let job = job(JobOptions { hold, ..asked }, id)?;
     let submitted = call.client().submit(job).await?;
     let status = if submitted.created { StatusCode::CREATED } else { StatusCode::OK };
     let Some(wait) = wait else {

@@ -8,7 +8,9 @@ use percent_encoding::percent_decode_str;
 
 use crate::net::http::messages::Response;
 use crate::web::api::openapi::{self, Route, Sees};
-use crate::web::api::{backup, batch, cluster, crons, events, jobs, output, queues, workers};
+use crate::web::api::{
+    backup, batch, cluster, crons, events, fan_in, jobs, output, queues, workers,
+};
 use crate::web::request::Call;
 use crate::web::response;
 use crate::web::site::not_allowed;
@@ -31,7 +33,7 @@ macro_rules! route {
 
 pub(super) const ROUTES: &[Route] = &[
     route!("GET" "jobs", Queue, "List jobs, newest first. If `after` is set, the oldest come first.",
-        ["status", "queue", "group", "worker", "tag", "text", "since", "until", "limit", "before", "after", "consistency", "min_index", "at_index"],
+        ["status", "queue", "group", "worker", "tag", "batch", "cron", "meta", "text", "since", "until", "limit", "before", "after", "consistency", "min_index", "at_index"],
         "" => "Jobs", jobs::list),
     route!("POST" "jobs", Asked, "Submit a job. An id is generated unless the body has one.", ["wait"], "NewJob" => "Submitted", jobs::post),
     route!("PUT" "jobs/{id}", Asked, "Submit a job with a client-chosen id. Safe to retry.", ["wait"], "NewJob" => "Submitted", jobs::put),
@@ -41,12 +43,18 @@ pub(super) const ROUTES: &[Route] = &[
     route!("GET" "jobs/{id}/output", Queue, "Get a job's output. With `follow=true`, stream it until the job finishes.", ["follow"], "" => "text/plain", output::get),
     route!("GET" "jobs/{id}/result", Queue, "Get the exact result of a completed job. A truncated result returns 409 unless `partial=true` is set.",
         ["partial"], "" => "application/octet-stream", jobs::result),
+    route!("GET" "jobs/{id}/inputs", Asked, "Get a page of the results of a job's prerequisites and batch members. With `fence`, a worker's token is enough.",
+        ["fence", "cursor", "limit", "partial"], "" => "Inputs", fan_in::inputs),
     route!("POST" "jobs/{id}:progress", Asked, "Report the progress of a running attempt.", [], "Progress" => "Empty", jobs::progress),
     route!("POST" "jobs:batch", Asked, "Submit many jobs. If `atomic` is set, either all or none of them are accepted.", [], "NewJobs" => "Results", batch::submit),
     route!("POST" "jobs:cancel", Asked, "Cancel unfinished jobs.", [], "Ids" => "Results", batch::cancel),
     route!("POST" "jobs:retry", Asked, "Retry failed or cancelled jobs.", [], "Retry" => "Results", batch::retry),
     route!("POST" "jobs:run-now", Asked, "Skip the delay or backoff of pending jobs, and end any hold on their groups.", [], "Ids" => "Results", batch::run_now),
     route!("POST" "jobs:purge", Asked, "Purge finished jobs.", [], "Ids" => "Results", batch::purge),
+    route!("POST" "batches", Asked, "Open a batch by submitting its callback. An id is generated unless the body has one.", [], "NewJob" => "Submitted", fan_in::post_batch),
+    route!("PUT" "batches/{id}", Asked, "Open a batch with a client-chosen id. Safe to retry.", [], "NewJob" => "Submitted", fan_in::put_batch),
+    route!("POST" "batches/{id}:close", Asked, "Close a batch. Its callback runs when all its jobs have finished.", [], "Empty" => "BatchClosed", fan_in::close_batch),
+    route!("POST" "batches/{id}:cancel", Asked, "Cancel the unfinished jobs of a batch.", [], "CancelBatch" => "BatchCancelled", fan_in::cancel_batch),
     route!("GET" "queues", All, "List the queues that have jobs or rules.", ["after", "consistency", "min_index", "at_index"], "" => "Queues", queues::list),
     route!("GET" "queues/{name}/groups", Queue, "List the groups of a queue that have the most unfinished jobs.",
         ["limit", "consistency", "min_index", "at_index"], "" => "Groups", queues::groups),

@@ -21,14 +21,18 @@ use crate::jobs::job::{
     Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX,
     WORKER_SLOTS_MAX, exit_error,
 };
+use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptReport, NextStep};
-use crate::jobs::options::Tags;
+use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
+use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::queue_rules::in_words;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::replica::reads::from_image::worker_view;
-use crate::types::{Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId};
+use crate::types::{
+    CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
+};
 use crate::web::api::lossy_text::LossyText;
 use crate::web::reads;
 use crate::web::request::{Call, wait_ms};
@@ -89,6 +93,9 @@ struct RegisterBody {
     slots: u32,
     #[serde(default)]
     tags: Vec<String>,
+    /// The incarnation whose jobs this process stopped after it lost contact with the cluster.
+    #[serde(default)]
+    gave_up: Option<Number>,
 }
 
 fn one() -> u32 {
@@ -99,7 +106,7 @@ fn one() -> u32 {
 pub(super) async fn register(mut call: Call) -> Result<Response, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let RegisterBody { queues, slots, tags } = call.object().await?;
+    let RegisterBody { queues, slots, tags, gave_up } = call.object().await?;
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return Err(Refusal::invalid(format!(
             "`slots` must be between 1 and {WORKER_SLOTS_MAX}, not {slots}"
@@ -130,7 +137,7 @@ pub(super) async fn register(mut call: Call) -> Result<Response, Refusal> {
             slots,
             serves: Serves::Payloads(queues.clone()),
             tags: tags.clone(),
-            gave_up: None,
+            gave_up: gave_up.map(|number| Incarnation(number.0)),
         };
         match call.ask(Request::RegisterWorker(registration)).await {
             Ok(Reply::Registered) => {
@@ -169,6 +176,8 @@ impl HeldBody {
 #[serde(deny_unknown_fields)]
 struct ReserveBody {
     incarnation: Number,
+    #[serde(default)]
+    draining: bool,
     /// Only attempts with a higher fence are returned.
     #[serde(default)]
     after: Option<Number>,
@@ -189,6 +198,14 @@ struct AssignedShape {
     group: Option<GroupName>,
     retries: u32,
     retries_left: u32,
+    #[serde(skip_serializing_if = "Metadata::is_empty")]
+    meta: Metadata,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep_output: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cron: Option<CronName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slot_ms: Option<Number>,
     #[serde(flatten)]
     setup: Option<SetupShape>,
     #[serde(flatten)]
@@ -209,6 +226,10 @@ impl From<&Assignment> for AssignedShape {
             group: details.group.clone(),
             retries: details.retries,
             retries_left: details.retries_left,
+            meta: details.meta.clone(),
+            keep_output: details.keep_output,
+            cron: details.cron.as_ref().map(|cron| cron.name.clone()),
+            slot_ms: details.cron.as_ref().map(|cron| Number(cron.slot_ms.0)),
             setup: setup.clone().map(SetupShape),
             body: BodyShape::from(body),
         }
@@ -225,7 +246,7 @@ struct ReservedShape {
 pub(super) async fn reserve(mut call: Call) -> Result<Response, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let ReserveBody { incarnation, after, max, wait } = call.object().await?;
+    let ReserveBody { incarnation, draining, after, max, wait } = call.object().await?;
     let wait = wait.as_deref().map(values::duration).transpose();
     let mut left_ms = wait_ms(wait.map_err(|why| Refusal::invalid(format!("wait: {why}")))?);
     let incarnation = Incarnation(incarnation.0);
@@ -237,7 +258,7 @@ pub(super) async fn reserve(mut call: Call) -> Result<Response, Refusal> {
     let after = Fence(after.map_or(0, |after| after.0));
     let max = max.unwrap_or(1).clamp(1, u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX));
     loop {
-        let (intake, _) = beat(&call, &worker, incarnation, Vec::new()).await?;
+        let (intake, _) = beat(&call, &worker, incarnation, draining, Vec::new()).await?;
         let step_ms = left_ms.min(BEAT_MS);
         let worker = worker.clone();
         let request = Request::Reserve { worker, incarnation, after, max, wait_ms: step_ms };
@@ -260,10 +281,11 @@ async fn beat(
     call: &Call,
     worker: &WorkerId,
     incarnation: Incarnation,
+    draining: bool,
     held: Vec<(JobId, Fence)>,
 ) -> Result<(Intake, Vec<Withdrawn>), Refusal> {
     let worker = worker.clone();
-    let request = Request::Heartbeat { worker, incarnation, draining: false, held };
+    let request = Request::Heartbeat { worker, incarnation, draining, held };
     let Reply::HeartbeatAck { intake, withdrawn, .. } = call.ask(request).await? else {
         return Err(misplaced());
     };
@@ -274,6 +296,8 @@ async fn beat(
 #[serde(deny_unknown_fields)]
 struct HeartbeatBody {
     incarnation: Number,
+    #[serde(default)]
+    draining: bool,
     #[serde(default)]
     jobs: Vec<HeldBody>,
 }
@@ -287,13 +311,14 @@ struct WithdrawnShape {
 pub(super) async fn heartbeat(mut call: Call) -> Result<Response, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let HeartbeatBody { incarnation, jobs } = call.object().await?;
+    let HeartbeatBody { incarnation, draining, jobs } = call.object().await?;
     let held = jobs.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
     if held.len() > HELD_MAX {
         let text = format!("the heartbeat lists {} jobs; the limit is {HELD_MAX}", held.len());
         return Err(Refusal::invalid(text));
     }
-    let (intake, withdrawn) = beat(&call, &worker, Incarnation(incarnation.0), held).await?;
+    let (intake, withdrawn) =
+        beat(&call, &worker, Incarnation(incarnation.0), draining, held).await?;
     let withdrawn: Vec<WithdrawnShape> = withdrawn
         .iter()
         .map(|it| WithdrawnShape {
@@ -318,6 +343,9 @@ struct EndBody {
     output: Option<LossyText>,
     #[serde(default)]
     output_base64: Option<String>,
+    /// Logs, which are not part of the result.
+    #[serde(default)]
+    stderr: Option<LossyText>,
     #[serde(default)]
     exit_code: Option<i32>,
     #[serde(default, rename = "final")]
@@ -345,15 +373,16 @@ impl EndBody {
             (None, Some(text)) => decoded(&text).map_err(Refusal::invalid)?,
             (text, None) => text.map(|text| Bytes::from(text.0)).unwrap_or_default(),
         };
-        let dropped = output.len().saturating_sub(OUTPUT_BYTES_MAX);
+        let stderr = self.stderr.map(|text| Bytes::from(text.0)).unwrap_or_default();
         let verdict = Verdict {
             completed: error.is_none(),
             exit_code: self.exit_code,
-            output: output.slice(dropped..),
-            output_cut: dropped > 0,
+            output: Bytes::new(),
+            output_cut: false,
             error,
             layout: Layout::NONE,
         };
+        let verdict = verdict.with_streams(&output, &stderr, KEEP_OUTPUT_BYTES_MAX);
         Ok(AttemptReport::new(StatusUpdate { job, fence, verdict }, next))
     }
 }
@@ -369,7 +398,7 @@ struct ReportedShape {
     id: String,
     /// The report was accepted. Resending it is safe.
     taken: bool,
-    /// Only the end of the output was kept.
+    /// Only the end of the output or of stderr was kept.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     output_cut: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -393,7 +422,7 @@ pub(super) async fn report(mut call: Call) -> Result<Response, Refusal> {
     if updates.is_empty() {
         return Err(Refusal::invalid("the report has no jobs"));
     }
-    let updates = judge_exit_codes(&call, updates).await?;
+    let updates = apply_job_options(&call, updates).await?;
     if let Some(fault) = updates.iter().find_map(AttemptReport::fault) {
         return Err(Refusal::invalid(fault));
     }
@@ -411,23 +440,28 @@ pub(super) async fn report(mut call: Call) -> Result<Response, Refusal> {
     Ok(response::json(StatusCode::OK, &serde_json::json!({ "jobs": each })))
 }
 
-/// Marks an attempt as failed if the job's ok-codes do not include the exit code.
-async fn judge_exit_codes(
+/// Marks an attempt as failed if the job's ok-codes do not include the exit code, and truncates its
+/// output to what the job keeps.
+async fn apply_job_options(
     call: &Call,
     mut updates: Vec<AttemptReport>,
 ) -> Result<Vec<AttemptReport>, Refusal> {
     let undecided = |verdict: &Verdict| verdict.exit_code.filter(|_| verdict.completed);
-    if updates.iter().all(|report| undecided(&report.update.verdict).is_none()) {
+    let is_plain =
+        |verdict: &Verdict| undecided(verdict).is_none() && verdict.fits(OUTPUT_BYTES_MAX);
+    if updates.iter().all(|report| is_plain(&report.update.verdict)) {
         return Ok(updates);
     }
     // The read is linearizable, because the worker may have reserved the job through a more
     // up-to-date node.
     let judged = replica_queries::queue(&call.ctx, Consistency::Linearizable, move |machine| {
         for StatusUpdate { job, verdict, .. } in updates.iter_mut().map(|it| &mut it.update) {
-            let Some(code) = undecided(verdict) else { continue };
-            let setup = machine.job(*job).and_then(|job| job.options().setup.as_deref());
-            verdict.error = exit_error(code, setup.unwrap_or(Setup::NONE));
-            verdict.completed = verdict.error.is_none();
+            let options = machine.job(*job).map_or(Options::NONE, |job| job.options());
+            if let Some(code) = undecided(verdict) {
+                verdict.error = exit_error(code, options.setup.as_deref().unwrap_or(Setup::NONE));
+                verdict.completed = verdict.error.is_none();
+            }
+            *verdict = verdict.clone().fitted(options.output_limit());
         }
         updates
     });

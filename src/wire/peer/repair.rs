@@ -19,6 +19,8 @@ const FIELDS_BYTES: usize = 32;
 pub enum RepairMessage {
     /// Requests the payload of a job.
     FetchPayload(JobId),
+    /// Requests the large output of a job.
+    FetchOutput(JobId),
     /// The response; `None` if the node has no intact copy.
     Payload(Option<Bytes>),
     /// Tells the leader whether the sender has unrepaired damage. There is no response.
@@ -34,6 +36,10 @@ impl RepairMessage {
             Self::FetchPayload(job) => {
                 body.bytes(&job.0);
                 kind::FETCH_PAYLOAD
+            }
+            Self::FetchOutput(job) => {
+                body.bytes(&job.0);
+                kind::FETCH_OUTPUT
             }
             Self::Payload(payload) => {
                 match payload {
@@ -62,6 +68,7 @@ impl RepairMessage {
         open(&mut reader, 1)?;
         let message = match frame.kind {
             kind::FETCH_PAYLOAD => Self::FetchPayload(JobId(bytes16(&mut reader)?)),
+            kind::FETCH_OUTPUT => Self::FetchOutput(JobId(bytes16(&mut reader)?)),
             kind::DAMAGE => Self::Damage(reader.boolean()?),
             _ => match reader.nil()? {
                 true => Self::Payload(None),

@@ -13,6 +13,7 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open, test_kill_process_group};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_error};
 use crate::jobs::output_layout::Layout;
+use crate::jobs::output_limit::output_limit;
 use crate::jobs::queue_rules::in_words;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
@@ -129,7 +130,8 @@ fn ended(fence: Fence, mut verdict: Verdict, taken: Option<KillReason>, timeout_
 /// Supervises a command until its process, its process group and its orphans have all exited.
 fn attend(start: &Start, group: Pid, pipes: Pipes, table: &Shared, way: &Way) -> Verdict {
     let fence = start.fence;
-    let mut output = Output { pipes, excerpt: Excerpt::default(), way };
+    let limit = output_limit(start.keep_output);
+    let mut output = Output { pipes, excerpt: Excerpt::new(limit), way };
     output.read_until(&End::of(group));
     let left = end_leftovers(fence, &mut output, table);
     let status = table.lock().reap(fence, group);
@@ -146,7 +148,7 @@ fn attend(start: &Start, group: Pid, pipes: Pipes, table: &Shared, way: &Way) ->
         None => verdict,
     };
     let Kept { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
-    let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict };
+    let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict }.fitted(limit);
     if was_asked_to_end(&verdict) && table.lock().taken(fence).is_none() {
         way.bell.await_signal();
     }

@@ -4,22 +4,21 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::jobs::job::OUTPUT_BYTES_MAX;
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::terminal::surviving;
 
-/// Maximum number of bytes held per stream. One read may exceed this limit. Beyond the limit, the
-/// middle of the stream is dropped.
-const HELD_BYTES_MAX: usize = 4 * OUTPUT_BYTES_MAX;
+/// Each stream holds at most this many times the job's output limit, plus one read. Beyond that,
+/// the middle of the stream is dropped.
+const HELD_FACTOR: usize = 4;
 
 /// A truncated stream uses a quarter of its space for the start, and the rest for the end.
 const HEAD_PART: usize = 4;
 
-/// Space reserved for stderr when stdout has to be truncated anyway.
-const STDERR_BYTES: usize = OUTPUT_BYTES_MAX / 4;
+/// A quarter of the space is reserved for stderr when stdout has to be truncated anyway.
+const STDERR_PART: usize = 4;
 
-/// Space reserved for stderr after a failure, because stderr probably contains the reason.
-const STDERR_FAILED_BYTES: usize = OUTPUT_BYTES_MAX / 2;
+/// Half is reserved after a failure, because stderr probably contains the reason.
+const STDERR_FAILED_PART: usize = 2;
 
 /// Maximum length of a truncation notice.
 const NOTICE_BYTES_MAX: usize = 64;
@@ -28,8 +27,10 @@ const NOTICE_BYTES_MAX: usize = 64;
 const CHAR_BYTES_MAX: usize = 4;
 
 /// The output of one command, in bounded memory.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::worker) struct Excerpt {
+    /// How many bytes the job keeps.
+    limit: usize,
     stdout: Track,
     stderr: Track,
     /// Counts switches between the streams. A turn is a run of writes to one stream.
@@ -40,7 +41,7 @@ pub(in crate::worker) struct Excerpt {
 /// The output for a verdict.
 #[derive(Debug)]
 pub(in crate::worker) struct Kept {
-    /// At most [`OUTPUT_BYTES_MAX`].
+    /// At most the excerpt's limit.
     pub(in crate::worker) output: Bytes,
     pub(in crate::worker) layout: Layout,
     /// Some output was dropped.
@@ -48,28 +49,32 @@ pub(in crate::worker) struct Kept {
 }
 
 impl Excerpt {
+    pub(in crate::worker) fn new(limit: usize) -> Self {
+        Self { limit, stdout: Track::default(), stderr: Track::default(), turn: 0, last: None }
+    }
+
     pub(in crate::worker) fn push(&mut self, stream: Stream, bytes: &[u8]) {
         self.turn += u64::from(self.last.replace(stream) != Some(stream));
         match stream {
-            Stream::Stdout => self.stdout.push(self.turn, bytes),
-            Stream::Stderr => self.stderr.push(self.turn, bytes),
+            Stream::Stdout => self.stdout.push(self.turn, bytes, self.limit),
+            Stream::Stderr => self.stderr.push(self.turn, bytes, self.limit),
         }
     }
 
     /// Divides the space between the streams. Stdout is the result of a completed command. It is
     /// therefore kept unchanged if it fits, however large stderr is.
     pub(super) fn finish(self, completed: bool) -> Kept {
-        let Self { mut stdout, mut stderr, .. } = self;
-        let is_cut = stdout.printed + stderr.printed > OUTPUT_BYTES_MAX as u64;
+        let Self { limit, mut stdout, mut stderr, .. } = self;
+        let is_cut = stdout.printed + stderr.printed > limit as u64;
         if is_cut {
             let claim = match completed {
-                true if stdout.printed <= OUTPUT_BYTES_MAX as u64 => 0,
-                true => STDERR_BYTES,
-                false => STDERR_FAILED_BYTES,
+                true if stdout.printed <= limit as u64 => 0,
+                true => limit / STDERR_PART,
+                false => limit / STDERR_FAILED_PART,
             };
             stderr.overwrite();
-            stdout.fit(OUTPUT_BYTES_MAX - stderr.room_needed().min(claim));
-            stderr.fit(OUTPUT_BYTES_MAX - stdout.room_needed());
+            stdout.fit(limit - stderr.room_needed().min(claim));
+            stderr.fit(limit - stdout.room_needed());
         }
         let mut pieces = stdout.pieces(Stream::Stdout);
         pieces.extend(stderr.pieces(Stream::Stderr));
@@ -103,18 +108,18 @@ struct Track {
 }
 
 impl Track {
-    fn push(&mut self, turn: u64, bytes: &[u8]) {
+    fn push(&mut self, turn: u64, bytes: &[u8], limit: usize) {
         if !bytes.is_empty() && self.turns.last().is_none_or(|(_, last)| *last != turn) {
             self.turns.push((self.bytes.len(), turn));
         }
         self.bytes.extend_from_slice(bytes);
         self.printed += bytes.len() as u64;
         self.is_binary = self.is_binary || bytes.contains(&0);
-        if self.bytes.len() > HELD_BYTES_MAX {
+        if self.bytes.len() > HELD_FACTOR * limit {
             self.overwrite();
-            if self.bytes.len() > HELD_BYTES_MAX / 2 {
-                let head = self.gap.unwrap_or(OUTPUT_BYTES_MAX / HEAD_PART);
-                self.drop_middle(head..self.bytes.len() - OUTPUT_BYTES_MAX);
+            if self.bytes.len() > HELD_FACTOR * limit / 2 {
+                let head = self.gap.unwrap_or(limit / HEAD_PART);
+                self.drop_middle(head..self.bytes.len() - limit);
             }
         }
     }
@@ -221,16 +226,17 @@ impl Track {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::job::OUTPUT_BYTES_MAX;
     use Stream::{Stderr, Stdout};
 
     fn kept(completed: bool, writes: &[(Stream, &[u8])]) -> Kept {
-        let mut excerpt = Excerpt::default();
+        let mut excerpt = Excerpt::new(OUTPUT_BYTES_MAX);
         for (stream, bytes) in writes {
             for chunk in bytes.chunks(4096) {
                 excerpt.push(*stream, chunk);
                 for track in [&excerpt.stdout, &excerpt.stderr] {
                     assert!(
-                        track.bytes.len() <= HELD_BYTES_MAX
+                        track.bytes.len() <= HELD_FACTOR * OUTPUT_BYTES_MAX
                             && track.turns.len() <= track.bytes.len()
                     );
                 }

@@ -166,8 +166,8 @@ fn batch_line_without_a_queue_takes_that_of_the_command_line() {
 fn batch_line_asks_for_what_flags_ask_for() {
     let text = r#"{"command":["true"],"priority":9,"in":"10m","ttl":"1h","job-timeout":"30s",
         "retries":3,"interruptions":2,"backoff":"1s","backoff-max":"1m","tag":["gpu","zone=a"],
-        "group":"a","unique":"k","unique-for":"2m","after":["0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b",
-        "0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a"],"after-failed":"cancel",
+        "group":"a","unique":"k","unique-for":"2m","after":["0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a",
+        "0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b"],"after-failed":"cancel",
         "in-batch":"0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"}"#;
     let words = "raftq submit --priority 9 --in 10m --ttl 1h --job-timeout 30s --retries 3 --interruptions 2 \
         --backoff 1s --backoff-max 1m --tag zone=a --tag gpu --group a --unique k \

@@ -19,6 +19,7 @@ mod ordering;
 mod properties;
 mod queues;
 mod replay;
+mod results;
 mod retention;
 mod saying;
 mod scheduling;

@@ -350,7 +350,7 @@ fn output_above_the_bound_is_refused_and_error_text_is_cut() {
         };
         Request::UpdateJobStatus(StatusUpdate { job: JobId::default(), fence: Fence(1), verdict })
     };
-    assert!(Request::from_frame(&update(16_385, String::new()).to_frame(1)).is_err());
+    assert!(Request::from_frame(&update((1 << 20) + 1, String::new()).to_frame(1)).is_err());
     let Ok(Request::UpdateJobStatus(read)) =
         Request::from_frame(&update(16_384, "ß".repeat(600)).to_frame(1))
     else {

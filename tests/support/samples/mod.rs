@@ -1,6 +1,7 @@
 //! One sample message of each kind, for the wire protocol tests.
 
 mod groups;
+mod inputs;
 mod seeing;
 
 use bytes::{Bytes, BytesMut};
@@ -198,6 +199,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(groups::samples());
     samples.extend(crons());
     samples.extend(seeing::samples());
+    samples.extend(inputs::samples());
     samples.extend(views());
     samples.extend(workers());
     samples.extend(sayings());
@@ -991,6 +993,7 @@ fn bulk() -> Vec<(&'static str, u32, Any)> {
         ("WINDOW", 0, Any::Bulk(BulkMessage::Window { id, offset: 262_147 })),
         ("DONE", 0, Any::Bulk(BulkMessage::Done { id })),
         ("FETCH_PAYLOAD", 0, Any::Repair(RepairMessage::FetchPayload(JobId(id)))),
+        ("FETCH_OUTPUT", 0, Any::Repair(RepairMessage::FetchOutput(JobId(id)))),
         ("PAYLOAD", 0, Any::Repair(RepairMessage::Payload(Some(Bytes::from_static(b"\x00\x01"))))),
         ("PAYLOAD: no copy", 0, Any::Repair(RepairMessage::Payload(None))),
         ("DAMAGE", 0, Any::Repair(RepairMessage::Damage(true))),

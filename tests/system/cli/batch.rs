@@ -87,7 +87,7 @@ fn submit_names_jobs_to_be_after_and_the_batch_to_be_in() {
     let output = node.raftq(&words);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let expected =
-        Options { after: JobIds::new([ID, PLAIN]), batch: Some(ID), ..Options::default() };
+        Options { after: JobIds::ordered([PLAIN, ID]), batch: Some(ID), ..Options::default() };
     assert_eq!(submitted(&node), expected);
     for (words, part) in [
         (["--after", "xyz", "--", "true"], "xyz"),

@@ -12,6 +12,7 @@ mod outcomes;
 mod program;
 mod queue;
 mod reference;
+mod results;
 mod script;
 mod sim;
 mod tutorial;

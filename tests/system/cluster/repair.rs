@@ -104,6 +104,31 @@ fn restart_all(cluster: &mut Cluster) {
 }
 
 #[test]
+fn large_output_is_repaired_and_survives_a_restart() {
+    let (mut cluster, client) = start("output repair", &[]);
+    let id = client.submit(Job::payload("q", "").keep_output(1 << 20)).unwrap().id;
+    let output = payload(0).repeat(3);
+    let result = output.clone();
+    let seeds = raftq::Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
+    let worker =
+        raftq::Worker::new(&seeds).queue_blocking("q", move |_, _| Ok::<_, String>(result.clone()));
+    let running = client.clone();
+    let finished = async_std::task::spawn_blocking(move || drop(running.wait(&[id], None)));
+    async_std::task::block_on(worker.run_until(finished)).unwrap();
+    until("the output on disk", || flip(&cluster, 1, "", 0).then_some(()));
+    // The read fails only if the output has left the node's memory.
+    until("the damage", || {
+        let is_found = read(&cluster, 1, id).is_err()
+            || metric(&cluster, 1, "raftq_fetched_payloads_total") > 0;
+        is_found.then_some(())
+    });
+    wait_repaired(&cluster, 1);
+    restart_all(&mut cluster);
+    let result = crate::support::http::get(cluster.addr(1), &format!("/api/v1/jobs/{id}/result"));
+    assert!(result.text() == output && read(&cluster, 1, id).is_ok());
+}
+
+#[test]
 fn scrub_repairs_a_different_payload_on_each_node() {
     let (mut cluster, client) = start("scrub", &["--segment", "128KiB"]);
     let ids = submit(&client, 0..24);

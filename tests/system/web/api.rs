@@ -15,6 +15,7 @@ const NONE: Value = Value::Null;
 
 /// Returns the method, path and body of calls that cover the routes, in a valid order.
 fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
+    let batch = new_id().to_string();
     let [job, failed, held] = ids else { panic!() };
     vec![
         ("GET", "jobs?status=completed&limit=2".into(), NONE),
@@ -31,6 +32,17 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("PATCH", "queues/q".into(), json!({"rate_per_group": "1/1s"})),
         ("GET", "queues/q/groups?limit=5".into(), NONE),
         ("POST", "jobs:run-now".into(), json!({"ids": [failed]})),
+        ("POST", "batches".into(), json!({"payload": {"a": 1}, "queue": "q"})),
+        ("PUT", format!("batches/{batch}"), json!({"payload": "x", "queue": "q", "after": [job]})),
+        (
+            "POST",
+            "jobs".into(),
+            json!({"payload": "x", "queue": "q", "in-batch": batch, "meta": {"a": "b"}, "keep-output": "1MiB"}),
+        ),
+        ("GET", format!("jobs?batch={batch}&meta=a%3Db"), NONE),
+        ("POST", format!("batches/{batch}:close"), json!({})),
+        ("POST", format!("batches/{batch}:cancel"), json!({"callback": true})),
+        ("GET", format!("jobs/{batch}/inputs?limit=1"), NONE),
         ("POST", "jobs:cancel".into(), json!({"ids": [held, "0".repeat(32)]})),
         ("POST", "jobs:retry".into(), json!({"ids": [failed]})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),

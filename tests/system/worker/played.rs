@@ -32,6 +32,7 @@ pub(crate) fn plain(fence: u64, argv: Vec<String>) -> Start {
         queue,
         setup: Setup::default(),
         clean: false,
+        keep_output: None,
         group: None,
     }
 }

@@ -1,5 +1,7 @@
 //! Job prerequisites and batch counts.
 
+pub mod inputs;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -64,23 +66,64 @@ impl FromStr for AfterFailed {
     }
 }
 
-/// A sorted set of job ids. Most are empty.
+/// A sorted set of job ids, which may also remember the order in which they were given. Most are
+/// empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JobIds(pub(crate) Option<Arc<[JobId]>>);
+pub struct JobIds(pub(crate) Option<Arc<IdSet>>);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct IdSet {
+    sorted: Box<[JobId]>,
+    /// The given order, as positions in `sorted`. Empty if the ids were given in ascending order.
+    order: Box<[u8]>,
+}
 
 impl JobIds {
-    /// Creates a set, dropping duplicates.
+    /// Creates a set in ascending order, dropping duplicates.
     #[must_use]
     pub fn new(ids: impl IntoIterator<Item = JobId>) -> Self {
-        let mut ids: Vec<JobId> = ids.into_iter().collect();
-        ids.sort_unstable();
-        ids.dedup();
-        Self((!ids.is_empty()).then(|| ids.into()))
+        Self::of(sorted(ids.into_iter().collect()), Vec::new())
     }
 
+    /// Creates a set that remembers the order of `ids`. Of duplicates, the first is kept.
+    #[must_use]
+    pub fn ordered(ids: impl IntoIterator<Item = JobId>) -> Self {
+        let given: Vec<JobId> = ids.into_iter().collect();
+        if given.is_sorted() {
+            return Self::new(given);
+        }
+        let (set, mut order, mut seen) = (sorted(given.clone()), Vec::new(), 0_u64);
+        // A larger set is invalid, so it needs no order.
+        if set.len() <= AFTER_MAX {
+            for at in given.iter().filter_map(|id| u8::try_from(set.binary_search(id).ok()?).ok()) {
+                order.extend((seen >> at & 1 == 0).then_some(at));
+                seen |= 1 << at;
+            }
+        }
+        Self::of(set, if order.is_sorted() { Vec::new() } else { order })
+    }
+
+    fn of(sorted: Vec<JobId>, order: Vec<u8>) -> Self {
+        let set = IdSet { sorted: sorted.into(), order: order.into() };
+        Self((!set.sorted.is_empty()).then(|| Arc::new(set)))
+    }
+
+    /// Returns the ids in ascending order.
     #[must_use]
     pub fn as_slice(&self) -> &[JobId] {
-        self.0.as_deref().unwrap_or_default()
+        self.0.as_ref().map_or(&[], |set| &set.sorted)
+    }
+
+    /// Iterates over the ids in the order in which they were given.
+    pub fn in_order(&self) -> impl Iterator<Item = JobId> + '_ {
+        let (sorted, order) = (self.as_slice(), self.order());
+        let position = move |at: usize| order.get(at).map_or(at, |to| usize::from(*to));
+        (0..sorted.len()).filter_map(move |at| sorted.get(position(at)).copied())
+    }
+
+    /// Returns the given order, which is empty if it is ascending.
+    pub(crate) fn order(&self) -> &[u8] {
+        self.0.as_ref().map_or(&[], |set| &set.order)
     }
 
     #[must_use]
@@ -96,19 +139,28 @@ impl JobIds {
     /// Returns the approximate size in memory, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.0.as_ref().map_or(0, |ids| size_of_val::<[JobId]>(ids) + 32)
+        self.0.as_ref().map_or(0, |set| size_of_val::<[JobId]>(&set.sorted) + 32)
     }
+}
+
+fn sorted(mut ids: Vec<JobId>) -> Vec<JobId> {
+    ids.sort_unstable();
+    ids.dedup();
+    ids
 }
 
 impl Serialize for JobIds {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.as_slice().serialize(serializer)
+        match self.order() {
+            [] => self.as_slice().serialize(serializer),
+            _ => self.in_order().collect::<Vec<_>>().serialize(serializer),
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for JobIds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        list::<JobId, D>(deserializer).map(Self::new)
+        list::<JobId, D>(deserializer).map(Self::ordered)
     }
 }
 

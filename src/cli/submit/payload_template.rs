@@ -1,0 +1,113 @@
+//! Builds a payload from a CSV row. A cell never changes the structure of a JSON payload.
+
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use crate::cli::submit::template::Word;
+
+pub(super) enum PayloadTemplate {
+    /// A JSON object of all cells, with these column names as keys.
+    Row(Vec<String>),
+    /// A JSON object or array. Cells are escaped inside strings, and must be literals elsewhere.
+    Json(Word),
+    /// Cells are inserted unchanged.
+    Text(Word),
+}
+
+impl PayloadTemplate {
+    /// Parses a template. Without one, the payload is the whole row.
+    pub(super) fn new(template: Option<&str>, names: &[String]) -> Result<Self, String> {
+        let Some(template) = template else { return Self::row(names) };
+        let word = Word::new(template, names)?;
+        let sample = word.fill_with(&vec!["0"; names.len()], |text, _, cell| {
+            text.push_str(cell);
+            Ok(())
+        })?;
+        let is_json = sample.trim_start().starts_with(['{', '[', '"'])
+            && serde_json::from_str::<IgnoredAny>(&sample).is_ok();
+        Ok(if is_json { Self::Json(word) } else { Self::Text(word) })
+    }
+
+    fn row(names: &[String]) -> Result<Self, String> {
+        for (at, name) in names.iter().enumerate() {
+            if name.is_empty() {
+                return Err(format!("column {} has no name: name it, or use --payload", at + 1));
+            }
+            if names.iter().take(at).any(|other| other == name) {
+                return Err(format!("two columns are called {name}: rename one"));
+            }
+        }
+        Ok(Self::Row(names.to_vec()))
+    }
+
+    pub(super) fn uses_column(&self) -> bool {
+        match self {
+            Self::Row(_) => true,
+            Self::Json(word) | Self::Text(word) => word.column().is_some(),
+        }
+    }
+
+    pub(super) fn fill(&self, cells: &[&str]) -> Result<String, String> {
+        match self {
+            Self::Row(names) => {
+                let pair = |(name, cell): (&String, &&str)| {
+                    format!("{}:{}", Value::from(name.as_str()), Value::from(*cell))
+                };
+                let pairs: Vec<String> = names.iter().zip(cells).map(pair).collect();
+                Ok(format!("{{{}}}", pairs.join(",")))
+            }
+            Self::Json(word) => word.fill_with(cells, append_json),
+            Self::Text(word) => word.fill_with(cells, |text, _, cell| {
+                text.push_str(cell);
+                Ok(())
+            }),
+        }
+    }
+}
+
+fn append_json(json: &mut String, column: &str, cell: &str) -> Result<(), String> {
+    if ends_in_string(json) {
+        let quoted = Value::from(cell).to_string();
+        json.push_str(quoted.get(1..quoted.len() - 1).unwrap_or_default());
+        return Ok(());
+    }
+    let literal = if cell.trim().is_empty() { "null" } else { cell.trim() };
+    if literal.starts_with(['{', '[', '"']) || serde_json::from_str::<IgnoredAny>(literal).is_err()
+    {
+        return Err(format!(
+            "the cell of {{{column}}} is not a number, true, false or null: for text, write \
+             \"{{{column}}}\" in quotes"
+        ));
+    }
+    json.push_str(literal);
+    Ok(())
+}
+
+/// Returns whether the start of a JSON text ends inside a string.
+fn ends_in_string(json: &str) -> bool {
+    let (mut is_inside, mut is_escaped) = (false, false);
+    for byte in json.bytes() {
+        is_inside ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+    }
+    is_inside
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filled(template: Option<&str>, cells: [&str; 2]) -> Result<String, String> {
+        PayloadTemplate::new(template, &["to".into(), "cents".into()])?.fill(&cells)
+    }
+
+    #[test]
+    fn a_cell_cannot_change_the_structure_of_json() {
+        let (template, name) = (Some(r#"{"to":"Dear {to}","cents":{cents}}"#), r#"a","admin":"\"#);
+        let escaped = r#"{"to":"Dear a\",\"admin\":\"\\","cents":1.50}"#;
+        assert_eq!(filled(template, [name, "1.50"]).unwrap(), escaped);
+        assert!(filled(template, ["a", r#"1,"admin":true"#]).unwrap_err().contains("in quotes"));
+        assert_eq!(filled(None, ["\"a\"", "007"]).unwrap(), r#"{"to":"\"a\"","cents":"007"}"#);
+        assert_eq!(filled(Some("{to}: {cents}"), ["\"a\"", "7"]).unwrap(), "\"a\": 7");
+    }
+}

@@ -1,0 +1,111 @@
+//! Reads a job's inputs page by page.
+
+use std::collections::VecDeque;
+
+use async_std::task;
+
+use crate::client::client::{Client, misplaced};
+use crate::client::error::Error;
+use crate::jobs::dependencies::inputs::{Input, ReadInputs};
+use crate::types::{Fence, JobId};
+use crate::wire::message::{Reply, Request};
+
+/// Reads the inputs of a job: its prerequisites in the order given, then the members of its batch
+/// in submission order. The reader holds one page at a time.
+///
+/// ```no_run
+/// # async fn sum(job: raftq::Context) -> Result<usize, Box<dyn std::error::Error>> {
+/// let (mut inputs, mut bytes) = (job.inputs(), 0);
+/// while let Some(input) = inputs.next().await? {
+///     bytes += input.complete_result()?.len();
+/// }
+/// # Ok(bytes)
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct InputReader {
+    client: Client,
+    request: ReadInputs,
+    page: VecDeque<Input>,
+    is_last_page: bool,
+    purged: u64,
+}
+
+impl InputReader {
+    pub(crate) fn new(client: Client, id: JobId, fence: Option<Fence>) -> Self {
+        let request = ReadInputs::new(id, fence);
+        Self { client, request, page: VecDeque::new(), is_last_page: false, purged: 0 }
+    }
+
+    /// Skips inputs that were purged, instead of failing. [`InputReader::purged`] counts them.
+    #[must_use]
+    pub fn partial(mut self) -> Self {
+        self.request.partial = true;
+        self
+    }
+
+    /// Returns how many inputs had been purged when the latest page was read.
+    #[must_use]
+    pub fn purged(&self) -> u64 {
+        self.purged
+    }
+
+    /// Returns the next input, or `None` at the end. After an error, the call can be repeated.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with:
+    /// - `NOT_FOUND` if the job does not exist.
+    /// - `FAILED_PRECONDITION` if an input was purged.
+    /// - `STALE_FENCE` if the reader belongs to an attempt that is no longer running.
+    pub async fn next(&mut self) -> Result<Option<Input>, Error> {
+        while self.page.is_empty() && !self.is_last_page {
+            let Reply::Inputs(page) = self.client.ask(Request::ReadInputs(self.request)).await?
+            else {
+                return Err(misplaced());
+            };
+            if page.next.is_some() && page.next <= self.request.cursor {
+                return Err(misplaced());
+            }
+            (self.request.cursor, self.is_last_page) = (page.next, page.next.is_none());
+            (self.page, self.purged) = (page.inputs.into(), page.purged);
+        }
+        Ok(self.page.pop_front())
+    }
+
+    /// Like [`InputReader::next`], for blocking code.
+    ///
+    /// # Errors
+    /// Same as `next`.
+    pub fn next_blocking(&mut self) -> Result<Option<Input>, Error> {
+        task::block_on(self.next())
+    }
+
+    /// Reads all remaining inputs into memory.
+    ///
+    /// # Errors
+    /// Same as [`InputReader::next`].
+    pub async fn all(mut self) -> Result<Vec<Input>, Error> {
+        let mut inputs = Vec::new();
+        while let Some(input) = self.next().await? {
+            inputs.push(input);
+        }
+        Ok(inputs)
+    }
+
+    /// Like [`InputReader::all`], for blocking code.
+    ///
+    /// # Errors
+    /// Same as [`InputReader::next`].
+    pub fn all_blocking(self) -> Result<Vec<Input>, Error> {
+        task::block_on(self.all())
+    }
+}
+
+impl Client {
+    /// Returns a reader for a job's inputs. A handler uses [`crate::Context::inputs`] instead,
+    /// which needs only a worker's token.
+    #[must_use]
+    pub fn inputs(&self, id: JobId) -> InputReader {
+        InputReader::new(self.clone(), id, None)
+    }
+}

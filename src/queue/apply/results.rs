@@ -1,0 +1,165 @@
+//! Keeps large results and the output of failed attempts, and retains the inputs of unfinished
+//! jobs.
+//!
+//! Inputs are retained lazily. When retention reaches a job that has a reader, the job leaves the
+//! retention indexes instead of being purged. It returns to them after the reader has finished.
+//! Each entry moves a bounded number of jobs, so a batch may have any size.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::jobs::command::StatusUpdate;
+use crate::jobs::job::{OUTPUT_BYTES_MAX, Status, Verdict};
+use crate::jobs::output_layout::Layout;
+use crate::queue::job::{Ending, Job};
+use crate::queue::kept_output::KeptOutput;
+use crate::queue::machine::Machine;
+use crate::types::{JobId, Level};
+
+/// The part of a job's state that the indexes of related jobs depend on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct ReaderState {
+    is_reader: bool,
+    retained_for: Option<JobId>,
+}
+
+impl ReaderState {
+    #[inline]
+    pub(in crate::queue) fn of(job: &Job) -> Option<Self> {
+        job.extra.as_ref()?;
+        let (is_reader, retained_for) = (job.is_reader(), job.retained_for());
+        (is_reader || retained_for.is_some()).then_some(Self { is_reader, retained_for })
+    }
+}
+
+impl Job {
+    /// Returns the reader for which this job is retained past its retention limit.
+    pub(in crate::queue) fn retained_for(&self) -> Option<JobId> {
+        self.extra.as_ref()?.retained_for.as_deref().copied()
+    }
+
+    /// Returns whether the job is unfinished and may have inputs.
+    pub(crate) fn is_reader(&self) -> bool {
+        !self.status.is_final() && self.asked().is_some_and(|it| it.hold || !it.after.is_empty())
+    }
+
+    pub(in crate::queue) fn drop_kept_output(&mut self) {
+        if self.kept_output().is_some() {
+            self.with_extra(|extra| extra.output = None);
+        }
+    }
+}
+
+/// Returns a report whose output fits in an ending. If the job's `keep_output` requires a change,
+/// also returns the verdict with the output that the job keeps.
+pub(super) fn split_output<'a>(
+    job: &Job,
+    update: &'a StatusUpdate,
+) -> (Cow<'a, StatusUpdate>, Option<Verdict>) {
+    let limit = job.options().output_limit();
+    if job.options().keep_output.is_none() || update.verdict.fits(limit.min(OUTPUT_BYTES_MAX)) {
+        return (Cow::Borrowed(update), None);
+    }
+    let kept = update.verdict.clone().fitted(limit);
+    let mut update = StatusUpdate { verdict: kept.clone(), ..update.clone() };
+    if kept.output.len() > OUTPUT_BYTES_MAX {
+        let verdict = &mut update.verdict;
+        (verdict.output, verdict.layout, verdict.output_cut) = (Bytes::new(), Layout::NONE, true);
+    }
+    (Cow::Owned(update), Some(kept))
+}
+
+impl Machine {
+    /// Keeps the output of an attempt that has just ended, unless the job's ending has all of it.
+    pub(super) fn keep_output(&mut self, id: JobId, verdict: &Verdict) {
+        let is_large = verdict.output.len() > OUTPUT_BYTES_MAX;
+        if verdict.completed && !is_large || verdict.output.is_empty() {
+            return;
+        }
+        let Some(job) = self.jobs.get(&id).filter(|_| self.level >= Level::RESULTS) else { return };
+        let output = if job.status == Status::Pending {
+            let kept = verdict.clone().fitted(job.options().output_limit());
+            self.retry_output(&kept.output, &kept.layout, kept.output_cut)
+        } else if is_large && job.options().keep_output.is_some() {
+            KeptOutput::new(&verdict.output, &verdict.layout, verdict.output_cut)
+        } else {
+            return;
+        };
+        self.change(id, |job| job.with_extra(|extra| extra.output = Some(Arc::new(output))));
+    }
+
+    /// Returns the output that a finished job shows after a manual retry.
+    pub(super) fn output_after_retry(&self, job: &Job) -> Option<Arc<KeptOutput>> {
+        if let Some(output) = job.extra.as_ref().and_then(|extra| extra.output.as_ref()) {
+            let has_room = self.has_room_for_retry_output(output.bytes.len());
+            return Some(if has_room { Arc::clone(output) } else { Arc::new(omitted()) });
+        }
+        let has_output = |it: &&Ending| self.level >= Level::RESULTS && !it.output().is_empty();
+        let ending = job.ending.as_deref().filter(has_output)?;
+        let output = Bytes::copy_from_slice(ending.output());
+        Some(Arc::new(self.retry_output(&output, &ending.layout(), ending.output_cut)))
+    }
+
+    fn retry_output(&self, output: &Bytes, layout: &Layout, is_cut: bool) -> KeptOutput {
+        match self.has_room_for_retry_output(output.len()) {
+            true => KeptOutput::new(output, layout, is_cut),
+            false => omitted(),
+        }
+    }
+
+    /// Pending jobs cannot be purged, so their outputs share a budget. It is as large as that of
+    /// failed jobs.
+    fn has_room_for_retry_output(&self, bytes: usize) -> bool {
+        let budget = self.limits.dead_bytes_max.min(self.limits.ended_memory_bytes_max());
+        self.indexes.results().retry_output_bytes() + bytes as u64 <= budget
+    }
+
+    /// Retains a finished job if it has a reader. Returns whether the job must not be purged.
+    pub(super) fn retain_for_reader(&mut self, id: JobId) -> bool {
+        let job = self.jobs.get(&id).filter(|job| job.status.is_final());
+        let Some(job) = job.filter(|_| self.level >= Level::RESULTS) else { return false };
+        let callback = job.batch().and_then(|(callback, _)| self.jobs.get(&callback));
+        let callback = callback.filter(|it| {
+            it.sequence < job.sequence && it.members().is_some() && !it.status.is_final()
+        });
+        let reader = callback.map(|it| it.id).or_else(|| self.relations.last_dependent(job));
+        let Some(reader) = reader else { return false };
+        self.set_retained_for(id, Some(reader));
+        true
+    }
+
+    /// Returns at most `most` jobs whose readers have finished to the retention indexes.
+    pub(super) fn release_retained(&mut self, most: usize) {
+        for _ in 0..most {
+            let Some(reader) = self.relations.first_finished_reader() else { return };
+            let id = self.indexes.results().first_retained_for(reader);
+            self.set_retained_for(id.expect("a listed reader has a retained job"), None);
+        }
+    }
+
+    pub(in crate::queue) fn set_retained_for(&mut self, id: JobId, reader: Option<JobId>) {
+        self.change(id, |job| job.with_extra(|extra| extra.retained_for = reader.map(Box::new)));
+    }
+
+    /// Updates the indexes of related jobs after a job was added, changed or purged.
+    pub(in crate::queue) fn reader_state_changed(
+        &mut self,
+        id: JobId,
+        before: Option<ReaderState>,
+        now: Option<ReaderState>,
+    ) {
+        let readers = [before, now].into_iter().flatten().filter_map(|state| state.retained_for);
+        for reader in readers.chain([id]) {
+            let is_listed = self.indexes.results().first_retained_for(reader).is_some()
+                && !self.jobs.get(&reader).is_some_and(|job| job.is_reader());
+            self.relations.set_finished_reader(reader, is_listed);
+        }
+    }
+}
+
+/// Returns the marker for output that was not kept.
+fn omitted() -> KeptOutput {
+    KeptOutput::new(&Bytes::new(), &Layout::NONE, true)
+}

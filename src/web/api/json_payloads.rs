@@ -1,0 +1,98 @@
+//! Accepts any JSON value as the payload of a cron or of a job in a list.
+//!
+//! The value is replaced with a string that contains its text, so numbers are not rounded and keys
+//! are not reordered. The ordinary parser then reads the body, and reports any error.
+
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value;
+
+use crate::format::new_job::leading_value;
+
+/// Parses an object that may have a `payload`.
+pub(super) fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+    parse_quoted(body, |text| payload_of(text).map(|payload| vec![payload]))
+        .unwrap_or_else(|| serde_json::from_slice(body))
+}
+
+/// Parses an object whose `jobs` may each have a `payload`.
+pub(super) fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_slice(body)
+        .or_else(|error| parse_quoted(body, payloads_of_jobs).unwrap_or(Err(error)))
+}
+
+/// Parses `body` after quoting the values that `find` returns. They are slices of the body, in
+/// order.
+fn parse_quoted<T: DeserializeOwned>(
+    body: &[u8],
+    find: fn(&str) -> Option<Vec<&str>>,
+) -> Option<serde_json::Result<T>> {
+    let text = str::from_utf8(body).ok()?;
+    let (mut quoted, mut copied) = (String::with_capacity(text.len()), 0);
+    for value in find(text)? {
+        let at = value.as_ptr().addr().checked_sub(text.as_ptr().addr())?;
+        quoted.push_str(text.get(copied..at)?);
+        quoted.push_str(&Value::from(value).to_string());
+        copied = at + value.len();
+    }
+    quoted.push_str(text.get(copied..)?);
+    Some(serde_json::from_str(&quoted))
+}
+
+fn payloads_of_jobs(body: &str) -> Option<Vec<&str>> {
+    let mut rest = member(body, "jobs")?.strip_prefix('[')?;
+    let mut payloads = Vec::new();
+    loop {
+        let (job, behind) = raw_value(rest)?;
+        payloads.extend(payload_of(job));
+        let Some(next) = behind.trim_start().strip_prefix(',') else { return Some(payloads) };
+        rest = next;
+    }
+}
+
+/// Returns the text of an object's payload, unless it is a string or null.
+fn payload_of(object: &str) -> Option<&str> {
+    member(object, "payload").filter(|value| !value.starts_with(['"', 'n']))
+}
+
+/// Returns the text of an object's first member with this name.
+fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+    let mut rest = object.trim_start().strip_prefix('{')?;
+    loop {
+        let (key, behind) = leading_value::<String>(rest)?;
+        let (value, behind) = raw_value(behind.trim_start().strip_prefix(':')?)?;
+        if key == name {
+            return Some(value);
+        }
+        rest = behind.trim_start().strip_prefix(',')?;
+    }
+}
+
+/// Splits off the text of the first value.
+fn raw_value(text: &str) -> Option<(&str, &str)> {
+    let text = text.trim_start();
+    let (IgnoredAny, behind) = leading_value(text)?;
+    Some((text.strip_suffix(behind)?, behind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::job_options::JobOptions;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn payloads_are_kept_verbatim() {
+        let body = br#"{"jobs": [{"payload": {"b": 1.10, "a": "\"x"}}, {"payload": "text"},
+            {"queue": "q", "payload": [12345678901234567890123]}, {"payload":7}]}"#;
+        let jobs: BTreeMap<String, Vec<JobOptions>> = parse_many(body).unwrap();
+        let payloads: Vec<_> =
+            jobs["jobs"].iter().map(|job| job.payload.clone().unwrap()).collect();
+        assert_eq!(
+            payloads,
+            [r#"{"b": 1.10, "a": "\"x"}"#, "text", "[12345678901234567890123]", "7"]
+        );
+        let cron: Value = parse_one(br#"{"spec": "@daily", "payload": {"z": 1, "a": 2}}"#).unwrap();
+        assert_eq!(cron["payload"], r#"{"z": 1, "a": 2}"#);
+        assert!(parse_many::<Value>(br#"{"jobs": [{"payload": {"a": }}]}"#).is_err());
+    }
+}
