@@ -19,7 +19,7 @@ use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{Body, JobView, Status};
-use crate::jobs::options::{Options, PRIORITY_DEFAULT};
+use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::queue_rules::in_words as span_in_words;
 use crate::jobs::reason::roughly;
 use crate::types::Millis;
@@ -88,7 +88,7 @@ pub fn body_in_words(job: &JobView) -> String {
 }
 
 /// Options that [`options_in_words`] or [`in_words`] describe. Others are shown raw.
-const IN_WORDS: [&str; 18] = [
+const IN_WORDS: [&str; 22] = [
     "priority",
     "delay_ms",
     "at_ms",
@@ -100,13 +100,17 @@ const IN_WORDS: [&str; 18] = [
     "tags",
     "unique",
     "unique_for_ms",
+    "unique_until",
     "after",
     "after_failed",
     "batch",
     "hold",
     "interruptions",
     "kill_after_ms",
+    "final_codes",
     "stdin_bytes",
+    "keep_output",
+    "slot_ms",
 ];
 
 /// Returns the job's options as names and values. The value is empty if the option has its default.
@@ -131,7 +135,7 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         0 => String::new(),
         retries => format!("{retries}, {pauses}"),
     };
-    let after: Vec<String> = options.after.as_slice().iter().map(ToString::to_string).collect();
+    let after: Vec<String> = options.after.in_order().map(|id| id.to_string()).collect();
     let after = match after.as_slice() {
         [] => String::new(),
         ids => format!("{}{}", ids.join(", "), if_failed(options)),
@@ -141,6 +145,9 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     let batch = job.members.map(of).unwrap_or_default();
     let unique = match (&options.unique, options.unique_for_ms) {
         (None, _) => String::new(),
+        (Some(key), None) if options.unique_until == UniqueUntil::Started => {
+            format!("{key}, until it starts")
+        }
         (Some(key), None) => format!("{key}, until it ends"),
         (Some(key), Some(ms)) => format!("{key}, for {}", span_in_words(ms)),
     };
@@ -150,6 +157,10 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         (count, Some(max)) => format!("{}, {max} allowed", times(count)),
     };
     let setup = options.setup.as_deref().unwrap_or(Setup::NONE);
+    let final_codes = match setup.final_codes.is_empty() {
+        true => String::new(),
+        false => Shown::Codes(&setup.final_codes).to_string(),
+    };
     let mut words = vec![
         (
             "priority",
@@ -164,7 +175,16 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         ("in batch", in_batch),
         ("batch", batch),
         ("given back", interrupted),
+        (
+            "keeps",
+            options
+                .keep_output
+                .map(|_| format!("{} of output", job.output_limit_in_words()))
+                .unwrap_or_default(),
+        ),
+        ("slot", options.cron.as_ref().map(|cron| moment(cron.slot_ms)).unwrap_or_default()),
         ("kill after", span(setup.kill_after_ms)),
+        ("final exit", final_codes),
         ("stdin", setup.stdin.as_ref().map(|it| format!("{} bytes", it.len())).unwrap_or_default()),
     ];
     let others = options.rows().filter(|(name, differs, _)| *differs && !IN_WORDS.contains(name));

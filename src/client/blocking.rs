@@ -9,6 +9,7 @@ use futures::future::{Either, select};
 
 use crate::client::client;
 use crate::client::error::Error;
+use crate::client::inputs::InputReader;
 use crate::client::job::Job;
 use crate::client::output::{self, Heard};
 use crate::client::reads::Page;
@@ -19,6 +20,7 @@ use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::{Event, Position};
 use crate::jobs::command::Limits;
 use crate::jobs::dependencies::Members;
+use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::limits::LimitsChange;
@@ -230,6 +232,14 @@ impl Client {
         task::block_on(self.inner.retry_ignoring_after(ids))
     }
 
+    /// See [`client::Client::run_now`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn run_now(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
+        task::block_on(self.inner.run_now(ids))
+    }
+
     /// See [`client::Client::purge`].
     ///
     /// # Errors
@@ -250,6 +260,26 @@ impl Client {
         task::block_on(self.inner.change_queue(queue, change))
     }
 
+    /// See [`client::Client::change_group_rules`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn change_group_rules(
+        &self,
+        queue: QueueName,
+        change: GroupRuleChange,
+    ) -> Result<QueueChanged, Error> {
+        task::block_on(self.inner.change_group_rules(queue, change))
+    }
+
+    /// See [`client::Client::groups`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn groups(&self, queue: QueueName, limit: u32) -> Result<QueueGroups, Error> {
+        task::block_on(self.inner.groups(queue, limit))
+    }
+
     /// See [`client::Client::change_worker`].
     ///
     /// # Errors
@@ -264,6 +294,31 @@ impl Client {
     /// Same as the async version.
     pub fn close_batch(&self, callback: JobId) -> Result<Members, Error> {
         task::block_on(self.inner.close_batch(callback))
+    }
+
+    /// See [`client::Client::cancel_batch`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn cancel_batch(&self, callback: JobId) -> Result<u64, Error> {
+        task::block_on(self.inner.cancel_batch(callback))
+    }
+
+    /// Blocks on [`client::Client::cancel_members`].
+    #[cfg(feature = "server")]
+    pub(crate) fn cancel_members(
+        &self,
+        callback: JobId,
+        queue: Option<QueueName>,
+        with_callback: bool,
+    ) -> Result<u64, Error> {
+        task::block_on(self.inner.cancel_members(callback, queue, with_callback))
+    }
+
+    /// See [`client::Client::inputs`]. The reader has blocking methods.
+    #[must_use]
+    pub fn inputs(&self, id: JobId) -> InputReader {
+        self.inner.inputs(id)
     }
 
     /// See [`client::Client::report_progress`].

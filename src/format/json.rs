@@ -11,6 +11,8 @@ use crate::format::number::Number;
 use crate::format::timeline::{Event, error_and_note, timeline};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::inputs::Input;
+use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{Body, JobView, Serves};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
@@ -135,6 +137,34 @@ impl From<&JobView> for JobShape {
     }
 }
 
+/// One of a job's inputs, as `inputs` prints it. The keys are those of [`JobShape`].
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct InputShape {
+    id: String,
+    status: &'static str,
+    exit_code: Option<i32>,
+    error: Option<String>,
+    stdout: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stdout_cut: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stdout_base64: Option<String>,
+}
+
+impl From<&Input> for InputShape {
+    fn from(input: &Input) -> Self {
+        Self {
+            id: input.id.to_string(),
+            status: input.status.as_str(),
+            exit_code: input.exit_code,
+            error: input.error.clone(),
+            stdout: String::from_utf8_lossy(&input.result).into_owned(),
+            stdout_cut: input.cut,
+            stdout_base64: base64_unless_text(&input.result),
+        }
+    }
+}
+
 /// Encodes bytes as Base64 unless they are valid UTF-8.
 #[must_use]
 pub fn base64_unless_text(bytes: &[u8]) -> Option<String> {
@@ -200,7 +230,7 @@ impl Serialize for OptionShape<'_> {
             Shown::Variables(env) => env.serialize(serializer),
             Shown::Codes(codes) => codes.serialize(serializer),
             Shown::Job(id) => serializer.collect_str(id),
-            Shown::Jobs(ids) => serializer.collect_seq(ids.as_slice().iter().map(JobId::to_string)),
+            Shown::Jobs(ids) => serializer.collect_seq(ids.in_order().map(|id| id.to_string())),
         }
     }
 }
@@ -348,6 +378,53 @@ pub struct QueueShape {
     rate: Option<Rate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     retain: Option<RetainShape>,
+    #[serde(flatten)]
+    per_group: GroupRulesShape,
+}
+
+impl QueueShape {
+    pub(crate) fn new(queue: &QueueView, per_group: GroupRules) -> Self {
+        Self { per_group: per_group.into(), ..Self::from(queue) }
+    }
+}
+
+/// A queue's rules for groups. A key appears only if its rule is set.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(crate) struct GroupRulesShape {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit_per_group: Option<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ordered: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate_per_group: Option<Rate>,
+}
+
+impl From<GroupRules> for GroupRulesShape {
+    fn from(GroupRules { limit, ordered, rate }: GroupRules) -> Self {
+        Self { limit_per_group: limit, ordered, rate_per_group: rate }
+    }
+}
+
+/// A group, as `queue groups` prints it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct GroupShape {
+    group: String,
+    pending: Number,
+    running: Number,
+    held_until_ms: Option<Number>,
+    next_start_ms: Option<Number>,
+}
+
+impl From<&GroupView> for GroupShape {
+    fn from(group: &GroupView) -> Self {
+        Self {
+            group: group.name.to_string(),
+            pending: Number(group.pending),
+            running: Number(group.running),
+            held_until_ms: group.held_until_ms.map(|at| Number(at.0)),
+            next_start_ms: group.next_start_ms.map(|at| Number(at.0)),
+        }
+    }
 }
 
 /// A queue's retention rule, in [`QueueShape`] and in the output of `queue retain`.
@@ -386,6 +463,7 @@ impl From<&QueueView> for QueueShape {
             limit: queue.limit,
             rate: queue.rate,
             retain: queue.retain.map(RetainShape::from),
+            per_group: GroupRulesShape::default(),
         }
     }
 }

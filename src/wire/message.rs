@@ -7,6 +7,8 @@ use crate::jobs::change::{Event, Position};
 use crate::jobs::command::Limits;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::inputs::InputPage;
+use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::options::Tags;
@@ -90,6 +92,8 @@ pub enum Reply {
         more: bool,
     },
     QueueChanged(QueueChanged),
+    /// One item for each requested queue, in order.
+    Groups(Vec<QueueGroups>),
     /// A result for each job, in order.
     Retried(Vec<Result<(), Refusal>>),
     /// A result for each job, in order.
@@ -109,13 +113,14 @@ pub enum Reply {
         more: bool,
     },
     Output(Box<Output>),
+    Inputs(Box<InputPage>),
     Explained(Box<Explanation>),
     /// The response to a `Request::ReadAt`.
     ReadAt {
         /// The last entry that the read saw.
         index: Index,
-        /// Always a [`Reply::Job`], `Jobs`, `Workers` or `Queues`. [`Reply::Explained`] has its own
-        /// index.
+        /// Always a [`Reply::Job`], `Jobs`, `Workers`, `Queues` or `Groups`. [`Reply::Explained`]
+        /// has its own index.
         reply: Box<Self>,
     },
     Refused(Refusal),

@@ -18,14 +18,19 @@ pub use crate::wire::consistency::Consistency;
 pub fn is_read(kind: u8) -> bool {
     matches!(
         kind,
-        kind::GET_JOB | kind::LIST_JOBS | kind::LIST_WORKERS | kind::LIST_QUEUES | kind::WHY_JOB
+        kind::GET_JOB
+            | kind::LIST_JOBS
+            | kind::LIST_WORKERS
+            | kind::LIST_QUEUES
+            | kind::LIST_GROUPS
+            | kind::WHY_JOB
     )
 }
 
 /// Returns whether this kind of response can have `index`.
 #[must_use]
 pub fn tells_index(kind: u8) -> bool {
-    matches!(kind, kind::JOB | kind::JOBS | kind::WORKERS | kind::QUEUES)
+    matches!(kind, kind::JOB | kind::JOBS | kind::WORKERS | kind::QUEUES | kind::GROUPS)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -121,7 +126,7 @@ impl Filter {
         if self.id_part.as_deref().is_some_and(|part| text_search::IdPart::new(part).is_none()) {
             return Some("a partial id must be 4 to 31 hexadecimal digits".into());
         }
-        self.text.as_deref().and_then(text_search::fault)
+        self.text.as_deref().and_then(text_search::fault).or_else(|| self.meta.fault())
     }
 }
 

@@ -7,10 +7,11 @@ use tokio_util::codec::Encoder;
 
 use crate::jobs::access::TokenView;
 use crate::jobs::cron::CronView;
+use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Status};
 use crate::msgpack::unpack::list;
-use crate::types::{JobId, NodeId, Term};
+use crate::types::{GroupName, JobId, NodeId, Term};
 use crate::wire::bodies::{HoldBody, Nothing};
 use crate::wire::crons::CRON_BYTES;
 use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
@@ -68,6 +69,7 @@ impl Reply {
             Self::Tokens { .. } => kind::TOKENS,
             Self::Queues { .. } => kind::QUEUES,
             Self::QueueChanged(_) => kind::QUEUE_CHANGED,
+            Self::Groups(_) => kind::GROUPS,
             Self::Retried(_) => kind::RETRIED,
             Self::Purged(_) => kind::PURGED,
             Self::Watched(_) => kind::WATCHED,
@@ -79,6 +81,7 @@ impl Reply {
             Self::Crons { .. } => kind::CRONS,
             Self::Explained(_) => kind::EXPLAINED,
             Self::Output(_) => kind::OUTPUT,
+            Self::Inputs(_) => kind::INPUTS,
             Self::ReadAt { reply, .. } => reply.kind(),
             Self::Refused(_) => kind::REFUSED,
         }
@@ -154,6 +157,9 @@ impl Reply {
                 results.len().saturating_mul(RESULT_BYTES)
             }
             Self::Queues { queues, .. } => queues.len().saturating_mul(ITEM_OVERHEAD_BYTES),
+            Self::Groups(queues) => {
+                queues.iter().map(|it| (1 + it.busiest.len()) * ITEM_OVERHEAD_BYTES).sum()
+            }
             Self::Watched(watched) => watched.events.len().saturating_mul(ITEM_OVERHEAD_BYTES),
             Self::Cancelled(results) => results.len().saturating_mul(RESULT_BYTES),
             Self::HeartbeatAck { withdrawn, .. } => {
@@ -162,6 +168,7 @@ impl Reply {
             Self::Crons { crons, .. } => crons.iter().map(cron_bytes_max).sum(),
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
+            Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.bytes_max(),
             Self::ReadAt { reply, .. } => reply.bytes_max(),
             _ => ITEM_OVERHEAD_BYTES,
         };
@@ -222,6 +229,9 @@ impl Reply {
             kind::QUEUES => named::decode(name, body)
                 .map(|QueuesBody { queues, more }| Self::Queues { queues, more }),
             kind::QUEUE_CHANGED => named::decode(name, body).map(Self::QueueChanged),
+            kind::GROUPS => {
+                named::decode(name, body).map(|GroupsBody { queues }| Self::Groups(queues))
+            }
             kind::CRON_ADDED => named::decode(name, body).map(Self::CronAdded),
             kind::CRON_CHANGED => named::decode(name, body).map(Self::CronChanged),
             kind::CRONS => named::decode(name, body)
@@ -266,6 +276,7 @@ impl Reply {
                 .map(|RunningBody { running }| Self::WorkerChanged { running }),
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
+            kind::INPUTS => named::decode(name, body).map(Self::Inputs),
             kind::EXPLAINED => reasons::read(name, body).map(|it| Self::Explained(Box::new(it))),
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
             _ => Err(not("a reply", frame)),
@@ -314,6 +325,7 @@ impl Reply {
             }
             Self::Queues { queues, more } => named::encode(&QueuesOut { queues, more: *more }),
             Self::QueueChanged(changed) => named::encode(changed),
+            Self::Groups(queues) => named::encode(&List { key: "queues", items: queues }),
             Self::CronAdded(added) => named::encode(added),
             Self::CronChanged(changed) => named::encode(changed),
             Self::Crons { crons, more } => named::encode(&CronsOut { crons, more: *more }),
@@ -343,6 +355,7 @@ impl Reply {
             Self::Refused(refusal) => named::encode(refusal),
             Self::Explained(explanation) => reasons::write(explanation),
             Self::Output(output) => named::encode(&**output),
+            Self::Inputs(page) => named::encode(&**page),
             Self::ReadAt { index, reply } => reads::put_index(*index, &reply.body()),
         }
     }
@@ -359,10 +372,12 @@ impl Reply {
                 | Self::ClusterStatus(_)
                 | Self::Log(_)
                 | Self::Queues { .. }
+                | Self::Groups(_)
                 | Self::Watched(_)
                 | Self::Crons { .. }
                 | Self::Explained(_)
                 | Self::Output(_)
+                | Self::Inputs(_)
                 | Self::ReadAt { .. }
                 | Self::Refused(_)
         );
@@ -391,25 +406,28 @@ fn job_bytes_max(job: &JobView) -> usize {
 }
 
 fn assignment_bytes_max(job: &Assignment) -> usize {
-    let setup = job.setup.as_ref().map_or(0, |setup| setup.memory());
-    ITEM_OVERHEAD_BYTES + setup + body_bytes_max(&job.body)
+    let setup = job.setup.as_ref().map_or(0, |it| it.memory() + it.job.meta.encoded_bytes_max());
+    let group = job.details().group.as_ref().map_or(0, |_| GroupName::BYTES_MAX);
+    ITEM_OVERHEAD_BYTES + setup + group + body_bytes_max(&job.body)
 }
 
 fn line_bytes_max(line: &LogLine) -> usize {
     ITEM_OVERHEAD_BYTES + line.kind.len() + line.summary.len()
 }
 
+/// Returns the result for an awaited job that a response has no room for.
+pub(crate) fn did_not_fit() -> Refusal {
+    Refusal::exhausted("this job did not fit in the response: request it again", REST_AFTER_MS)
+}
+
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
 fn waited_fitting(results: &[Result<JobView, Refusal>]) -> Vec<Result<JobView, Refusal>> {
-    let refused = || {
-        Refusal::exhausted("this job did not fit in the response: request it again", REST_AFTER_MS)
-    };
     // An error can have a full-length message and an address.
     let refused_bytes = 2 * ITEM_OVERHEAD_BYTES;
     let mut left = LIST_BYTES_MAX.saturating_sub(results.len() * refused_bytes);
     let fitted = results.iter().map(|result| {
         let job = without_body(result.as_ref().map_err(Clone::clone)?);
-        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(refused)?;
+        left = left.checked_sub(job_bytes_max(&job)).ok_or_else(did_not_fit)?;
         Ok(job)
     });
     fitted.collect()
@@ -581,6 +599,12 @@ struct QueuesBody {
 #[derive(Serialize, Deserialize)]
 struct StatusBody {
     status: Status,
+}
+
+#[derive(Deserialize)]
+struct GroupsBody {
+    #[serde(deserialize_with = "list")]
+    queues: Vec<QueueGroups>,
 }
 
 #[derive(Deserialize)]

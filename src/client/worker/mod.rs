@@ -1,6 +1,7 @@
 //! The library worker, which runs Rust handlers for payload jobs.
 
 pub mod context;
+pub(crate) mod failure;
 pub mod handler;
 
 use std::collections::BTreeMap;
@@ -20,11 +21,12 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
-use crate::client::worker::handler::{Handler, Handlers, of_async, of_blocking, run};
+use crate::client::worker::failure::Failure;
+use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
 use crate::client::worker_protocol::{
     Ask, Order, Profile, Runs, Source, StopReport, Timing, WorkerProtocol,
 };
-use crate::jobs::job::{Assignment, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::job::{Assignment, Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::Reply;
@@ -94,10 +96,11 @@ impl Worker {
         self
     }
 
-    /// Serves a queue with an async handler, which returns the job's result or an error.
+    /// Serves a queue with an async handler, which returns the job's result or an error. The error
+    /// can be a [`Failure`], which says what happens next, or any type that implements `Display`.
     ///
     /// The attempt also fails if the handler panics or returns more than
-    /// [`OUTPUT_BYTES_MAX`](crate::jobs::job::OUTPUT_BYTES_MAX) bytes. The handler must not block
+    /// [`Context::result_bytes_max`] bytes. The handler must not block
     /// its thread, because that would delay heartbeats. Use [`Worker::queue_blocking`] for a
     /// handler that blocks.
     #[must_use]
@@ -106,7 +109,7 @@ impl Worker {
         H: Fn(Context, Bytes) -> F + Send + Sync + 'static,
         F: Future<Output = Result<O, E>> + Send + 'static,
         O: Into<Bytes>,
-        E: fmt::Display,
+        E: Into<Failure>,
     {
         self.serve(queue.as_ref(), of_async(handler))
     }
@@ -120,7 +123,7 @@ impl Worker {
     where
         H: Fn(Context, Bytes) -> Result<O, E> + Send + Sync + 'static,
         O: Into<Bytes>,
-        E: fmt::Display,
+        E: Into<Failure>,
     {
         self.serve(queue.as_ref(), of_blocking(handler))
     }
@@ -227,8 +230,10 @@ impl Worker {
         let (ended, endings) = mpsc::unbounded();
         let client = self.client.clone();
         let (wake, woken) = mpsc::channel(1);
+        let inputs_client = self.client.sibling();
         let shift = WorkerLoop {
             client,
+            inputs_client: inputs_client.clone(),
             handlers: self.handlers,
             running: BTreeMap::new(),
             abandoned: BTreeMap::new(),
@@ -239,6 +244,7 @@ impl Worker {
         };
         let report = shift.work(protocol, endings, woken, shutdown).await;
         self.client.close().await;
+        inputs_client.close().await;
         Ok(report)
     }
 }
@@ -263,12 +269,14 @@ impl Drop for Running {
 /// Drives a `WorkerProtocol` and runs the handlers.
 struct WorkerLoop {
     client: Client,
+    /// Connects only when a handler reads its inputs. Large responses thus cannot delay heartbeats.
+    inputs_client: Client,
     handlers: Handlers,
     running: BTreeMap<Fence, Running>,
     /// Abandoned handlers that may still be running.
     abandoned: BTreeMap<Fence, WeakHandle>,
     /// Results of finished handlers. Bounded by the number of running handlers.
-    ended: mpsc::UnboundedSender<(Fence, Verdict)>,
+    ended: mpsc::UnboundedSender<(Fence, Ended)>,
     /// Signals that a handler has pending updates.
     wake: mpsc::Sender<()>,
     lease: Lease,
@@ -279,7 +287,7 @@ impl WorkerLoop {
     async fn work(
         mut self,
         mut protocol: WorkerProtocol,
-        mut endings: mpsc::UnboundedReceiver<(Fence, Verdict)>,
+        mut endings: mpsc::UnboundedReceiver<(Fence, Ended)>,
         mut woken: mpsc::Receiver<()>,
         shutdown: impl Future<Output = ()>,
     ) -> StopReport {
@@ -323,13 +331,13 @@ impl WorkerLoop {
                     let now = clock::now();
                     // Put all finished attempts into one report.
                     let mut next = Some(first);
-                    while let Some((fence, verdict)) = next {
+                    while let Some((fence, (verdict, step))) = next {
                         self.forward_updates(fence, &mut protocol, now);
                         match self.running.remove(&fence) {
                             // The handler detected that the lease had expired, and may have
                             // returned early.
                             Some(running) if running.hold.is_let_go() => protocol.gave_back(fence),
-                            Some(_) | None => protocol.ended(fence, verdict, now),
+                            Some(_) | None => protocol.ended_then(fence, verdict, step, now),
                         }
                         next = endings.next().now_or_never().flatten();
                     }
@@ -367,7 +375,12 @@ impl WorkerLoop {
     /// Spawns the handler in its own task, so that it never delays the protocol.
     fn start(&mut self, assignment: Assignment) {
         let fence = assignment.fence;
-        let (context, hold) = Context::new(&assignment, self.lease.clone(), self.wake.clone());
+        let (context, hold) = Context::new(
+            &assignment,
+            self.inputs_client.clone(),
+            self.lease.clone(),
+            self.wake.clone(),
+        );
         let (handling, abort) = abortable(run(&self.handlers, context.clone(), assignment));
         let ended = self.ended.clone();
         self.running.insert(fence, Running { abort, hold });

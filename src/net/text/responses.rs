@@ -385,7 +385,10 @@ fn job(look: &Look, id: JobId) -> Answered {
         ("started_ms", option(job.started_ms)),
         ("finished_ms", option(job.finished_ms)),
         body,
-        ("output_bytes", job.output.len().to_string()),
+        (
+            "output_bytes",
+            kept.kept_output().map_or(job.output.len(), |it| it.bytes.len()).to_string(),
+        ),
         ("output_cut", job.output_cut.to_string()),
     ];
     let others =
@@ -522,7 +525,8 @@ fn queues(look: &Look, limit: usize) -> String {
         ];
         let mut cells = vec![name.to_string()];
         cells.extend(numbers.iter().map(ToString::to_string));
-        cells.push(queue_view(name, queue).rules_in_words());
+        let per_group = queue.rules.as_ref().map(|rules| rules.per_group).unwrap_or_default();
+        cells.push(per_group.appended_to(queue_view(name, queue).rules_in_words()));
         table.row(cells);
     }
     local(look) + &table.render()

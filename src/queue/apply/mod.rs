@@ -2,15 +2,18 @@
 
 mod atomic_submit;
 mod change_feed;
+mod cron_outcomes;
 mod crons;
 pub mod cycle_search_cost;
 mod dependencies;
 pub(super) mod draining_workers;
 pub(super) mod entry_jobs;
+mod groups;
 mod intake_and_progress;
 pub(super) mod job_changes;
 mod jobs;
 mod queue_rules;
+pub(super) mod results;
 mod retention;
 pub(super) mod retries;
 mod retry_ordering;

@@ -1,6 +1,9 @@
 //! Read-only queries of the state machine.
 
 mod assignments;
+mod inputs;
 pub mod list;
 mod summaries;
 pub mod why;
+mod why_groups;
+mod why_slots;

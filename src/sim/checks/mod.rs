@@ -1,8 +1,11 @@
 //! The invariants that are checked after every step and at the end of each round.
 
 mod bounded;
+mod fairness;
+mod groups;
 pub(super) mod healing;
 pub mod holders;
+mod inputs;
 pub(super) mod oracle;
 mod ordering;
 mod quorums;
