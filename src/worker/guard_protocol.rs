@@ -1,6 +1,7 @@
 //! The frames on the two pipes between a node and its guard. A frame is a length followed by a
 //! MessagePack value.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -90,6 +91,9 @@ pub struct Start {
     pub group: Option<GroupName>,
     /// The job's `keep_output` option.
     pub keep_output: Option<u32>,
+    /// The variables for the job's metadata and cron. They are not in `setup`, which may already
+    /// have as many variables as its decoder accepts.
+    pub variables: BTreeMap<String, String>,
 }
 
 impl Start {
@@ -101,14 +105,14 @@ impl Start {
         let Assignment { id: job, queue, attempt, fence, timeout_ms, setup, clean, body } =
             assignment;
         let asked = setup.as_deref().unwrap_or(Setup::NONE);
-        let (argv, mut setup, clean) = match (body, exec) {
+        let (argv, setup, clean) = match (body, exec) {
             (Body::Command(argv), None) => (argv, asked.clone(), clean),
             (Body::Payload(payload), Some(argv)) => {
                 (argv.to_vec(), Setup { stdin: Some(payload), ..asked.for_payload() }, false)
             }
             (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
         };
-        job_variables::add(&mut setup.env, &asked.job.meta, asked.job.cron.as_deref());
+        let variables = job_variables::of(&asked.job.meta, asked.job.cron.as_deref());
         let keep_output = asked.job.keep_output;
         Some(Self {
             fence,
@@ -121,6 +125,7 @@ impl Start {
             clean,
             group,
             keep_output,
+            variables,
         })
     }
 }
@@ -240,6 +245,7 @@ fn checked_length(length: u32) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::command_setup::ENV_COUNT_MAX;
 
     fn start(words: &[&str]) -> Order {
         let argv = words.iter().map(ToString::to_string).collect();
@@ -254,7 +260,29 @@ mod tests {
             clean: true,
             group: GroupName::new("customer 42").ok(),
             keep_output: Some(1 << 20),
+            variables: [("RAFTQ_CRON".to_owned(), "nightly".to_owned())].into(),
         })
+    }
+
+    #[test]
+    fn job_with_metadata_and_the_most_variables_reaches_the_guard() {
+        let env = (0..ENV_COUNT_MAX).map(|n| (format!("V{n}"), String::new())).collect();
+        let mut setup = Setup { env, ..Setup::default() };
+        setup.job.meta.insert("task", "charge");
+        let assignment = Assignment {
+            id: JobId([7; 16]),
+            queue: QueueName::default(),
+            attempt: 1,
+            fence: Fence(4096),
+            timeout_ms: None,
+            setup: setup.shared(),
+            clean: false,
+            body: Body::Command(vec!["true".into()]),
+        };
+        let frame = encode_frame(&Start::of(assignment, None).unwrap()).unwrap();
+        let start: Start = read_frame(&mut frame.as_slice()).unwrap().unwrap();
+        assert_eq!(start.setup.env.len(), ENV_COUNT_MAX);
+        assert_eq!(start.variables["RAFTQ_META_TASK"], "charge");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use clap::Args;
 
 use crate::format::variable::Variable;
 use crate::worker::guard_protocol::Start;
+use crate::worker::job_variables::is_job_specific;
 use crate::worker::proc::{
     ENV_ADDRS, ENV_ATTEMPT, ENV_CA, ENV_CERT, ENV_FENCE, ENV_GROUP, ENV_GUARD, ENV_JOB_ID,
     ENV_QUEUE, ENV_TOKEN,
@@ -127,6 +128,7 @@ impl Surroundings {
         }
         // The worker may itself run inside a job that has a group.
         found.variables.remove(OsStr::new(ENV_GROUP));
+        start.variables.iter().for_each(|(name, value)| found.set(name, value));
         start.setup.env.iter().for_each(|(name, value)| found.set(name, value));
         identity(start).into_iter().for_each(|(name, value)| found.set(name, value));
         start.group.iter().for_each(|group| found.set(ENV_GROUP, group.as_str()));
@@ -177,12 +179,10 @@ pub(in crate::worker) struct Environment {
 }
 
 impl Environment {
-    /// Copies this process's environment, except its token and the service manager's variables.
+    /// Copies this process's environment, except private variables and those of an enclosing job.
     fn inherited() -> Self {
-        Self {
-            dir: PathBuf::new(),
-            variables: env::vars_os().filter(|(name, _)| !is_private(name)).collect(),
-        }
+        let kept = env::vars_os().filter(|(name, _)| !is_private(name) && !is_job_specific(name));
+        Self { dir: PathBuf::new(), variables: kept.collect() }
     }
 
     /// Returns the search path for the program.

@@ -33,6 +33,7 @@ pub(crate) fn plain(fence: u64, argv: Vec<String>) -> Start {
         setup: Setup::default(),
         clean: false,
         keep_output: None,
+        variables: std::collections::BTreeMap::new(),
         group: None,
     }
 }
