@@ -116,7 +116,8 @@ impl Machine {
         self.indexes.results().retry_output_bytes() + bytes as u64 <= budget
     }
 
-    /// Retains a finished job if it has a reader. Returns whether the job must not be purged.
+    /// Retains a finished job if it has a reader and the budget allows it. Returns whether the job
+    /// must not be purged.
     pub(super) fn retain_for_reader(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status.is_final());
         let Some(job) = job.filter(|_| self.level >= Level::RESULTS) else { return false };
@@ -125,6 +126,7 @@ impl Machine {
             it.sequence < job.sequence && it.members().is_some() && !it.status.is_final()
         });
         let reader = callback.map(|it| it.id).or_else(|| self.relations.last_dependent(job));
+        let reader = reader.filter(|_| self.indexes.results().can_retain(job, &self.limits));
         let Some(reader) = reader else { return false };
         self.set_retained_for(id, Some(reader));
         true

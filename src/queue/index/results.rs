@@ -2,24 +2,43 @@
 
 use imbl::OrdMap;
 
+use crate::jobs::command::Limits;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
 use crate::queue::queues::QueueCounts;
 use crate::types::{JobId, QueueName};
 
 /// A *retained* job is past its retention limit, but is the input of an unfinished job, its reader.
-/// It does not count toward any retention limit.
+/// Retained jobs do not count toward the retention limits, but have a budget of their own.
 ///
 /// - `outputs` has the jobs with a [`crate::queue::kept_output::KeptOutput`].
 /// - `retry_output_bytes` is the weight of those outputs that belong to pending jobs.
 /// - `retained` has the retained jobs, by reader and in finish order. `retained_counts` counts them
 ///   by queue.
+/// - `retained_size` is their total size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Results {
     outputs: Ordered<JobId, ()>,
     retry_output_bytes: u64,
     retained: Ordered<(JobId, u64), JobId>,
     retained_counts: OrdMap<QueueName, QueueCounts>,
+    retained_size: RetainedSize,
+}
+
+/// The space that retained jobs use. Payloads on disk are excluded, because admission counted them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct RetainedSize {
+    memory_bytes: u64,
+    disk_output_bytes: u64,
+}
+
+impl RetainedSize {
+    fn of(job: &Job) -> Self {
+        Self {
+            memory_bytes: job.weight() - job.stored_bytes(),
+            disk_output_bytes: job.stored_output_len() as u64,
+        }
+    }
 }
 
 impl Results {
@@ -31,6 +50,9 @@ impl Results {
         if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
             self.retained.insert((reader, ending.order), job.id);
             self.retained_counts.entry(job.queue.clone()).or_default().add(job);
+            let size = RetainedSize::of(job);
+            self.retained_size.memory_bytes += size.memory_bytes;
+            self.retained_size.disk_output_bytes += size.disk_output_bytes;
         }
     }
 
@@ -41,6 +63,9 @@ impl Results {
         }
         if let (Some(reader), Some(ending)) = (job.retained_for(), &job.ending) {
             self.retained.remove(&(reader, ending.order));
+            let size = RetainedSize::of(job);
+            self.retained_size.memory_bytes -= size.memory_bytes;
+            self.retained_size.disk_output_bytes -= size.disk_output_bytes;
             let counts = self.retained_counts.entry(job.queue.clone()).or_default();
             counts.take(job);
             if counts.total() == 0 {
@@ -56,6 +81,15 @@ impl Results {
 
     pub(in crate::queue) fn retry_output_bytes(&self) -> u64 {
         self.retry_output_bytes
+    }
+
+    /// Returns whether the budget of retained jobs has room for `job`. Reports are never rejected,
+    /// so without a budget the results of one large batch could fill every node's memory or disk.
+    pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
+        let (used, size) = (self.retained_size, RetainedSize::of(job));
+        let has_memory = used.memory_bytes + size.memory_bytes <= limits.ended_memory_bytes_max();
+        let has_disk = used.disk_output_bytes + size.disk_output_bytes <= limits.resident_bytes_max;
+        job.retained_for().is_some() || has_memory && has_disk
     }
 
     /// Iterates over (reader, retained job).

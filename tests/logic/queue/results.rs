@@ -216,6 +216,24 @@ fn inputs_are_in_order_and_outlive_retention_until_their_reader_finishes() {
 }
 
 #[test]
+fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
+    let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
+    for (len, kept) in [(15_000, 6), (150_000, 2)] {
+        let mut rig = rig(limits);
+        submit(&mut rig, 1, Options { hold: true, ..Options::default() });
+        for number in 2..10 {
+            submit(&mut rig, number, Options { keep_output: Some(1 << 20), ..member() });
+            run(&mut rig, number, true, vec![0; len]);
+        }
+        restore(&mut rig);
+        let mut request = ReadInputs::new(id(1), None);
+        assert_eq!(read(&rig, request), Err(Code::FailedPrecondition));
+        request.partial = true;
+        assert_eq!(read(&rig, request).unwrap().purged, 8 - kept);
+    }
+}
+
+#[test]
 fn purged_inputs_and_stale_fences_are_errors_and_pages_are_bounded() {
     let mut rig = rig(Limits::default());
     submit(&mut rig, 1, Options { hold: true, ..Options::default() });
