@@ -75,9 +75,10 @@ kinds! {
     /// Leaves a note on a running attempt.
     NOTE_ATTEMPT = 0x29,
 
-    /// Adds a cron.
+    /// Reads a page of a job's inputs.
     READ_INPUTS = 0x2f,
 
+    /// Adds a cron.
     ADD_CRON = 0x30,
     /// Pauses, resumes, removes or triggers a cron.
     CHANGE_CRON = 0x31,
@@ -151,6 +152,7 @@ kinds! {
     PAYLOAD = 0x57,
     /// Repair: whether the sender has damaged data.
     DAMAGE = 0x58,
+    /// Repair: a request for the large output of a job.
     FETCH_OUTPUT = 0x59,
 
     /// An error response to any request.
@@ -199,8 +201,9 @@ kinds! {
     RELEASED = 0xa5,
     /// The response to [`CLOSE_BATCH`].
     BATCH_CLOSED = 0xa6,
-    /// The response to [`ADD_CRON`].
+    /// The response to [`READ_INPUTS`].
     INPUTS = 0xaf,
+    /// The response to [`ADD_CRON`].
     CRON_ADDED = 0xb0,
     /// The response to [`CHANGE_CRON`].
     CRON_CHANGED = 0xb1,
