@@ -210,9 +210,9 @@ impl Machine {
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
-        if let Some(holder) =
-            self.holder_of(&job.queue, job.options()).filter(|holder| *holder != id)
-        {
+        // The key's user may be a later job of the same ordered group, so waiting could deadlock.
+        let holder = self.holder_of(&job.queue, job.options()).filter(|holder| *holder != id);
+        if let Some(holder) = holder.or_else(|| self.key_user(&job)) {
             return RetryOutcome::Taken(holder);
         }
         let unmet = if ignores_after { Unmet::default() } else { self.unmet_prerequisites(&job) };

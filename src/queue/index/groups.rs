@@ -129,14 +129,12 @@ impl Member {
     }
 }
 
-/// A job that may be waiting for *later* jobs must not block them. That applies to a batch
-/// callback, and to a manually retried job whose unique key is in use.
+/// A batch callback may be waiting for *later* jobs, so it must not block them.
 fn keeps_order(job: &Job) -> bool {
     let Some(extra) = &job.extra else { return true };
     let awaits_batch = extra.members.as_ref().is_some_and(|members| !members.released);
-    let awaits_key = extra.forgiven > 0 && extra.awaits_key();
     let is_overtaken = extra.held_ms.is_some() && is_planted(Bug::GroupOrderSkipsRetry);
-    !(awaits_batch || awaits_key || is_overtaken)
+    !(awaits_batch || is_overtaken)
 }
 
 /// A pending job in its group's commit order.

@@ -188,11 +188,7 @@ impl GroupWatch {
         if rules.limit.is_some_and(|limit| running + stopping >= limit as usize) {
             return Err(format!("is at its limit: {running} running, {stopping} stopping"));
         }
-        let is_ahead = |it: &&&Arc<Job>| {
-            // A retried job that waits for its unique key gives way, or it could wait forever.
-            let gives_way = it.constraints().awaits_key && it.attempts_used() < it.attempt;
-            it.status == Status::Pending && it.sequence < job.sequence && !gives_way
-        };
+        let is_ahead = |it: &&&Arc<Job>| it.status == Status::Pending && it.sequence < job.sequence;
         if let Some(earlier) = others.iter().find(is_ahead).filter(|_| rules.ordered) {
             return Err(format!("is ordered and has the earlier job {}", earlier.id));
         }

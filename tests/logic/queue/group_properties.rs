@@ -106,7 +106,7 @@ impl Model {
             // A start may make up for a tick's worth of lateness.
             assert!(now + 20 >= last + rate.per_ms, "starts at {last} and {now} exceed {rate:?}");
         }
-        let is_exempt = |it: &Job| it.members().is_some() || it.options().unique.is_some();
+        let is_exempt = |it: &Job| it.members().is_some();
         let overtaken = members.iter().find(|other| {
             other.status == Status::Pending && other.sequence < job.sequence && !is_exempt(other)
         });

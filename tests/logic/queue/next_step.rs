@@ -1,6 +1,8 @@
 //! What follows a failed attempt, `run-now`, and keys that are released when their job starts.
 
-use raftq::jobs::command::{Command, Outcome, RunNowOutcome, SubmitOutcome, UpdateOutcome};
+use raftq::jobs::command::{
+    Command, Outcome, RetryOutcome, RunNowOutcome, SubmitOutcome, UpdateOutcome,
+};
 use raftq::jobs::command_setup::Setup;
 use raftq::jobs::dependencies::JobIds;
 use raftq::jobs::job::Status;
@@ -129,4 +131,26 @@ fn key_until_started_admits_one_running_and_one_waiting_job() {
     assert_eq!(rig.start(), [1]);
     rig.finish(1, true);
     assert_eq!(rig.start(), [3]);
+}
+
+#[test]
+fn manual_retry_is_rejected_while_another_job_uses_the_key() {
+    let mut rig = rig(9);
+    let job = |number| {
+        let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
+        with(number, "a", Options { unique, unique_until, ..Options::default() })
+    };
+    rig.submit(job(1));
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, false);
+    rig.submit(job(2));
+    assert_eq!(rig.start(), [2]);
+    rig.fail(2, NextStep::RetryAfter(10));
+    let retry = || Command::RetryJob(vec![id(1)]);
+    assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Taken(id(2))]));
+    rig.pass(10);
+    assert_eq!(rig.start(), [2]);
+    rig.finish(2, true);
+    assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Retried]));
+    assert_eq!(rig.start(), [1]);
 }
