@@ -62,6 +62,8 @@ impl GroupState {
             return self;
         }
         let state = match rules.rate {
+            // Outside an interval, `next_start_us` may stem from the group's creation, not a start.
+            Some(_) if !self.rests => self,
             Some(rate) => self.with_limiter(|limiter| limiter.change_rate(rate, now)),
             None => Self { next_start_us: 0, rests: false, ..self },
         };

@@ -253,3 +253,16 @@ fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
     let listed: Vec<_> = rig.machine.list(&filter).0.iter().map(|view| view.id).collect();
     assert_eq!(listed, [id(4), id(6)]);
 }
+
+#[test]
+fn rate_change_delays_only_groups_that_have_just_started_a_job() {
+    let mut rig = rig(9);
+    rig.set_rule(GroupRuleChange::Rate(Some(Rate { count: 10, per_ms: 1_000 })));
+    rig.submit_to(1, &["a", "a"]);
+    assert_eq!(rig.start(), [1]);
+    rig.submit_to(3, &["b", "b"]);
+    rig.set_rule(GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 3_600_000 })));
+    assert_eq!(rig.start(), [3]);
+    rig.pass(1_000);
+    assert_eq!(rig.start(), NONE);
+}
