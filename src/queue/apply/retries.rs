@@ -96,9 +96,15 @@ impl Machine {
         }
         let is_early = job.start_ms().is_some_and(|at| at > self.now);
         let (queue, group) = (job.queue.clone(), job.group().cloned());
+        // The TTL counts from the start time, which is now.
+        let ttl_ms = job.options().ttl_ms.filter(|_| is_early);
+        let expires_ms = ttl_ms.map(|ttl| Millis(self.now.0.saturating_add(ttl)));
         if job.held_ms().is_some() {
             self.change(id, |job| {
-                job.with_extra(|extra| extra.held_ms = None);
+                job.with_extra(|extra| {
+                    extra.held_ms = None;
+                    extra.expires_ms = extra.expires_ms.map(|former| expires_ms.unwrap_or(former));
+                });
                 job.with_constraints(|it| it.skips_start_time |= is_early);
             });
         }

@@ -154,3 +154,16 @@ fn manual_retry_is_rejected_while_another_job_uses_the_key() {
     assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Retried]));
     assert_eq!(rig.start(), [1]);
 }
+
+#[test]
+fn run_now_restarts_the_ttl_of_a_delayed_job() {
+    let mut rig = rig(9);
+    let options = Options { delay_ms: Some(60_000), ttl_ms: Some(1_000), ..Options::default() };
+    rig.submit(with(1, "", options));
+    rig.pass(500);
+    rig.apply(Command::RunNow(vec![id(1)]));
+    rig.pass(999);
+    assert_eq!(rig.status_of(1), Status::Pending);
+    rig.pass(1);
+    assert_eq!(rig.status_of(1), Status::Failed);
+}
