@@ -207,9 +207,10 @@ pub(crate) const GROUP_HELD: &str = "group_held";
 pub(crate) const GROUP_ORDER: &str = "group_order";
 pub(crate) const GROUP_AT_LIMIT: &str = "group_at_limit";
 pub(crate) const GROUP_RATE: &str = "group_rate";
+pub(crate) const GROUP_TAG_LIMIT: &str = "group_tag_limit";
 
 /// The names of the [`Reason::Other`] reasons that prevent an assignment.
-const BLOCKING: [&str; 8] = [
+const BLOCKING: [&str; 9] = [
     ATTEMPT_STOPPING,
     BATCH_FAILED,
     WORKERS_STOPPING,
@@ -218,6 +219,7 @@ const BLOCKING: [&str; 8] = [
     GROUP_ORDER,
     GROUP_AT_LIMIT,
     GROUP_RATE,
+    GROUP_TAG_LIMIT,
 ];
 
 #[cfg(feature = "server")]

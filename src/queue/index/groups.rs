@@ -29,7 +29,7 @@ pub(in crate::queue) const GROUP_BYTES: u64 = 1024;
 
 /// A group offers at most this many lines, the most urgent first. This bounds the work of blocking
 /// or unblocking a group whose jobs have many different tags.
-const OFFERS_MAX: usize = 32;
+pub(in crate::queue) const OFFERS_MAX: usize = 32;
 
 /// The part of a group that cannot be derived from its jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -221,6 +221,11 @@ impl Group {
     pub(in crate::queue) fn admits(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
         let is_first = || self.order.get_min().is_some_and(|(_, first)| first.id == job.id);
         self.room(rules, now) > 0 && (!rules.ordered || is_first())
+    }
+
+    /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
+    pub(in crate::queue) fn considers(&self, lane: &Lane) -> bool {
+        self.lines.values().take(OFFERS_MAX).any(|line| *line.lane == *lane)
     }
 
     pub(in crate::queue) fn view(&self, name: &GroupName) -> GroupView {

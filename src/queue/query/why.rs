@@ -80,6 +80,7 @@ impl Machine {
             lack,
             self.group_hold(job),
             self.group_order(job),
+            self.group_tag_limit(job),
             group_limit,
             self.group_rate(job),
             limit.map(|limit| Reason::AtLimit { running, limit }),

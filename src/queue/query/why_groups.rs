@@ -5,7 +5,10 @@
 
 use crate::jobs::job::Status;
 use crate::jobs::queue_rules::in_words;
-use crate::jobs::reason::{GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, Reason, count};
+use crate::jobs::reason::{
+    GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, GROUP_TAG_LIMIT, Reason, count,
+};
+use crate::queue::index::groups::OFFERS_MAX;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::why::AHEAD_LEAVES_MAX;
@@ -45,6 +48,22 @@ impl Machine {
             first.id
         );
         about_group(GROUP_ORDER, job, &text)
+    }
+
+    /// Explains that a ready job's lane is beyond the lanes that its group offers.
+    pub(super) fn group_tag_limit(&self, job: &Job) -> Option<Reason> {
+        let group = self.group_of(job)?;
+        let is_ordered = self.indexes.group_rules(&job.queue).ordered;
+        if is_ordered || job.is_held() || group.considers(&job.lane()) {
+            return None;
+        }
+        let text = format!(
+            "has ready jobs with {} combinations of priority and tags. Only the first \
+             {OFFERS_MAX} are considered, and this job's is not among them. Start workers for the \
+             other jobs, or cancel them.",
+            group.lines().len()
+        );
+        about_group(GROUP_TAG_LIMIT, job, &text)
     }
 
     /// Names the attempts that fill the group's limit.

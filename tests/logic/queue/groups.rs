@@ -4,12 +4,12 @@ use raftq::jobs::command::{Command, Outcome, QueueOutcome, SubmitOutcome};
 use raftq::jobs::groups::GroupRuleChange;
 use raftq::jobs::job::NewJob;
 use raftq::jobs::next_step::{AttemptNote, Note};
-use raftq::jobs::options::Options;
+use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::queue_rules::{QueueChange, Rate};
 use raftq::jobs::reason::Reason;
 use raftq::queue::query::list::Filter;
 use raftq::queue::scheduler::{Proposed, schedule};
-use raftq::types::{Fence, GroupName, Level};
+use raftq::types::{Fence, GroupName, Level, Tag};
 
 use super::level::raise;
 use super::properties::{records, restored};
@@ -265,4 +265,19 @@ fn rate_change_delays_only_groups_that_have_just_started_a_job() {
     assert_eq!(rig.start(), [3]);
     rig.pass(1_000);
     assert_eq!(rig.start(), NONE);
+}
+
+#[test]
+fn why_names_the_limit_on_tag_combinations() {
+    let mut rig = rig(9);
+    for number in 1..=32 {
+        let tags = Tags::new([Tag::new(format!("t{number}").as_str()).unwrap()]);
+        rig.submit(with(number, "a", Options { tags, priority: 9, ..Options::default() }));
+    }
+    rig.submit_to(33, &["a"]);
+    assert_eq!(rig.start(), NONE);
+    assert!(rig.reason(33, "group_tag_limit").contains("33 combinations"));
+    assert!(!rig.machine.why(id(33)).unwrap().reasons.contains(&Reason::Next));
+    rig.cancel(1);
+    assert_eq!(rig.start(), [33]);
 }
