@@ -7,6 +7,7 @@ use crate::client::client::{CallOptions, Client, misplaced};
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::job::Job;
+use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
 use crate::wire::message::{
     ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Code, Refusal, Reply, Request, Submitted,
@@ -25,13 +26,23 @@ impl Client {
     ///
     /// If only some requests fail, each job in a failed request gets a `Refusal`. The client
     /// retries jobs that are rejected temporarily, for example because a queue is full. Retries
-    /// stop at the request timeout or after 50 s, whichever is sooner.
+    /// stop at the request timeout or after 50 s, whichever is sooner. If a job of a group is still
+    /// rejected then, or its outcome is unknown, the later jobs of that group are not sent.
     ///
     /// # Errors
     /// If no request succeeds, returns the error from the first request.
     pub async fn submit_batch<J: Into<Job>>(
         &self,
         jobs: impl IntoIterator<Item = J>,
+    ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
+        self.submit_batch_part(jobs, &mut RejectedGroups::new()).await
+    }
+
+    /// Like [`Client::submit_batch`], for one part of a longer batch. All parts share `rejected`.
+    pub(crate) async fn submit_batch_part<J: Into<Job>>(
+        &self,
+        jobs: impl IntoIterator<Item = J>,
+        rejected: &mut RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
         let jobs: Vec<_> = jobs.into_iter().map(|job| job.into().into_new()).collect();
         let mut results = Vec::with_capacity(jobs.len());
@@ -47,10 +58,23 @@ impl Client {
         }
         let mut first_error = None;
         let mut any_succeeded = valid.is_empty();
-        for chunk in chunks(valid) {
+        for mut chunk in chunks(valid) {
+            withhold(&mut chunk, rejected, &mut results);
+            if chunk.is_empty() {
+                continue;
+            }
+            let grouped = chunk.iter().filter(|(_, job)| has_group(job));
+            let grouped: Vec<(usize, NewJob)> = grouped.cloned().collect();
             match self.submit_chunk(chunk, &mut results).await {
                 Ok(()) => any_succeeded = true,
                 Err(error) => first_error = first_error.or(Some(error)),
+            }
+            for (at, job) in &grouped {
+                if let Some(Err(refusal)) = results.get(*at)
+                    && (refusal.is_retryable() || refusal.unknown)
+                {
+                    rejected.insert(job, refusal);
+                }
             }
         }
         match first_error {
@@ -142,6 +166,32 @@ impl Client {
     }
 }
 
+fn has_group(job: &NewJob) -> bool {
+    job.options.as_ref().is_some_and(|options| options.group.is_some())
+}
+
+/// Removes the jobs of rejected groups from a chunk, and gives each a retryable result.
+fn withhold(
+    chunk: &mut Vec<(usize, NewJob)>,
+    rejected: &RejectedGroups<Refusal>,
+    results: &mut [Result<Submitted, Refusal>],
+) {
+    chunk.retain(|(at, job)| {
+        let Some(earlier) = rejected.get(job) else { return true };
+        let code = if earlier.unknown { Code::Unavailable } else { earlier.code };
+        let message = format!(
+            "not sent, because it would overtake an earlier job of its group that has to be \
+             submitted again: {}",
+            earlier.message
+        );
+        if let Some(result) = results.get_mut(*at) {
+            let retry_after_ms = earlier.retry_after_ms;
+            *result = Err(Refusal { retry_after_ms, ..Refusal::new(code, message) });
+        }
+        false
+    });
+}
+
 /// Splits jobs into requests of at most [`BATCH_JOBS_MAX`] jobs and [`BATCH_BYTES`] bytes. A larger
 /// job gets its own request.
 fn chunks(jobs: Vec<(usize, NewJob)>) -> Vec<Vec<(usize, NewJob)>> {
@@ -195,6 +245,18 @@ mod tests {
         let counts: Vec<usize> = large.iter().map(Vec::len).collect();
         assert_eq!(counts, [1, 1, 2, 1]);
         assert_eq!(chunks(Vec::new()).len(), 0);
+    }
+
+    #[test]
+    fn later_jobs_of_a_rejected_group_are_not_sent() {
+        let member = |name: &str| Job::payload("mail", vec![0; 1]).group(name).into_new().unwrap();
+        let mut rejected = RejectedGroups::new();
+        rejected.insert(&member("a"), &Refusal::deadline_exceeded());
+        let mut chunk = vec![(0, member("a")), (1, member("b")), job(2, 1)];
+        let mut results = vec![Err(Refusal::invalid("unset"))];
+        withhold(&mut chunk, &rejected, &mut results);
+        assert!(chunk.iter().map(|(at, _)| *at).eq(1..3));
+        assert!(results[0].as_ref().is_err_and(|it| it.is_retryable() && !it.unknown));
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! The rules that a queue applies to each of its groups, and the views of those groups.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::job::NewJob;
 use crate::jobs::queue_rules::{QueueChange, Rate, in_words};
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, Millis, QueueName};
@@ -131,4 +134,36 @@ pub struct GroupView {
     /// When the rate limit allows the next start, if that time is in the future.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_start_ms: Option<Millis>,
+}
+
+/// The groups that had a job rejected temporarily during one submit, each with its first rejection.
+/// That job may be resent, so accepting a later job of the group would reorder the two.
+#[derive(Debug)]
+pub(crate) struct RejectedGroups<E>(BTreeMap<(QueueName, GroupName), E>);
+
+impl<E: Clone> RejectedGroups<E> {
+    pub(crate) fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Records a temporary rejection. Does nothing if the job has no group.
+    pub(crate) fn insert(&mut self, job: &NewJob, rejection: &E) {
+        if let Some(key) = key_of(job) {
+            self.0.entry(key).or_insert_with(|| rejection.clone());
+        }
+    }
+
+    /// Returns the rejection of an earlier job of this job's group. Returns `None` for an invalid
+    /// job, which must get its own, permanent rejection.
+    pub(crate) fn get(&self, job: &NewJob) -> Option<&E> {
+        if self.0.is_empty() {
+            return None;
+        }
+        self.0.get(&key_of(job)?).filter(|_| job.fault().is_none())
+    }
+}
+
+fn key_of(job: &NewJob) -> Option<(QueueName, GroupName)> {
+    let group = job.options.as_ref()?.group.clone()?;
+    Some((job.queue.clone(), group))
 }

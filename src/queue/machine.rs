@@ -12,7 +12,6 @@ use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped, StatusUpdat
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::queue::apply::draining_workers::Draining;
-use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::apply::job_changes::Before;
 use crate::queue::apply::results::ReaderState;
 use crate::queue::apply::stopping_attempts::Stopping;
@@ -234,9 +233,7 @@ impl Machine {
         match command {
             Command::SubmitJob(jobs) => {
                 self.changes.reserve(jobs.len());
-                let together = EntryJobs::new(jobs);
-                let each = jobs.iter().map(|job| self.submit(job, &together, events));
-                Outcome::Submitted(each.collect())
+                Outcome::Submitted(self.submit_each(jobs, events))
             }
             Command::SubmitAtomic(jobs) => {
                 Outcome::SubmittedAtomic(self.submit_atomic(jobs, events))

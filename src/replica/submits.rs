@@ -1,6 +1,7 @@
 //! Decides which submitted jobs the leader proposes.
 
 use crate::jobs::command::{Command, NotTaken, SubmitOutcome};
+use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::NewJob;
 use crate::replica::capacity::cycle_searches::{searched_batch, too_much_to_join};
 use crate::replica::core::Replica;
@@ -55,8 +56,14 @@ impl<W> Replica<W> {
         let ids = jobs.iter().map(|job| job.id).collect();
         let (mut accepted, mut refused) = (jobs, Vec::new());
         refused.reserve_exact(accepted.len());
+        let mut rejected = RejectedGroups::<Refusal>::new();
         accepted.retain(|job| {
-            refused.push(self.check_job(job).err());
+            let earlier = rejected.get(job).filter(|_| self.machine.is_new(job)).cloned();
+            let refusal = earlier.or_else(|| self.check_job(job).err());
+            if let Some(refusal) = refusal.as_ref().filter(|it| it.is_retryable()) {
+                rejected.insert(job, refusal);
+            }
+            refused.push(refusal);
             refused.last().is_some_and(Option::is_none)
         });
         if accepted.is_empty() {

@@ -23,9 +23,10 @@ use crate::cli::workers::{self, Need};
 use crate::format::job_options::JobOptions;
 use crate::format::json::BatchShape;
 use crate::format::times;
+use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::Status;
 use crate::types::{Index, JobId, QueueName};
-use crate::wire::message::{BATCH_JOBS_MAX, Submitted};
+use crate::wire::message::{BATCH_JOBS_MAX, Refusal, Submitted};
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
 /// Maximum size of a batch from stdin or a pipe. A larger batch must be a file.
@@ -110,6 +111,8 @@ struct Sender<'a> {
     wait_all: bool,
     chunk: Vec<Item>,
     chunk_bytes: usize,
+    /// The groups whose remaining jobs are not sent.
+    rejected: RejectedGroups<Refusal>,
     waited: Vec<Waited>,
     /// The collector starts as soon as the first awaited job is accepted. That job may finish long
     /// before the last job is submitted.
@@ -135,6 +138,7 @@ impl<'a> Sender<'a> {
             wait_all,
             chunk: Vec::new(),
             chunk_bytes: 0,
+            rejected: RejectedGroups::new(),
             waited: Vec::new(),
             collector: None,
             deadline,
@@ -179,7 +183,7 @@ impl<'a> Sender<'a> {
         let jobs = chunk.iter().map(|item| item.job.clone()).collect();
         let results = self
             .session
-            .submit_batch(jobs)
+            .submit_batch_part(jobs, &mut self.rejected)
             .map_err(|failure| self.stopped(failure, &chunk, first, last))?;
         self.account(&chunk, results, out)?;
         if let Some(count) = &mut self.count {

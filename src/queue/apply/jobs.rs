@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::jobs::command::{
     CancelOutcome, Event, Pair, StatusUpdate, SubmitOutcome, UpdateOutcome,
 };
+use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
@@ -21,6 +22,28 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, JobId, Level, Millis};
 
 impl Machine {
+    /// Submits an entry's jobs in order. Once a job does not fit, the later new jobs of its group
+    /// are rejected too.
+    pub(in crate::queue) fn submit_each(
+        &mut self,
+        jobs: &[NewJob],
+        events: &mut Vec<Event>,
+    ) -> Vec<SubmitOutcome> {
+        let entry = EntryJobs::new(jobs);
+        let mut rejected = RejectedGroups::<()>::new();
+        let each = jobs.iter().map(|job| {
+            if rejected.get(job).is_some() && self.is_new(job) {
+                return SubmitOutcome::Exhausted;
+            }
+            let outcome = self.submit(job, &entry, events);
+            if matches!(outcome, SubmitOutcome::Exhausted) {
+                rejected.insert(job, &());
+            }
+            outcome
+        });
+        each.collect()
+    }
+
     /// Submits one of an entry's jobs.
     pub(in crate::queue) fn submit(
         &mut self,

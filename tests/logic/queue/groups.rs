@@ -1,8 +1,8 @@
 //! Turns, limits, rates and order of groups, and how `why` explains them.
 
-use raftq::jobs::command::{Command, Outcome, QueueOutcome, SubmitOutcome};
+use raftq::jobs::command::{Command, Limits, Outcome, QueueOutcome, SubmitOutcome};
 use raftq::jobs::groups::GroupRuleChange;
-use raftq::jobs::job::NewJob;
+use raftq::jobs::job::{Body, NewJob};
 use raftq::jobs::next_step::{AttemptNote, Note};
 use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::queue_rules::{QueueChange, Rate};
@@ -280,4 +280,20 @@ fn why_names_the_limit_on_tag_combinations() {
     assert!(!rig.machine.why(id(33)).unwrap().reasons.contains(&Reason::Next));
     rig.cancel(1);
     assert_eq!(rig.start(), [33]);
+}
+
+#[test]
+fn job_that_does_not_fit_is_not_overtaken_by_its_group() {
+    use SubmitOutcome::{Created, Exhausted, Known};
+    let mut rig = rig(9);
+    rig.submit_to(1, &["a"]);
+    let resident_bytes_max = rig.machine.resident_bytes() + 20_000;
+    rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));
+    let words = ["echo".to_owned(), "x".repeat(30_000)];
+    let large = NewJob { body: Body::Command(words.into()), ..member(2, "q", "a") };
+    let later = [(3, "q", "a"), (1, "q", "a"), (4, "q", "b"), (5, "p", "a"), (6, "q", "")];
+    let later = later.map(|(number, name, group)| member(number, name, group));
+    let outcome = rig.apply(Command::SubmitJob(std::iter::once(large).chain(later).collect()));
+    let expected = vec![Exhausted, Exhausted, Known, Created, Created, Created];
+    assert_eq!(outcome, Outcome::Submitted(expected));
 }

@@ -19,6 +19,7 @@ use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::Event;
 use crate::jobs::command::Limits;
 use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
+use crate::jobs::groups::RejectedGroups;
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::limits::LimitsChange;
@@ -128,7 +129,16 @@ impl Session {
         &self,
         jobs: Vec<NewJob>,
     ) -> Result<Vec<Result<Submitted, Failure>>, Failure> {
-        self.each_written(self.client.submit_batch(jobs))
+        self.submit_batch_part(jobs, &mut RejectedGroups::new())
+    }
+
+    /// Submits one part of a longer batch. All parts share `rejected`.
+    pub(in crate::cli) fn submit_batch_part(
+        &self,
+        jobs: Vec<NewJob>,
+        rejected: &mut RejectedGroups<Refusal>,
+    ) -> Result<Vec<Result<Submitted, Failure>>, Failure> {
+        self.each_written(self.client.submit_batch_part(jobs, rejected))
     }
 
     /// Submits all jobs or none. Fails with `Exit::Unknown` if the batch may have been accepted.
