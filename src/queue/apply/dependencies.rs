@@ -243,7 +243,11 @@ impl Machine {
         let ended = if status == Status::Cancelled { "was cancelled" } else { "failed" };
         let is_purged = self.level >= Level::ORDERING && !self.jobs.contains_key(&other);
         let purged = if is_purged { " and was purged" } else { "" };
-        let reason = format!("job {other}, which it is after, {ended}{purged}");
+        let reason = if self.level >= Level::ORDERING {
+            format!("prerequisite {other} {ended}{purged}")
+        } else {
+            format!("job {other}, which it is after, {ended}")
+        };
         self.end_by(id, policy, &reason, events);
     }
 

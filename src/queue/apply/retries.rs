@@ -234,8 +234,8 @@ impl Machine {
             self.ignore_after(id);
         } else if let Some(other) = unmet.purged {
             let reason = format!(
-                "job {other}, which it is after, was purged and is not known to have completed; to \
-                 run this job anyway: raftq dead retry --ignore-after {id}"
+                "prerequisite {other} was purged and is not known to have completed; to run \
+                 this job anyway: raftq dead retry --ignore-after {id}"
             );
             self.end(id, End::decided(Status::Failed, &reason), events);
         } else {

@@ -167,3 +167,21 @@ fn run_now_restarts_the_ttl_of_a_delayed_job() {
     rig.pass(1);
     assert_eq!(rig.status_of(1), Status::Failed);
 }
+
+#[test]
+fn error_names_the_prerequisite_that_failed_or_was_cancelled() {
+    let mut rig = rig(9);
+    rig.submit_to(1, &["", ""]);
+    for (number, other) in [(3, 1), (4, 2)] {
+        let after = JobIds::new([id(other)]);
+        rig.submit(with(number, "", Options { after, ..Options::default() }));
+    }
+    rig.cancel(2);
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, false);
+    for (number, other, ended) in [(3, 1, "failed"), (4, 2, "was cancelled")] {
+        let ending = rig.machine.job(id(number)).unwrap().ending.as_ref().unwrap();
+        let expected = format!("prerequisite {} {ended}", id(other));
+        assert_eq!(ending.error.as_deref(), Some(expected.as_str()));
+    }
+}

@@ -827,7 +827,7 @@ fn generated_commands_reach_every_kind_of_answer() {
                 let error = job.ending.as_ref().and_then(|ending| ending.error.clone());
                 for told in past.map(|past| past.error.clone()).chain(error) {
                     seen.insert(told.split(' ').take(2).collect::<Vec<_>>().join(" "));
-                    if told.contains("which it is after") {
+                    if told.contains("which it is after") || told.starts_with("prerequisite ") {
                         seen.insert("which it is after".into());
                     }
                 }

@@ -69,12 +69,7 @@ fn ids_come_from_files_and_pipes() {
     assert!(
         shell(&cluster, "raftq dead list --json | raftq dead purge -").1.ends_with("  purged\n")
     );
-    fails(
-        &cluster,
-        "raftq submit --wait --after - -- true < failed",
-        8,
-        "which it is after, failed",
-    );
+    fails(&cluster, "raftq submit --wait --after - -- true < failed", 8, "prerequisite ");
     fails(&cluster, "raftq wait - < /dev/null", 2, "no job");
     fails(&cluster, "raftq submit --after @/dev/null -- true", 2, "list is empty");
     fails(&cluster, "raftq submit --after - --payload - < ids", 2, "only once");
