@@ -96,9 +96,15 @@ impl Machine {
         }
         let is_early = job.start_ms().is_some_and(|at| at > self.now);
         let (queue, group) = (job.queue.clone(), job.group().cloned());
+        // The TTL counts from the start time, which is now.
+        let ttl_ms = job.options().ttl_ms.filter(|_| is_early);
+        let expires_ms = ttl_ms.map(|ttl| Millis(self.now.0.saturating_add(ttl)));
         if job.held_ms().is_some() {
             self.change(id, |job| {
-                job.with_extra(|extra| extra.held_ms = None);
+                job.with_extra(|extra| {
+                    extra.held_ms = None;
+                    extra.expires_ms = extra.expires_ms.map(|former| expires_ms.unwrap_or(former));
+                });
                 job.with_constraints(|it| it.skips_start_time |= is_early);
             });
         }
@@ -210,9 +216,9 @@ impl Machine {
         if !matches!(job.status, Status::Failed | Status::Cancelled) {
             return RetryOutcome::Refused(job.status);
         }
-        if let Some(holder) =
-            self.holder_of(&job.queue, job.options()).filter(|holder| *holder != id)
-        {
+        // The key's user may be a later job of the same ordered group, so waiting could deadlock.
+        let holder = self.holder_of(&job.queue, job.options()).filter(|holder| *holder != id);
+        if let Some(holder) = holder.or_else(|| self.key_user(&job)) {
             return RetryOutcome::Taken(holder);
         }
         let unmet = if ignores_after { Unmet::default() } else { self.unmet_prerequisites(&job) };
@@ -228,8 +234,8 @@ impl Machine {
             self.ignore_after(id);
         } else if let Some(other) = unmet.purged {
             let reason = format!(
-                "job {other}, which it is after, was purged and is not known to have completed; to \
-                 run this job anyway: raftq dead retry --ignore-after {id}"
+                "prerequisite {other} was purged and is not known to have completed; to run \
+                 this job anyway: raftq dead retry --ignore-after {id}"
             );
             self.end(id, End::decided(Status::Failed, &reason), events);
         } else {

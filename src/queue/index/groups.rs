@@ -29,7 +29,7 @@ pub(in crate::queue) const GROUP_BYTES: u64 = 1024;
 
 /// A group offers at most this many lines, the most urgent first. This bounds the work of blocking
 /// or unblocking a group whose jobs have many different tags.
-const OFFERS_MAX: usize = 32;
+pub(in crate::queue) const OFFERS_MAX: usize = 32;
 
 /// The part of a group that cannot be derived from its jobs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +62,8 @@ impl GroupState {
             return self;
         }
         let state = match rules.rate {
+            // Outside an interval, `next_start_us` may stem from the group's creation, not a start.
+            Some(_) if !self.rests => self,
             Some(rate) => self.with_limiter(|limiter| limiter.change_rate(rate, now)),
             None => Self { next_start_us: 0, rests: false, ..self },
         };
@@ -129,14 +131,12 @@ impl Member {
     }
 }
 
-/// A job that may be waiting for *later* jobs must not block them. That applies to a batch
-/// callback, and to a manually retried job whose unique key is in use.
+/// A batch callback may be waiting for *later* jobs, so it must not block them.
 fn keeps_order(job: &Job) -> bool {
     let Some(extra) = &job.extra else { return true };
     let awaits_batch = extra.members.as_ref().is_some_and(|members| !members.released);
-    let awaits_key = extra.forgiven > 0 && extra.awaits_key();
     let is_overtaken = extra.held_ms.is_some() && is_planted(Bug::GroupOrderSkipsRetry);
-    !(awaits_batch || awaits_key || is_overtaken)
+    !(awaits_batch || is_overtaken)
 }
 
 /// A pending job in its group's commit order.
@@ -221,6 +221,11 @@ impl Group {
     pub(in crate::queue) fn admits(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
         let is_first = || self.order.get_min().is_some_and(|(_, first)| first.id == job.id);
         self.room(rules, now) > 0 && (!rules.ordered || is_first())
+    }
+
+    /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
+    pub(in crate::queue) fn considers(&self, lane: &Lane) -> bool {
+        self.lines.values().take(OFFERS_MAX).any(|line| *line.lane == *lane)
     }
 
     pub(in crate::queue) fn view(&self, name: &GroupName) -> GroupView {

@@ -1,15 +1,15 @@
 //! Turns, limits, rates and order of groups, and how `why` explains them.
 
-use raftq::jobs::command::{Command, Outcome, QueueOutcome, SubmitOutcome};
+use raftq::jobs::command::{Command, Limits, Outcome, QueueOutcome, SubmitOutcome};
 use raftq::jobs::groups::GroupRuleChange;
-use raftq::jobs::job::NewJob;
+use raftq::jobs::job::{Body, NewJob};
 use raftq::jobs::next_step::{AttemptNote, Note};
-use raftq::jobs::options::Options;
+use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::queue_rules::{QueueChange, Rate};
 use raftq::jobs::reason::Reason;
 use raftq::queue::query::list::Filter;
 use raftq::queue::scheduler::{Proposed, schedule};
-use raftq::types::{Fence, GroupName, Level};
+use raftq::types::{Fence, GroupName, Level, Tag};
 
 use super::level::raise;
 use super::properties::{records, restored};
@@ -252,4 +252,48 @@ fn busiest_groups_come_first_and_jobs_can_be_listed_by_group() {
     let filter = Filter { group: GroupName::new("c").ok(), limit: 9, ..Filter::default() };
     let listed: Vec<_> = rig.machine.list(&filter).0.iter().map(|view| view.id).collect();
     assert_eq!(listed, [id(4), id(6)]);
+}
+
+#[test]
+fn rate_change_delays_only_groups_that_have_just_started_a_job() {
+    let mut rig = rig(9);
+    rig.set_rule(GroupRuleChange::Rate(Some(Rate { count: 10, per_ms: 1_000 })));
+    rig.submit_to(1, &["a", "a"]);
+    assert_eq!(rig.start(), [1]);
+    rig.submit_to(3, &["b", "b"]);
+    rig.set_rule(GroupRuleChange::Rate(Some(Rate { count: 1, per_ms: 3_600_000 })));
+    assert_eq!(rig.start(), [3]);
+    rig.pass(1_000);
+    assert_eq!(rig.start(), NONE);
+}
+
+#[test]
+fn why_names_the_limit_on_tag_combinations() {
+    let mut rig = rig(9);
+    for number in 1..=32 {
+        let tags = Tags::new([Tag::new(format!("t{number}").as_str()).unwrap()]);
+        rig.submit(with(number, "a", Options { tags, priority: 9, ..Options::default() }));
+    }
+    rig.submit_to(33, &["a"]);
+    assert_eq!(rig.start(), NONE);
+    assert!(rig.reason(33, "group_tag_limit").contains("33 combinations"));
+    assert!(!rig.machine.why(id(33)).unwrap().reasons.contains(&Reason::Next));
+    rig.cancel(1);
+    assert_eq!(rig.start(), [33]);
+}
+
+#[test]
+fn job_that_does_not_fit_is_not_overtaken_by_its_group() {
+    use SubmitOutcome::{Created, Exhausted, Known};
+    let mut rig = rig(9);
+    rig.submit_to(1, &["a"]);
+    let resident_bytes_max = rig.machine.resident_bytes() + 20_000;
+    rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));
+    let words = ["echo".to_owned(), "x".repeat(30_000)];
+    let large = NewJob { body: Body::Command(words.into()), ..member(2, "q", "a") };
+    let later = [(3, "q", "a"), (1, "q", "a"), (4, "q", "b"), (5, "p", "a"), (6, "q", "")];
+    let later = later.map(|(number, name, group)| member(number, name, group));
+    let outcome = rig.apply(Command::SubmitJob(std::iter::once(large).chain(later).collect()));
+    let expected = vec![Exhausted, Exhausted, Known, Created, Created, Created];
+    assert_eq!(outcome, Outcome::Submitted(expected));
 }

@@ -1,6 +1,8 @@
 //! What follows a failed attempt, `run-now`, and keys that are released when their job starts.
 
-use raftq::jobs::command::{Command, Outcome, RunNowOutcome, SubmitOutcome, UpdateOutcome};
+use raftq::jobs::command::{
+    Command, Outcome, RetryOutcome, RunNowOutcome, SubmitOutcome, UpdateOutcome,
+};
 use raftq::jobs::command_setup::Setup;
 use raftq::jobs::dependencies::JobIds;
 use raftq::jobs::job::Status;
@@ -129,4 +131,57 @@ fn key_until_started_admits_one_running_and_one_waiting_job() {
     assert_eq!(rig.start(), [1]);
     rig.finish(1, true);
     assert_eq!(rig.start(), [3]);
+}
+
+#[test]
+fn manual_retry_is_rejected_while_another_job_uses_the_key() {
+    let mut rig = rig(9);
+    let job = |number| {
+        let (unique, unique_until) = (UniqueKey::new("k").ok(), UniqueUntil::Started);
+        with(number, "a", Options { unique, unique_until, ..Options::default() })
+    };
+    rig.submit(job(1));
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, false);
+    rig.submit(job(2));
+    assert_eq!(rig.start(), [2]);
+    rig.fail(2, NextStep::RetryAfter(10));
+    let retry = || Command::RetryJob(vec![id(1)]);
+    assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Taken(id(2))]));
+    rig.pass(10);
+    assert_eq!(rig.start(), [2]);
+    rig.finish(2, true);
+    assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Retried]));
+    assert_eq!(rig.start(), [1]);
+}
+
+#[test]
+fn run_now_restarts_the_ttl_of_a_delayed_job() {
+    let mut rig = rig(9);
+    let options = Options { delay_ms: Some(60_000), ttl_ms: Some(1_000), ..Options::default() };
+    rig.submit(with(1, "", options));
+    rig.pass(500);
+    rig.apply(Command::RunNow(vec![id(1)]));
+    rig.pass(999);
+    assert_eq!(rig.status_of(1), Status::Pending);
+    rig.pass(1);
+    assert_eq!(rig.status_of(1), Status::Failed);
+}
+
+#[test]
+fn error_names_the_prerequisite_that_failed_or_was_cancelled() {
+    let mut rig = rig(9);
+    rig.submit_to(1, &["", ""]);
+    for (number, other) in [(3, 1), (4, 2)] {
+        let after = JobIds::new([id(other)]);
+        rig.submit(with(number, "", Options { after, ..Options::default() }));
+    }
+    rig.cancel(2);
+    assert_eq!(rig.start(), [1]);
+    rig.finish(1, false);
+    for (number, other, ended) in [(3, 1, "failed"), (4, 2, "was cancelled")] {
+        let ending = rig.machine.job(id(number)).unwrap().ending.as_ref().unwrap();
+        let expected = format!("prerequisite {} {ended}", id(other));
+        assert_eq!(ending.error.as_deref(), Some(expected.as_str()));
+    }
 }
