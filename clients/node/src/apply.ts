@@ -1,0 +1,72 @@
+// Installs an app's queue rules and crons. Workers never do this, so an old one cannot revert them.
+
+import { jobLine } from './cluster/http-backend.js';
+import type { Transport } from './cluster/transport.js';
+import { RaftqError } from './errors.js';
+import type { CheckedRules } from './options.js';
+import type { Registry } from './registry.js';
+
+/** One step of `apply()`. Setting what is already set changes nothing. */
+export interface Applied {
+  action: 'set' | 'remove';
+  kind: 'queue' | 'cron';
+  name: string;
+}
+
+function rulesBody(rules: CheckedRules): Record<string, unknown> {
+  const { limit, rate, limitPerGroup, ratePerGroup, ordered = false } = rules;
+  const order = limitPerGroup ? { ordered } : {};
+  return { limit, rate, limit_per_group: limitPerGroup, ...order, rate_per_group: ratePerGroup };
+}
+
+/**
+ * Removals come last. After a failure, calling it again completes the rest.
+ *
+ * @internal
+ */
+export async function apply(
+  app: Registry,
+  transport: Transport,
+  source: string | undefined,
+  dryRun: boolean,
+): Promise<Applied[]> {
+  type Crons = { crons: { name: string; source: string | null }[] };
+  const { crons: existing } = await transport.request<Crons>('GET', 'crons');
+  const declared = new Set(app.crons.map((cron) => cron.name));
+  // A cron without a source is adopted, so that an app can be given a name later.
+  const taken = existing.find((it) => declared.has(it.name) && it.source && it.source !== source);
+  if (taken?.source) {
+    throw new RaftqError(
+      'ALREADY_EXISTS',
+      `cron ${taken.name} belongs to ${taken.source}, so nothing was changed: ` +
+        `rename the cron, or run \`raftq cron remove ${taken.name}\``,
+    );
+  }
+
+  const steps: Applied[] = [];
+  const run = async (step: Applied, method: string, body?: unknown) => {
+    try {
+      if (!dryRun) await transport.request(method, `${step.kind}s/${step.name}`, { body });
+    } catch (error) {
+      if (!(error instanceof RaftqError)) throw error;
+      // The first try may have removed the cron.
+      if (step.action !== 'remove' || error.code !== 'NOT_FOUND') {
+        const done = steps.map(({ kind, name }) => `${kind} ${name}`).join(', ') || 'nothing';
+        const message = `cannot ${step.action} ${step.kind} ${step.name}: ${error.message}`;
+        throw new RaftqError(error.code, `${message} (already applied: ${done})`, error);
+      }
+    }
+    steps.push(step);
+  };
+  for (const [name, rules] of app.rules) {
+    await run({ action: 'set', kind: 'queue', name }, 'PATCH', rulesBody(rules));
+  }
+  for (const { name, schedule, tz, missed, job } of app.crons) {
+    const body = { ...jobLine(job), spec: schedule, tz, missed, source, replace: true };
+    await run({ action: 'set', kind: 'cron', name }, 'PUT', body);
+  }
+  for (const { name } of existing.filter((cron) => cron.source === source)) {
+    if (!declared.has(name)) await run({ action: 'remove', kind: 'cron', name }, 'DELETE');
+  }
+  return steps;
+}

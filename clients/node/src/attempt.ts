@@ -1,0 +1,204 @@
+// Runs one attempt of a task: decodes its argument, calls its handler and judges the outcome.
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { format, inspect, types } from 'node:util';
+
+import { wrong } from './check.js';
+import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
+import { around } from './hooks.js';
+import { fromJson, toJson } from './json.js';
+import type { Declaration, Registry } from './registry.js';
+
+/** How long a job waits before another worker is asked, if this worker does not know its task. */
+const UNKNOWN_TASK_MS = 2000;
+
+const ERROR_CHARS_MAX = 1024;
+const NOTE_BYTES_MAX = 256;
+
+/** The kept output of a job that does not set `keep-output`. */
+const OUTPUT_BYTES_DEFAULT = 16 << 10;
+
+/** The running attempt, which a handler receives as its second parameter. */
+export interface JobContext {
+  /** The same in every attempt, so it can serve as an idempotency key. */
+  readonly id: string;
+  readonly task: string;
+  readonly queue: string;
+  readonly group: string | null;
+  /** The number of this run, from 1. Runs that ended in `RetryAfter` count too. */
+  readonly attempt: number;
+  /** No retry follows if this attempt fails. */
+  readonly isLastAttempt: boolean;
+  /** The fencing token, which is higher than that of every earlier attempt. */
+  readonly fence: bigint;
+  readonly meta: Readonly<Record<string, string>>;
+  /** The time for which a cron scheduled the job. */
+  readonly slot: Date | null;
+  /** Aborts with an `Aborted` on a timeout, a cancellation, a lost lease or a forced shutdown. */
+  readonly signal: AbortSignal;
+  /** Like `signal.throwIfAborted()`, but also works while the handler blocks the event loop. */
+  readonly throwIfAborted: () => void;
+  /** Adds a line to the job's log, formatted as by `console.log`. */
+  readonly log: (...values: unknown[]) => void;
+  /** Reports progress from 0 to 100. Frequent reports are coalesced. */
+  readonly progress: (percent: number, note?: string) => void;
+}
+
+/** An item of the response to `reserve`. Integers above 2^53 are strings. */
+export interface Assignment {
+  id: string;
+  queue: string;
+  attempt: number;
+  fence: number | string;
+  payload?: string;
+  meta?: Record<string, string>;
+  group: string | null;
+  retries_left: number;
+  timeout_ms?: number | null | undefined;
+  kill_after_ms?: number;
+  keep_output?: number;
+  slot_ms?: number;
+}
+
+/** The fields of a report that describe how an attempt ended. */
+export type Outcome =
+  | { output: string }
+  | { error: string; final?: true; retry_after_ms?: number; hold_group?: true };
+
+/** An item of `GET jobs/ID/inputs`. */
+export interface Input {
+  id: string;
+  status: string;
+  stdout: string;
+  stdout_cut?: boolean;
+  stdout_base64?: string;
+}
+
+/** Connects an attempt to the worker or the test queue that runs it. */
+export interface Host {
+  signal: AbortSignal;
+  /** Delivers a pending abort without waiting for the event loop. */
+  poll(): void;
+  log(text: string): void;
+  progress(percent: number, note: string): void;
+  inputs(): Promise<Input[]>;
+}
+
+const current = new AsyncLocalStorage<JobContext>();
+
+/** Returns the attempt on whose behalf the calling code runs, for example in a logger. */
+export function currentJob(): JobContext | undefined {
+  return current.getStore();
+}
+
+export function outputBytesMax(job: Assignment): number {
+  return job.keep_output ?? OUTPUT_BYTES_DEFAULT;
+}
+
+export function timeoutMessage(job: Assignment): string {
+  return `timed out after ${job.timeout_ms ?? 0} ms`;
+}
+
+function newContext(job: Assignment, task: string, host: Host): JobContext {
+  return {
+    id: job.id,
+    task,
+    queue: job.queue,
+    group: job.group,
+    attempt: job.attempt,
+    isLastAttempt: job.retries_left === 0,
+    fence: BigInt(job.fence),
+    meta: { ...job.meta },
+    slot: job.slot_ms === undefined ? null : new Date(job.slot_ms),
+    signal: host.signal,
+    throwIfAborted: () => {
+      host.poll();
+      host.signal.throwIfAborted();
+    },
+    log: (...values) => host.log(`${format(...values)}\n`),
+    progress: (percent: unknown, note: unknown = '') => {
+      if (typeof percent !== 'number' || !(percent >= 0 && percent <= 100)) {
+        throw wrong('job.progress: `percent`', percent, 'a number from 0 to 100');
+      }
+      if (typeof note !== 'string') throw wrong('job.progress: `note`', note, 'a string');
+      const { read } = new TextEncoder().encodeInto(note, new Uint8Array(NOTE_BYTES_MAX));
+      host.progress(Math.floor(percent), note.slice(0, read));
+    },
+  };
+}
+
+/** Runs a step whose failure would only repeat in a retry. */
+function orFinal<T>(what: string, step: () => T): T {
+  try {
+    return step();
+  } catch (cause) {
+    throw new Final(`${what}: ${messageOf(cause)}`, { cause });
+  }
+}
+
+function inputValue(input: Input): unknown {
+  return orFinal(`cannot use the result of job ${input.id}`, () => {
+    if (input.status !== 'completed') throw new Error(`its status is ${input.status}`);
+    if (input.stdout_cut || input.stdout_base64) throw new Error('it was truncated or is not text');
+    return fromJson(input.stdout);
+  });
+}
+
+async function readArgument({ meta, payload }: Assignment, host: Host): Promise<unknown> {
+  const kind = meta?.task_input;
+  if (kind === undefined) {
+    if (payload === undefined) throw new Final('the payload is not text: submit JSON');
+    return orFinal('cannot read the payload as JSON', () => fromJson(payload));
+  }
+  if (kind !== 'result' && kind !== 'results') {
+    throw new Final(`the metadata task_input is ${inspect(kind)}: expected result or results`);
+  }
+  const results = (await host.inputs()).map(inputValue);
+  if (kind === 'results') return results;
+  if (results.length === 1) return results[0];
+  throw new Final(`a job in a chain needs one prerequisite, but it has ${results.length}`);
+}
+
+function failure(error: unknown, job: Assignment, task: Declaration, host: Host): Outcome {
+  const isError = error instanceof Error || types.isNativeError(error);
+  const summary = isError ? `${error.name}: ${error.message}` : inspect(error);
+  const outcome = { error: summary.slice(0, ERROR_CHARS_MAX) };
+  if (error instanceof RetryAfter) {
+    const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
+    return { error: error.message, retry_after_ms: error.delayMs, ...hold };
+  }
+  // An abort's stack trace shows only this package.
+  if (!(error instanceof Aborted)) host.log(`${inspect(error, { depth: 4 })}\n`);
+  const isFinal = error instanceof Final || task.finalOn?.some((kind) => error instanceof kind);
+  return isFinal ? { ...outcome, final: true } : outcome;
+}
+
+/** Runs the attempt. Never rejects. */
+export async function runAttempt(app: Registry, job: Assignment, host: Host): Promise<Outcome> {
+  const name = job.meta?.task;
+  if (name === undefined) {
+    return { error: 'the job names no task: submit it with --meta task=NAME', final: true };
+  }
+  const task = app.tasks.get(name);
+  if (!task) {
+    return { error: `this worker does not know the task ${name}`, retry_after_ms: UNKNOWN_TASK_MS };
+  }
+  const context = newContext(job, name, host);
+  const run = async () => {
+    const value = await readArgument(job, host);
+    const { parse } = task;
+    const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
+    const result = await task.handler(argument, context);
+    const limit = outputBytesMax(job);
+    return orFinal('cannot store the result', () => toJson(result, name, 'result', limit));
+  };
+  try {
+    return { output: await current.run(context, () => around(app.runHooks, context, run)) };
+  } catch (error) {
+    try {
+      return failure(error, job, task, host);
+    } catch {
+      return { error: 'the handler threw a value that cannot be printed' };
+    }
+  }
+}

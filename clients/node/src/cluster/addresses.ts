@@ -1,0 +1,55 @@
+// Finds the nodes to contact, in the same places as the command line.
+
+import { readFileSync } from 'node:fs';
+import { isIPv6 } from 'node:net';
+import { dirname, join } from 'node:path';
+
+const ADDRESS_DEFAULT = '127.0.0.1:7101';
+
+export interface Address {
+  host: string;
+  port: number;
+  /** `HOST:PORT`, as the user wrote it. */
+  text: string;
+}
+
+function parse(list: string, origin: string): Address[] {
+  const texts = new Set(list.split(',').map((part) => part.trim()).filter(Boolean));
+  const advice = 'write HOST:PORT,HOST:PORT without a URL scheme, such as 127.0.0.1:7101';
+  if (texts.size === 0) throw new TypeError(`${origin} has no address: ${advice}`);
+  return [...texts].map((text) => {
+    const [, ipv6, name, digits] = /^(?:\[(.+)\]|([\w.-]+)):(\d+)$/.exec(text) ?? [];
+    const host = ipv6 !== undefined && isIPv6(ipv6) ? ipv6 : name;
+    const port = Number(digits);
+    if (host !== undefined && port >= 1 && port <= 65_535) return { host, port, text };
+    throw new TypeError(`${origin} has the invalid address \`${text}\`: ${advice}`);
+  });
+}
+
+/** Reads the addresses that `scripts/cluster.sh` has written to its state directory. */
+function fromCluster(directory: string): Address[] | undefined {
+  const path = join(directory, 'addrs');
+  let text;
+  try {
+    text = readFileSync(path, 'utf8');
+  } catch {
+    return undefined;
+  }
+  return parse(text, path);
+}
+
+export function findAddresses(given: string | undefined): Address[] {
+  const { RAFTQ_ADDRS, CLUSTER_DIR } = process.env;
+  if (given !== undefined) return parse(given, 'new App: `addrs`');
+  if (RAFTQ_ADDRS !== undefined) return parse(RAFTQ_ADDRS, 'RAFTQ_ADDRS');
+  if (CLUSTER_DIR) {
+    const found = fromCluster(CLUSTER_DIR);
+    if (found) return found;
+    throw new TypeError(`CLUSTER_DIR is ${CLUSTER_DIR}, but no cluster was started there`);
+  }
+  for (let directory = process.cwd(); ; directory = dirname(directory)) {
+    const found = fromCluster(join(directory, '.cluster'));
+    if (found) return found;
+    if (directory === dirname(directory)) return parse(ADDRESS_DEFAULT, 'the default');
+  }
+}

@@ -1,0 +1,90 @@
+// Opens connections to nodes, with TLS if a CA is configured.
+
+import { once } from 'node:events';
+import { Agent, type ClientRequestArgs } from 'node:http';
+import * as net from 'node:net';
+import type { Duplex } from 'node:stream';
+import * as tls from 'node:tls';
+
+import { messageOf } from '../errors.js';
+import type { Credentials } from './credentials.js';
+
+/** Time for a connection and its handshake. */
+const CONNECT_MS = 2000;
+
+/** A node closes an idle connection after 20 s. */
+const IDLE_MS = 10_000;
+
+/** The peer's certificate or protocol is wrong, so that a quick retry cannot succeed. */
+export class TlsFailure extends Error {}
+
+function isLoopback(socket: net.Socket): boolean {
+  return /^(::1$|(::ffff:)?127\.)/.test(socket.remoteAddress ?? '');
+}
+
+/** Returns whether a token on this connection is safe from others on the network. */
+export function isPrivate(socket: net.Socket): boolean {
+  return socket instanceof tls.TLSSocket || isLoopback(socket);
+}
+
+/** The CA belongs to one cluster, so any node's name is enough, whatever the address. */
+function checkNodeName(_host: string, certificate: tls.PeerCertificate): Error | undefined {
+  if (/(^|, )DNS:\d+\.node\.raftq(,|$)/.test(certificate.subjectaltname ?? '')) return undefined;
+  return new Error('the server did not present a node certificate');
+}
+
+async function ready<S extends net.Socket>(socket: S, event: string): Promise<S> {
+  const timer = setTimeout(() => socket.destroy(new Error('connect timed out')), CONNECT_MS);
+  try {
+    await once(socket, event);
+    return socket;
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+async function connect(host: string, port: number, credentials: Credentials): Promise<net.Socket> {
+  const open = () => ready(net.connect({ host, port, noDelay: true }), 'connect');
+  const socket = await open();
+  const secureContext = credentials.tlsContext();
+  if (!secureContext) return socket;
+  const isLocal = isLoopback(socket);
+  try {
+    const options = { socket, secureContext, checkServerIdentity: checkNodeName };
+    // Explicit, so that NODE_TLS_REJECT_UNAUTHORIZED cannot turn verification off.
+    return await ready(tls.connect({ ...options, rejectUnauthorized: true }), 'secureConnect');
+  } catch (error) {
+    socket.destroy();
+    const { code } = error as NodeJS.ErrnoException;
+    if (code !== 'ECONNRESET' && code !== 'EPIPE') {
+      if (messageOf(error) === 'connect timed out') throw error;
+      throw new TlsFailure(`TLS failure: ${messageOf(error)}; check the address and RAFTQ_CA`);
+    }
+    if (!isLocal) throw new Error('closed during the TLS handshake', { cause: error });
+  }
+  // Like the command line, use plain text with a local node that has no certificate.
+  const plain = await open();
+  if (isLoopback(plain)) return plain;
+  plain.destroy();
+  throw new Error('closed during the TLS handshake');
+}
+
+/** Pools connections. Idle ones do not keep the process alive. */
+export class NodeAgent extends Agent {
+  readonly #credentials: Credentials;
+
+  constructor(credentials: Credentials) {
+    super({ keepAlive: true, timeout: IDLE_MS });
+    this.#credentials = credentials;
+  }
+
+  override createConnection(
+    { host, port }: ClientRequestArgs,
+    done?: (error: Error | null, socket: Duplex) => void,
+  ): undefined {
+    connect(String(host), Number(port), this.#credentials).then(
+      (socket) => done?.(null, socket),
+      (error: unknown) => (done as (error: unknown) => void)(error),
+    );
+  }
+}

@@ -1,0 +1,231 @@
+// Sends API requests, and fails over between nodes. Every request must be safe to repeat.
+
+import * as http from 'node:http';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { RaftqError, messageOf } from '../errors.js';
+import type { Address } from './addresses.js';
+import { NodeAgent, TlsFailure, isPrivate } from './connect.js';
+import { type CredentialOptions, Credentials } from './credentials.js';
+import { Semaphore } from './semaphore.js';
+
+/** Maximum concurrent requests, not counting long polls. Further requests wait in order. */
+const REQUESTS_MAX = 64;
+
+/** Time for one node's response. It doubles after each timeout, in case the cluster is slow. */
+const RESPONSE_MS = 2500;
+
+const RESPONSE_BYTES_MAX = 128 << 20;
+
+// The pause between tries doubles from the first to the second value.
+const PAUSE_MS = 10;
+const PAUSE_MS_MAX = 1000;
+
+/** Everything that is needed to reach a cluster. It can be sent to another thread. */
+export interface Connection {
+  addresses: Address[];
+  credentials: CredentialOptions;
+  requestMs: number;
+}
+
+export interface RequestOptions {
+  body?: unknown;
+  /** How long the node may hold a long poll. */
+  waitMs?: number;
+  /** Replaces the connection's time for all tries together. */
+  timeoutMs?: number;
+  /** Does not wait behind other requests. */
+  isUrgent?: boolean;
+  signal?: AbortSignal | undefined;
+}
+
+interface Message {
+  method: string;
+  path: string;
+  body: Buffer | undefined;
+  signal: AbortSignal | undefined;
+}
+
+type Exchange =
+  | { status: number; text: string; isTokenWithheld: boolean }
+  | { error: Error; isSent: boolean; isTimeout: boolean };
+
+/** Returns whether repeating the request later may succeed. */
+export function isTemporary(code: string): boolean {
+  const codes = ['UNAVAILABLE', 'NOT_LEADER', 'DEADLINE_EXCEEDED', 'RESOURCE_EXHAUSTED'];
+  return codes.includes(code);
+}
+
+function parseObject(text: string): Record<string, unknown> | undefined {
+  try {
+    const value: unknown = JSON.parse(text);
+    return typeof value === 'object' && value ? (value as Record<string, unknown>) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** Returns the body of a successful response, or else the error. */
+function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
+  if ('error' in exchange) {
+    const { error, isSent } = exchange;
+    // A host with several addresses fails with an `AggregateError` that has only a code.
+    const message = error.message || String((error as NodeJS.ErrnoException).code);
+    return new RaftqError('UNAVAILABLE', message, { unknown: isSent });
+  }
+  const { status, text, isTokenWithheld } = exchange;
+  const body = parseObject(text);
+  if (body && status < 300) return body;
+  if (typeof body?.code === 'string' && typeof body.message === 'string') {
+    const hint = status === 401 && isTokenWithheld
+      ? ' (the token is not sent to another host without TLS: set RAFTQ_CA)' : '';
+    return new RaftqError(body.code, body.message + hint, { unknown: body.unknown === true });
+  }
+  // A proxy or another service has responded.
+  const message = `unexpected HTTP response ${status}: ${JSON.stringify(text.slice(0, 100))}`;
+  return new RaftqError('UNAVAILABLE', message, { unknown: status < 300 || status >= 500 });
+}
+
+export class Transport {
+  readonly #connection: Connection;
+  readonly #credentials: Credentials;
+  readonly #agent: NodeAgent;
+  readonly #permits = new Semaphore(REQUESTS_MAX);
+  /** The index of the node that gets the next request. */
+  #current = 0;
+
+  constructor(connection: Connection, warn: (message: string) => void) {
+    this.#connection = connection;
+    this.#credentials = new Credentials(connection.credentials, warn);
+    this.#agent = new NodeAgent(this.#credentials);
+  }
+
+  /** Sends further requests to the next node. */
+  rotate(): void {
+    this.#current = (this.#current + 1) % this.#connection.addresses.length;
+  }
+
+  /** Closes all connections, and fails the requests that use them. */
+  close(): void {
+    this.#agent.destroy();
+  }
+
+  /** Returns the JSON response. `path` is relative to `/api/v1/`. */
+  async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
+    const { waitMs = 0, timeoutMs = this.#connection.requestMs, isUrgent, signal } = options;
+    const deadline = performance.now() + timeoutMs + waitMs;
+    const body = options.body === undefined ? undefined : Buffer.from(JSON.stringify(options.body));
+    const send = () => this.#failOver({ method, path, body, signal }, waitMs, deadline);
+    if (isUrgent || waitMs > 0) return (await send()) as T;
+    if (!(await this.#permits.acquire(timeoutMs, signal))) {
+      signal?.throwIfAborted();
+      throw new RaftqError(
+        'RESOURCE_EXHAUSTED',
+        `the request waited ${timeoutMs} ms behind others of this process, and was not sent: ` +
+          'check the cluster, or submit many jobs with task.map()',
+      );
+    }
+    try {
+      return (await send()) as T;
+    } finally {
+      this.#permits.release();
+    }
+  }
+
+  async #failOver(message: Message, waitMs: number, deadline: number): Promise<unknown> {
+    const { addresses } = this.#connection;
+    const failures = new Map<string, string>();
+    const untrusted = new Set<string>();
+    let unknown = false;
+    let responseMs = RESPONSE_MS;
+    for (let tries = 0; ; tries++) {
+      message.signal?.throwIfAborted();
+      const index = this.#current;
+      const address = addresses[index] as Address;
+      const { token } = this.#credentials;
+      const timeoutMs = Math.min(waitMs + responseMs, deadline - performance.now());
+      const exchange = await this.#exchange(address, token, message, Math.max(1, timeoutMs));
+      message.signal?.throwIfAborted();
+      const outcome = interpret(exchange);
+      if (!(outcome instanceof RaftqError)) return outcome;
+
+      unknown ||= outcome.unknown && message.method !== 'GET';
+      if (outcome.code === 'UNAUTHENTICATED') {
+        this.#credentials.reloadToken();
+        if (this.#credentials.token !== token) continue;
+      }
+      if (!isTemporary(outcome.code)) {
+        throw new RaftqError(outcome.code, outcome.message, { unknown });
+      }
+      failures.set(address.text, outcome.message);
+      if ('error' in exchange && exchange.isTimeout) responseMs *= 2;
+      if ('error' in exchange && exchange.error instanceof TlsFailure) untrusted.add(address.text);
+      // Concurrent requests that fail on the same node move on by one node in total.
+      if (this.#current === index) this.rotate();
+
+      const pauseMs = Math.min(PAUSE_MS * 2 ** tries, PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
+      if (performance.now() + pauseMs >= deadline || untrusted.size === addresses.length) {
+        const reasons = [...failures].map(([node, reason]) => `${node}: ${reason}`).join('; ');
+        const effect = unknown ? '; the request may have taken effect' : '';
+        const text = `no node accepted the request (${reasons})${effect}`;
+        throw new RaftqError(outcome.code, text, { unknown });
+      }
+      await sleep(pauseMs);
+    }
+  }
+
+  #exchange(
+    { host, port }: Address,
+    token: string | undefined,
+    { method, path, body, signal }: Message,
+    timeoutMs: number,
+  ): Promise<Exchange> {
+    return new Promise((resolve) => {
+      const state = { isSent: false, isSettled: false, isTokenWithheld: false };
+      const request = http.request({
+        host, port, method, path: `/api/v1/${path}`, agent: this.#agent,
+        headers: body ? { 'content-type': 'application/json', 'content-length': body.length } : {},
+      });
+      const settle = (exchange: Exchange) => {
+        state.isSettled = true;
+        clearTimeout(timer);
+        signal?.removeEventListener('abort', abort);
+        resolve(exchange);
+      };
+      const fail = (error: unknown, isTimeout = false) => {
+        if (state.isSettled) return;
+        const failure = error instanceof Error ? error : new Error(messageOf(error));
+        settle({ error: failure, isSent: state.isSent, isTimeout });
+        request.destroy();
+      };
+      const abort = () => fail('aborted');
+      // If the event loop was blocked, first read a response that has arrived meanwhile.
+      const timer = setTimeout(() => setImmediate(fail, 'no response in time', true), timeoutMs);
+      signal?.addEventListener('abort', abort);
+      request.on('error', fail);
+      // The agent hands over only connected sockets.
+      request.on('socket', (socket) => {
+        if (state.isSettled) return;
+        if (token && isPrivate(socket)) request.setHeader('authorization', `Bearer ${token}`);
+        else state.isTokenWithheld = token !== undefined;
+        state.isSent = true;
+        request.end(body);
+      });
+      request.on('response', (response) => {
+        const chunks: Buffer[] = [];
+        let bytes = 0;
+        response.on('error', fail);
+        response.on('data', (chunk: Buffer) => {
+          bytes += chunk.length;
+          if (bytes > RESPONSE_BYTES_MAX) fail('the response is too large');
+          else chunks.push(chunk);
+        });
+        response.on('end', () => {
+          const text = Buffer.concat(chunks).toString();
+          const { isTokenWithheld } = state;
+          settle({ status: response.statusCode ?? 0, text, isTokenWithheld });
+        });
+      });
+    });
+  }
+}

@@ -1,0 +1,108 @@
+// The errors that the package throws, and those that a handler throws to steer retries.
+
+import type { JobInfo } from './backend.js';
+import { boolean, checked, wrong } from './check.js';
+import { type Duration, durationMs } from './duration.js';
+
+/** The longest delay that an attempt may request: 30 days. */
+const RETRY_AFTER_MS_MAX = 30 * 86_400_000;
+
+/** A request failed. */
+export class RaftqError extends Error {
+  override name = 'RaftqError';
+  /** The cluster's error code, such as `NOT_FOUND`, `PERMISSION_DENIED` or `UNAVAILABLE`. */
+  readonly code: string;
+  /** The request may have taken effect. To repeat a submit safely, pass the same `id`. */
+  readonly unknown: boolean;
+  /** The ids of the jobs in a failed submit. */
+  jobIds: string[] = [];
+
+  constructor(code: string, message: string, options: { unknown?: boolean } = {}) {
+    super(message);
+    this.code = code;
+    this.unknown = options.unknown ?? false;
+  }
+}
+
+/** A job has no result, because it failed or was cancelled. */
+export class JobFailed extends Error {
+  override name = 'JobFailed';
+  /** The job, with its `status`, `error` and `attempt`. */
+  readonly job: JobInfo;
+
+  constructor(job: JobInfo) {
+    const outcome = job.status === 'cancelled' ? 'was cancelled' : 'failed';
+    const reason = job.error === null ? '' : `: ${job.error}`;
+    super(`job ${job.id} (${job.task ?? job.queue}) ${outcome}${reason}`);
+    this.job = job;
+  }
+}
+
+/** `result()` reached its timeout. The job is not affected. */
+export class ResultTimeout extends Error {
+  override name = 'ResultTimeout';
+  readonly jobId: string;
+
+  constructor(jobId: string, ms: number) {
+    super(`job ${jobId} did not finish within ${ms} ms; \`raftq why ${jobId}\` shows the reason`);
+    this.jobId = jobId;
+  }
+}
+
+/** Throw this in a handler to fail the job now, whatever retries it has left. */
+export class Final extends Error {
+  override name = 'Final';
+}
+
+/** Throw this in a handler to run the job again after a delay, without using up a retry. */
+export class RetryAfter extends Error {
+  override name = 'RetryAfter';
+  readonly delayMs: number;
+  /** The other jobs of the job's group wait too. */
+  readonly holdGroup: boolean;
+
+  constructor(delay: Duration, options: { holdGroup?: boolean | undefined } = {}) {
+    const delayMs = durationMs(delay, 'RetryAfter: the delay');
+    if (delayMs > RETRY_AFTER_MS_MAX) throw wrong('RetryAfter: the delay', delay, 'up to 30 days');
+    const { holdGroup } = checked('RetryAfter', options, { holdGroup: boolean });
+    super(`retry after ${delayMs} ms`);
+    this.delayMs = delayMs;
+    this.holdGroup = holdGroup ?? false;
+  }
+
+  /**
+   * Reads an HTTP `Retry-After` header, which holds seconds or a date. If the header is missing,
+   * invalid or over 30 days, the delay is `fallback` (30 s by default).
+   */
+  static fromHeader(
+    header: string | null | undefined,
+    options: { fallback?: Duration | undefined; holdGroup?: boolean | undefined } = {},
+  ): RetryAfter {
+    const checks = { fallback: durationMs, holdGroup: boolean };
+    const { fallback = 30_000, holdGroup } = checked('RetryAfter.fromHeader', options, checks);
+    const text = header?.trim() ?? '';
+    let ms = NaN;
+    if (/^\d+(\.\d+)?$/.test(text)) ms = Number(text) * 1000;
+    else if (text.endsWith(' GMT')) ms = Math.max(0, Date.parse(text) - Date.now());
+    return new RetryAfter(ms <= RETRY_AFTER_MS_MAX ? ms : fallback, { holdGroup });
+  }
+}
+
+/** Why an attempt must stop. After `lost`, another worker may be running the job. */
+export type AbortCause = 'timeout' | 'cancelled' | 'lost' | 'shutdown';
+
+/** The `reason` of an aborted `job.signal`. */
+export class Aborted extends Error {
+  // Libraries recognize an abort by this name.
+  override name = 'AbortError';
+  readonly why: AbortCause;
+
+  constructor(why: AbortCause, message: string) {
+    super(message);
+    this.why = why;
+  }
+}
+
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,68 @@
+// Chains and fan-ins: jobs that receive the results of other jobs.
+
+import { checked, wrong } from './check.js';
+import type { Job } from './job.js';
+import type { Stored } from './json.js';
+import { SUBMIT, type SubmitOptions } from './options.js';
+import { type Step, type Submitter, newStep } from './submit.js';
+import type { Task } from './task.js';
+
+function pipe<R>(
+  submitter: Submitter,
+  from: Step | Step[],
+  task: Task<never, unknown>,
+  options: unknown,
+): Flow<R> {
+  const declaration = (task as Partial<typeof task> | null | undefined)?.declaration;
+  if (!declaration) throw wrong('pipe: `task`', task, 'a task from app.task()');
+  const call = `pipe(${task.name})`;
+  return new Flow(submitter, newStep(call, declaration, { from }, checked(call, options, SUBMIT)));
+}
+
+// The method is not called `then`, because `await` would mistake a flow for a promise.
+
+/** Jobs that are not submitted yet, and that end in one result of type `R`. */
+export class Flow<out R> {
+  /** @internal */
+  readonly step: Step;
+  readonly #submitter: Submitter;
+
+  /** @internal */
+  constructor(submitter: Submitter, step: Step) {
+    this.#submitter = submitter;
+    this.step = step;
+  }
+
+  /** Adds a job whose argument is this flow's result. It fails if an earlier job fails. */
+  pipe<N>(task: Task<R, N> | Task<void, N>, options?: SubmitOptions): Flow<Stored<N>> {
+    return pipe(this.#submitter, this.step, task, options);
+  }
+
+  /** Submits the jobs, and returns the last one. */
+  async submit(): Promise<Job<R>> {
+    const [job] = await this.#submitter.submit([this.step]);
+    return job as Job<R>;
+  }
+}
+
+/** Parallel jobs that are not submitted yet. `R` is the array of their results. */
+export class Parallel<R extends readonly unknown[]> {
+  readonly #steps: Step[];
+  readonly #submitter: Submitter;
+
+  /** @internal */
+  constructor(submitter: Submitter, steps: Step[]) {
+    this.#submitter = submitter;
+    this.#steps = steps;
+  }
+
+  /** Adds a job whose argument is the array of all results, in order. It fails if any job fails. */
+  pipe<N>(task: Task<R, N> | Task<void, N>, options?: SubmitOptions): Flow<Stored<N>> {
+    return pipe(this.#submitter, this.#steps, task, options);
+  }
+
+  /** Submits the jobs, and returns them in order. */
+  async submit(): Promise<{ [K in keyof R]: Job<R[K]> }> {
+    return (await this.#submitter.submit(this.#steps)) as { [K in keyof R]: Job<R[K]> };
+  }
+}

@@ -1,0 +1,22 @@
+// Generates and parses job ids (wire-spec.md §16).
+
+import { randomBytes } from 'node:crypto';
+
+import { wrong } from './check.js';
+
+let last = 0n;
+
+/** Returns 48 bits of time and 80 random bits. A thread's ids ascend, so lists keep their order. */
+export function newJobId(): string {
+  const random = BigInt(`0x${randomBytes(10).toString('hex')}`);
+  const now = BigInt(Date.now());
+  last = now > last >> 80n ? (now << 80n) | random : last + 1n + (random >> 32n);
+  return last.toString(16).padStart(32, '0');
+}
+
+/** Accepts 32 hexadecimal digits or a UUID. */
+export function jobId(value: unknown, name: string): string {
+  const digits = typeof value === 'string' ? value.replaceAll('-', '').toLowerCase() : '';
+  if (!/^[0-9a-f]{32}$/.test(digits)) throw wrong(name, value, '32 hexadecimal digits or a UUID');
+  return digits;
+}

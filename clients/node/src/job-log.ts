@@ -1,0 +1,41 @@
+// Collects what an attempt logs, within a fixed size.
+
+/** Maximum size of an attempt's log. */
+export const LOG_BYTES_MAX = 64 << 10;
+
+/** Room for the notice about omitted output. */
+const NOTICE_BYTES = 64;
+
+/** Keeps the first quarter and the end of a long log, because a stack trace comes last. */
+export class JobLog {
+  #chunks: Buffer[] = [];
+  #bytes = 0;
+  #omitted = 0;
+
+  append(text: string): void {
+    const chunk = Buffer.from(text);
+    this.#chunks.push(chunk);
+    this.#bytes += chunk.length;
+    if (this.#bytes <= 2 * LOG_BYTES_MAX) return;
+    this.#chunks = [Buffer.concat(this.#ends(LOG_BYTES_MAX))];
+    this.#omitted += this.#bytes - LOG_BYTES_MAX;
+    this.#bytes = LOG_BYTES_MAX;
+  }
+
+  /** Returns the log in at most `room` bytes. */
+  text(room: number): string {
+    const limit = Math.min(room, LOG_BYTES_MAX);
+    if (this.#omitted === 0 && this.#bytes <= limit) return Buffer.concat(this.#chunks).toString();
+    const kept = limit - NOTICE_BYTES;
+    if (kept <= 0) return '';
+    const [head, tail] = this.#ends(kept);
+    const notice = `[raftq: ${this.#omitted + this.#bytes - kept} bytes of the log omitted]`;
+    return `${head.toString()}\n${notice}\n${tail.toString()}`;
+  }
+
+  #ends(bytes: number): [Buffer, Buffer] {
+    const all = Buffer.concat(this.#chunks);
+    const head = bytes >> 2;
+    return [all.subarray(0, head), all.subarray(all.length - (bytes - head))];
+  }
+}

@@ -1,0 +1,316 @@
+// The options of the public API, and their run-time checks.
+
+import {
+  type Check, type Checked, abortSignal, boolean, callable, integer, list, matching, nullable,
+  oneOf, text, wrong,
+} from './check.js';
+import { type Duration, durationMs, rate } from './duration.js';
+import { jobId } from './ids.js';
+import { isPlainObject } from './json.js';
+
+/** Makes each property optional, also under `exactOptionalPropertyTypes`. */
+type Optional<T> = { [K in keyof T]?: T[K] | undefined };
+
+/** Receives the package's own messages. `console`, pino and winston all fit. */
+export interface Logger {
+  info(message: string): void;
+  warn(message: string): void;
+}
+
+export type AppOptions = Optional<{
+  /** Owns the app's crons, so that `apply` can remove those that are no longer declared. */
+  name: string;
+  /** Nodes as `HOST:PORT`. Default: `RAFTQ_ADDRS`. */
+  addrs: string | readonly string[];
+  /** Default: `RAFTQ_TOKEN`, `RAFTQ_TOKEN_FILE` or `~/.config/raftq/token`. */
+  token: string;
+  /** The path of the CA, or `null` for plain text. Default: `RAFTQ_CA` or the user's `ca.crt`. */
+  caFile: string | null;
+  /** The path of a client certificate. Default: `RAFTQ_CERT` or the user's `client.pem`. */
+  certFile: string;
+  /** How long a request keeps trying the nodes. Default 15 s, at most 50 s. */
+  requestTimeout: Duration;
+  /** Default: lines on stderr. */
+  logger: Logger;
+}>;
+
+/** Options that a task declares and that a submit can override. */
+export type JobOptions = Optional<{
+  /** 0 (last) to 9 (first). Default 5. */
+  priority: number;
+  /** Number of retries after a failed attempt. Default 0. */
+  retries: number;
+  /** Delay before the first retry, which doubles each time. Default 1 s. */
+  backoff: Duration;
+  /** Maximum delay between retries. Default 10 min. */
+  backoffMax: Duration;
+  /** Time limit of each attempt. */
+  timeout: Duration;
+  /** How long a handler has to stop after `job.signal` aborts. Default 5 s. */
+  killAfter: Duration;
+  /** The job fails unless it starts within this time. */
+  ttl: Duration;
+  /** Only a worker with all of these tags runs the job. */
+  tags: readonly string[];
+  /** Holds the unique key for this long after the submit. */
+  uniqueFor: Duration;
+  /** With `'started'`, a key can have one running and one waiting job. */
+  uniqueUntil: 'started' | 'finished';
+  /** Strings that travel with the job, such as `traceparent`. */
+  meta: Readonly<Record<string, string>>;
+}>;
+
+/** Cluster-wide rules of a queue. `apply` installs them, and `null` removes a rule. */
+export type QueueRules = Optional<{
+  /** Maximum number of concurrent jobs. */
+  limit: number | null;
+  /** Maximum rate of job starts, such as `'100/1m'`. */
+  rate: string | null;
+  /** Maximum number of concurrent jobs in each group. */
+  limitPerGroup: number | null;
+  /** Maximum rate of job starts in each group. */
+  ratePerGroup: string | null;
+  /** A job that waits for a retry keeps its turn in its group. Needs `limitPerGroup`. */
+  ordered: boolean;
+}>;
+
+export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
+  /** Default `tasks`. */
+  queue: string;
+  /** The customer, tenant or resource that a job belongs to. Groups take turns. */
+  group: string | ((argument: A) => string);
+  /** While a job holds this key, a submit with the same key returns that job. */
+  unique: string | ((argument: A) => string);
+  /** Errors of these classes fail the job without a retry. */
+  finalOn: readonly (abstract new (...args: never[]) => unknown)[];
+  /** Validates the argument in the worker, like a schema's `parse`. A rejection is final. */
+  parse: (argument: unknown) => A;
+}>;
+
+export type CronOptions = Omit<TaskOptions<void>, 'parse'> & {
+  /** For example `'30 2 * * *'`, `'@hourly'` or `'@every 5m'`. */
+  schedule: string;
+} & Optional<{
+  /** A time zone such as `'Europe/Berlin'`. Default UTC. */
+  tz: string;
+  /** What to do about slots that the cluster missed. Default `'skip'`. */
+  missed: 'skip' | 'once' | 'all';
+}>;
+
+export type SubmitOptions = JobOptions & Optional<{
+  /** A UUID. Submitting the same job twice with one id creates one job. */
+  id: string;
+  /** Starts the job after this time. */
+  delay: Duration;
+  /** Starts the job at this time. */
+  at: Date;
+  group: string;
+  unique: string;
+  /** Cancels the waiting job that holds the unique key, and takes over the key. */
+  replace: boolean;
+}>;
+
+export type WorkOptions = Optional<{
+  /** Maximum number of concurrent jobs. Default 10. */
+  slots: number;
+  /** Default: the queues of all tasks. */
+  queues: readonly string[];
+  tags: readonly string[];
+  /** Must be unique among running workers. Default: the host name, process id and random digits. */
+  name: string;
+  /** The worker's token, if the app's own token is for submitting from handlers. */
+  token: string;
+  /** How long running jobs may continue after a request to stop. Default 10 s. */
+  grace: Duration;
+  /** Stops the worker gracefully. */
+  signal: AbortSignal;
+  /** Stops the worker on SIGTERM and SIGINT. Default true. */
+  handleSignals: boolean;
+  /** How long stuck handlers may block the worker before it exits. Default 60 s; `null`: never. */
+  stuckTimeout: Duration | null;
+}>;
+
+/** One check for each option. The compiler reports a missing or extra check. */
+type Checks<T> = Record<keyof T, Check<unknown>>;
+
+const META_ENTRIES_MAX = 16;
+const META_BYTES_MAX = 2048;
+const GROUP_BYTES_MAX = 256;
+const UNIQUE_BYTES_MAX = 256;
+const LIMIT_MAX = 1 << 24;
+export const WORKER_QUEUES_MAX = 64;
+
+/** After this long, a repeated submit could run a purged job again (wire-spec.md §16). */
+const REQUEST_MS_MAX = 50_000;
+
+/** The longest delay of `setTimeout`. */
+export const TIMER_MS_MAX = 2 ** 31 - 1;
+
+export const name = matching(/^[\w.-]{1,64}$/, '1 to 64 of the characters A-Z a-z 0-9 . _ -');
+export const groupName = text(GROUP_BYTES_MAX);
+export const uniqueKey = text(UNIQUE_BYTES_MAX);
+const tag = matching(/^[\w.=:/-]{1,64}$/, '1 to 64 of the characters A-Z a-z 0-9 . _ - = : /');
+const tags = list(tag, 16);
+const path = text(4096);
+
+/** Never shows the value, which may be a secret. */
+export const token: Check<string> = (value, origin) => {
+  if (typeof value === 'string' && /^rq_[\x21-\x7e]{58}$/.test(value.trim())) return value.trim();
+  throw new TypeError(
+    `${origin} is not a token: expected 61 characters starting with rq_. ` +
+      'Create a token with: raftq token add NAME',
+  );
+};
+
+function durationIn(min: number, max = Infinity): Check<number> {
+  return (value, option) => {
+    const ms = durationMs(value, option);
+    if (ms < min) throw wrong(option, value, `at least ${min} ms`);
+    if (ms > max) throw wrong(option, value, `at most ${max / 1000} s`);
+    return ms;
+  };
+}
+
+/** Checks metadata, including the entries that the package sets. */
+export const fullMeta: Check<Record<string, string>> = (value, option) => {
+  if (!isPlainObject(value)) throw wrong(option, value, 'an object of strings');
+  const entry = matching(/^[^\0\p{Cs}]*$/u, 'a string of valid Unicode without a zero byte');
+  const entries = Object.entries(value).map(
+    ([key, item]) => [name(key, `${option}: a name`), entry(item, `${option}.${key}`)] as const,
+  );
+  const bytes = Buffer.byteLength(entries.flat().join(''));
+  if (entries.length > META_ENTRIES_MAX || bytes > META_BYTES_MAX) {
+    throw new TypeError(
+      `${option} has ${entries.length} entries and ${bytes} bytes: the limit is ` +
+        `${META_ENTRIES_MAX} entries and ${META_BYTES_MAX} bytes, including the task's name`,
+    );
+  }
+  return Object.fromEntries(entries);
+};
+
+export const meta: Check<Record<string, string>> = (value, option) => {
+  const entries = fullMeta(value, option);
+  const reserved = ['task', 'task_input'].find((key) => key in entries);
+  if (reserved) throw new TypeError(`${option}.${reserved} is reserved: choose another name`);
+  return entries;
+};
+
+const date: Check<number> = (value, option) => {
+  if (value instanceof Date && value.getTime() >= 0) return value.getTime();
+  throw wrong(option, value, 'a valid Date');
+};
+
+const logger: Check<Logger> = (value, option) => {
+  const { info, warn } = (value ?? {}) as Record<string, unknown>;
+  if (typeof info === 'function' && typeof warn === 'function') return value as Logger;
+  throw wrong(option, value, 'an object with the methods info and warn');
+};
+
+function orFunction(check: Check<string>): Check<string | ((argument: unknown) => unknown)> {
+  return (value, option) => (typeof value === 'function' ? callable : check)(value, option);
+}
+
+const addrs: Check<string> = (value, option) =>
+  typeof value === 'string' ? value : list(path, 64)(value, option).join(',');
+
+export const APP = {
+  name,
+  addrs,
+  token,
+  caFile: nullable(path),
+  certFile: path,
+  requestTimeout: durationIn(1, REQUEST_MS_MAX),
+  logger,
+} satisfies Checks<AppOptions>;
+
+const JOB = {
+  priority: integer(0, 9),
+  retries: integer(0, 1000),
+  backoff: durationMs,
+  backoffMax: durationMs,
+  timeout: durationIn(1),
+  killAfter: durationIn(0, 3_600_000),
+  ttl: durationIn(1),
+  tags,
+  uniqueFor: durationIn(1),
+  uniqueUntil: oneOf('started', 'finished'),
+  meta,
+} satisfies Checks<JobOptions>;
+
+export const RULES = {
+  limit: nullable(integer(1, LIMIT_MAX)),
+  rate: nullable(rate),
+  limitPerGroup: nullable(integer(1, LIMIT_MAX)),
+  ratePerGroup: nullable(rate),
+  ordered: boolean,
+} satisfies Checks<QueueRules>;
+
+const DECLARATION = {
+  queue: name,
+  ...JOB,
+  group: orFunction(groupName),
+  unique: orFunction(uniqueKey),
+  finalOn: list(callable, 64),
+  ...RULES,
+};
+
+export const TASK = { ...DECLARATION, parse: callable } satisfies Checks<TaskOptions<unknown>>;
+
+export const CRON = {
+  schedule: text(256),
+  tz: text(64),
+  missed: oneOf('skip', 'once', 'all'),
+  ...DECLARATION,
+} satisfies Checks<CronOptions>;
+
+export const SUBMIT = {
+  id: jobId,
+  delay: durationMs,
+  at: date,
+  group: groupName,
+  unique: uniqueKey,
+  replace: boolean,
+  ...JOB,
+} satisfies Checks<SubmitOptions>;
+
+export const WORK = {
+  slots: integer(1, 4096),
+  queues: list(name, WORKER_QUEUES_MAX),
+  tags,
+  name,
+  token,
+  grace: durationIn(0, TIMER_MS_MAX),
+  signal: abortSignal,
+  handleSignals: boolean,
+  stuckTimeout: nullable(durationMs),
+} satisfies Checks<WorkOptions>;
+
+export const RESULT = { timeout: durationMs, signal: abortSignal };
+
+// In the checked forms, durations and dates are milliseconds.
+export type CheckedJob = Checked<typeof JOB>;
+export type CheckedRules = Checked<typeof RULES>;
+export type CheckedTask = Checked<typeof TASK>;
+export type CheckedSubmit = Checked<typeof SUBMIT>;
+export type CheckedWork = Checked<typeof WORK>;
+
+/** Rejects options that are valid alone, but not together. */
+export function checkCombination(call: string, options: CheckedSubmit): void {
+  const { delay, at, backoff = 1000, backoffMax = 600_000 } = options;
+  if (delay !== undefined && at !== undefined) {
+    throw new TypeError(`${call}: specify \`delay\` or \`at\`, not both`);
+  }
+  if (backoff > backoffMax) {
+    throw new TypeError(
+      `${call}: \`backoff\` (${backoff} ms) exceeds \`backoffMax\` (${backoffMax} ms): ` +
+        'raise `backoffMax`',
+    );
+  }
+  if (options.uniqueUntil === 'started' && options.uniqueFor !== undefined) {
+    throw new TypeError(`${call}: specify \`uniqueFor\` or \`uniqueUntil\`, not both`);
+  }
+  const needsKey = (['uniqueFor', 'uniqueUntil', 'replace'] as const).find((key) => options[key]);
+  if (needsKey && options.unique === undefined) {
+    throw new TypeError(`${call}: \`${needsKey}\` needs a key in \`unique\``);
+  }
+}

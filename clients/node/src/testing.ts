@@ -1,0 +1,268 @@
+// An in-memory queue with its own clock, for testing tasks without a cluster.
+
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
+
+import { type Assignment, type Outcome, runAttempt, timeoutMessage } from './attempt.js';
+import {
+  type Accepted, type Backend, DATA_BYTES_MAX, type JobAction, type JobInfo, type NewJob,
+  type StoredJob, isFinished,
+} from './backend.js';
+import { type Duration, durationMs } from './duration.js';
+import { Aborted, RaftqError } from './errors.js';
+import { JobLog } from './job-log.js';
+import { TIMER_MS_MAX } from './options.js';
+import type { Registry } from './registry.js';
+
+/** As in the cluster, further requests for a delay count as ordinary failures. */
+const RETRY_AFTERS_MAX = 1000;
+
+/** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
+const ATTEMPTS_MAX = 100_000;
+
+/** Replaces the cluster until it is closed. Jobs run one at a time, and only when asked to. */
+export interface TestQueue {
+  /** Every submitted job, in order, with its argument and result. */
+  readonly jobs: (JobInfo & { argument: unknown; result: unknown })[];
+  /** The queue's clock. `Date.now()` and timers are not affected. */
+  readonly now: Date;
+  /** Runs all jobs to their end, and skips delays and backoffs. */
+  run(): Promise<void>;
+  /** Moves the clock forward, and runs the jobs that become due. */
+  advance(time: Duration): Promise<void>;
+  /** Connects the app to its cluster again. */
+  close(): void;
+}
+
+interface Entry {
+  job: NewJob;
+  info: JobInfo;
+  result: string;
+  dueMs: number;
+  inputs: Entry[];
+  isOpenBatch: boolean;
+  runs: number;
+  failures: number;
+  retryAfters: number;
+  abort?: AbortController;
+}
+
+export class MemoryQueue implements Backend, TestQueue {
+  readonly close: () => void;
+  readonly #app: Registry;
+  readonly #entries = new Map<string, Entry>();
+  #nowMs = Date.now();
+  #fence = 0;
+
+  constructor(app: Registry, close: () => void) {
+    this.#app = app;
+    this.close = close;
+  }
+
+  get jobs(): TestQueue['jobs'] {
+    return [...this.#entries.values()].map(({ job, info, result }) => ({
+      ...info,
+      argument: JSON.parse(job.payload) as unknown,
+      result: info.status === 'completed' ? (JSON.parse(result) as unknown) : undefined,
+    }));
+  }
+
+  get now(): Date {
+    return new Date(this.#nowMs);
+  }
+
+  run(): Promise<void> {
+    return this.#runUntil(Infinity);
+  }
+
+  async advance(time: Duration): Promise<void> {
+    const endMs = this.#nowMs + durationMs(time, 'advance: `time`');
+    await this.#runUntil(endMs);
+    this.#nowMs = Math.max(this.#nowMs, endMs);
+  }
+
+  async submit(jobs: NewJob[]): Promise<Accepted[]> {
+    await Promise.resolve();
+    const identity = (job: NewJob) => ({ ...job, meta: null });
+    for (const job of jobs) {
+      const known = this.#entries.get(job.id)?.job;
+      if (known && !isDeepStrictEqual(identity(known), identity(job))) {
+        throw new RaftqError('ALREADY_EXISTS', `job ${job.id} exists with other content`);
+      }
+    }
+    return jobs.map((job) => this.#add(job, false));
+  }
+
+  openBatch(callback: NewJob): Promise<Accepted> {
+    return Promise.resolve(this.#add(callback, true));
+  }
+
+  closeBatch(id: string): Promise<void> {
+    this.#find(id).isOpenBatch = false;
+    return Promise.resolve();
+  }
+
+  /** Waiting for a job runs the queue, so that `result()` needs no call of `run()`. */
+  async get(id: string, waitMs: number): Promise<StoredJob> {
+    const entry = this.#find(id);
+    if (waitMs > 0) {
+      await this.#runUntil(Infinity, () => isFinished(entry.info.status));
+      // Another caller may be running the job.
+      if (!isFinished(entry.info.status)) await nextTurn();
+    }
+    return { info: { ...entry.info }, result: entry.result };
+  }
+
+  async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
+    await Promise.resolve();
+    return ids.map((id) => {
+      const entry = this.#find(id);
+      const { status } = entry.info;
+      if (action === 'cancel' && !isFinished(status)) {
+        this.#finish(entry, 'cancelled', null);
+        entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));
+      } else if (action === 'retry' && (status === 'failed' || status === 'cancelled')) {
+        Object.assign(entry.info, { status: 'pending', error: null, finishedAt: null });
+        entry.failures = 0;
+      } else if (action === 'run-now' && status === 'pending') {
+        entry.dueMs = this.#nowMs;
+      } else {
+        return `job ${id} is ${status}`;
+      }
+      return null;
+    });
+  }
+
+  async why(id: string): Promise<string[]> {
+    return [`The job is ${(await this.get(id, 0)).info.status} in the test queue.`];
+  }
+
+  #find(id: string): Entry {
+    const entry = this.#entries.get(id);
+    if (!entry) throw new RaftqError('NOT_FOUND', `the test queue has no job ${id}`);
+    return entry;
+  }
+
+  #keyHolder({ queue, unique }: NewJob): Entry | undefined {
+    if (unique === undefined) return undefined;
+    return [...this.#entries.values()].findLast(({ job, info }) => {
+      if (job.queue !== queue || job.unique !== unique) return false;
+      if (job.uniqueFor) return this.#nowMs < info.createdAt.getTime() + job.uniqueFor;
+      return job.uniqueUntil === 'started' ? info.startedAt === null && info.status === 'pending'
+        : !isFinished(info.status);
+    });
+  }
+
+  #add(job: NewJob, isOpenBatch: boolean): Accepted {
+    const { id, queue, meta } = job;
+    if (this.#entries.has(id)) return { id, created: false };
+    const holder = this.#keyHolder(job);
+    if (holder) {
+      const { status } = holder.info;
+      if (!job.replace) return { id: holder.job.id, created: false };
+      if (status === 'running' || status === 'completed') {
+        throw new RaftqError('FAILED_PRECONDITION', `job ${holder.job.id} is ${status}`);
+      }
+      if (status === 'pending') this.#finish(holder, 'cancelled', `replaced by job ${id}`);
+    }
+    const entry: Entry = {
+      job,
+      info: {
+        id, task: meta.task ?? null, queue, group: job.group ?? null, status: 'pending', attempt: 1,
+        error: null, progress: null, meta, logs: '', createdAt: this.now, startedAt: null,
+        finishedAt: null,
+      },
+      result: '',
+      dueMs: job.at ?? this.#nowMs + (job.delay ?? 0),
+      inputs: (job.after ?? []).map((each) => this.#find(each)),
+      isOpenBatch,
+      runs: 0,
+      failures: 0,
+      retryAfters: 0,
+    };
+    this.#entries.set(id, entry);
+    if (job.batch !== undefined) this.#find(job.batch).inputs.push(entry);
+    return { id, created: true };
+  }
+
+  /** Chooses by start time, then by priority, then in submission order. */
+  #next(): Entry | undefined {
+    const startMs = (entry: Entry) => Math.max(entry.dueMs, this.#nowMs);
+    const priority = (entry: Entry) => entry.job.priority ?? 5;
+    let best: Entry | undefined;
+    for (const entry of this.#entries.values()) {
+      if (entry.info.status !== 'pending' || entry.isOpenBatch) continue;
+      if (!entry.inputs.every(({ info }) => isFinished(info.status))) continue;
+      if (!best || (startMs(entry) - startMs(best) || priority(best) - priority(entry)) < 0) {
+        best = entry;
+      }
+    }
+    return best;
+  }
+
+  async #runUntil(endMs: number, isDone = () => false): Promise<void> {
+    for (let attempts = 0; attempts < ATTEMPTS_MAX; attempts++) {
+      const entry = this.#next();
+      if (!entry || entry.dueMs > endMs || isDone()) return;
+      this.#nowMs = Math.max(this.#nowMs, entry.dueMs);
+      const failed = entry.inputs.find(({ info }) => info.status !== 'completed')?.info;
+      if (failed) this.#finish(entry, 'failed', `prerequisite ${failed.id} is ${failed.status}`);
+      else await this.#attempt(entry);
+    }
+    throw new Error(`jobs remain after ${ATTEMPTS_MAX} attempts: use advance() to limit the time`);
+  }
+
+  async #attempt(entry: Entry): Promise<void> {
+    const { job, info } = entry;
+    Object.assign(info, { status: 'running', attempt: ++entry.runs, startedAt: this.now });
+    const assignment: Assignment = {
+      id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
+      payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
+      retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
+    };
+    const abort = (entry.abort = new AbortController());
+    const deadline = performance.now() + (job.timeout ?? Infinity);
+    const expire = () => abort.abort(new Aborted('timeout', timeoutMessage(assignment)));
+    const poll = () => {
+      if (performance.now() >= deadline) expire();
+    };
+    const timer = job.timeout && setTimeout(expire, Math.min(job.timeout, TIMER_MS_MAX));
+    const log = new JobLog();
+    const outcome = await runAttempt(this.#app, assignment, {
+      signal: abort.signal,
+      poll,
+      log: (text) => log.append(text),
+      progress: (percent, note) => (info.progress = { percent, note }),
+      inputs: () => Promise.resolve(entry.inputs.map(({ info: { id, status }, result }) => (
+        { id, status, stdout: result }
+      ))),
+    });
+    clearTimeout(timer);
+    poll();
+    info.logs = log.text(DATA_BYTES_MAX);
+    if (info.status !== 'running') return;
+    this.#settle(entry, abort.signal.aborted ? { error: timeoutMessage(assignment) } : outcome);
+  }
+
+  #settle(entry: Entry, outcome: Outcome): void {
+    const { retries = 0, backoff = 1000, backoffMax = 600_000 } = entry.job;
+    const retryIn = (ms: number) => {
+      entry.info.status = 'pending';
+      entry.dueMs = this.#nowMs + ms;
+    };
+    if ('output' in outcome) {
+      entry.result = outcome.output;
+      this.#finish(entry, 'completed', null);
+    } else if (outcome.retry_after_ms !== undefined && entry.retryAfters++ < RETRY_AFTERS_MAX) {
+      retryIn(outcome.retry_after_ms);
+    } else if (++entry.failures > retries || outcome.final) {
+      this.#finish(entry, 'failed', outcome.error);
+    } else {
+      retryIn(Math.min(backoff * 2 ** (entry.failures - 1), backoffMax));
+    }
+  }
+
+  #finish({ info }: Entry, status: JobInfo['status'], error: string | null): void {
+    Object.assign(info, { status, error, finishedAt: this.now });
+  }
+}

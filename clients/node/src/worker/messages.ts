@@ -1,0 +1,44 @@
+// What a worker's two threads tell each other.
+//
+// Handlers run on the application's event loop (runner.ts). Everything that the cluster expects in
+// time runs on the protocol thread (protocol.ts), which a blocked handler cannot delay.
+
+import type { MessagePort } from 'node:worker_threads';
+
+import type { Assignment, Outcome } from '../attempt.js';
+import type { Connection } from '../cluster/transport.js';
+import type { AbortCause } from '../errors.js';
+
+/** How often the runner shows that its event loop is turning. */
+export const PULSE_MS = 250;
+
+export interface Settings {
+  connection: Connection;
+  name: string;
+  /** The user chose the name, so another process may have it too. */
+  isNamed: boolean;
+  queues: string[];
+  tags: string[];
+  slots: number;
+  stuckMs: number | null;
+}
+
+export interface ThreadData {
+  settings: Settings;
+  port: MessagePort;
+}
+
+/** `key` is the attempt's fence, as text. */
+export type ToProtocol =
+  | { type: 'pulse' }
+  | { type: 'started'; key: string }
+  | { type: 'log'; key: string; text: string }
+  | { type: 'progress'; key: string; percent: number; note: string }
+  | { type: 'finished'; key: string; outcome: Outcome }
+  | { type: 'stop'; graceMs: number };
+
+export type ToRunner =
+  | { type: 'start'; key: string; job: Assignment }
+  | { type: 'abort'; key: string; why: AbortCause; message: string }
+  | { type: 'info' | 'warn'; message: string }
+  | { type: 'stopped'; error?: { code: string; message: string } | undefined };
