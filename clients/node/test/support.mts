@@ -1,0 +1,172 @@
+// Starts nodes and workers for tests, and keeps the user's own cluster and credentials out of them.
+
+import { type ChildProcess, execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { type RequestListener, createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { fileURLToPath } from 'node:url';
+import { promisify } from 'node:util';
+
+import type { Logger } from 'raftq';
+
+const DEADLINE_MS = 60_000;
+
+export const directory = mkdtempSync(join(tmpdir(), 'raftq-node-'));
+export const path = (relative: string) => fileURLToPath(new URL(relative, import.meta.url));
+export const CLI = path('../../dist/cli.js');
+export const quiet: Logger = { info: () => undefined, warn: () => undefined };
+
+for (const name of Object.keys(process.env).filter((each) => each.startsWith('RAFTQ_'))) {
+  Reflect.deleteProperty(process.env, name);
+}
+process.env.XDG_CONFIG_HOME = join(directory, 'config');
+// An app without addresses fails, instead of contacting the default address.
+process.env.RAFTQ_ADDRS = '';
+
+const children = new Set<ChildProcess>();
+process.on('exit', () => {
+  for (const child of children) child.kill('SIGKILL');
+  rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
+});
+for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => process.exit(1));
+
+/** Polls until `probe` returns a truthy value, and returns that value. */
+export async function until<T>(what: string, probe: () => T | Promise<T>): Promise<NonNullable<T>> {
+  for (const deadline = Date.now() + DEADLINE_MS; Date.now() < deadline;) {
+    const value = await probe();
+    if (value) return value;
+    await sleep(25);
+  }
+  throw new Error(`timed out waiting for ${what}`);
+}
+
+export class Process {
+  output = '';
+  /** Resolves to the exit code or the signal. */
+  readonly exited: Promise<number | string>;
+  readonly #child: ChildProcess;
+
+  constructor(program: string, args: string[], env: NodeJS.ProcessEnv = {}) {
+    const child = spawn(program, args, { env: { ...process.env, ...env }, stdio: 'pipe' });
+    this.#child = child;
+    children.add(child);
+    for (const stream of [child.stdout, child.stderr]) {
+      stream.on('data', (chunk: Buffer) => (this.output += chunk.toString()));
+    }
+    this.exited = once(child, 'close').then(([code, signal]) => {
+      children.delete(child);
+      return (code ?? signal) as number | string;
+    });
+  }
+
+  static node(args: string[], env: NodeJS.ProcessEnv = {}): Process {
+    return new Process(process.execPath, args, env);
+  }
+
+  async printed(text: string): Promise<void> {
+    await until(JSON.stringify(text), () => {
+      if (this.output.includes(text)) return true;
+      if (!children.has(this.#child)) throw new Error(`exited without "${text}":\n${this.output}`);
+      return false;
+    });
+  }
+
+  signal(signal: NodeJS.Signals): void {
+    this.#child.kill(signal);
+  }
+
+  stop(signal: NodeJS.Signals = 'SIGTERM'): Promise<number | string> {
+    this.signal(signal);
+    return this.exited;
+  }
+}
+
+/** Kills every process that is still running. */
+export async function stopAll(): Promise<void> {
+  for (const child of children) child.kill('SIGKILL');
+  await Promise.all([...children].map((child) => once(child, 'close')));
+}
+
+/** Serves HTTP on a free port. */
+export async function serve(listener?: RequestListener) {
+  const server = createServer(listener).listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const { port } = server.address() as AddressInfo;
+  const close = async () => {
+    server.close().closeAllConnections();
+    await once(server, 'close');
+  };
+  return { port, address: `127.0.0.1:${port}`, close };
+}
+
+export async function freePorts(count: number): Promise<number[]> {
+  const servers = await Promise.all(Array.from({ length: count }, () => serve()));
+  await Promise.all(servers.map((server) => server.close()));
+  return servers.map((server) => server.port);
+}
+
+export class Cluster {
+  readonly addrs: string[];
+  readonly nodes: Process[] = [];
+  readonly directory = mkdtempSync(join(directory, 'cluster-'));
+  readonly #binary: string;
+  readonly #peers: string;
+  readonly #isTls: boolean;
+
+  private constructor(ports: number[], isTls: boolean) {
+    if (!process.env.RAFTQ) throw new Error('set RAFTQ to the path of the raftq binary');
+    this.#binary = process.env.RAFTQ;
+    this.addrs = ports.map((port) => `127.0.0.1:${port}`);
+    this.#peers = this.addrs.map((address, index) => `${index + 1}=${address}`).join(',');
+    this.#isTls = isTls;
+  }
+
+  /** With `tls`, the nodes also require a token or a client certificate. */
+  static async start(size: number, { tls = false } = {}): Promise<Cluster> {
+    const cluster = new Cluster(await freePorts(size), tls);
+    if (tls) await cluster.cli('cert', 'init', '--all', '--peers', cluster.#peers, 'tls');
+    for (let index = 0; index < size; index++) cluster.startNode(index);
+    await cluster.ready();
+    return cluster;
+  }
+
+  get env(): NodeJS.ProcessEnv {
+    const ca = this.#isTls ? { RAFTQ_CA: join(this.directory, 'tls/ca.crt') } : {};
+    return { RAFTQ_ADDRS: this.addrs.join(','), ...ca };
+  }
+
+  startNode(index: number): void {
+    const id = String(index + 1);
+    const tls = ['--tls', join(this.directory, `tls/node-${id}`), '--require-token'];
+    this.nodes[index] = new Process(this.#binary, [
+      'node', '--id', id, '--listen', this.addrs[index] ?? '', '--peers', this.#peers,
+      '--data', join(this.directory, id), '--slots', '0', ...(this.#isTls ? tls : []),
+    ], this.env);
+  }
+
+  async ready(): Promise<void> {
+    const isReady = () => this.cli('cluster', 'ready').then(() => true, () => false);
+    await until('the cluster', isReady).catch((cause: unknown) => {
+      throw new Error(this.nodes.map((node) => node.output).join('\n'), { cause });
+    });
+  }
+
+  /** Runs the command line as an admin, and returns its stdout. */
+  async cli(...args: string[]): Promise<string> {
+    const { RAFTQ_ADDRS } = this.env;
+    const env = { RAFTQ_ADDRS, XDG_CONFIG_HOME: join(this.directory, 'config') };
+    const options = { env, cwd: this.directory, maxBuffer: 1 << 28 };
+    return (await promisify(execFile)(this.#binary, args, options)).stdout.trim();
+  }
+
+  /** Returns the leader's index in `nodes`. */
+  async leader(): Promise<number> {
+    await this.ready();
+    const status = JSON.parse(await this.cli('cluster', 'status', '--json')) as { leader: number };
+    return status.leader - 1;
+  }
+}

@@ -1,0 +1,118 @@
+// Wrong options, arguments and settings fail at the call, with their name.
+
+import assert from 'node:assert/strict';
+import { chmodSync, writeFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import { join } from 'node:path';
+import { test } from 'node:test';
+
+import * as raftq from 'raftq';
+import { App, RetryAfter } from 'raftq';
+
+import { directory, serve } from './support.mjs';
+
+function setUp() {
+  const app = new App();
+  return { app, queue: app.testing(), echo: app.task('echo', (value: unknown) => value) };
+}
+
+test('require and import return the same classes', () => {
+  const required = createRequire(import.meta.url)('raftq') as Record<string, unknown>;
+  assert.equal(required.App, App);
+  for (const name of Object.keys(required)) assert.equal(Reflect.get(raftq, name), required[name]);
+});
+
+test('an argument that JSON would change is rejected with its path', async () => {
+  const { queue, echo } = setUp();
+  const cycle: unknown[] = [];
+  cycle.push(cycle);
+  const cases: [unknown, RegExp][] = [
+    [{ at: new Date() }, /echo\.submit: .* argument\.at, a Date/],
+    [{ items: [1, NaN] }, /argument\.items\[1\], NaN/],
+    [[undefined], /argument\[0\], undefined/],
+    [new Array(1), /argument\[0\], undefined/],
+    [/a/.exec('a'), /named properties/],
+    [{ id: 1n }, /argument\.id, a bigint/],
+    [new Map(), /an instance of Map/],
+    [Buffer.of(1), /binary data/],
+    [{ toJSON: () => 1 }, /argument\.toJSON, a function/],
+    [{ [Symbol()]: 1 }, /symbol/],
+    [{ user: Promise.resolve() }, /await it/],
+    [cycle, /circular/],
+    ['x'.repeat((1 << 20) - 1), /1048577 bytes/],
+  ];
+  for (const [value, message] of cases) await assert.rejects(echo.submit(value), message);
+  assert.throws(() => echo.map([1, Infinity]), /items\[1\], Infinity/);
+  assert.deepEqual(queue.jobs, []);
+
+  const shared = { text: '🎉'.slice(0, 1) };
+  const job = await echo.submit({ a: shared, b: shared, missing: undefined });
+  assert.deepEqual(await job.result(), { a: shared, b: shared });
+});
+
+test('a wrong option is rejected with its name', async () => {
+  const { app, queue, echo } = setUp();
+  const submits: [object, RegExp][] = [
+    [{ retrys: 3 }, /unknown option `retrys`/],
+    [{ attempts: 3 }, /use `retries`/],
+    [{ priority: 10 }, /`priority` is 10/],
+    [{ delay: '90' }, /`delay` is '90'/],
+    [{ delay: '1M' }, /`delay`/],
+    [{ delay: -1 }, /`delay`/],
+    [{ delay: 1, at: new Date() }, /not both/],
+    [{ at: new Date(NaN) }, /`at`/],
+    [{ id: '12' }, /`id`/],
+    [{ group: 'é'.repeat(129) }, /`group`/],
+    [{ meta: { task: 'other' } }, /reserved/],
+    [{ meta: { count: 1 } }, /`meta`\.count/],
+    [{ replace: true }, /`replace` needs/],
+    [{ backoff: '1h' }, /`backoffMax`/],
+  ];
+  for (const [options, message] of submits) await assert.rejects(echo.submit(1, options), message);
+  assert.deepEqual(queue.jobs, []);
+
+  const run = () => 1;
+  assert.throws(() => app.task('echo', run), /already has/);
+  assert.throws(() => app.task('a b', run), /`name`/);
+  assert.throws(() => app.task('a', { ratePerGroup: '5' }, run), /`ratePerGroup`/);
+  assert.throws(() => app.task('a', { ordered: true }, run), /needs `limitPerGroup`/);
+  assert.throws(() => app.cron('a', {} as never, run), /`schedule`/);
+  app.task('a', { limit: 1 }, run);
+  assert.throws(() => app.task('b', { limit: 2 }, run), /`limit` conflicts/);
+  assert.throws(() => new App({ addrs: 'http://node:1' }), /invalid address/);
+  assert.throws(() => new App({ token: 'secret' }), /^(?!.*secret).*`token` is not a token/);
+  await assert.rejects(app.work({ concurrency: 2 } as never), /use `slots`/);
+
+  const grouped = app.task('grouped', { group: (value: unknown) => value as string }, run);
+  await assert.rejects(grouped.submit(7), /`group` is 7/);
+  assert.throws(() => echo.with(1).pipe(grouped), /pass `group`/);
+  assert.throws(() => echo.with(1, { unique: 'key' }).pipe(echo), /`unique`/);
+});
+
+test('RetryAfter reads durations and headers', () => {
+  const delays = ['1.1h', '1h 30m', '5 min', 0.5].map((delay) => new RetryAfter(delay).delayMs);
+  assert.deepEqual(delays, [3_960_000, 5_400_000, 300_000, 1]);
+  assert.throws(() => new RetryAfter('31d'), /30 days/);
+  const headers = ['7', 'Wed, 21 Oct 2015 07:28:00 GMT', '-1', null];
+  const read = (header: string | null) => RetryAfter.fromHeader(header, { fallback: 9 }).delayMs;
+  assert.deepEqual(headers.map(read), [7000, 0, 9, 9]);
+});
+
+test('a token file that others can read is rejected', async (t) => {
+  const tokens: unknown[] = [];
+  const node = await serve((request, response) => {
+    tokens.push(request.headers.authorization);
+    response.end('{"reasons":[]}');
+  });
+  t.after(node.close);
+  const token = `rq_${'a'.repeat(58)}`;
+  const file = (process.env.RAFTQ_TOKEN_FILE = join(directory, 'token'));
+  t.after(() => delete process.env.RAFTQ_TOKEN_FILE);
+  writeFileSync(file, `\ufeff${token}\r\n`, 'utf16le');
+  const app = new App({ addrs: node.address });
+  chmodSync(file, 0o644);
+  assert.throws(() => app.job('0'.repeat(32)), /chmod 600/);
+  chmodSync(file, 0o600);
+  await app.job('0'.repeat(32)).why();
+  assert.deepEqual(tokens, [`Bearer ${token}`]);
+});

@@ -1,0 +1,210 @@
+// Workers on a real node. Each test has its own queue, so that they can run concurrently.
+
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { type TestContext, after, describe, test } from 'node:test';
+
+import { type Aborted, App, type AppOptions, type Job, type WorkOptions } from 'raftq';
+
+import { CASES, failure } from './behaviour.mjs';
+import { awaitFile, hang, outlastLease, spin } from './blocking-app.mjs';
+import { CLI, Cluster, Process, directory, path, quiet, stopAll, until } from './support.mjs';
+
+after(stopAll);
+const cluster = await Cluster.start(1);
+Object.assign(process.env, cluster.env);
+
+const BLOCKING_APP = path('blocking-app.mjs');
+const newApp = (options?: AppOptions) => new App({ logger: quiet, ...options });
+const spawnWorker = (queue: string) =>
+  Process.node([CLI, 'worker', BLOCKING_APP, '--queue', queue]);
+const running = (job: Job) => until('a start', async () => (await job.info()).status === 'running');
+
+/** Starts a worker in this process, and returns a function that stops it. */
+function work(t: TestContext, app: App, options?: WorkOptions): () => Promise<void> {
+  const stopping = new AbortController();
+  const done = app.work({ signal: stopping.signal, handleSignals: false, ...options });
+  const stop = () => {
+    stopping.abort();
+    return done;
+  };
+  t.after(stop);
+  return stop;
+}
+
+function latch(): { opened: Promise<void>; open: () => void } {
+  let open = () => undefined as void;
+  const opened = new Promise<void>((resolve) => (open = resolve));
+  return { opened, open };
+}
+
+void describe('a worker', { concurrency: 6 }, () => {
+  test('keeps its lease while a handler blocks the event loop', async () => {
+    const worker = spawnWorker('outlast');
+    assert.equal(await (await outlastLease.submit()).result(), 1);
+    assert.equal(await worker.stop(), 0);
+    assert.doesNotMatch(worker.output, /lost its lease/);
+  });
+
+  test('aborts its jobs after a freeze, and registers again', async () => {
+    const worker = spawnWorker('frozen');
+    const file = join(directory, 'thawed');
+    const job = await awaitFile.submit(file);
+    await worker.printed('started');
+    worker.signal('SIGSTOP');
+    await until('the requeue', async () => (await job.info()).status === 'pending');
+    worker.signal('SIGCONT');
+    await worker.printed('aborted: AbortError: the worker lost its lease');
+    writeFileSync(file, '');
+    await job.result();
+    assert.equal(await worker.stop(), 0);
+  });
+
+  test('lets a newer worker run a task that it does not know', async (t) => {
+    const warnings: string[] = [];
+    const old = newApp({ logger: { ...quiet, warn: (message) => warnings.push(message) } });
+    old.task('old', { queue: 'deploy' }, () => 'old');
+    const stopOld = work(t, old);
+    const current = newApp();
+    const task = current.task('new', { queue: 'deploy' }, () => 'new');
+    const job = await task.submit();
+    await until('the warning', () => warnings.some((it) => it.includes('unknown task "new"')));
+    await stopOld();
+    work(t, current);
+    assert.equal(await job.result(), 'new');
+  });
+
+  test('kills its process if the event loop stays blocked after a timeout', async () => {
+    const worker = Process.node([BLOCKING_APP, 'hang']);
+    const { error, logs } = await failure(await hang.submit());
+    assert.equal(error, 'timed out after 10 ms');
+    assert.match(logs, /before the hang/);
+    assert.equal(await worker.exited, 'SIGKILL');
+    assert.match(worker.output, /stuck handlers block the worker/);
+  });
+
+  test('reports progress and delivers a cancellation while the event loop is blocked', async () => {
+    const worker = spawnWorker('spin');
+    const job = await spin.submit();
+    const progress = await until('progress', async () => (await job.info()).progress);
+    assert.deepEqual(progress, { percent: 50, note: 'spinning' });
+    assert.equal(await job.cancel(), true);
+    assert.equal(await worker.stop(), 0);
+  });
+
+  test('stops with an error once stuck handlers fill its slots', async () => {
+    const app = newApp();
+    const options = { queue: 'stuck', timeout: 10, killAfter: 10 };
+    const job = await app.task('deaf', options, () => latch().opened).submit();
+    const working = app.work({ slots: 1, stuckTimeout: 0, handleSignals: false });
+    await assert.rejects(working, { code: 'HANDLERS_STUCK' });
+    assert.match((await failure(job)).logs, /still running after its abort/);
+  });
+
+  test('finishes its jobs at shutdown, and starts no new ones', async (t) => {
+    const [started, stopping, finish] = [latch(), latch(), latch()];
+    const info = (message: string) => message.includes('stopping') && stopping.open();
+    const app = newApp({ logger: { ...quiet, info } });
+    const task = app.task('wait', { queue: 'graceful' }, () => {
+      started.open();
+      return finish.opened;
+    });
+    const stop = work(t, app, { grace: '1m' });
+    const first = await task.submit();
+    await started.opened;
+    const stopped = stop();
+    await stopping.opened;
+    const second = await task.submit();
+    await until('the reason', async () => /stopping/.test((await second.why()).join()));
+    finish.open();
+    await stopped;
+    assert.equal((await first.info()).status, 'completed');
+    assert.equal((await second.info()).status, 'pending');
+  });
+
+  test('requeues a job after the grace period without using up its attempt', async (t) => {
+    const app = newApp();
+    const started = latch();
+    let cause: string | undefined;
+    const task = app.task('long', { queue: 'forced' }, async (_: void, { attempt, signal }) => {
+      if (cause) return [cause, attempt];
+      started.open();
+      await once(signal, 'abort');
+      cause = (signal.reason as Aborted).why;
+      return 'incomplete';
+    });
+    const stop = work(t, app, { grace: 0 });
+    const job = await task.submit();
+    await started.opened;
+    await stop();
+    work(t, app);
+    assert.deepEqual(await job.result(), ['shutdown', 1]);
+  });
+
+  test('exits when an operator drains it', async () => {
+    const app = newApp();
+    const finish = latch();
+    const job = await app.task('wait', { queue: 'drained' }, () => finish.opened).submit();
+    const working = app.work({ name: 'drained', handleSignals: false });
+    await running(job);
+    await cluster.cli('worker', 'drain', 'drained');
+    finish.open();
+    await working;
+    assert.equal(await job.result(), null);
+  });
+
+  test('stops with an error when a newer worker takes its name', async (t) => {
+    const ready = latch();
+    const app = newApp({ logger: { ...quiet, info: ready.open } });
+    app.task('any', { queue: 'rivals' }, () => 1);
+    const older = app.work({ name: 'twin', handleSignals: false });
+    await ready.opened;
+    work(t, app, { name: 'twin' });
+    await assert.rejects(older, /also named twin/);
+  });
+
+  test('runs jobs from other clients, and rejects those that it cannot read', async (t) => {
+    const app = newApp();
+    app.task('repeat', { queue: 'foreign' }, ({ n }: { n: number }) => 'x'.repeat(n));
+    work(t, app);
+    const submit = async (payload: string, meta = 'task=repeat') =>
+      app.job(await cluster.cli('submit', '--queue=foreign', '--meta', meta, '--payload', payload));
+    assert.equal(await (await submit('{"n":2}')).result(), 'xx');
+    const error = async (job: Promise<Job>) => (await failure(await job)).error ?? '';
+    assert.match(await error(submit('{"n":20000}')), /the limit is 16384/);
+    assert.match(await error(submit('{"n":9007199254740993}')), /cannot hold/);
+    assert.match(await error(submit('{n')), /cannot read the payload/);
+    assert.match(await error(submit('{}', 'other=1')), /names no task/);
+  });
+
+  test('leaves rules and crons to apply(), which removes only the crons of its app', async () => {
+    const declare = (name: string, ...crons: string[]) => {
+      const app = newApp({ name });
+      for (const cron of crons) app.cron(cron, { schedule: '@yearly', queue: 'ruled' }, () => 1);
+      return app;
+    };
+    await declare('other', 'foreign').apply();
+    await declare('ours', 'kept', 'dropped').apply();
+    await assert.rejects(declare('ours', 'foreign').apply(), /belongs to other/);
+    const app = declare('ours', 'kept');
+    app.queue('ruled', { limit: 7, limitPerGroup: 2, ordered: true, ratePerGroup: '5/s' });
+    const planned = await app.apply({ dryRun: true });
+    assert.deepEqual(planned.at(-1), { action: 'remove', kind: 'cron', name: 'dropped' });
+    assert.match(await cluster.cli('cron', 'list'), /dropped/);
+    assert.deepEqual(await app.apply(), planned);
+    const crons = await cluster.cli('cron', 'list');
+    assert.deepEqual(crons.match(/\b(foreign|kept|dropped)\b/g), ['foreign', 'kept']);
+    assert.match(await cluster.cli('queue', 'list'), /ruled.*limit=2,ordered,rate=5\/1s/);
+  });
+
+  Object.entries(CASES).forEach(([name, declare], index) => {
+    test(name, (t) => {
+      const app = newApp();
+      const check = declare(app, `case-${index}`);
+      work(t, app);
+      return check();
+    });
+  });
+});
