@@ -1,5 +1,5 @@
 import express from 'express';
-import { JobFailed, ResultTimeout } from 'raftq';
+import { JobFailed, RaftqError, ResultTimeout } from 'raftq';
 
 import { buyLabel, confirm } from './shop.mjs';
 
@@ -19,6 +19,7 @@ web.get('/orders/:id', async (request, response) => {
   } catch (error) {
     if (error instanceof ResultTimeout) response.status(202).json({ status: 'in progress' });
     else if (error instanceof JobFailed) response.status(422).json({ error: error.message });
+    else if (error instanceof RaftqError && error.code === 'NOT_FOUND') response.sendStatus(404);
     else throw error;
   }
 });

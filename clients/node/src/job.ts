@@ -1,6 +1,8 @@
 // The handle through which an application follows a submitted job.
 
-import { type Backend, type JobAction, type JobInfo, isFinished } from './backend.js';
+import {
+  type Backend, type JobAction, type JobInfo, type StoredJob, isFinished,
+} from './backend.js';
 import { checked } from './check.js';
 import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
@@ -16,10 +18,13 @@ export class Job<R = unknown> {
   /** False if the submit found an existing job with the same id or unique key. */
   readonly created: boolean;
   readonly #backend: Backend;
+  /** The task that the job must belong to, if the application supplied the id. */
+  readonly #task: string | undefined;
 
   /** @internal */
-  constructor(backend: Backend, id: string, created: boolean) {
+  constructor(backend: Backend, id: string, created: boolean, task?: string) {
     this.#backend = backend;
+    this.#task = task;
     this.id = id;
     this.created = created;
   }
@@ -46,7 +51,7 @@ export class Job<R = unknown> {
     try {
       for (;;) {
         const waitMs = Math.max(0, Math.ceil(deadline - performance.now()));
-        const { info, result } = await this.#backend.get(this.id, waitMs, stop.signal);
+        const { info, result } = await this.#get(waitMs, stop.signal);
         if (info.status === 'completed') return this.#parse(result);
         if (isFinished(info.status)) throw new JobFailed(info);
         if (performance.now() >= deadline) throw new ResultTimeout(this.id, timeout);
@@ -61,16 +66,18 @@ export class Job<R = unknown> {
 
   /** Returns the job's current status, progress, error and logs. */
   async info(): Promise<JobInfo> {
-    return (await this.#backend.get(this.id, 0)).info;
+    return (await this.#get(0)).info;
   }
 
   /** Explains why the job is waiting, as `raftq why` does. */
-  why(): Promise<string[]> {
+  async why(): Promise<string[]> {
+    await this.#checkTask();
     return this.#backend.why(this.id);
   }
 
   /** Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. */
   async cancel(): Promise<boolean> {
+    await this.#checkTask();
     await this.#backend.act('cancel', [this.id]);
     const { status } = await this.info();
     if (isFinished(status)) return status === 'cancelled';
@@ -87,7 +94,18 @@ export class Job<R = unknown> {
     return this.#act('run-now');
   }
 
+  async #get(waitMs: number, signal?: AbortSignal): Promise<StoredJob> {
+    const job = await this.#backend.get(this.id, waitMs, signal);
+    if (this.#task === undefined || job.info.task === this.#task) return job;
+    throw new RaftqError('NOT_FOUND', `job ${this.id} is not a job of task ${this.#task}`);
+  }
+
+  async #checkTask(): Promise<void> {
+    if (this.#task !== undefined) await this.#get(0);
+  }
+
   async #act(action: JobAction): Promise<void> {
+    await this.#checkTask();
     const [reason] = await this.#backend.act(action, [this.id]);
     if (reason) throw new RaftqError('FAILED_PRECONDITION', reason);
   }

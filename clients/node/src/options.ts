@@ -79,7 +79,7 @@ export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   queue: string;
   /** The customer, tenant or resource that a job belongs to. Groups take turns. */
   group: string | ((argument: A) => string);
-  /** While a job holds this key, a submit with the same key returns that job. */
+  /** While a job holds this key, a submit of the task with the same key returns that job. */
   unique: string | ((argument: A) => string);
   /** Errors of these classes fail the job without a retry. */
   finalOn: readonly (abstract new (...args: never[]) => unknown)[];
@@ -136,7 +136,10 @@ type Checks<T> = Record<keyof T, Check<unknown>>;
 const META_ENTRIES_MAX = 16;
 const META_BYTES_MAX = 2048;
 const GROUP_BYTES_MAX = 256;
-const UNIQUE_BYTES_MAX = 256;
+
+/** The cluster allows 256 bytes, of which the task's name and a colon take up to 65. */
+const UNIQUE_BYTES_MAX = 191;
+
 const LIMIT_MAX = 1 << 24;
 export const WORKER_QUEUES_MAX = 64;
 

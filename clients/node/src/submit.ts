@@ -51,6 +51,8 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
     }
   }
   checkCombination(call, job);
+  // The cluster's keys belong to a queue, which unrelated tasks share.
+  if (job.unique !== undefined) job.unique = `${task.name}:${job.unique}`;
   if ('value' in input) return { task: task.name, job };
 
   const { from } = input;
@@ -128,7 +130,7 @@ async function send(backend: Backend, request: Request): Promise<Accepted[]> {
 
 /** Cancels the jobs of a submit that failed after its first request. */
 async function rollBack(backend: Backend, ids: string[], error: RaftqError): Promise<RaftqError> {
-  let outcome = 'the jobs that were already submitted are cancelled, unless they had finished';
+  let outcome = 'the submitted jobs are cancelled, unless they had finished or were given an `id`';
   try {
     for (let start = 0; start < ids.length; start += REQUEST_JOBS_MAX) {
       await backend.act('cancel', ids.slice(start, start + REQUEST_JOBS_MAX));
@@ -162,11 +164,20 @@ export class Submitter {
       return execute(backend, plan);
     });
     return ids.map((planned) => {
-      const job = accepted.get(planned);
-      if (!job) throw new RaftqError('INTERNAL', `the response lacks job ${planned}`);
-      return new Job(backend, job.id, job.created);
+      const { id, created } = accepted.get(planned) as Accepted;
+      return new Job(backend, id, created);
     });
   }
+}
+
+/** The cluster ignores metadata when it compares two jobs, so it cannot tell their tasks apart. */
+async function checkSameTask(backend: Backend, { id, meta }: NewJob): Promise<void> {
+  const { task } = (await backend.get(id, 0)).info;
+  if (task === meta.task) return;
+  throw new RaftqError(
+    'ALREADY_EXISTS',
+    `job ${id} already exists for another task (${task ?? 'none'}): give each job its own \`id\``,
+  );
 }
 
 /** Returns the outcomes by planned id. The holder of a unique key has another id. */
@@ -177,20 +188,25 @@ async function execute(backend: Backend, plan: Plan): Promise<Map<string, Accept
     for (const request of plan.requests) {
       sent.push(...request.jobs.map((job) => job.id));
       const outcomes = await send(backend, request);
-      request.jobs.forEach(({ id }, index) => {
+      const repeated: NewJob[] = [];
+      for (const [index, job] of request.jobs.entries()) {
         const outcome = outcomes[index];
-        if (!outcome) return;
+        if (!outcome) throw new RaftqError('INTERNAL', `the response lacks job ${job.id}`);
+        const hasSameId = outcome.id === job.id;
         // After a lost response, the retry finds the job that this submit has created.
-        const isOurs = outcome.id === id && plan.generated.has(id);
-        accepted.set(id, { id: outcome.id, created: outcome.created || isOurs });
-      });
+        const created = outcome.created || (hasSameId && plan.generated.has(job.id));
+        if (hasSameId && !created) repeated.push(job);
+        accepted.set(job.id, { id: outcome.id, created });
+      }
+      await Promise.all(repeated.map((job) => checkSameTask(backend, job)));
     }
     return accepted;
   } catch (error) {
     if (!(error instanceof RaftqError)) throw error;
     // Newest first, so that cancelling a job cannot release one that depends on it.
     const ours = sent.filter((id) => plan.generated.has(id)).reverse();
-    const failure = accepted.size > 0 ? await rollBack(backend, ours, error) : error;
+    const isPartial = accepted.size > 0 && (sent.length > 1 || ours.length > 0);
+    const failure = isPartial ? await rollBack(backend, ours, error) : error;
     failure.jobIds = sent;
     throw failure;
   }

@@ -56,9 +56,10 @@ export class Task<in A, out R> {
     return new Parallel(this.#submitter, steps);
   }
 
-  /** Returns the handle of an earlier job of this task. */
+  /** Returns the handle of an earlier job of this task. Another task's job is `NOT_FOUND`. */
   job(id: string): Job<Stored<R>> {
-    return new Job(this.#submitter.backend(), jobId(id, `${this.name}.job: \`id\``), false);
+    const digits = jobId(id, `${this.name}.job: \`id\``);
+    return new Job(this.#submitter.backend(), digits, false, this.name);
   }
 
   #flow(call: string, value: unknown, options: unknown): Flow<Stored<R>> {

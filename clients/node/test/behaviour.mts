@@ -151,6 +151,28 @@ export const CASES: Record<string, Case> = {
     };
   },
 
+  'tasks in one queue do not share unique keys, ids or handles': (app, queue) => {
+    const mail = app.task('mail', { queue }, (user: string) => `mailed ${user}`);
+    const bill = app.task('b'.repeat(64), { queue }, (user: string) => `billed ${user}`);
+    return async () => {
+      const unique = 'k'.repeat(191);
+      const waiting = await mail.submit('ann', { unique, delay: '1d' });
+      assert.equal(await (await bill.submit('ann', { unique })).result(), 'billed ann');
+      await assert.rejects(bill.submit('ann', { unique: `${unique}k` }), /1 to 191 bytes/);
+
+      const id = randomUUID();
+      await mail.submit('bob', { id });
+      await assert.rejects(bill.submit('bob', { id }), { code: 'ALREADY_EXISTS', unknown: false });
+      assert.equal(await mail.job(id).result(), 'mailed bob');
+
+      await assert.rejects(bill.job(id).result(), { code: 'NOT_FOUND' });
+      for (const method of ['info', 'why', 'cancel', 'retry', 'runNow'] as const) {
+        await assert.rejects(bill.job(waiting.id)[method](), { code: 'NOT_FOUND' });
+      }
+      assert.equal((await waiting.info()).status, 'pending');
+    };
+  },
+
   'hooks carry context from the submit to the run, and cannot hide a failure': (app, queue) => {
     const events: unknown[] = [];
     app.aroundSubmit((submission, next) => {
