@@ -12,7 +12,9 @@ export class JobLog {
   #bytes = 0;
   #omitted = 0;
 
-  append(text: string): void {
+  /** `omitted` counts the bytes that `take()` has dropped from the middle of `text`. */
+  append(text: string, omitted = 0): void {
+    this.#omitted += omitted;
     const chunk = Buffer.from(text);
     this.#chunks.push(chunk);
     this.#bytes += chunk.length;
@@ -20,6 +22,14 @@ export class JobLog {
     this.#chunks = [Buffer.concat(this.#ends(LOG_BYTES_MAX))];
     this.#omitted += this.#bytes - LOG_BYTES_MAX;
     this.#bytes = LOG_BYTES_MAX;
+  }
+
+  /** Empties the log, and returns its content for another log's `append()`. */
+  take(): { text: string; omitted: number } {
+    const part = { text: Buffer.concat(this.#chunks).toString(), omitted: this.#omitted };
+    this.#chunks = [];
+    this.#bytes = this.#omitted = 0;
+    return part;
   }
 
   /** Returns the log in at most `room` bytes. */

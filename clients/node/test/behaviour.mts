@@ -79,7 +79,12 @@ export const CASES: Record<string, Case> = {
       assert.equal((await (await task.submit((1 << 20) - 2)).result()).length, (1 << 20) - 2);
       const job = await task.submit(1);
       assert.equal(await job.result(), 'x');
-      assert.match((await job.info()).logs, /^line 0 [^]*bytes of the log omitted[^]*line 299/);
+      const { logs } = await job.info();
+      const [head = '', omitted, tail = ''] = logs.split(/\n\[raftq: (\d+) bytes .*\n/);
+      const lines = Array.from({ length: 300 }, (_, line) => `${`line ${line}`.padEnd(1000)}\n`);
+      const all = lines.join('');
+      assert.ok(head.length > 16_000 && all.startsWith(head) && all.endsWith(tail));
+      assert.equal(head.length + Number(omitted) + tail.length, all.length);
     };
   },
 

@@ -17,8 +17,8 @@ export const outlastLease = app.task('outlast-lease', { queue: 'outlast' }, (_: 
 });
 
 export const spin = app.task('spin', { queue: 'spin' }, (_: void, job) => {
-  job.progress(50, 'spinning');
   for (;;) {
+    for (let call = 0; call < 100; call++) job.progress(50, 'spinning');
     job.throwIfAborted();
     block(5);
   }

@@ -94,6 +94,18 @@ void describe('a worker', { concurrency: 6 }, () => {
     assert.equal(await worker.stop(), 0);
   });
 
+  test('reports the last of many progress calls', async (t) => {
+    const app = newApp();
+    const finish = latch();
+    const job = await app.task('count', { queue: 'progress' }, (_: void, { progress }) => {
+      for (let row = 1; row <= 1000; row++) progress(row / 10, `row ${row}`);
+      return finish.opened;
+    }).submit();
+    work(t, app);
+    await until('the last row', async () => (await job.info()).progress?.note === 'row 1000');
+    finish.open();
+  });
+
   test('stops with an error once stuck handlers fill its slots', async () => {
     const app = newApp();
     const options = { queue: 'stuck', timeout: 10, killAfter: 10 };

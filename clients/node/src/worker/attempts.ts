@@ -70,8 +70,8 @@ export class Attempts {
     }
   }
 
-  log(key: string, text: string): void {
-    this.#running.get(key)?.log.append(text);
+  log(key: string, text: string, omitted: number): void {
+    this.#running.get(key)?.log.append(text, omitted);
   }
 
   progress(key: string, percent: number, note: string): void {

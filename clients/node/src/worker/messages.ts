@@ -32,7 +32,7 @@ export interface ThreadData {
 export type ToProtocol =
   | { type: 'pulse' }
   | { type: 'started'; key: string }
-  | { type: 'log'; key: string; text: string }
+  | { type: 'log'; key: string; text: string; omitted: number }
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'finished'; key: string; outcome: Outcome }
   | { type: 'stop'; graceMs: number };

@@ -87,7 +87,7 @@ export class Protocol {
       case 'started':
         return this.#attempts.started(message.key);
       case 'log':
-        return this.#attempts.log(message.key, message.text);
+        return this.#attempts.log(message.key, message.text, message.omitted);
       case 'progress':
         return this.#attempts.progress(message.key, message.percent, message.note);
       case 'finished':

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { MessageChannel, Worker, receiveMessageOnPort } from 'node:worker_threads';
 
-import { type Assignment, type Input, runAttempt } from '../attempt.js';
+import { type Assignment, type Input, type Outcome, runAttempt } from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError } from '../errors.js';
 import { type CheckedWork, type Logger, WORKER_QUEUES_MAX } from '../options.js';
@@ -15,6 +15,7 @@ import type { Registry } from '../registry.js';
 import {
   PULSE_MS, type Settings, type ThreadData, type ToProtocol, type ToRunner,
 } from './messages.js';
+import { Outbox } from './outbox.js';
 
 const SLOTS_DEFAULT = 10;
 const GRACE_MS_DEFAULT = 10_000;
@@ -110,19 +111,24 @@ class Runner {
 
   async #attempt(key: string, job: Assignment, signal: AbortSignal): Promise<void> {
     this.#poll();
-    if (!signal.aborted) {
-      this.#noteUnknownTask(job);
-      this.send({ type: 'started', key });
-    }
-    const outcome = signal.aborted ? { error: 'not started' } : await runAttempt(this.#app, job, {
-      signal,
-      poll: () => this.#poll(),
-      log: (text) => this.send({ type: 'log', key, text }),
-      progress: (percent, note) => this.send({ type: 'progress', key, percent, note }),
-      inputs: () => this.#inputs(job, signal),
-    });
+    const outcome = signal.aborted ? { error: 'not started' } : await this.#run(key, job, signal);
     this.#aborts.delete(key);
     this.send({ type: 'finished', key, outcome });
+  }
+
+  async #run(key: string, job: Assignment, signal: AbortSignal): Promise<Outcome> {
+    this.#noteUnknownTask(job);
+    this.send({ type: 'started', key });
+    const outbox = new Outbox(key, (message) => this.send(message));
+    const outcome = await runAttempt(this.#app, job, {
+      signal,
+      poll: () => this.#poll(),
+      log: (text) => outbox.log(text),
+      progress: (percent, note) => outbox.progress(percent, note),
+      inputs: () => this.#inputs(job, signal),
+    });
+    outbox.flush();
+    return outcome;
   }
 
   #noteUnknownTask({ meta: { task } = {} }: Assignment): void {
