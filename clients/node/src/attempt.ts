@@ -12,6 +12,8 @@ import type { Declaration, Registry } from './registry.js';
 /** How long a job waits before another worker is asked, if this worker does not know its task. */
 const UNKNOWN_TASK_MS = 2000;
 
+export const KILL_AFTER_MS_DEFAULT = 5000;
+
 const ERROR_CHARS_MAX = 1024;
 const NOTE_BYTES_MAX = 256;
 
@@ -128,15 +130,15 @@ function newContext(job: Assignment, task: string, host: Host): JobContext {
 }
 
 /** Runs a step whose failure would only repeat in a retry. */
-function orFinal<T>(what: string, step: () => T): T {
+async function orFinal<T>(what: string, step: () => T | PromiseLike<T>): Promise<T> {
   try {
-    return step();
+    return await step();
   } catch (cause) {
     throw new Final(`${what}: ${messageOf(cause)}`, { cause });
   }
 }
 
-function inputValue(input: Input): unknown {
+function inputValue(input: Input): Promise<unknown> {
   return orFinal(`cannot use the result of job ${input.id}`, () => {
     if (input.status !== 'completed') throw new Error(`its status is ${input.status}`);
     if (input.stdout_cut || input.stdout_base64) throw new Error('it was truncated or is not text');
@@ -153,16 +155,21 @@ async function readArgument({ meta, payload }: Assignment, host: Host): Promise<
   if (kind !== 'result' && kind !== 'results') {
     throw new Final(`the metadata task_input is ${inspect(kind)}: expected result or results`);
   }
-  const results = (await host.inputs()).map(inputValue);
+  const results = await Promise.all((await host.inputs()).map(inputValue));
   if (kind === 'results') return results;
   if (results.length === 1) return results[0];
   throw new Final(`a job in a chain needs one prerequisite, but it has ${results.length}`);
 }
 
+function summarize(error: unknown): string {
+  if (!(error instanceof Error || types.isNativeError(error))) return inspect(error);
+  // A subclass inherits the name `Error` unless it sets its own.
+  const name = error.name === 'Error' ? error.constructor.name || 'Error' : error.name;
+  return `${name}: ${error.message}`;
+}
+
 function failure(error: unknown, job: Assignment, task: Declaration, host: Host): Outcome {
-  const isError = error instanceof Error || types.isNativeError(error);
-  const summary = isError ? `${error.name}: ${error.message}` : inspect(error);
-  const outcome = { error: summary.slice(0, ERROR_CHARS_MAX) };
+  const outcome = { error: summarize(error).slice(0, ERROR_CHARS_MAX) };
   if (error instanceof RetryAfter) {
     const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
     return { error: error.message, retry_after_ms: error.delayMs, ...hold };
@@ -188,6 +195,8 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     const value = await readArgument(job, host);
     const { parse } = task;
     const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
+    // A hook or `parse` may have waited, and another worker may have the job by now.
+    host.signal.throwIfAborted();
     const result = await task.handler(argument, context);
     const limit = outputBytesMax(job);
     return orFinal('cannot store the result', () => toJson(result, name, 'result', limit));

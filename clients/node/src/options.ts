@@ -84,7 +84,7 @@ export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   /** Errors of these classes fail the job without a retry. */
   finalOn: readonly (abstract new (...args: never[]) => unknown)[];
   /** Validates the argument in the worker, like a schema's `parse`. A rejection is final. */
-  parse: (argument: unknown) => A;
+  parse: (argument: unknown) => A | PromiseLike<A>;
 }>;
 
 export type CronOptions = Omit<TaskOptions<void>, 'parse'> & {

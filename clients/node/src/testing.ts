@@ -3,7 +3,9 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 
-import { type Assignment, type Outcome, runAttempt, timeoutMessage } from './attempt.js';
+import {
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, runAttempt, timeoutMessage,
+} from './attempt.js';
 import {
   type Accepted, type Backend, DATA_BYTES_MAX, type JobAction, type JobInfo, type NewJob,
   type StoredJob, isFinished,
@@ -45,6 +47,21 @@ interface Entry {
   failures: number;
   retryAfters: number;
   abort?: AbortController;
+}
+
+/** Like a worker, stops waiting for a handler that still runs `killAfterMs` after its abort. */
+function unlessStuck(running: Promise<Outcome>, signal: AbortSignal, killAfterMs: number) {
+  return new Promise<Outcome>((resolve) => {
+    let timer: NodeJS.Timeout | undefined;
+    const onAbort = () => (timer = setTimeout(resolve, killAfterMs, { error: 'stuck' }));
+    if (signal.aborted) onAbort();
+    else signal.addEventListener('abort', onAbort);
+    void running.then((outcome) => {
+      signal.removeEventListener('abort', onAbort);
+      clearTimeout(timer);
+      resolve(outcome);
+    });
+  });
 }
 
 export class MemoryQueue implements Backend, TestQueue {
@@ -228,7 +245,7 @@ export class MemoryQueue implements Backend, TestQueue {
     };
     const timer = job.timeout && setTimeout(expire, Math.min(job.timeout, TIMER_MS_MAX));
     const log = new JobLog();
-    const outcome = await runAttempt(this.#app, assignment, {
+    const running = runAttempt(this.#app, assignment, {
       signal: abort.signal,
       poll,
       log: (text) => log.append(text),
@@ -237,6 +254,8 @@ export class MemoryQueue implements Backend, TestQueue {
         { id, status, stdout: result }
       ))),
     });
+    const killAfterMs = job.killAfter ?? KILL_AFTER_MS_DEFAULT;
+    const outcome = await unlessStuck(running, abort.signal, killAfterMs);
     clearTimeout(timer);
     poll();
     info.logs = log.text(DATA_BYTES_MAX);

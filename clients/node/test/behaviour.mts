@@ -48,18 +48,20 @@ export const CASES: Record<string, Case> = {
   },
 
   'final errors, invalid arguments and unusable results are not retried': (app, queue) => {
-    const parse = (value: unknown) => {
+    class Garbled extends Error {}
+    const parse = async (value: unknown) => {
+      await Promise.resolve();
       if (typeof value !== 'string') throw new Error('expected a string');
       return value;
     };
-    const task = app.task('end', { queue, retries: 5, finalOn: [SyntaxError], parse }, (how) => {
+    const task = app.task('end', { queue, retries: 5, finalOn: [Garbled], parse }, (how) => {
       if (how === 'final') throw new Final('declined');
-      if (how === 'class') throw new SyntaxError('garbled');
+      if (how === 'class') throw new Garbled('no JSON');
       return how === 'date' ? { at: new Date() } : 'x'.repeat((1 << 20) - 1);
     });
     return async () => {
       const cases = [
-        ['final', /declined/], ['class', /garbled/], ['date', /result\.at, a Date/],
+        ['final', /declined/], ['class', /^Garbled: no JSON/], ['date', /result\.at, a Date/],
         ['large', /1048577 bytes/], [7, /invalid argument: expected a string/],
       ] as const;
       for (const [how, message] of cases) {
@@ -103,6 +105,22 @@ export const CASES: Record<string, Case> = {
     });
     return async () => {
       assert.equal((await failure(await task.submit())).error, 'timed out after 20 ms');
+    };
+  },
+
+  'a timeout ends the attempt of a handler that ignores it': (app, queue) => {
+    const options = { queue, timeout: 20, killAfter: 0 };
+    const task = app.task('deaf', options, () => new Promise(() => undefined));
+    return async () => assert.match((await failure(await task.submit())).error ?? '', /timed out/);
+  },
+
+  'a handler does not start after an abort': (app, queue) => {
+    let starts = 0;
+    app.aroundRun((job, next) => once(job.signal, 'abort').then(next));
+    const task = app.task('late', { queue, timeout: 20 }, () => ++starts);
+    return async () => {
+      await failure(await task.submit());
+      assert.equal(starts, 0);
     };
   },
 

@@ -1,12 +1,12 @@
 // The attempts that a worker holds: their slots, timeouts, aborts and logs.
 
-import { type Assignment, type Outcome, outputBytesMax, timeoutMessage } from '../attempt.js';
+import {
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, outputBytesMax, timeoutMessage,
+} from '../attempt.js';
 import type { AbortCause } from '../errors.js';
 import { JobLog } from '../job-log.js';
 import type { ToRunner } from './messages.js';
 import type { Reporter } from './reporter.js';
-
-const KILL_AFTER_MS_DEFAULT = 5000;
 
 /** Maximum number of jobs in one heartbeat. */
 const HELD_MAX = 256;

@@ -35,6 +35,9 @@ const TAKEOVER_MS = 15_000;
 /** An event loop that is silent for this long is blocked, and other workers get the new jobs. */
 const BLOCKED_MS = 1500;
 
+/** Further time for a blocked event loop before SIGKILL, since the host may only be overloaded. */
+const KILL_MS = 5000;
+
 const WARNING_INTERVAL_MS = 60_000;
 
 /** One registration of the worker. */
@@ -110,12 +113,16 @@ export class Protocol {
     await this.#until(() => this.#attempts.size === 0);
     await this.#leave();
     const error = this.#error && { code: this.#error.code, message: this.#error.message };
-    if (error && this.#stuckSince !== undefined && this.#isBlocked()) {
-      // Nothing else can end a process whose event loop never turns again.
-      writeSync(2, `raftq: killing the process, because ${error.message}\n`);
-      process.kill(process.pid, 'SIGKILL');
-    }
+    if (error && this.#stuckSince !== undefined) await this.#killIfBlocked(error.message);
     this.#send({ type: 'stopped', error });
+  }
+
+  /** Nothing else can end a process whose event loop never turns again. */
+  async #killIfBlocked(reason: string): Promise<void> {
+    await this.#until(() => !this.#isBlocked(), KILL_MS);
+    if (!this.#isBlocked()) return;
+    writeSync(2, `raftq: killing the process, because ${reason}\n`);
+    process.kill(process.pid, 'SIGKILL');
   }
 
   #warn(message: string): void {
