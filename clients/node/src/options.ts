@@ -11,6 +11,9 @@ import { isPlainObject } from './json.js';
 /** Makes each property optional, also under `exactOptionalPropertyTypes`. */
 type Optional<T> = { [K in keyof T]?: T[K] | undefined };
 
+/** A group or a unique key. An integer is the same as its decimal text. */
+type Label = string | number;
+
 /** Receives the package's own messages. `console`, pino and winston all fit. */
 export interface Logger {
   info(message: string): void;
@@ -78,9 +81,9 @@ export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   /** Default `tasks`. */
   queue: string;
   /** The customer, tenant or resource that a job belongs to. Groups take turns. */
-  group: string | ((argument: A) => string);
+  group: Label | ((argument: A) => Label);
   /** While a job holds this key, a submit of the task with the same key returns that job. */
-  unique: string | ((argument: A) => string);
+  unique: Label | ((argument: A) => Label);
   /** Errors of these classes fail the job without a retry. */
   finalOn: readonly (abstract new (...args: never[]) => unknown)[];
   /** Validates the argument in the worker, like a schema's `parse`. A rejection is final. */
@@ -104,8 +107,8 @@ export type SubmitOptions = JobOptions & Optional<{
   delay: Duration;
   /** Starts the job at this time. */
   at: Date;
-  group: string;
-  unique: string;
+  group: Label;
+  unique: Label;
   /** Cancels the waiting job that holds the unique key, and takes over the key. */
   replace: boolean;
 }>;
@@ -150,8 +153,8 @@ const REQUEST_MS_MAX = 50_000;
 export const TIMER_MS_MAX = 2 ** 31 - 1;
 
 export const name = matching(/^[\w.-]{1,64}$/, '1 to 64 of the characters A-Z a-z 0-9 . _ -');
-export const groupName = text(GROUP_BYTES_MAX);
-export const uniqueKey = text(UNIQUE_BYTES_MAX);
+export const groupName = label(GROUP_BYTES_MAX);
+export const uniqueKey = label(UNIQUE_BYTES_MAX);
 const tag = matching(/^[\w.=:/-]{1,64}$/, '1 to 64 of the characters A-Z a-z 0-9 . _ - = : /');
 const tags = list(tag, 16);
 const path = text(4096);
@@ -164,6 +167,11 @@ export const token: Check<string> = (value, origin) => {
       'Create a token with: raftq token add NAME',
   );
 };
+
+function label(bytesMax: number): Check<string> {
+  const check = text(bytesMax);
+  return (value, option) => check(Number.isSafeInteger(value) ? String(value) : value, option);
+}
 
 function durationIn(min: number, max = Infinity): Check<number> {
   return (value, option) => {

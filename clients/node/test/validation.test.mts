@@ -84,7 +84,8 @@ test('a wrong option is rejected with its name', async () => {
   await assert.rejects(app.work({ concurrency: 2 } as never), /use `slots`/);
 
   const grouped = app.task('grouped', { group: (value: unknown) => value as string }, run);
-  await assert.rejects(grouped.submit(7), /`group` is 7/);
+  await assert.rejects(grouped.submit(0.5), /`group` is 0.5/);
+  assert.equal((await (await grouped.submit(7)).info()).group, '7');
   assert.throws(() => echo.with(1).pipe(grouped), /pass `group`/);
   assert.throws(() => echo.with(1, { unique: 'key' }).pipe(echo), /`unique`/);
 });

@@ -192,11 +192,13 @@ void describe('a worker', { concurrency: 6 }, () => {
   });
 
   test('leaves rules and crons to apply(), which removes only the crons of its app', async () => {
-    const declare = (name: string, ...crons: string[]) => {
+    const declare = (name: string | undefined, ...crons: string[]) => {
       const app = newApp({ name });
       for (const cron of crons) app.cron(cron, { schedule: '@yearly', queue: 'ruled' }, () => 1);
       return app;
     };
+    await declare(undefined, 'ownerless').apply();
+    assert.deepEqual(await declare(undefined).apply(), []);
     await declare('other', 'foreign').apply();
     await declare('ours', 'kept', 'dropped').apply();
     await assert.rejects(declare('ours', 'foreign').apply(), /belongs to other/);
