@@ -1,0 +1,235 @@
+"""The registry of an application's tasks, crons, queue rules and hooks."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import os
+import re
+import sys
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, overload
+from uuid import UUID
+
+from . import _processes
+from ._apply import RULES, Cron, apply
+from ._backend import Backend, Cluster
+from ._context import Context
+from ._core import Client, Map, addresses
+from ._handles import JobHandle
+from ._hooks import Hook, Hooks, Submission
+from ._options import Duration, TaskOptions, binary_id, checked_name, convert_options, milliseconds
+from ._task import AsyncTask, BaseTask, Task
+from ._testing import MemoryQueue
+from ._worker import TaskWorker
+
+if TYPE_CHECKING:
+    from typing_extensions import ParamSpec, Unpack
+
+    P = ParamSpec("P")
+
+R = TypeVar("R")
+SubmitHook = TypeVar("SubmitHook", bound=Hook[Submission])
+RunHook = TypeVar("RunHook", bound=Hook[Context])
+
+DEFAULT_ADDRESS = "127.0.0.1:7101"
+
+
+class _Decorator(Protocol):
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> AsyncTask[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+
+class App:
+    """An application's tasks. It connects at first use, and works with threads, fork and asyncio.
+
+    `addrs` defaults to RAFTQ_ADDRS. `name` identifies the application's crons, and defaults to the
+    name of the calling module. `queue` is the default queue of its tasks. `timeout` bounds each
+    request with its retries. `token` replaces the process's token for submits and results, but not
+    for running jobs, so that a worker can submit further jobs.
+    """
+
+    def __init__(
+        self,
+        addrs: str | Sequence[str] | None = None,
+        *,
+        name: str | None = None,
+        queue: str = "tasks",
+        timeout: Duration = 15,
+        token: str | None = None,
+    ) -> None:
+        caller = sys._getframe(1).f_globals
+        self._module = str(caller.get("__name__", "__main__"))
+        self.name = _default_name(caller) if name is None else checked_name("name", name)
+        self._addrs = None if addrs is None else _checked_addresses("addrs", addrs)
+        self._queue, self._token = checked_name("queue", queue), token
+        self._timeout = milliseconds("timeout", timeout) / 1000
+        self._tasks: dict[str, BaseTask[..., Any]] = {}
+        self._crons: dict[str, Cron] = {}
+        self._rules: dict[str, Map] = {}  # by queue
+        self._submit_hooks: Hooks[Submission] = Hooks()
+        self._run_hooks: Hooks[Context] = Hooks()
+        self._entry_modules: list[str] = []
+        self._cluster: Cluster | None = None
+        self._memory: MemoryQueue | None = None
+        _processes.apps.add(self)
+
+    @property
+    def tasks(self) -> Mapping[str, BaseTask[..., Any]]:
+        """The tasks by name."""
+        return self._tasks
+
+    @property
+    def client(self) -> Client:
+        """The client that the application uses, for requests that `App` does not offer."""
+        return self._connected().client
+
+    @overload
+    def task(  # type: ignore[overload-overlap]
+        self, function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[TaskOptions]
+    ) -> AsyncTask[P, R]: ...
+    @overload
+    def task(self, function: Callable[P, R], /, **options: Unpack[TaskOptions]) -> Task[P, R]: ...
+    @overload
+    def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
+    def task(self, function: Any = None, /, **options: Any) -> Any:
+        """Makes a function a task. Use it as `@app.task` or as `@app.task(retries=3)`."""
+        converted = convert_options(options, TaskOptions.__annotations__)
+        if function is None:
+            return lambda function: self._add_task(function, dict(converted))
+        return self._add_task(function, converted)
+
+    def cron(
+        self,
+        schedule: str,
+        /,
+        *,
+        tz: str = "UTC",
+        missed: Literal["skip", "once", "all"] = "skip",
+        **options: Unpack[TaskOptions],
+    ) -> _Decorator:
+        """Makes a function without required arguments a task that runs on a schedule."""
+        if not isinstance(schedule, str):
+            raise TypeError('a cron needs a schedule, as in @app.cron("30 2 * * *")')
+        if missed not in ("skip", "once", "all"):
+            raise ValueError(f'invalid missed {missed!r}: expected "skip", "once" or "all"')
+        converted = convert_options(options, TaskOptions.__annotations__)
+
+        def decorate(function: Any) -> Any:
+            task = self._add_task(function, dict(converted))
+            self._crons[task.name] = Cron(schedule, tz, missed, task._step((), {}, None)._job)
+            return task
+
+        return decorate
+
+    def job(self, job_id: str | UUID) -> JobHandle[Any]:
+        """Returns the handle of a job of any task, without a request."""
+        return JobHandle(self, binary_id("job_id", job_id), None)
+
+    def around_submit(self, hook: SubmitHook) -> SubmitHook:
+        """Registers a generator function, or a context manager, that wraps every submit."""
+        self._submit_hooks.add(hook)
+        return hook
+
+    def around_run(self, hook: RunHook) -> RunHook:
+        """Registers a generator function, or a context manager, that wraps every attempt."""
+        self._run_hooks.add(hook)
+        return hook
+
+    def work(
+        self,
+        *,
+        slots: int = 8,
+        queues: Sequence[str] | None = None,
+        tags: Sequence[str] = (),
+        name: str | None = None,
+        grace: Duration = 10,
+    ) -> None:
+        """Runs jobs until SIGTERM or SIGINT, as `python -m raftq worker` does."""
+        seconds = milliseconds("grace", grace) / 1000
+        TaskWorker(self, queues, slots=slots, tags=tags, name=name, grace=seconds).run()
+
+    def apply(self, *, dry_run: bool = False, prune: bool = False) -> list[str]:
+        """Installs the queue rules and crons, and returns a description of each change."""
+        return list(apply(self, dry_run, prune))
+
+    @contextlib.contextmanager
+    def testing(self) -> Iterator[MemoryQueue]:
+        """Replaces the cluster with a queue in memory, for all threads."""
+        previous, self._memory = self._memory, MemoryQueue(self)
+        memory = self._memory
+        try:
+            yield memory
+        finally:
+            self._memory = previous
+            memory._close()
+
+    def _add_task(self, function: Any, options: Map) -> BaseTask[..., Any]:
+        if not callable(function) or not hasattr(function, "__name__"):
+            raise TypeError(f"invalid task {function!r}: pass a function, and options by name")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"invalid task {function.__name__}: a task cannot be a generator")
+        name = options.pop("name", None) or checked_name("task name", function.__name__)
+        if name in self._tasks:
+            module = self._tasks[name].function.__module__
+            raise ValueError(f"{module} already has a task named {name}: pass another with name=")
+        if options.get("process") and "<locals>" in function.__qualname__:
+            raise ValueError(f"process=True needs a function that can be imported, unlike {name}")
+        rules = {rule: options.pop(rule) for rule in RULES if rule in options}
+        for rule in {"limit", "rate"} & rules.keys():
+            if "queue" not in options:
+                raise ValueError(f"{rule} applies to a whole queue: give {name} one with queue=")
+        if rules.get("ordered") and "limit_per_group" not in rules:
+            raise ValueError("ordered needs the option limit_per_group")
+        queue = options.setdefault("queue", self._queue)
+        for rule, value in rules.items():
+            if self._rules.get(queue, {}).get(rule, value) != value:
+                raise ValueError(
+                    f"{name} and another task of queue {queue} declare different values of "
+                    f"{rule}: use the same value, or separate queues"
+                )
+        kind = AsyncTask if inspect.iscoroutinefunction(function) else Task
+        self._tasks[name] = kind(self, function, name, options)
+        self._rules.setdefault(queue, {}).update(rules)
+        return self._tasks[name]
+
+    def _addresses(self) -> list[str]:
+        variable = os.environ.get("RAFTQ_ADDRS") or DEFAULT_ADDRESS
+        return self._addrs or _checked_addresses("RAFTQ_ADDRS", variable)
+
+    def _backend(self) -> Backend:
+        return self._memory or self._connected()
+
+    def _connected(self) -> Cluster:
+        # A lock could be held during a fork. Threads that race here only create a spare client.
+        cluster = self._cluster
+        if cluster is None or cluster.pid != os.getpid():
+            client = Client(self._addresses(), self._timeout, token=self._token)
+            cluster = self._cluster = Cluster(client)
+        return cluster
+
+    def _modules(self) -> list[str]:
+        """Returns the modules that a task process must import to have the tasks and hooks."""
+        tasks = [task.function.__module__ for task in self._tasks.values() if task._in_process]
+        names = [*self._entry_modules, self._module, *self._run_hooks.modules, *tasks]
+        return [name for name in dict.fromkeys(names) if name != "__main__"]
+
+
+def _default_name(module: Map) -> str:
+    name = module.get("__name__", "app")
+    if name in ("__main__", "__mp_main__"):
+        spec = module.get("__spec__")
+        name = spec.name if spec else Path(module.get("__file__", "app")).stem
+    return re.sub(r"[^A-Za-z0-9._-]", "_", name)[-64:]
+
+
+def _checked_addresses(source: str, addrs: str | Sequence[str]) -> list[str]:
+    nodes = addresses(addrs)
+    if not nodes or not all(re.fullmatch(r"[^/\s]+:[0-9]{1,5}", node) for node in nodes):
+        raise ValueError(f"invalid {source} {addrs!r}: expected HOST:PORT,HOST:PORT,...")
+    return nodes

@@ -1,0 +1,128 @@
+"""Installs an application's queue rules and crons in the cluster."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, NamedTuple
+
+from ._core import Client, Map, RaftqError
+from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY
+
+if TYPE_CHECKING:
+    from ._app import App
+
+RULES = ("limit", "rate", "limit_per_group", "rate_per_group", "ordered")
+
+# The server omits these values from a cron's options.
+_DEFAULTS = {
+    "priority": PRIORITY,
+    "retries": 0,
+    "backoff_ms": BACKOFF_MS,
+    "backoff_max_ms": BACKOFF_MAX_MS,
+    "tags": [],
+}
+
+
+class Cron(NamedTuple):
+    spec: str
+    tz: str
+    missed: str
+    job: Map
+
+
+class _Change(NamedTuple):
+    description: str
+    make: Callable[[], object]
+
+
+def apply(app: App, dry_run: bool, prune: bool) -> Iterator[str]:
+    """Makes one change at a time, and yields its description. It is safe to repeat."""
+    if app._memory:
+        raise RuntimeError("apply changes a real cluster, so it cannot run inside app.testing()")
+    client = app.client
+    changes = [*_rule_changes(client, app._rules, prune), *_cron_changes(client, app)]
+    for change in changes:
+        if not dry_run:
+            try:
+                change.make()
+            except RaftqError as error:
+                error.args = (f"cannot apply `{change.description}`: {error.args[0]}",)
+                raise
+        yield change.description
+
+
+def _rule_changes(client: Client, rules: dict[str, Map], prune: bool) -> Iterator[_Change]:
+    queues = {queue["name"]: queue for queue in client.queues()}
+    for name, declared in sorted(rules.items()):
+        installed = _installed_rules(client, name, queues.get(name, {}))
+        for rule in ("limit", "rate", "limit_per_group", "rate_per_group"):
+            old, new = _rule(installed, rule), _rule(declared, rule)
+            if old != new and (rule in declared or prune):
+                yield _Change(
+                    f"queue {name}: {rule} {_describe(*old)} -> {_describe(*new)}",
+                    functools.partial(_set_rule, client, name, rule, *new),
+                )
+
+
+def _rule(rules: Map, rule: str) -> tuple[int | Map | None, bool]:
+    """Returns a rule's value, and whether it is ordered."""
+    return rules.get(rule), rule == "limit_per_group" and bool(rules.get("ordered"))
+
+
+def _describe(value: int | Map | None, is_ordered: bool) -> str:
+    if isinstance(value, dict):
+        return f"{value['count']}/{value['per_ms'] / 1000:g}s"
+    return f"{value} (ordered)" if is_ordered else str(value or "none")
+
+
+def _installed_rules(client: Client, name: str, queue: Map) -> Map:
+    groups = client.groups(name, limit=0)["rules"]
+    return {
+        "limit": queue.get("limit"),
+        "rate": queue.get("rate"),
+        "limit_per_group": groups.get("limit"),
+        "rate_per_group": groups.get("rate"),
+        "ordered": groups.get("ordered"),
+    }
+
+
+def _set_rule(client: Client, queue: str, rule: str, value: object, is_ordered: bool) -> None:
+    if rule.endswith("_per_group"):
+        name = "ordered_limit" if is_ordered else rule.removesuffix("_per_group")
+        client.change_group_rules(queue, {name: value})
+    else:
+        client.change_queue(queue, {rule: value})
+
+
+def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
+    source = f"python.{app.name}"[:64]
+    installed = {cron["name"]: cron for cron in client.crons()}
+    for name, cron in app._crons.items():
+        old = installed.get(name)
+        if old and old.get("source") != source:
+            raise ValueError(
+                f"the cron {name} belongs to {old.get('source') or 'no application'}, not to "
+                f"{source}: rename it with name=, or run `raftq cron remove {name}`"
+            )
+        if old and _is_installed(cron, client.cron(name)):
+            continue
+        job: Map = {**cron.job, "tz": cron.tz, "missed": cron.missed, "replace": bool(old)}
+        yield _Change(
+            f"cron {name}: {'replace' if old else 'add'} {cron.spec} ({cron.tz})",
+            functools.partial(client.add_cron, name, cron.spec, source=source, **job),
+        )
+    for name, old in installed.items():
+        if old.get("source") == source and name not in app._crons:
+            remove = functools.partial(client.change_cron, name, "remove")
+            yield _Change(f"cron {name}: remove {old['spec']} ({old['tz']})", remove)
+
+
+def _is_installed(cron: Cron, installed: Map) -> bool:
+    job = {**installed.get("options", {}), **installed["body"], "queue": installed["queue"]}
+    schedule = installed["spec"], installed["tz"], installed["missed"]
+    return schedule == cron[:3] and _normalized(job) == _normalized(cron.job)
+
+
+def _normalized(job: Map) -> Map:
+    return {**_DEFAULTS, **job, "tags": sorted(set(job.get("tags", ())))}

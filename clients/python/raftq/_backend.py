@@ -1,0 +1,137 @@
+"""The requests that an application makes, and their implementation for a real cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Iterator, Sequence
+from concurrent import futures
+from typing import Protocol, TypeVar
+
+from ._core import (
+    BATCH_BYTES_MAX,
+    FAILED_PRECONDITION,
+    Client,
+    Map,
+    RaftqError,
+    Result,
+    log,
+)
+from ._waiter import Waiter
+
+T = TypeVar("T")
+
+# An upper bound for a job's id, options and metadata in a request.
+JOB_OVERHEAD_BYTES = 4096
+
+# Threads that make the short requests of coroutines.
+REQUEST_THREADS = 16
+
+# How long a wait can exceed its timeout while the cluster does not respond.
+WAIT_GRACE_S = 1.0
+
+
+class Backend(Protocol):
+    """A cluster, or its stand-in for tests. Jobs have the form that `Client` uses."""
+
+    def submit(self, jobs: list[Map]) -> list[bytes]:
+        """Submits the jobs, closes their batches, and returns the ids in order."""
+
+    def get(self, job_id: bytes) -> Map: ...
+
+    def cancel(self, ids: Sequence[bytes]) -> int:
+        """Returns the number of jobs that are now cancelled."""
+
+    def wait(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
+        """Returns the finished jobs in order, or None after the timeout."""
+
+    async def await_jobs(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None: ...
+
+    async def offload(self, request: Callable[[], T]) -> T:
+        """Makes a request without blocking the event loop."""
+
+
+class Cluster:
+    """The connections and threads of one process. A forked child needs a new instance."""
+
+    def __init__(self, client: Client) -> None:
+        self.pid = os.getpid()
+        self.client = client
+        self._waiter = Waiter(client)
+        self._threads = futures.ThreadPoolExecutor(REQUEST_THREADS, "raftq")
+
+    def submit(self, jobs: list[Map]) -> list[bytes]:
+        if len(jobs) == 1:
+            return [self.client.submit(**jobs[0])]
+        accepted: list[bytes] = []
+        part: list[Map] = []
+        try:
+            for part in _parts(jobs):
+                results = map(_checked, self.client.submit_batch(part, atomic=True))
+                accepted += [result["id"] for result in results if result["created"]]
+            for job in jobs:
+                if job.get("hold"):
+                    self.client.close_batch(job["job_id"])
+        except BaseException as error:
+            if not isinstance(error, (RaftqError, ValueError)) or getattr(error, "unknown", False):
+                accepted += [job["job_id"] for job in part]
+            self._roll_back(accepted)
+            raise
+        return [job["job_id"] for job in jobs]
+
+    def _roll_back(self, ids: list[bytes]) -> None:
+        try:
+            self.client.cancel(ids)
+        except RaftqError as error:
+            log.error("cannot cancel the incomplete workflow of job %s: %s", ids[0].hex(), error)
+
+    def get(self, job_id: bytes) -> Map:
+        return self.client.get(job_id)
+
+    def cancel(self, ids: Sequence[bytes]) -> int:
+        return sum(
+            _checked(result)["status"] == "cancelled"
+            for result in self.client.cancel(ids).values()
+            if getattr(result, "code", None) != FAILED_PRECONDITION  # It has already finished.
+        )
+
+    def wait(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
+        future = self._waiter.watch(ids, timeout)
+        try:
+            return future.result(None if timeout is None else timeout + WAIT_GRACE_S)
+        except futures.TimeoutError:
+            return None
+        finally:
+            future.cancel()
+
+    async def await_jobs(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
+        future = asyncio.wrap_future(self._waiter.watch(ids, timeout))
+        with contextlib.suppress(asyncio.TimeoutError):
+            limit = None if timeout is None else timeout + WAIT_GRACE_S
+            return await asyncio.wait_for(future, limit)
+        return None
+
+    async def offload(self, request: Callable[[], T]) -> T:
+        return await asyncio.wrap_future(self._threads.submit(request))
+
+
+def _checked(result: Result) -> Map:
+    if isinstance(result, RaftqError):
+        raise result
+    return result
+
+
+def _parts(jobs: list[Map]) -> Iterator[list[Map]]:
+    """Splits jobs into requests that can be atomic."""
+    part: list[Map] = []
+    room = BATCH_BYTES_MAX
+    for job in jobs:
+        size = len(job["payload"]) + JOB_OVERHEAD_BYTES
+        if part and size > room:
+            yield part
+            part, room = [], BATCH_BYTES_MAX
+        part.append(job)
+        room -= size
+    if part:
+        yield part

@@ -1,0 +1,61 @@
+"""Runs the application's hooks around submits and attempts."""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar, Union
+
+T = TypeVar("T")
+Hook = Callable[[T], Union[Iterator[object], contextlib.AbstractContextManager[Any]]]
+
+
+@dataclass(frozen=True)
+class Submission:
+    """One call of `submit`, which creates several jobs if it submits a workflow."""
+
+    task: str
+    """The task of the last job."""
+    queue: str
+    """The queue of the last job."""
+    job_ids: list[str]
+    meta: dict[str, str]
+    """Initially empty. What a hook adds before it yields becomes metadata of every job."""
+
+
+class Hooks(Generic[T]):
+    """A list of hooks. The first is the outermost."""
+
+    def __init__(self) -> None:
+        self._hooks: list[Callable[[T], Any]] = []
+        self.modules: list[str] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._hooks)
+
+    def add(self, hook: Callable[[T], Any]) -> None:
+        if inspect.iscoroutinefunction(hook) or inspect.isasyncgenfunction(hook):
+            raise TypeError("a hook cannot be async: use def, which also wraps async tasks")
+        is_generator = inspect.isgeneratorfunction(hook)
+        self._hooks.append(contextlib.contextmanager(hook) if is_generator else hook)
+        self.modules.append(hook.__module__)
+
+    @contextlib.contextmanager
+    def around(self, subject: T) -> Iterator[None]:
+        """Enters every hook. A hook can replace an exception, but cannot suppress it."""
+        failure = None
+        with contextlib.ExitStack() as stack:
+            try:
+                for hook in self._hooks:
+                    manager = hook(subject)
+                    if not hasattr(manager, "__enter__"):
+                        raise TypeError(f"{hook!r} must yield once, or return a context manager")
+                    stack.enter_context(manager)
+                yield
+            except BaseException as error:
+                failure = error
+                raise
+        if failure:
+            raise failure

@@ -1,0 +1,80 @@
+"""Copies what a task logs and prints into its job's stderr."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sys
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from typing import Any, TextIO
+
+# A long log keeps its start, and its end with the traceback.
+HEAD_BYTES, TAIL_BYTES = 4 << 10, 12 << 10
+
+FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+
+# Receives the text of the attempt that is running in this context.
+sink: ContextVar[Callable[[str], None] | None] = ContextVar("raftq.log", default=None)
+
+
+class JobLog:
+    """The bounded log of one attempt."""
+
+    def __init__(self) -> None:
+        self._data = bytearray()
+        self._omitted = 0
+
+    def write(self, text: str) -> None:
+        self._data += text.encode(errors="backslashreplace")
+        excess = len(self._data) - HEAD_BYTES - TAIL_BYTES
+        if excess > 0:
+            del self._data[HEAD_BYTES : HEAD_BYTES + excess]
+            self._omitted += excess
+
+    def contents(self) -> bytes:
+        if not self._omitted:
+            return bytes(self._data)
+        head, tail = self._data[:HEAD_BYTES], self._data[HEAD_BYTES:]
+        notice = f"\n[raftq: {self._omitted} bytes of stderr left out]\n"
+        return (head.decode(errors="ignore") + notice + tail.decode(errors="ignore")).encode()
+
+
+class _Handler(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        if write := sink.get():
+            try:
+                write(self.format(record) + "\n")
+            except Exception:
+                self.handleError(record)
+
+
+class _Tee:
+    """Stands in for stdout or stderr."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        count = self._stream.write(text)
+        if write := sink.get():
+            write(text)
+        return count
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+@contextlib.contextmanager
+def capturing() -> Iterator[None]:
+    """Captures logging records, stdout and stderr. They also reach their usual destinations."""
+    handler, root = _Handler(), logging.getLogger()
+    handler.setFormatter(logging.Formatter(FORMAT))
+    streams = sys.stdout, sys.stderr
+    root.addHandler(handler)
+    sys.stdout, sys.stderr = (stream and _Tee(stream) for stream in streams)
+    try:
+        yield
+    finally:
+        sys.stdout, sys.stderr = streams
+        root.removeHandler(handler)

@@ -1,0 +1,238 @@
+"""Validates the options of tasks and jobs, and converts them to the protocol's names and units."""
+
+from __future__ import annotations
+
+import difflib
+import math
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, Literal, TypedDict, Union
+from uuid import UUID
+
+from ._core import Map, parse_job_id
+
+Duration = Union[float, str, timedelta]
+"""Seconds, a `timedelta`, or text such as "500ms", "10m" or "1h 30m"."""
+
+Label = Union[str, int, UUID]
+"""A group or a unique key."""
+
+# The server's defaults.
+PRIORITY, BACKOFF_MS, BACKOFF_MAX_MS = 5, 1000, 600_000
+
+_UNITS_MS = {
+    name: ms
+    for names, ms in {
+        "ms": 1,
+        "s sec secs second seconds": 1000,
+        "m min mins minute minutes": 60_000,
+        "h hr hrs hour hours": 3_600_000,
+        "d day days": 86_400_000,
+        "w week weeks": 604_800_000,
+    }.items()
+    for name in names.split()
+}
+_DURATION_PART = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)\s*")
+
+
+class SharedOptions(TypedDict, total=False):
+    """The options that a task declares and that a submit can override."""
+
+    queue: str
+    priority: int
+    retries: int
+    backoff: Duration
+    backoff_max: Duration
+    timeout: Duration | None
+    ttl: Duration | None
+    tags: Sequence[str]
+    group: Label | Callable[..., Label | None] | None
+    unique: Label | Callable[..., Label | None] | None
+    unique_for: Duration | None
+    unique_until: Literal["started", "finished"]
+    meta: Mapping[str, str]
+
+
+class JobOptions(SharedOptions, total=False):
+    """The options of `Task.options`."""
+
+    delay: Duration | None
+    at: datetime | None
+    job_id: str | UUID | None
+    replace: bool
+
+
+class TaskOptions(SharedOptions, total=False):
+    """The options of `App.task` and `App.cron`."""
+
+    name: str
+    final_on: type[BaseException] | tuple[type[BaseException], ...]
+    process: bool
+    limit: int
+    rate: str
+    limit_per_group: int
+    rate_per_group: str
+    ordered: bool
+
+
+def _invalid(option: str, value: object, expected: str) -> ValueError:
+    return ValueError(f"invalid {option} {value!r}: expected {expected}")
+
+
+def milliseconds(option: str, value: object) -> int:
+    """Converts a `Duration`, rounding up."""
+    ms = math.nan
+    if isinstance(value, timedelta):
+        ms = value.total_seconds() * 1000
+    elif isinstance(value, (int, float)) and not isinstance(value, bool):
+        ms = value * 1000
+    elif isinstance(value, str) and value and not _DURATION_PART.sub("", value):
+        parts = _DURATION_PART.findall(value)
+        ms = sum(float(count) * _UNITS_MS.get(unit, math.nan) for count, unit in parts)
+    if not 0 <= ms < 2**63:
+        raise _invalid(option, value, 'a number of seconds, a timedelta, or text such as "10m"')
+    return math.ceil(round(ms, 6))
+
+
+def _positive_ms(option: str, value: object) -> int:
+    if ms := milliseconds(option, value):
+        return ms
+    raise _invalid(option, value, "a duration above zero, or None")
+
+
+def _integer(low: int, high: int) -> Callable[[str, object], int]:
+    def convert(option: str, value: object) -> int:
+        if isinstance(value, int) and not isinstance(value, bool) and low <= value <= high:
+            return value
+        raise _invalid(option, value, f"an integer from {low} to {high}")
+
+    return convert
+
+
+def _flag(option: str, value: object) -> bool:
+    if isinstance(value, bool):
+        return value
+    raise _invalid(option, value, "True or False")
+
+
+def checked_name(option: str, value: object) -> str:
+    """Checks the name of a queue, task, cron or application."""
+    if isinstance(value, str) and re.fullmatch(r"[A-Za-z0-9._-]{1,64}", value):
+        return value
+    raise _invalid(option, value, "1 to 64 characters from A-Z a-z 0-9 . _ -")
+
+
+def _tags(option: str, value: object) -> list[str]:
+    if isinstance(value, Collection) and not isinstance(value, str):
+        if all(isinstance(t, str) and re.fullmatch(r"[A-Za-z0-9._=:/-]{1,64}", t) for t in value):
+            return list(value)
+    raise _invalid(option, value, 'a list of tags, such as ["gpu"]')
+
+
+def label(option: str, value: object) -> str:
+    """Converts a `Label`."""
+    if isinstance(value, str) and value:
+        return value
+    if isinstance(value, (int, UUID)) and not isinstance(value, bool):
+        return str(value)
+    raise _invalid(option, value, "a non-empty string, an integer or a UUID")
+
+
+def _label_or_function(option: str, value: object) -> object:
+    return value if callable(value) else label(option, value)
+
+
+def _unique_until(option: str, value: object) -> str | None:
+    if value not in ("started", "finished"):
+        raise _invalid(option, value, '"started" or "finished"')
+    return "started" if value == "started" else None
+
+
+def checked_meta(option: str, value: object) -> dict[str, str]:
+    """Checks the types of metadata. The server checks its size."""
+    if not isinstance(value, Mapping):
+        raise _invalid(option, value, "a dict of strings")
+    for name, text in value.items():
+        if not isinstance(name, str) or not isinstance(text, str):
+            raise _invalid(f"{option}[{name!r}]", text, "a string with a string as its name")
+        if name.lower() in ("task", "task_input"):
+            raise ValueError(f"invalid {option}: the name {name!r} is reserved")
+    return dict(value)
+
+
+def _instant(option: str, value: object) -> int:
+    if isinstance(value, datetime) and value.utcoffset() is not None:
+        return max(0, math.ceil(value.timestamp() * 1000))
+    raise _invalid(option, value, "a datetime with a time zone")
+
+
+def binary_id(option: str, value: object) -> bytes:
+    """Converts a job id from hexadecimal text or a UUID."""
+    try:
+        if isinstance(value, (str, UUID)):
+            return parse_job_id(str(value))
+    except ValueError:
+        pass
+    raise _invalid(option, value, "32 hexadecimal digits or a UUID")
+
+
+def _exceptions(option: str, value: object) -> tuple[type[BaseException], ...]:
+    classes = value if isinstance(value, tuple) else (value,)
+    if all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        return classes
+    raise _invalid(option, value, "an exception class, or a tuple of them")
+
+
+def _rate(option: str, value: object) -> Map:
+    match = isinstance(value, str) and re.fullmatch(r"\s*([1-9][0-9]*)\s*/\s*(\S.*)", value)
+    if not match:
+        raise _invalid(option, value, 'a rate such as "10/s" or "100/5m"')
+    period = match[2] if match[2][0].isdigit() else "1" + match[2]
+    return {"count": int(match[1]), "per_ms": _positive_ms(option, period)}
+
+
+_COUNT_MAX = 2**32 - 1
+
+# For each option: its name in the protocol or in this package, and its conversion.
+_CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
+    "queue": ("queue", checked_name),
+    "priority": ("priority", _integer(0, 9)),
+    "retries": ("retries", _integer(0, 1000)),
+    "backoff": ("backoff_ms", milliseconds),
+    "backoff_max": ("backoff_max_ms", milliseconds),
+    "timeout": ("timeout_ms", _positive_ms),
+    "ttl": ("ttl_ms", _positive_ms),
+    "tags": ("tags", _tags),
+    "group": ("group", _label_or_function),
+    "unique": ("unique", _label_or_function),
+    "unique_for": ("unique_for_ms", _positive_ms),
+    "unique_until": ("unique_until", _unique_until),
+    "meta": ("meta", checked_meta),
+    "delay": ("delay_ms", milliseconds),
+    "at": ("at_ms", _instant),
+    "job_id": ("job_id", binary_id),
+    "replace": ("replace", _flag),
+    "name": ("name", checked_name),
+    "final_on": ("final_on", _exceptions),
+    "process": ("process", _flag),
+    "limit": ("limit", _integer(1, _COUNT_MAX)),
+    "rate": ("rate", _rate),
+    "limit_per_group": ("limit_per_group", _integer(1, _COUNT_MAX)),
+    "rate_per_group": ("rate_per_group", _rate),
+    "ordered": ("ordered", _flag),
+}
+_OPTIONAL = {"timeout", "ttl", "group", "unique", "unique_for", "delay", "at", "job_id"}
+
+
+def convert_options(options: Mapping[str, object], known: Iterable[str]) -> Map:
+    """Returns the options under their converted names. None unsets an option."""
+    converted, known = {}, list(known)
+    for option, value in options.items():
+        if option not in known:
+            similar = difflib.get_close_matches(option, known, 1)
+            advice = f"did you mean {similar[0]!r}?" if similar else f"expected {', '.join(known)}"
+            raise TypeError(f"unknown option {option!r}: {advice}")
+        name, convert = _CONVERSIONS[option]
+        converted[name] = None if value is None and option in _OPTIONAL else convert(option, value)
+    return converted

@@ -1,0 +1,340 @@
+"""A queue in memory with its own clock, for testing tasks without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import heapq
+import itertools
+import json
+import math
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ._attempt import Outcome, failure, find_task, previous_results, run_attempt
+from ._context import Context
+from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, Final, Map, Refused
+from ._errors import JobFailed
+from ._event_loop import EventLoop
+from ._handles import JobHandle
+from ._logs import JobLog, capturing, sink
+from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY, Duration, milliseconds
+
+if TYPE_CHECKING:
+    from ._app import App
+
+T = TypeVar("T")
+
+# The server's limit on retry-after reports that use no retry.
+POSTPONEMENTS_MAX = 1000
+
+# Stops tasks that submit each other without end.
+ATTEMPTS_PER_RUN_MAX = 100_000
+
+
+@dataclass(frozen=True)
+class SubmittedJob:
+    """A job that was submitted in a test."""
+
+    task: str
+    arguments: dict[str, Any]
+    """The arguments by name, as JSON values."""
+    queue: str
+    group: str | None
+    meta: dict[str, str]
+    handle: JobHandle[Any]
+
+
+@dataclass(eq=False)
+class _Job:
+    request: Map
+    number: int
+    due_ms: int
+    submitted_ms: int
+    state: Map  # as `Client.get` returns it
+    inputs: list[_Job] = field(default_factory=list)
+    dependents: list[_Job] = field(default_factory=list)
+    waits_for: int = 0
+    failures: int = 0
+    postponements: int = 0
+    exception: BaseException | None = None
+
+    @property
+    def status(self) -> str:
+        return str(self.state["status"])
+
+    @property
+    def group(self) -> tuple[str, str | None]:
+        return self.request["queue"], self.request.get("group")
+
+
+class MemoryQueue:
+    """Runs jobs one at a time in the calling thread. `App.testing` creates it.
+
+    It applies priorities, delays, retries, unique keys, cancellation and workflows. It does not
+    apply timeouts, tags or queue rules, and it runs process tasks in this process.
+    """
+
+    def __init__(self, app: App) -> None:
+        self._app, self._loop = app, EventLoop()
+        self._start_ms = self._now_ms = int(time.time() * 1000)
+        self._lock = threading.RLock()  # not held while a task runs
+        self._running = threading.RLock()
+        self._jobs: dict[bytes, _Job] = {}
+        self._keys: dict[tuple[str, str], _Job] = {}
+        self._held_until_ms: dict[tuple[str, str | None], int] = {}
+        self._delayed: list[tuple[int, int, _Job]] = []
+        self._ready: list[tuple[int, int, _Job]] = []
+        self._fences = itertools.count(1)
+
+    @property
+    def submitted(self) -> list[SubmittedJob]:
+        """All jobs, in the order of submission."""
+        return [
+            SubmittedJob(
+                task=job.request["meta"]["task"],
+                arguments=json.loads(job.request["payload"]),
+                queue=job.request["queue"],
+                group=job.request.get("group"),
+                meta=job.request["meta"],
+                handle=self._app.job(job_id.hex()),
+            )
+            for job_id, job in list(self._jobs.items())
+        ]
+
+    @property
+    def elapsed(self) -> float:
+        """The seconds that have passed on this queue's clock."""
+        return (self._now_ms - self._start_ms) / 1000
+
+    def run(self, duration: Duration | None = None, *, check: bool = True) -> None:
+        """Runs jobs until none is left, skipping delays, or until `duration` has passed.
+
+        With `check`, it then raises JobFailed if a job failed during this call.
+        """
+        self._run_checked(duration, check, self._loop)
+
+    async def arun(self, duration: Duration | None = None, *, check: bool = True) -> None:
+        """Like `run`, but async tasks run on the caller's loop, and sync tasks in a thread."""
+        loop = EventLoop(asyncio.get_running_loop())
+        await asyncio.to_thread(self._run_checked, duration, check, loop)
+
+    def _run_checked(self, duration: Duration | None, check: bool, loop: EventLoop) -> None:
+        failed = {job for job in list(self._jobs.values()) if job.status == "failed"}
+        seconds = None if duration is None else milliseconds("duration", duration) / 1000
+        self._run(seconds, loop, lambda: False)
+        new = [j for j in list(self._jobs.values()) if j.status == "failed" and j not in failed]
+        if check and new:
+            job = next((job for job in new if job.exception), new[0])
+            raise JobFailed(job.state["id"].hex(), job.state["error"]) from job.exception
+
+    def _run(self, seconds: float | None, loop: EventLoop, is_done: Callable[[], bool]) -> None:
+        with contextlib.ExitStack() as stack:
+            if sink.get() is None:  # Otherwise a task is waiting for another job.
+                stack.enter_context(self._running)
+                stack.enter_context(capturing())
+            end_ms = math.inf if seconds is None else self._now_ms + round(seconds * 1000)
+            for _ in range(ATTEMPTS_PER_RUN_MAX):
+                if is_done():
+                    return
+                job = self._next(end_ms)
+                if job is None:
+                    self._now_ms = self._now_ms if seconds is None else int(end_ms)
+                    return
+                self._attempt(job, loop)
+        raise RuntimeError(f"jobs remain after {ATTEMPTS_PER_RUN_MAX} attempts: pass a duration")
+
+    def _next(self, end_ms: float) -> _Job | None:
+        """Returns the next job to run, advancing the clock as far as necessary."""
+        with self._lock:
+            while self._ready or self._delayed and self._delayed[0][0] <= end_ms:
+                if not self._ready:
+                    if self._delayed[0][2].status != "pending":
+                        heapq.heappop(self._delayed)
+                        continue
+                    self._now_ms = max(self._now_ms, self._delayed[0][0])
+                while self._delayed and self._delayed[0][0] <= self._now_ms:
+                    _, number, job = heapq.heappop(self._delayed)
+                    priority = job.request.get("priority", PRIORITY)
+                    heapq.heappush(self._ready, (-priority, number, job))
+                job = heapq.heappop(self._ready)[2]
+                is_first = job.state["attempt"] == 1
+                if job.status != "pending":
+                    continue
+                if is_first and self._now_ms - job.due_ms > job.request.get("ttl_ms", math.inf):
+                    self._finish(job, "failed", "the job did not start within its ttl")
+                elif self._held_until_ms.get(job.group, 0) > self._now_ms:
+                    self._schedule(job, self._held_until_ms[job.group])
+                else:
+                    job.state.update(status="running", progress=None)
+                    return job
+            return None
+
+    def _attempt(self, job: _Job, loop: EventLoop) -> None:
+        request, log = job.request, JobLog()
+        context = Context(
+            id=job.state["id"].hex(),
+            task=request["meta"]["task"],
+            queue=request["queue"],
+            attempt=job.state["attempt"],
+            retries_left=request.get("retries", 0) - job.failures,
+            fence=next(self._fences),
+            group=request.get("group"),
+            meta=request["meta"],
+            _is_cancelled=lambda: job.status == "cancelled",
+            _report_progress=lambda p, note: job.state.update(
+                progress={"percent": p, "note": note}
+            ),
+        )
+        task, kind = find_task(self._app, context), request["meta"].get("task_input")
+        assert not isinstance(task, Outcome), "only the application's own tasks can be submitted"
+        try:
+            inputs = ({**each.state, "result": each.state["stdout"]} for each in job.inputs)
+            previous = previous_results(kind, inputs) if kind else []
+            outcome, job.exception = run_attempt(
+                task, context, request["payload"], previous, loop, log.write
+            )
+        except Final as error:
+            outcome, job.exception = failure(error), error
+        log.write(outcome.traceback)
+        with self._lock:
+            if job.status == "running":
+                job.state.update(stdout=outcome.result, stderr=log.contents())
+                self._record(job, outcome)
+        if isinstance(job.exception, KeyboardInterrupt):
+            raise job.exception
+
+    def _record(self, job: _Job, outcome: Outcome) -> None:
+        request = job.request
+        if outcome.error is None:
+            return self._finish(job, "completed", None)
+        if outcome.retry_after_ms is not None and job.postponements < POSTPONEMENTS_MAX:
+            job.postponements += 1
+            delay_ms = outcome.retry_after_ms
+            if outcome.hold_group and "group" in request:
+                self._held_until_ms[job.group] = self._now_ms + delay_ms
+        elif outcome.final or job.failures >= request.get("retries", 0):
+            return self._finish(job, "failed", outcome.error)
+        else:
+            delay_ms = request.get("backoff_ms", BACKOFF_MS) << min(job.failures, 64)
+            delay_ms = min(delay_ms, request.get("backoff_max_ms", BACKOFF_MAX_MS))
+            job.failures += 1
+        job.state.update(status="pending", past=[{"error": outcome.error}])
+        job.state["attempt"] += 1
+        self._schedule(job, self._now_ms + delay_ms)
+
+    def _schedule(self, job: _Job, due_ms: int) -> None:
+        heapq.heappush(self._delayed, (due_ms, job.number, job))
+
+    def _finish(self, job: _Job, status: str, error: str | None) -> None:
+        job.state.update(status=status, error=error)
+        for dependent in job.dependents:
+            dependent.waits_for -= 1
+            if dependent.status != "pending":
+                continue
+            if status != "completed":
+                self._finish(dependent, "failed", f"prerequisite {job.state['id'].hex()} {status}")
+            elif not dependent.waits_for:
+                self._schedule(dependent, dependent.due_ms)
+
+    def _close(self) -> None:
+        self._loop.close()
+
+    # The remaining methods implement `Backend`.
+
+    def submit(self, jobs: list[Map]) -> list[bytes]:
+        with self._lock:
+            keys = [(job["queue"], job["unique"]) for job in jobs if "unique" in job]
+            if len(jobs) > 1 and (len(set(keys)) < len(keys) or any(map(self._holder, jobs))):
+                message = "another job holds the unique key"
+                raise Refused(message, FAILED_PRECONDITION, "FAILED_PRECONDITION")
+            existing = [self._existing(request) for request in jobs]
+            added = [self._add(request) for request, job in zip(jobs, existing) if job is None]
+            for job in added:
+                if not job.waits_for:
+                    self._schedule(job, job.due_ms)
+            return [job.state["id"] if job else new["job_id"] for new, job in zip(jobs, existing)]
+
+    def _existing(self, request: Map) -> _Job | None:
+        """Returns the job that makes this submit a duplicate."""
+        if job := self._jobs.get(request["job_id"]):
+            if {**job.request, "meta": None} != {**request, "meta": None}:
+                raise Refused("a different job has this id", ALREADY_EXISTS, "ALREADY_EXISTS")
+            return job
+        holder = self._holder(request)
+        if holder is None or not request.get("replace"):
+            return holder
+        if holder.status in ("running", "completed"):
+            message = f"the job that holds the unique key is {holder.status}"
+            raise Refused(message, FAILED_PRECONDITION, "FAILED_PRECONDITION")
+        if holder.status == "pending":
+            self._finish(holder, "cancelled", f"replaced by job {request['job_id'].hex()}")
+        return None
+
+    def _holder(self, request: Map) -> _Job | None:
+        job = self._keys.get((request["queue"], request.get("unique", "")))
+        if job is None or job.state["id"] == request["job_id"]:
+            return None
+        if "unique_for_ms" in job.request:
+            return job if self._now_ms < job.submitted_ms + job.request["unique_for_ms"] else None
+        if "unique_until" in job.request:
+            return job if job.status == "pending" and job.state["attempt"] == 1 else None
+        return None if job.status in FINAL else job
+
+    def _add(self, request: Map) -> _Job:
+        state = {"id": request["job_id"], "queue": request["queue"], "options": request}
+        state.update(status="pending", attempt=1, stdout=b"", stderr=b"")
+        due_ms = max(self._now_ms + request.get("delay_ms", 0), request.get("at_ms", 0))
+        job = _Job(request, len(self._jobs), due_ms, self._now_ms, state)
+        self._jobs[request["job_id"]] = job
+        if "unique" in request:
+            self._keys[request["queue"], request["unique"]] = job
+        edges = [(self._jobs[job_id], job) for job_id in request.get("after", ())]
+        edges += [(job, self._jobs[request["batch"]])] if "batch" in request else []
+        for prerequisite, dependent in edges:
+            dependent.inputs.append(prerequisite)
+            prerequisite.dependents.append(dependent)
+            dependent.waits_for += prerequisite.status != "completed"
+        return job
+
+    def _find(self, job_id: bytes) -> _Job:
+        if job_id not in self._jobs:
+            raise Refused(f"no job {job_id.hex()}", NOT_FOUND, "NOT_FOUND")
+        return self._jobs[job_id]
+
+    def get(self, job_id: bytes) -> Map:
+        return dict(self._find(job_id).state)
+
+    def cancel(self, ids: Sequence[bytes]) -> int:
+        with self._lock:
+            jobs = [self._find(job_id) for job_id in ids]
+            for job in jobs:
+                if job.status not in FINAL:
+                    self._finish(job, "cancelled", "cancelled")
+            return sum(job.status == "cancelled" for job in jobs)
+
+    def wait(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
+        return self._wait(ids, timeout, self._loop)
+
+    async def await_jobs(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
+        loop = EventLoop(asyncio.get_running_loop())
+        return await asyncio.to_thread(self._wait, ids, timeout, loop)
+
+    def _wait(
+        self, ids: Sequence[bytes], timeout: float | None, loop: EventLoop
+    ) -> list[Map] | None:
+        unfinished = [self._find(job_id) for job_id in reversed(ids)]
+
+        def is_done() -> bool:
+            while unfinished and unfinished[-1].status in FINAL:
+                unfinished.pop()
+            return not unfinished
+
+        self._run(timeout, loop, is_done)
+        return [self.get(job_id) for job_id in ids] if is_done() else None
+
+    async def offload(self, request: Callable[[], T]) -> T:
+        return request()

@@ -1,0 +1,163 @@
+"""Chains and fan-ins: jobs that receive the results of other jobs."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+
+from ._core import Map, new_job_id
+from ._handles import JobHandle, JobList
+from ._hooks import Submission
+from ._options import checked_meta
+
+if TYPE_CHECKING:
+    from typing_extensions import Concatenate, ParamSpec
+
+    from ._task import BaseTask
+
+    P = ParamSpec("P")
+
+R = TypeVar("R", covariant=True)
+S = TypeVar("S")
+
+# The protocol's limit on prerequisites. A larger fan-in uses a batch.
+AFTER_MAX = 64
+
+
+class Step(Generic[R]):
+    """A call of a task that has not been submitted, together with the steps before it."""
+
+    def __init__(
+        self, task: BaseTask[..., R], job: Map, source: Step[Any] | Parallel[Any] | None
+    ) -> None:
+        self._task, self._job, self._source = task, job, source
+
+    @overload
+    def then(
+        self,
+        task: Callable[Concatenate[R, P], Coroutine[Any, Any, S]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Step[S]: ...
+    @overload
+    def then(
+        self, task: Callable[Concatenate[R, P], S], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Step[S]: ...
+    def then(self, task: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
+        """Adds a task whose first argument is this step's result."""
+        return _follow(self, task, args, kwargs)
+
+    def submit(self) -> JobHandle[R]:
+        """Submits all steps, and returns the handle of the last."""
+        return _Request([self]).send()[0]
+
+    async def asubmit(self) -> JobHandle[R]:
+        return (await _Request([self]).asend())[0]
+
+
+class Parallel(Generic[R]):
+    """Steps that run in parallel."""
+
+    def __init__(self, steps: Sequence[Step[R]]) -> None:
+        self._steps = steps
+
+    @overload
+    def then(
+        self,
+        task: Callable[Concatenate[list[R], P], Coroutine[Any, Any, S]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> Step[S]: ...
+    @overload
+    def then(
+        self, task: Callable[Concatenate[list[R], P], S], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Step[S]: ...
+    def then(self, task: Any, /, *args: Any, **kwargs: Any) -> Step[Any]:
+        """Adds a task whose first argument is the list of the results, in order."""
+        return _follow(self, task, args, kwargs)
+
+    def submit(self) -> JobList[R]:
+        return JobList(_Request(self._steps).send() if self._steps else [])
+
+    async def asubmit(self) -> JobList[R]:
+        return JobList(await _Request(self._steps).asend() if self._steps else [])
+
+
+def gather(*steps: Step[S]) -> Parallel[S]:
+    """Runs steps of different tasks in parallel."""
+    for step in steps:
+        if not isinstance(step, Step):
+            raise TypeError(f"invalid step {step!r}: expected task.prepare(...)")
+    return Parallel(steps)
+
+
+def _follow(source: Step[Any] | Parallel[Any], task: Any, args: Any, kwargs: Any) -> Step[Any]:
+    if not hasattr(task, "_step"):
+        raise TypeError(f"invalid task {task!r}: expected a function decorated with @app.task")
+    is_empty = isinstance(source, Parallel) and not source._steps
+    step: Step[Any] = (
+        task.prepare([], *args, **kwargs) if is_empty else task._step(args, kwargs, source)
+    )
+    return step
+
+
+class _Request:
+    """The jobs of one submit, with new ids. Each job follows the jobs that it refers to."""
+
+    def __init__(self, steps: Sequence[Step[Any]]) -> None:
+        self._steps, self._app = steps, steps[-1]._task.app
+        self._jobs: list[Map] = []
+        self._positions = [self._add(step, None) for step in steps]
+        if len({job["job_id"] for job in self._jobs}) < len(self._jobs):
+            raise ValueError("invalid job_id: several jobs of the workflow have the same id")
+
+    def _add(self, step: Step[Any], batch: bytes | None) -> int:
+        """Adds the jobs of a step, and returns the position of its own job."""
+        if step._task.app is not self._app:
+            raise ValueError(f"task {step._task.name} belongs to another App")
+        job, source = {"job_id": new_job_id(), **step._job}, step._source
+        members: Sequence[Step[Any]] = ()
+        if batch:
+            job["batch"] = batch
+        if source:
+            is_chain = isinstance(source, Step)
+            inputs = [source] if isinstance(source, Step) else source._steps
+            job["meta"] = {**job["meta"], "task_input": "result" if is_chain else "results"}
+            if len(inputs) <= AFTER_MAX:
+                job["after"] = [self._jobs[self._add(each, None)]["job_id"] for each in inputs]
+            else:
+                job["hold"], job["after_failed"], members = True, "fail", inputs
+        position = len(self._jobs)
+        self._jobs.append(job)
+        for member in members:
+            self._add(member, job["job_id"])
+        return position
+
+    def send(self) -> list[JobHandle[Any]]:
+        with self._hooked():
+            return self._handles(self._app._backend().submit(self._jobs))
+
+    async def asend(self) -> list[JobHandle[Any]]:
+        backend = self._app._backend()
+        with self._hooked():
+            return self._handles(await backend.offload(lambda: backend.submit(self._jobs)))
+
+    @contextlib.contextmanager
+    def _hooked(self) -> Iterator[None]:
+        last, ids = self._steps[-1], [job["job_id"].hex() for job in self._jobs]
+        submission = Submission(last._task.name, last._job["queue"], ids, {})
+        with self._app._submit_hooks.around(submission):
+            if submission.meta:
+                meta = checked_meta("meta", submission.meta)
+                for job in self._jobs:
+                    job["meta"] = {**meta, **job["meta"]}
+            yield
+
+    def _handles(self, ids: list[bytes]) -> list[JobHandle[Any]]:
+        return [
+            JobHandle(self._app, ids[position], step._task._signature.decode_result)
+            for step, position in zip(self._steps, self._positions)
+        ]

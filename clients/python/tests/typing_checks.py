@@ -1,0 +1,56 @@
+"""Checked by `mypy --strict`, which fails if a line marked `type: ignore` is accepted."""
+
+from collections.abc import Iterator
+
+import raftq
+from typing_extensions import assert_type
+
+app = raftq.App()
+
+
+@app.task
+def length(text: str, extra: int = 0) -> int:
+    return len(text) + extra
+
+
+@app.task(retries=3, group=lambda unit: unit)
+async def describe(count: int, unit: str) -> str:
+    return f"{count} {unit}"
+
+
+@app.task
+def total(counts: list[int]) -> float:
+    return sum(counts)
+
+
+@app.around_run
+def hook(job: raftq.Context) -> Iterator[None]:
+    yield
+
+
+async def accepted() -> None:
+    assert_type(length("a"), int)
+    assert_type(await describe(1, "m"), str)
+    assert_type(length.submit("a", extra=1).result(), int)
+    assert_type(await (await describe.options(delay="1m").asubmit(1, "m")).aresult(), str)
+    assert_type(length.prepare("a").then(describe, "m").then(length).submit().result(), int)
+    assert_type(length.map(["a"], extra=1).submit().result(), list[int])
+    assert_type(describe.map([1], "m").submit().result(), list[str])
+    assert_type(length.map(["a"]).then(total).submit().result(), float)
+    assert_type(raftq.gather(length.prepare("a")).then(total), raftq.Step[float])
+    assert_type(raftq.Client("host:1").submit(payload=b""), bytes)
+    raise raftq.RetryAfter("1m", hold_group=True)
+
+
+def rejected() -> None:
+    length.submit(1)  # type: ignore[arg-type]
+    length.submit()  # type: ignore[call-arg]
+    length.options(delay="1m").submit("a", extr=1)  # type: ignore[call-arg]
+    length.options(retrys=3)  # type: ignore[call-arg]
+    length.options(priority="high")  # type: ignore[arg-type]
+    length.map([1])  # type: ignore[list-item]
+    length.prepare("a").then(total)  # type: ignore[call-overload]
+    length.prepare("a").then(describe, 1)  # type: ignore[call-overload]
+    describe.map([1], "m").then(total)  # type: ignore[call-overload]
+    app.task(retrys=3)  # type: ignore[call-overload]
+    raftq.Ap()  # type: ignore[attr-defined]
