@@ -66,6 +66,7 @@ The paths that users take (--cells paths):
   commands   3,000 x `true` with `submit --wait --batch` on three nodes with 2 slots each, and with `xargs -P6`
   backlog    the first 3,000 of these commands, with 3,000 and with 30,000 queued
   python     submits one at a time and a worker with 8 slots, with raftq.py and with Dramatiq on Valkey or Redis
+  app        the same with a typed task of raftq.App
   idle       the CPU of an idle node and its guard process
 
 The engine (--cells engine):
@@ -238,7 +239,7 @@ def install(args):
 
 def python_for(args, target):
     """Returns an interpreter that has the packages for the Python cell."""
-    packages = sorted({package for name in args.plan["python"] for package in PYTHON_PACKAGES[name]})
+    packages = sorted({package for cell in ("python", "app") for name in args.plan.get(cell, ()) for package in PYTHON_PACKAGES[name]})
     python = args.python or str(target / "python-for-compare" / "bin" / "python")
     if said(python, "-c", f"import {', '.join(packages)}; print('ok')"):
         return python
@@ -260,7 +261,7 @@ def build(args):
     target.mkdir(parents=True, exist_ok=True)
     os.environ["CARGO_TARGET_DIR"] = str(target)
     programs = {"raftq": args.raftq, "driver": args.driver, "raftq.py": str(HERE / "scripts" / "raftq.py")}
-    if "python" in args.plan:
+    if "python" in args.plan or "app" in args.plan:
         programs["python"] = python_for(args, target)
     if builds_raftq:
         tell("building raftq")

@@ -29,6 +29,8 @@ BACKLOG = 30_000
 PYTHON_JOBS = 5_000
 WAIT_SAMPLES = 15
 
+PYTHON_PACKAGE = Path(__file__).resolve().parents[2] / "clients/python/raftq"
+
 # Lets the previous command finish, so that each sample finds the cluster idle.
 SAMPLE_PAUSE_S = 0.02
 
@@ -237,6 +239,14 @@ def raftq_python_rates(setup: Setup) -> Figures:
         return figures
 
 
+def raftq_app_rates(setup: Setup) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        shutil.copytree(PYTHON_PACKAGE, setup.folder / "raftq")
+        figures = python_rates(setup, "app", ",".join(cluster.addrs))
+        expect_completed(cluster, PYTHON_JOBS)
+        return figures
+
+
 def dramatiq_rates(setup: Setup) -> Figures:
     server = Valkey(setup.folder, setup.ports, setup.programs)
     try:
@@ -294,5 +304,6 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
         "before": raftq_python_rates,
         "dramatiq": dramatiq_rates,
     },
+    "app": {"raftq": raftq_app_rates, "dramatiq": dramatiq_rates},
     "idle": {"raftq": idle_cpu, "before": idle_cpu},
 }

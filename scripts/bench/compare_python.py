@@ -1,6 +1,6 @@
 """The Python workloads of compare.py. Prints the number of jobs per second.
 
-Usage: compare_python.py raftq|dramatiq submit|work ADDRESSES JOBS
+Usage: compare_python.py raftq|app|dramatiq submit|work ADDRESSES JOBS
 
 This program runs under the interpreter that has the libraries. They are imported on demand, because
 a run may need only one of them.
@@ -8,6 +8,8 @@ a run may need only one of them.
 
 from __future__ import annotations
 
+import os
+import signal
 import sys
 import threading
 import time
@@ -60,6 +62,26 @@ class Raftq:
         worker.run()
 
 
+class RaftqApp:
+    def __init__(self, addresses: str) -> None:
+        def task(text: str) -> None:
+            handler(text)
+
+        self._app = import_module("raftq").App(addresses, queue=QUEUE)
+        self._task = self._app.task(task)
+
+    def submitter(self) -> Callable[[], object]:
+        return lambda: self._task.submit(PAYLOAD)
+
+    def work(self, jobs: int) -> None:
+        def stop_when_done() -> None:
+            wait_for_calls(jobs)
+            os.kill(os.getpid(), signal.SIGTERM)
+
+        threading.Thread(target=stop_when_done, daemon=True).start()
+        self._app.work(slots=SLOTS)
+
+
 class Dramatiq:
     def __init__(self, address: str) -> None:
         self._library = import_module("dramatiq")
@@ -101,7 +123,9 @@ def work_rate(work: Callable[[int], None], jobs: int) -> float:
 
 def main() -> None:
     name, action, addresses, jobs = sys.argv[1:]
-    system = Raftq(addresses) if name == "raftq" else Dramatiq(addresses)
+    systems: dict[str, Callable[[str], Raftq | RaftqApp | Dramatiq]]
+    systems = {"raftq": Raftq, "app": RaftqApp, "dramatiq": Dramatiq}
+    system = systems[name](addresses)
     if action == "submit":
         print(submit_rate(system.submitter(), int(jobs)))
     else:
