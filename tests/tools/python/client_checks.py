@@ -262,7 +262,7 @@ def ignored_input():
     assert [job["id"] for job in listed] == [job_id]
     for text, action in [
         ("unknown filter queu", lambda: client.list(queu="nothing")),
-        ("unknown filter batch", lambda: client.list(batch=job_id)),
+        ("unknown filter btach", lambda: client.list(btach=job_id)),
         ("key of retain age", lambda: client.change_queue("q", {"retain": {"count": 1, "age": 1}})),
         ("key of rate burst",
          lambda: client.change_queue("q", {"rate": {"count": 1, "per_ms": 1, "burst": 9}})),
