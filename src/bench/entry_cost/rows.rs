@@ -84,11 +84,11 @@ pub(crate) const ROWS: [Row; 39] = [
     ("CloseBatch", "a batch that contains all jobs", closed, 50),
     ("SetLimits", "retention of zero (applied alone)", limited, 410),
     ("SubmitJob", "one job, among groups that are at their limit", among_full_groups, 50),
-    ("UpdateJobStatus", "one job of a flooded group, among groups at their limit", in_flood, 50),
-    ("ChangeGroupRules", "raise a limit that blocks all groups", unblocked_groups, 9_999),
-    ("ChangeGroupRules", "set a limit that blocks all groups", blocked_groups, 9_999),
-    ("ReportAttempts", "each report holds another group", held_groups, 9_999),
-    ("RunNow", "delayed jobs of different groups", hurried, 99_999),
+    ("UpdateJobStatus", "one job of a flooded group, among groups at their limit", in_flood, 54),
+    ("ChangeGroupRules", "raise a limit that blocks all groups", unblocked_groups, 2_300),
+    ("ChangeGroupRules", "set a limit that blocks all groups", blocked_groups, 2_300),
+    ("ReportAttempts", "each report holds another group", held_groups, 1_700),
+    ("RunNow", "delayed jobs of different groups", hurried, 31_000),
 ];
 
 /// Number of dependents of the batch whose callback is job 1. Job 3 depends on job 2, which is
