@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, overload
 from uuid import UUID
 
 from . import _processes
+from ._addresses import checked_addresses, find_addresses
 from ._apply import RULES, Cron, apply
 from ._backend import Backend, Cluster
 from ._context import Context
-from ._core import Client, Map, addresses
+from ._core import Client, Map
 from ._handles import JobHandle
 from ._hooks import Hook, Hooks, Submission
 from ._options import Duration, TaskOptions, binary_id, checked_name, convert_options, milliseconds
@@ -33,8 +34,6 @@ R = TypeVar("R")
 SubmitHook = TypeVar("SubmitHook", bound=Hook[Submission])
 RunHook = TypeVar("RunHook", bound=Hook[Context])
 
-DEFAULT_ADDRESS = "127.0.0.1:7101"
-
 
 class _Decorator(Protocol):
     @overload
@@ -48,10 +47,10 @@ class _Decorator(Protocol):
 class App:
     """An application's tasks. It connects at first use, and works with threads, fork and asyncio.
 
-    `addrs` defaults to RAFTQ_ADDRS. `name` identifies the application's crons, and defaults to the
-    name of the calling module. `queue` is the default queue of its tasks. `timeout` bounds each
-    request with its retries. `token` replaces the process's token for submits and results, but not
-    for running jobs, so that a worker can submit further jobs.
+    Without `addrs`, it finds the nodes as the command line does. `name` identifies its crons, and
+    defaults to the name of the calling module. `queue` is the default queue of its tasks. `timeout`
+    bounds each request with its retries. `token` replaces the process's token for submits and
+    results, but not for running jobs, so that a worker can submit further jobs.
     """
 
     def __init__(
@@ -66,7 +65,7 @@ class App:
         caller = sys._getframe(1).f_globals
         self._module = str(caller.get("__name__", "__main__"))
         self.name = _default_name(caller) if name is None else checked_name("name", name)
-        self._addrs = None if addrs is None else _checked_addresses("addrs", addrs)
+        self._addrs = None if addrs is None else checked_addresses("addrs", addrs)
         self._queue, self._token = checked_name("queue", queue), token
         self._timeout = milliseconds("timeout", timeout) / 1000
         self._tasks: dict[str, BaseTask[..., Any]] = {}
@@ -199,8 +198,7 @@ class App:
         return self._tasks[name]
 
     def _addresses(self) -> list[str]:
-        variable = os.environ.get("RAFTQ_ADDRS") or DEFAULT_ADDRESS
-        return self._addrs or _checked_addresses("RAFTQ_ADDRS", variable)
+        return self._addrs or find_addresses()
 
     def _backend(self) -> Backend:
         return self._memory or self._connected()
@@ -226,10 +224,3 @@ def _default_name(module: Map) -> str:
         spec = module.get("__spec__")
         name = spec.name if spec else Path(module.get("__file__", "app")).stem
     return re.sub(r"[^A-Za-z0-9._-]", "_", name)[-64:]
-
-
-def _checked_addresses(source: str, addrs: str | Sequence[str]) -> list[str]:
-    nodes = addresses(addrs)
-    if not nodes or not all(re.fullmatch(r"[^/\s]+:[0-9]{1,5}", node) for node in nodes):
-        raise ValueError(f"invalid {source} {addrs!r}: expected HOST:PORT,HOST:PORT,...")
-    return nodes

@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent import futures
 from typing import Protocol, TypeVar
 
 from ._core import (
+    ALREADY_EXISTS,
     BATCH_BYTES_MAX,
     FAILED_PRECONDITION,
     Client,
     Map,
     RaftqError,
+    Refused,
     Result,
     log,
 )
@@ -35,8 +37,11 @@ WAIT_GRACE_S = 1.0
 class Backend(Protocol):
     """A cluster, or its stand-in for tests. Jobs have the form that `Client` uses."""
 
-    def submit(self, jobs: list[Map]) -> list[bytes]:
-        """Submits the jobs, closes their batches, and returns the ids in order."""
+    def submit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
+        """Submits the jobs, closes their batches, and returns the ids in order.
+
+        `given_ids` are the ids that the application chose, so their jobs may already exist.
+        """
 
     def get(self, job_id: bytes) -> Map: ...
 
@@ -61,22 +66,29 @@ class Cluster:
         self._waiter = Waiter(client)
         self._threads = futures.ThreadPoolExecutor(REQUEST_THREADS, "raftq")
 
-    def submit(self, jobs: list[Map]) -> list[bytes]:
+    def submit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         if len(jobs) == 1:
-            return [self.client.submit(**jobs[0])]
+            job_id = self.client.submit(**jobs[0])
+            if job_id in given_ids:
+                check_same_task(jobs[0], self.get(job_id))
+            return [job_id]
         accepted: list[bytes] = []
         part: list[Map] = []
         try:
             for part in _parts(jobs):
-                results = map(_checked, self.client.submit_batch(part, atomic=True))
-                accepted += [result["id"] for result in results if result["created"]]
+                results = list(map(_checked, self.client.submit_batch(part, atomic=True)))
+                accepted += [job["job_id"] for job in part]
+                for job, result in zip(part, results):
+                    if job["job_id"] in given_ids and not result["created"]:
+                        check_same_task(job, self.get(job["job_id"]))
             for job in jobs:
                 if job.get("hold"):
                     self.client.close_batch(job["job_id"])
         except BaseException as error:
             if not isinstance(error, (RaftqError, ValueError)) or getattr(error, "unknown", False):
                 accepted += [job["job_id"] for job in part]
-            self._roll_back(accepted)
+            # A job with a given id stays: a repeated submit would otherwise find it cancelled.
+            self._roll_back([job_id for job_id in accepted if job_id not in given_ids])
             raise
         return [job["job_id"] for job in jobs]
 
@@ -114,6 +126,18 @@ class Cluster:
 
     async def offload(self, request: Callable[[], T]) -> T:
         return await asyncio.wrap_future(self._threads.submit(request))
+
+
+def check_same_task(request: Map, existing: Map) -> None:
+    """The cluster ignores metadata when it compares jobs, so it cannot tell their tasks apart."""
+    task = ((existing.get("options") or {}).get("meta") or {}).get("task")
+    if task != request["meta"]["task"]:
+        raise Refused(
+            f"job {existing['id'].hex()} already exists for another task ({task}): "
+            "give each job its own job_id",
+            ALREADY_EXISTS,
+            "ALREADY_EXISTS",
+        )
 
 
 def _checked(result: Result) -> Map:

@@ -10,7 +10,8 @@ import sys
 from collections.abc import Sequence
 
 from . import _core
-from ._app import App, _checked_addresses
+from ._addresses import checked_addresses
+from ._app import App
 from ._apply import apply
 from ._logs import FORMAT
 
@@ -80,7 +81,7 @@ def _load(target: str) -> App:
 
 def _run(app: App, args: argparse.Namespace) -> None:
     if args.addrs is not None:
-        app._addrs, app._cluster = _checked_addresses("--addrs", args.addrs), None
+        app._addrs, app._cluster = checked_addresses("--addrs", args.addrs), None
     if args.command == "apply":
         changes = 0
         for change in apply(app, args.dry_run, args.prune):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
 
-from ._core import Map, RaftqError, is_stdout_cut
+from ._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
 from ._errors import JobCancelled, JobFailed, ResultTimeout
 from ._options import Duration, milliseconds
 
@@ -66,8 +66,11 @@ def _seconds(timeout: Duration | None) -> float | None:
 class JobHandle(Generic[R]):
     """A submitted job. Store its `id`, and get the handle back with `task.job(id)`."""
 
-    def __init__(self, app: App, job_id: bytes, decode: Callable[[Any], R] | None) -> None:
+    def __init__(
+        self, app: App, job_id: bytes, decode: Callable[[Any], R] | None, task: str | None = None
+    ) -> None:
         self._app, self._id, self._decode = app, job_id, decode
+        self._task = task  # The job must belong to it. Set if the application supplied the id.
 
     def __repr__(self) -> str:
         return f"<JobHandle {self.id}>"
@@ -78,16 +81,23 @@ class JobHandle(Generic[R]):
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits for the job and returns its result. Raises JobFailed or ResultTimeout."""
+        self._check_task()
         return self._result(self._app._backend().wait([self._id], _seconds(timeout)), timeout)
 
     async def aresult(self, timeout: Duration | None = None) -> R:
         """Like `result`, without blocking the event loop."""
+        if self._task:
+            await self.ainfo()
         jobs = await self._app._backend().await_jobs([self._id], _seconds(timeout))
         return self._result(jobs, timeout)
 
     def info(self) -> JobInfo:
         """Reads the job's current state."""
-        return _info(self._app._backend().get(self._id))
+        info = _info(self._app._backend().get(self._id))
+        if self._task and info.task != self._task:
+            message = f"job {self.id} is not a job of task {self._task}"
+            raise Refused(message, NOT_FOUND, "NOT_FOUND")
+        return info
 
     async def ainfo(self) -> JobInfo:
         return await self._app._backend().offload(self.info)
@@ -104,10 +114,15 @@ class JobHandle(Generic[R]):
 
     def cancel(self) -> bool:
         """Cancels the job. Returns False if it has already completed or failed."""
+        self._check_task()
         return self._app._backend().cancel([self._id]) == 1
 
     async def acancel(self) -> bool:
         return await self._app._backend().offload(self.cancel)
+
+    def _check_task(self) -> None:
+        if self._task:
+            self.info()
 
     def _result(self, jobs: list[Map] | None, timeout: Duration | None) -> R:
         if jobs is None:

@@ -44,6 +44,9 @@ S = TypeVar("S")
 # The output that a job keeps: its result and its log.
 KEEP_OUTPUT_BYTES = 1 << 20
 
+# The cluster allows 256 bytes, of which the task's name and a colon take up to 65.
+UNIQUE_BYTES_MAX = 191
+
 _NEEDS_UNIQUE = {
     "unique_for_ms": "unique_for",
     "unique_until": "unique_until",
@@ -108,8 +111,9 @@ class BaseTask(Generic[P, R]):
         return task
 
     def job(self, job_id: str | UUID) -> JobHandle[R]:
-        """Returns the handle of a job of this task, without a request."""
-        return JobHandle(self.app, binary_id("job_id", job_id), self._signature.decode_result)
+        """Returns the handle of a job of this task. Another task's job is NOT_FOUND."""
+        decode = self._signature.decode_result
+        return JobHandle(self.app, binary_id("job_id", job_id), decode, self.name)
 
     def _set_options(self, changes: Map) -> None:
         meta = {**self._options.get("meta", {}), **changes.get("meta", {}), "task": self.name}
@@ -153,7 +157,17 @@ class BaseTask(Generic[P, R]):
                 if job[option] is None:
                     for name in (option, *(_NEEDS_UNIQUE if option == "unique" else ())):
                         job.pop(name, None)
+        if "unique" in job:
+            job["unique"] = self._stored_key(job["unique"])
         return Step(self, job, source)
+
+    def _stored_key(self, key: str) -> str:
+        """Adds the task's name, because a key belongs to a queue, which unrelated tasks share."""
+        if (size := len(key.encode())) > UNIQUE_BYTES_MAX:
+            raise ValueError(
+                f"invalid unique: the key has {size} bytes, and the limit is {UNIQUE_BYTES_MAX}"
+            )
+        return f"{self.name}:{key}"
 
     def _direct_call(self) -> contextlib.AbstractContextManager[None]:
         """Lets `raftq.current()` work in a task that is called as a function."""

@@ -10,11 +10,12 @@ import json
 import math
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._attempt import Outcome, failure, find_task, previous_results, run_attempt
+from ._backend import check_same_task
 from ._context import Context
 from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, Final, Map, Refused
 from ._errors import JobFailed
@@ -245,7 +246,7 @@ class MemoryQueue:
 
     # The remaining methods implement `Backend`.
 
-    def submit(self, jobs: list[Map]) -> list[bytes]:
+    def submit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         with self._lock:
             keys = [(job["queue"], job["unique"]) for job in jobs if "unique" in job]
             if len(jobs) > 1 and (len(set(keys)) < len(keys) or any(map(self._holder, jobs))):
@@ -263,6 +264,7 @@ class MemoryQueue:
         if job := self._jobs.get(request["job_id"]):
             if {**job.request, "meta": None} != {**request, "meta": None}:
                 raise Refused("a different job has this id", ALREADY_EXISTS, "ALREADY_EXISTS")
+            check_same_task(request, job.state)
             return job
         holder = self._holder(request)
         if holder is None or not request.get("replace"):

@@ -110,6 +110,7 @@ class _Request:
     def __init__(self, steps: Sequence[Step[Any]]) -> None:
         self._steps, self._app = steps, steps[-1]._task.app
         self._jobs: list[Map] = []
+        self._given_ids: set[bytes] = set()
         self._positions = [self._add(step, None) for step in steps]
         if len({job["job_id"] for job in self._jobs}) < len(self._jobs):
             raise ValueError("invalid job_id: several jobs of the workflow have the same id")
@@ -119,6 +120,8 @@ class _Request:
         if step._task.app is not self._app:
             raise ValueError(f"task {step._task.name} belongs to another App")
         job, source = {"job_id": new_job_id(), **step._job}, step._source
+        if "job_id" in step._job:
+            self._given_ids.add(job["job_id"])
         members: Sequence[Step[Any]] = ()
         if batch:
             job["batch"] = batch
@@ -138,12 +141,13 @@ class _Request:
 
     def send(self) -> list[JobHandle[Any]]:
         with self._hooked():
-            return self._handles(self._app._backend().submit(self._jobs))
+            return self._handles(self._app._backend().submit(self._jobs, self._given_ids))
 
     async def asend(self) -> list[JobHandle[Any]]:
         backend = self._app._backend()
         with self._hooked():
-            return self._handles(await backend.offload(lambda: backend.submit(self._jobs)))
+            ids = await backend.offload(lambda: backend.submit(self._jobs, self._given_ids))
+            return self._handles(ids)
 
     @contextlib.contextmanager
     def _hooked(self) -> Iterator[None]:

@@ -43,6 +43,7 @@ class Cluster(contextlib.ExitStack):
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="raftq-python-")))
         self.addrs = [f"127.0.0.1:{port}" for port in free_ports(nodes)]
         self.env = {name: v for name, v in os.environ.items() if not name.startswith("RAFTQ_")}
+        self.env.pop("CLUSTER_DIR", None)
         self.env.update(RAFTQ_ADDRS=",".join(self.addrs), XDG_CONFIG_HOME=str(self.folder))
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         try:

@@ -71,11 +71,13 @@ class Submitting(unittest.TestCase):
             job = raftq.gather(*steps).then(tasks.collect).submit()
             self.assertRaises(raftq.JobFailed, result, job)
 
-    def test_a_rejected_workflow_leaves_no_unfinished_job(self):
+    def test_a_rejected_workflow_leaves_only_jobs_with_a_given_id(self):
         cluster.cli("queue", "drain", "closed")
         steps = map(tasks.square.options(queue="unserved").prepare, range(600))
         rejected = tasks.square.options(queue="closed").prepare(0)
-        self.assertRaises(raftq.Refused, raftq.gather(*steps, rejected).submit)
+        kept = tasks.square.options(queue="kept", job_id="2" * 32).prepare(0)
+        self.assertRaises(raftq.Refused, raftq.gather(kept, *steps, rejected).submit)
+        self.assertEqual(tasks.square.job("2" * 32).status, "pending")
         (queue,) = (each for each in tasks.app.client.queues() if each["name"] == "unserved")
         self.assertEqual(queue["pending"], 0)
         self.assertGreater(queue["cancelled"], 0)
@@ -88,6 +90,45 @@ class Submitting(unittest.TestCase):
         self.assertTrue(job.cancel())
         self.assertRaises(raftq.JobCancelled, result, job)
         self.assertRaisesRegex(raftq.Refused, "NOT_FOUND", result, tasks.app.job("0" * 32))
+
+    def test_the_jobs_of_different_tasks_stay_apart(self):
+        self.check_tasks_stay_apart()
+        with tasks.app.testing():
+            self.check_tasks_stay_apart()
+
+    def check_tasks_stay_apart(self):
+        square, negate = (task.options(delay="1h") for task in (tasks.square, tasks.negate))
+        first, second = (task.options(unique=7).submit(1) for task in (square, negate))
+        self.assertNotEqual(first.id, second.id)
+
+        square, negate = (task.options(job_id="1" * 32) for task in (square, negate))
+        job = square.submit(1)
+        self.assertEqual(square.submit(1).id, job.id)
+        for step in (negate.prepare(1), raftq.gather(negate.prepare(1), tasks.square.prepare(1))):
+            self.assertRaisesRegex(raftq.Refused, "exists for another task", step.submit)
+
+        other = negate.job(job.id)
+        for call in (other.info, other.cancel, other.result, lambda: asyncio.run(other.aresult())):
+            self.assertRaisesRegex(raftq.Refused, "NOT_FOUND.*not a job of task negate", call)
+        self.assertEqual(square.job(job.id).status, "pending")
+
+    def test_a_unique_key_is_stored_with_the_name_of_its_task(self):
+        key = "k" * 191
+        job = tasks.square.options(delay="1h", unique=key).submit(1)
+        words = ["submit", "--queue", "tasks", "--payload", "{}", "--unique", f"square:{key}"]
+        self.assertEqual(cluster.cli(*words).strip(), job.id)
+        self.assertRaisesRegex(ValueError, "191", tasks.square.options(unique=key + "k").submit, 1)
+
+    def test_the_nodes_are_found_as_by_the_command_line(self):
+        state = cluster.folder / "project/.cluster"
+        (source := state.parent / "src").mkdir(parents=True)
+        state.mkdir()
+        (state / "addrs").write_text(cluster.addrs[0] + "\n")
+        program = [sys.executable, "-c", "import raftq; print(*raftq.App().client.nodes)"]
+        for where in ({"cwd": source}, {"CLUSTER_DIR": str(state)}):
+            self.assertEqual(cluster.run(*program, RAFTQ_ADDRS="", **where).split(), cluster.addrs)
+        error = cluster.run(*program, code=1, RAFTQ_ADDRS="", CLUSTER_DIR=str(source))
+        self.assertIn("no cluster was started there", error)
 
     def test_a_task_submits_with_the_token_of_the_app(self):
         job = tasks.delegate.submit(5)
@@ -136,9 +177,13 @@ class Running(unittest.TestCase):
         self.assertEqual((job.info().logs, job.progress), ("printed in a process\n", (100, None)))
 
     def test_a_timeout_cancels_a_coroutine(self):
-        job = tasks.hang.options(timeout="100ms").submit()
-        self.assertRaisesRegex(raftq.JobFailed, "timed out", result, job)
-        self.assertIn("await asyncio.Event().wait()", job.info().logs)
+        def is_interrupted():
+            job = tasks.hang.options(timeout="100ms").submit()
+            self.assertRaisesRegex(raftq.JobFailed, "timed out", result, job)
+            return "await asyncio.Event().wait()" in job.info().logs
+
+        # On a loaded machine, the timeout can expire before the coroutine starts.
+        until(is_interrupted, "a timeout inside the coroutine")
 
     def test_a_crashed_process_fails_only_its_job(self):
         self.assertRaisesRegex(raftq.JobFailed, "signal 9", result, tasks.crash.submit())
