@@ -136,8 +136,10 @@ async fn serve(ctx: Arc<Ctx>, site: Arc<Inner>, request: Request, is_api: bool) 
         allowed = origin_check::check_json(&head.headers);
     }
     if let Err((status, why)) = allowed {
+        let is_malformed = status == StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        let code = if is_malformed { Code::InvalidArgument } else { Code::PermissionDenied };
+        let mut answer = response::refused_with(status, &Refusal::new(code, why));
         // Close the connection, because further requests from this client would fail too.
-        let mut answer = response::refused_with(status, &Refusal::new(Code::PermissionDenied, why));
         answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         return answer;
     }
