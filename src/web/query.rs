@@ -26,7 +26,9 @@ impl Query {
 
     /// Consumes a parameter. Fails if the parameter appears twice.
     pub fn text(&mut self, name: &'static str) -> Result<Option<String>, Refusal> {
-        self.known.push(name);
+        if !self.known.contains(&name) {
+            self.known.push(name);
+        }
         let Some(at) = self.left.iter().position(|(other, _)| other == name) else {
             return Ok(None);
         };

@@ -24,6 +24,7 @@ use crate::web::cluster::Cluster;
 use crate::web::join;
 use crate::web::origin_check;
 use crate::web::origin_check::Hosts;
+use crate::web::pages::BacklogHistory;
 use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::web::response;
@@ -62,7 +63,10 @@ impl SiteConfig {
 
 /// The pages and the API of a node.
 #[derive(Clone, Debug)]
-pub struct Pages(Arc<Inner>);
+pub struct Pages {
+    site: Arc<Inner>,
+    backlog: Arc<BacklogHistory>,
+}
 
 impl Pages {
     /// Creates the site, which connects to the cluster on first use. Fails if a peer address is
@@ -78,22 +82,31 @@ impl Pages {
             .local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Self(Arc::new(Inner {
+        let site = Arc::new(Inner {
             client,
             cluster: Cluster::default(),
             streams: Places::new(STREAMS_MAX),
             backups: Places::new(BACKUPS_MAX),
             hosts,
-        })))
+        });
+        Ok(Self { site, backlog: Arc::default() })
+    }
+
+    /// Starts sampling the backlog for the charts, unless sampling has already started.
+    pub(crate) fn start_sampling(&self, ctx: &Arc<Ctx>) {
+        self.backlog.start(ctx);
     }
 }
 
 impl Site for Pages {
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response> {
-        let site = Arc::clone(&self.0);
+        let is_api = request.uri().path().starts_with(API);
+        if !is_api {
+            self.start_sampling(&ctx);
+        }
+        let pages = self.clone();
         async move {
-            let is_api = request.uri().path().starts_with(API);
-            let mut answer = serve(ctx, site, request, is_api).await;
+            let mut answer = serve(ctx, pages, request, is_api).await;
             secure(&mut answer);
             answer
         }
@@ -101,7 +114,7 @@ impl Site for Pages {
     }
 
     fn forward(&self, pass: &Arc<Pass>, request: Message) -> Option<BoxFuture<'static, Reply>> {
-        let client = self.0.client.with_pass(pass);
+        let client = self.site.client.with_pass(pass);
         let forwarded = async move {
             let reply = client.call(request, CallOptions::timeout(FORWARD_TIMEOUT)).await;
             reply.unwrap_or_else(|error| Reply::Refused(Refusal::from(&error)))
@@ -125,7 +138,8 @@ fn secure(answer: &mut Response) {
     }
 }
 
-async fn serve(ctx: Arc<Ctx>, site: Arc<Inner>, request: Request, is_api: bool) -> Response {
+async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> Response {
+    let Pages { site, backlog } = pages;
     #[cfg(feature = "tls")]
     if request.uri().path() == "/join" && request.method() == Method::POST {
         return join::answer(&ctx, request).await;
@@ -177,7 +191,7 @@ async fn serve(ctx: Arc<Ctx>, site: Arc<Inner>, request: Request, is_api: bool) 
             let path = path.to_owned();
             api::routes::answer(call, &path).await
         }
-        None => pages::route::answer(call).await,
+        None => pages::route::answer(call, backlog).await,
     }
 }
 

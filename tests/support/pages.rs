@@ -2,9 +2,20 @@
 
 use super::harness::{Cluster, until};
 
-/// Every page that has a fixed path.
-pub const PAGES: [&str; 9] =
-    ["/", "/jobs", "/failed", "/queues", "/workers", "/crons", "/cluster", "/log", "/jobs/new"];
+/// Every page that exists in an empty cluster.
+pub const PAGES: [&str; 11] = [
+    "/",
+    "/jobs",
+    "/failed",
+    "/queues",
+    "/queues/default",
+    "/workers",
+    "/crons",
+    "/new-cron",
+    "/cluster",
+    "/log",
+    "/jobs/new",
+];
 
 /// Hostile text that pages must display literally.
 pub const HOSTILE: &str =
@@ -23,7 +34,8 @@ pub fn write_everywhere(cluster: &Cluster) -> Vec<String> {
     let path = format!("PATH={}", super::harness::path_with_raftq());
     let script = r#"raftq progress 5 "$1"; printf %s "$1"; sleep 600"#;
     submit(&["--queue", "notes", "--env", &path, "--", "sh", "-c", script, "sh", HOSTILE]);
-    cluster.ok(&["cron", "add", "hostile", "@hourly", "--", HOSTILE]);
+    let variable = format!("TEXT={HOSTILE}");
+    cluster.ok(&["cron", "add", "hostile", "@hourly", "--env", &variable, "--", HOSTILE]);
     cluster.raftq(&["wait", &ids[0], &ids[1]]);
     until("the note is there", || {
         let job = cluster.json(&["get", &ids[3]]);

@@ -1,6 +1,7 @@
-//! Tells an open page to reload its content after a change, at most once a second.
+//! Sends an open page a heartbeat every second, with the applied index and any warning.
 //!
-//! Pages are also refreshed periodically without a change, because they show elapsed times.
+//! The script reloads the page's content when the index changes. If the heartbeats stop, the script
+//! reports that the node is not responding.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,51 +9,42 @@ use std::time::Duration;
 use async_std::task;
 use bytes::Bytes;
 use futures::stream::unfold;
+use serde_json::json;
 
 use crate::net::http::messages::Response;
 use crate::net::permits::Place;
 use crate::net::shared::Ctx;
-use crate::types::Index;
 use crate::web::api::events::stream_of;
+use crate::web::pages::layout::{Warning, Zone};
 use crate::web::request::{Call, applied};
 use crate::wire::message::Refusal;
 
-/// Interval between checks. Notifications are at least this far apart.
-const LOOK: Duration = Duration::from_secs(1);
+/// `ui/connection.js` tolerates about three missed heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After this many checks without a change, the page is notified anyway.
-const SILENT_LOOKS: u32 = 2;
-
-struct Watching {
+struct Heartbeats {
     ctx: Arc<Ctx>,
-    told: Option<Index>,
+    zone: Zone,
+    has_started: bool,
     _place: Place,
 }
 
 pub(super) fn stream(call: Call) -> Result<Response, Refusal> {
     call.query.end()?;
-    let place = call.site.streams.take();
-    let place = place.ok_or_else(|| Refusal::exhausted("too many pages are open here", 5000))?;
-    let ctx = Arc::clone(&call.ctx);
-    let watching = Watching { ctx: call.ctx, told: None, _place: place };
-    Ok(stream_of(
-        &ctx,
-        unfold(watching, |mut watching| async move { Some((watching.next().await, watching)) }),
-    ))
+    let full = || Refusal::exhausted("too many pages are open on this node", 5000);
+    let place = call.site.streams.take().ok_or_else(full)?;
+    let (ctx, zone) = (Arc::clone(&call.ctx), Zone::of(&call.headers));
+    let beats = Heartbeats { ctx: call.ctx, zone, has_started: false, _place: place };
+    Ok(stream_of(&ctx, unfold(beats, |mut beats| async move { Some((beats.next().await, beats)) })))
 }
 
-impl Watching {
+impl Heartbeats {
     async fn next(&mut self) -> Bytes {
-        for _ in 0..SILENT_LOOKS {
-            if self.told.is_some() {
-                task::sleep(LOOK).await;
-            }
-            if self.told != Some(applied(&self.ctx)) {
-                break;
-            }
+        if std::mem::replace(&mut self.has_started, true) {
+            task::sleep(HEARTBEAT_INTERVAL).await;
         }
-        let now = applied(&self.ctx);
-        self.told = Some(now);
-        Bytes::from(format!("data: {now}\n\n"))
+        let warning = Warning::of(&self.ctx).map(|warning| warning.text(&self.zone));
+        let beat = json!({ "index": applied(&self.ctx).to_string(), "warning": warning });
+        Bytes::from(format!("data: {beat}\n\n"))
     }
 }

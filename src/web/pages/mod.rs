@@ -1,24 +1,16 @@
-//! The server-rendered web pages: `route` selects a page, and `actions` handles its buttons.
+//! The server-rendered web pages.
+//!
+//! `route` selects one of the `views`. A view finds jobs with `search`, renders them with `widgets`
+//! and `charts`, and is wrapped in the `layout`. Every button posts to `actions`.
 
 mod actions;
 mod assets;
-mod certificates;
-mod changes;
 mod charts;
-mod cluster;
-mod components;
-mod copy_commands;
-mod crons;
-mod display;
-mod failed;
-mod failure;
-mod health;
-mod job;
-mod jobs;
 mod layout;
 mod live;
-mod overview;
-mod queues;
 pub(crate) mod route;
-mod submit;
-mod workers;
+mod search;
+mod views;
+mod widgets;
+
+pub(crate) use charts::BacklogHistory;

@@ -1,53 +1,74 @@
 //! Maps paths to pages.
 
+use std::fmt::Display;
+use std::str::FromStr;
+use std::sync::Arc;
+
 use hyper::Method;
 
 use crate::net::http::messages::Response;
-use crate::types::JobId;
-use crate::web::pages::actions;
-use crate::web::pages::layout::refused;
-use crate::web::pages::submit;
-use crate::web::pages::{
-    assets, changes, cluster, crons, failed, job, jobs, live, overview, queues, workers,
+use crate::web::pages::layout::{self, Frame};
+use crate::web::pages::views::{
+    batch, cluster, cron, cron_form, crons, failed, job, jobs, log, new_job, overview, queue,
+    queues, workers,
 };
+use crate::web::pages::widgets::links::DOTS_PREFIX;
+use crate::web::pages::{BacklogHistory, actions, assets, live};
 use crate::web::request::Call;
 use crate::web::response::see_other;
 use crate::web::site::not_allowed;
 use crate::wire::message::{Refusal, Request};
 use crate::wire::rights;
 
-pub(in crate::web) async fn answer(call: Call) -> Response {
+pub(in crate::web) async fn answer(call: Call, backlog: Arc<BacklogHistory>) -> Response {
     let path = call.path.clone();
-    let words: Vec<&str> = path.split('/').skip(1).collect();
-    let is_read = call.method == Method::GET;
-    if !is_read && path != "/do" {
+    let segments: Vec<&str> = path.split('/').skip(1).collect();
+    if call.method != Method::GET && path != "/do" {
         return not_allowed(&["GET", "HEAD"]);
     }
-    let (nodes, up) = (call.ctx.nodes(), if words.len() > 1 { "../" } else { "" });
-    if !matches!(words.as_slice(), ["ui", _, _])
-        && let Err(refusal) = rights::check(&call.pass, &Request::ListWorkers)
-    {
-        return refused(&refusal, up, &nodes);
+    if let ["ui", hash, name] = segments.as_slice() {
+        return assets::answer(hash, name);
     }
-    let made = match words.as_slice() {
-        [""] => overview::page(call).await,
+    let frame = Frame::new(&call);
+    let page = page(call, &segments, backlog).await;
+    page.unwrap_or_else(|refusal| layout::error_page(&frame, &refusal))
+}
+
+async fn page(
+    mut call: Call,
+    segments: &[&str],
+    backlog: Arc<BacklogHistory>,
+) -> Result<Response, Refusal> {
+    rights::check(&call.pass, &Request::ListWorkers)?;
+    if let Some(time) = call.query.text("time")? {
+        return layout::redirect_to_time(&call, &time).await;
+    }
+    match segments {
+        [""] => overview::page(call, backlog).await,
         ["jobs"] => jobs::page(call).await,
-        ["jobs", "new"] => submit::page(call).await,
-        ["jobs", id] => match id.parse::<JobId>() {
-            Ok(id) => job::page(call, id).await,
-            Err(error) => Err(Refusal::not_found(format!("{id:?}: {error}"))),
-        },
+        ["jobs", "new"] => new_job::page(call).await,
+        ["jobs", id] => job::page(call, parse(id)?).await,
+        ["jobs", id, "body"] => job::download_body(call, parse(id)?).await,
+        ["batches", id] => batch::page(call, parse(id)?).await,
         ["failed"] => failed::page(call).await,
         ["queues"] => queues::page(call).await,
+        ["queues", name] => queue::page(call, parse(name)?, backlog).await,
         ["workers"] => workers::page(call).await,
         ["crons"] => crons::page(call).await,
+        ["crons", name] => cron::page(call, parse(name)?).await,
+        ["crons", name, "edit"] => cron_form::page(call, Some(parse(name)?)).await,
+        ["new-cron"] => cron_form::page(call, None).await,
         ["cluster"] => cluster::page(call).await,
-        ["log"] => changes::page(call).await,
-        ["do"] if is_read => Ok(see_other("./")),
-        ["do"] => return actions::answer(call).await,
+        ["log"] => log::page(call).await,
+        ["do"] if call.method == Method::GET => Ok(see_other("./")),
+        ["do"] => Ok(actions::answer(call).await),
         ["ui", "live"] => live::stream(call),
-        ["ui", hash, name] => return assets::answer(hash, name),
-        _ => Err(Refusal::not_found("there is no such page")),
-    };
-    made.unwrap_or_else(|refusal| refused(&refusal, up, &nodes))
+        _ => Err(Refusal::not_found("this page does not exist")),
+    }
+}
+
+/// Parses an id or a name in a path.
+fn parse<T: FromStr<Err: Display>>(segment: &str) -> Result<T, Refusal> {
+    let name = segment.strip_prefix(DOTS_PREFIX).unwrap_or(segment);
+    name.parse().map_err(|error| Refusal::not_found(format!("{segment:?}: {error}")))
 }

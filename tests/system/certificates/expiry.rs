@@ -64,7 +64,7 @@ fn certificate_that_expires_while_the_node_runs_is_reported_and_can_be_reissued(
     until_logged(&cluster, 1, "the certificate has expired");
     let page = get(&cluster, 1, "/");
     assert_contains(&page, "Node 1: the certificate has expired");
-    assert!(!page.contains("All is well"));
+    assert!(!page.contains("Healthy"));
     until_status_says(&cluster, &format!("{}: the certificate has expired", cluster.addr(1)));
 
     exits(0, &cluster.raftq(&["cert", "reissue", cluster.tls().to_str().unwrap()]));

@@ -26,6 +26,8 @@ impl Browser {
         // Chromium leaves temporary files behind.
         let dir = scratch("web");
         let mut command = Command::new("chromedriver");
+        // In another zone, the first page would reload itself.
+        command.env("TZ", "UTC");
         let started = command.arg("--port=0").env("TMPDIR", &dir).stdout(Stdio::piped()).spawn();
         let mut driver = started.expect("chromedriver starts");
         let lines = BufReader::new(driver.stdout.take().unwrap()).lines();
@@ -91,10 +93,17 @@ impl Browser {
         })
     }
 
-    /// Clicks the button with this label.
+    /// Clicks the visible button with this label, once there is one.
     pub(crate) fn press(&self, text: &str) {
-        let find = format!("//button[normalize-space()='{text}']");
-        let found = self.ask("POST", "element", &json!({"using": "xpath", "value": find}));
+        self.click(&format!(
+            "[...document.querySelectorAll('button')]\
+             .find((it) => it.checkVisibility() && it.textContent.trim() === '{text}')"
+        ));
+    }
+
+    /// Clicks the element that a script returns, once there is one.
+    pub(crate) fn click(&self, script: &str) {
+        let found = self.until(script);
         let id = found.as_object().unwrap().values().next().unwrap().as_str().unwrap().to_owned();
         self.ask("POST", &format!("element/{id}/click"), &json!({}));
     }

@@ -1,4 +1,4 @@
-//! The web pages in a real browser: live updates, failover between nodes, and script injection.
+//! The web pages in a real browser: live updates, stale data, failover, forms and escaping.
 
 mod driver;
 
@@ -10,6 +10,9 @@ use crate::needs::{BROWSER, Test, tests};
 use crate::support::harness::{Cluster, until};
 use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};
 
+/// WebDriver's code for the Enter key.
+const ENTER: &str = "\u{e007}";
+
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [BROWSER] => {
@@ -17,7 +20,10 @@ pub(crate) fn tests() -> Vec<Test> {
             three_reasons_are_named_and_their_buttons_solve_them,
             scripts_of_others_do_not_run_on_any_page,
             page_is_up_to_date_and_goes_by_keys,
-            what_somebody_chose_or_typed_stays_while_the_page_changes,
+            typed_text_stays_while_the_page_changes,
+            selected_rows_stay_in_place_and_change_only_after_a_confirmation,
+            duplicate_key_is_reported_and_a_long_payload_is_copied_whole,
+            pages_warn_without_a_quorum_and_on_a_frozen_node,
         }
     }
 }
@@ -72,9 +78,7 @@ fn three_reasons_are_named_and_their_buttons_solve_them() {
     browser.open(&format!("http://{}/jobs/{}", cluster.addr(1), id.trim()));
     let reasons = "document.querySelectorAll('#why li.holds').length";
     browser.until(&format!("{reasons} === 3"));
-    for (left, button) in
-        [(2, "Resume the queue"), (1, "Resume node-1"), (0, "Take the limit away")]
-    {
+    for (left, button) in [(2, "Resume queue"), (1, "Resume node-1"), (0, "Remove limit")] {
         browser.press(button);
         browser.until(&format!("{reasons} === {left}"));
     }
@@ -93,7 +97,7 @@ fn scripts_of_others_do_not_run_on_any_page() {
         browser.open(&format!("http://{}{page}", cluster.addr(1)));
         // Check the page after it has also refreshed itself.
         let calls = "performance.getEntriesByType('resource').filter((it) => it.name.includes('part=1')).length > 0";
-        browser.until(calls);
+        browser.until(&format!("!('live' in document.body.dataset) || {calls}"));
         assert_eq!(browser.run("return window.hit ?? null"), Value::Null, "{page}");
         assert_eq!(browser.complaints(), Vec::<String>::new(), "{page}");
     }
@@ -105,7 +109,7 @@ fn page_is_up_to_date_and_goes_by_keys() {
     let browser = Browser::start();
     let cluster = Cluster::start("web keys", 1, &[]);
     browser.open(&format!("http://{}/", cluster.addr(1)));
-    browser.until("document.querySelector('.verdict strong').textContent === 'All is well'");
+    browser.until("document.querySelector('.verdict h2').textContent === 'Healthy'");
     browser.run("window.isSame = true");
     cluster.raftq(&["submit", "--wait", "--", "sh", "-c", "exit 7"]);
     browser.until("document.querySelector('#failed')?.textContent === '1'");
@@ -114,7 +118,7 @@ fn page_is_up_to_date_and_goes_by_keys() {
     assert_eq!(browser.run("return window.isSame"), true, "it was not loaded again");
     browser.keys("gf");
     browser.until("location.pathname === '/failed' && document.querySelector('tbody tr')");
-    browser.press("Try 1 job again");
+    browser.press("Retry 1 job");
     until("it is tried again", || {
         let job = cluster.ok(&["list", "--json"]);
         job.contains("\"attempt\":2").then_some(())
@@ -124,45 +128,21 @@ fn page_is_up_to_date_and_goes_by_keys() {
     browser.keys("j\u{e007}");
     browser.until("location.pathname.startsWith('/jobs/')");
     browser.keys("[");
-    browser.until("location.search.includes('at=') && document.querySelector('#past[open]')");
+    browser.until("location.search.includes('at=') && document.querySelector('#back-to-live')");
     browser.keys(".");
     browser.until("!location.search.includes('at=')");
     browser.keys("/");
     browser.until("document.activeElement.id === 'search'");
     browser.keys("status:pending text\u{e007}");
     browser.until("location.search === '?status=pending&text=text'");
-
-    // A confirmation page does not refresh itself.
-    until("it has failed again", || {
-        cluster.ok(&["list", "--json"]).contains("\"status\":\"failed\"").then_some(())
-    });
-    browser.open(&format!("http://{}/jobs?status=failed", cluster.addr(1)));
-    browser.press("Forget\u{2026}");
-    browser.until("document.querySelector('h1').textContent === 'Forget: 1 job?'");
-    assert_eq!(browser.run("return 'live' in document.body.dataset"), false);
-    browser.press("Forget: 1 job");
-    browser.until("location.pathname === '/jobs' && document.querySelector('.empty')");
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
-fn what_somebody_chose_or_typed_stays_while_the_page_changes() {
+fn typed_text_stays_while_the_page_changes() {
     let browser = Browser::start();
     let cluster = Cluster::start("web typing", 1, &[]);
-    let submit = || cluster.ok(&["submit", "--in", "1h", "--", "true"]).trim().to_owned();
-    let [chosen, _] = [submit(), submit()];
-    browser.open(&format!("http://{}/jobs", cluster.addr(1)));
-    browser.run(&format!("document.querySelector('tbody input[value=\"{chosen}\"]').click()"));
-    submit();
-    browser.until("document.querySelectorAll('tbody tr').length === 3");
-    let boxes =
-        "return [...document.querySelectorAll('tbody input:checked')].map((it) => it.value)";
-    assert_eq!(browser.run(boxes), json!([chosen]));
-
-    browser.open(&format!("http://{}/queues", cluster.addr(1)));
-    browser.run(
-        "document.querySelector('.menu').open = true; \
-         document.querySelector('[data-key=limit] [name=value]').focus()",
-    );
+    browser.open(&format!("http://{}/queues/default", cluster.addr(1)));
+    browser.run("document.querySelector('[data-key=limit] [name=value]').focus()");
     browser.keys("7");
     cluster.ok(&["queue", "pause", "default"]);
     let resume = "document.querySelector('[data-key^=resume]')";
@@ -170,10 +150,87 @@ fn what_somebody_chose_or_typed_stays_while_the_page_changes() {
     let typed = "return ['limit', 'rate'].map((key) => document.querySelector(`[data-key=${key}] [name=value]`).value)";
     assert_eq!(browser.run(typed), json!(["7", ""]));
     browser.keys("8");
-    assert_eq!(browser.run(typed), json!(["78", ""]));
     cluster.ok(&["queue", "resume", "default"]);
     browser.until(&format!("!{resume}"));
     browser.keys("9");
     assert_eq!(browser.run(typed), json!(["789", ""]));
-    assert_eq!(browser.run("return document.querySelector('.menu').open"), true);
+}
+
+/// Returns a script that tests whether an element contains `text`.
+fn shows(selector: &str, text: &str) -> String {
+    format!("document.querySelector('{selector}')?.textContent.includes('{text}')")
+}
+
+fn selected_rows_stay_in_place_and_change_only_after_a_confirmation() {
+    let browser = Browser::start();
+    let cluster = Cluster::start("web selection", 1, &[]);
+    let id = cluster.ok(&["submit", "--in", "1h", "--", "true"]).trim().to_owned();
+    let list = format!("http://{}/jobs?status=scheduled", cluster.addr(1));
+    let checkbox = "document.querySelector('tbody input')";
+    browser.open(&list);
+    browser.click(checkbox);
+    browser.keys(ENTER);
+    browser.until(&format!("location.pathname === '/jobs/{id}'"));
+
+    browser.open(&list);
+    browser.click(checkbox);
+    let line = json!({"command": ["true"], "in": "1h"}).to_string() + "\n";
+    let submitted = cluster.raftq_in(&["submit", "--batch", "-"], line.repeat(120).as_bytes());
+    assert!(submitted.status.success());
+    browser.until(&shows("#held", "100+ new"));
+    let rows =
+        "return [...document.querySelectorAll('tbody input')].map((it) => [it.value, it.checked])";
+    assert_eq!(browser.run(rows), json!([[id, true]]));
+
+    browser.press("Cancel\u{2026}");
+    browser.until(&shows("dialog[open]", "Cancel 1 job?"));
+    assert_eq!(cluster.json(&["get", &id])["status"], "pending");
+    browser.press("Cancel 1 job");
+    browser.until(&shows("#toast", "1 job cancelled."));
+    browser.until("document.querySelectorAll('tbody tr').length === 100");
+
+    browser.press("Cancel\u{2026}");
+    browser.press("Cancel 120 jobs");
+    browser.until(&shows(".empty", "No matching jobs."));
+    assert_eq!(browser.url(), list);
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+fn duplicate_key_is_reported_and_a_long_payload_is_copied_whole() {
+    let browser = Browser::start();
+    let cluster = Cluster::start("web copies", 1, &[]);
+    let payload = "0123456789".repeat(6000);
+    let id = cluster.ok(&["submit", "--unique", "k", "--payload", &payload]).trim().to_owned();
+    browser.open(&format!("http://{}/jobs/{id}", cluster.addr(1)));
+    browser.until(&shows("#body", "the first 16,384 of 60,000 bytes"));
+    browser.run("navigator.clipboard.writeText = async (text) => { window.copied = text; }");
+    browser.click("document.querySelector('#body button')");
+    assert!(browser.until("window.copied") == payload.as_str());
+
+    browser.open(&format!("http://{}/jobs/new?like={id}", cluster.addr(1)));
+    browser.press("Submit");
+    browser.until(&shows(".form-error", &format!("Not submitted: job {id} holds the unique key")));
+    browser.run("document.querySelector('[name=unique]').value = ''");
+    browser.press("Submit");
+    browser.until(&shows("#toast", "Job submitted."));
+    let copy = browser.url().rsplit('/').next().unwrap().to_owned();
+    assert!(copy != id && cluster.json(&["get", &copy])["payload"] == payload.as_str());
+}
+
+fn pages_warn_without_a_quorum_and_on_a_frozen_node() {
+    let browser = Browser::start();
+    let mut cluster = Cluster::start("web stale", 3, &[]);
+    browser.open(&format!("http://{}/workers", cluster.addr(1)));
+    browser.until("document.querySelector('#warning').textContent === ''");
+    cluster.kill(2);
+    cluster.kill(3);
+    browser.until(&shows("#warning", "No leader"));
+    browser.until(&shows("tbody", "Unknown"));
+    // A form is never reloaded, so only the heartbeats can update its warning.
+    browser.open(&format!("http://{}/jobs/new", cluster.addr(1)));
+    browser.until(&shows("#warning", "No leader"));
+    cluster.signal(1, "STOP");
+    browser.until(&shows("#warning", "is not responding. Data as of"));
+    cluster.signal(1, "CONT");
+    browser.until(&shows("#warning", "No leader"));
 }

@@ -1,0 +1,294 @@
+//! Cancels, retries and deletes jobs: the selected ones, or all that match a filter.
+
+use maud::{Markup, html};
+
+use crate::jobs::job::Status;
+use crate::jobs::options::Options;
+use crate::jobs::retry_order::prerequisites_first;
+use crate::net::replica_queries;
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::types::{IdError, Index, JobId};
+use crate::web::pages::actions::{Confirmation, Outcome, required};
+use crate::web::pages::layout::Frame;
+use crate::web::pages::search::{Budget, JobFilter, failure};
+use crate::web::pages::widgets::body::job_preview;
+use crate::web::pages::widgets::display::{jobs, number};
+use crate::web::query::Query;
+use crate::web::request::Call;
+use crate::wire::message::{Refusal, WAIT_JOBS_MAX};
+use crate::wire::reads::Consistency;
+
+/// Maximum jobs that one action changes.
+const JOBS_MAX: usize = 10_000;
+
+/// Jobs that a confirmation lists as examples.
+const EXAMPLES: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Retry,
+    Cancel,
+    Purge,
+}
+
+impl Operation {
+    pub(crate) const ALL: [Self; 3] = [Self::Retry, Self::Cancel, Self::Purge];
+
+    pub(super) fn parse(action: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|operation| operation.action() == action)
+    }
+
+    /// Returns the name in forms.
+    pub(crate) fn action(self) -> &'static str {
+        match self {
+            Self::Retry => "retry",
+            Self::Cancel => "cancel",
+            Self::Purge => "purge",
+        }
+    }
+
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Retry => "Retry",
+            Self::Cancel => "Cancel",
+            Self::Purge => "Delete",
+        }
+    }
+
+    pub(crate) fn applies_to(self, status: Status) -> bool {
+        match self {
+            Self::Retry => matches!(status, Status::Failed | Status::Cancelled),
+            Self::Cancel => !status.is_final(),
+            Self::Purge => status.is_final(),
+        }
+    }
+
+    fn participle(self) -> &'static str {
+        match self {
+            Self::Retry => "requeued",
+            Self::Cancel => "cancelled",
+            Self::Purge => "deleted",
+        }
+    }
+
+    /// States [`Self::applies_to`] for users.
+    fn rule(self) -> &'static str {
+        match self {
+            Self::Retry => "Only failed and cancelled jobs can be retried.",
+            Self::Cancel => "Only pending and running jobs can be cancelled.",
+            Self::Purge => "Only finished jobs can be deleted.",
+        }
+    }
+
+    /// Asks whether to change `targets`. `scope` explains how they were chosen.
+    fn confirmation(
+        self,
+        targets: &[&Job],
+        scope: &Markup,
+        mut fields: Vec<(&'static str, String)>,
+    ) -> Confirmation {
+        let consequence = match self {
+            Self::Retry => "Each job is requeued with a full set of retries.",
+            Self::Cancel => "Running attempts are stopped. You can retry a cancelled job later.",
+            Self::Purge => "Deleting a job also deletes its output. This cannot be undone.",
+        };
+        let explanation = html! {
+            p { (consequence) }
+            ul .examples {
+                @for job in targets.iter().take(EXAMPLES) {
+                    li .line { code { (job_preview(job)) } }
+                }
+                @if targets.len() > EXAMPLES {
+                    li .dim { "and " (number((targets.len() - EXAMPLES) as u64)) " more" }
+                }
+            }
+            (scope)
+        };
+        fields.push(("do", self.action().into()));
+        let label = format!("{} {}", self.label(), jobs(targets.len() as u64));
+        Confirmation { label, explanation, is_destructive: self != Self::Retry, fields }
+    }
+}
+
+fn selected_ids(form: &mut Query) -> Result<Vec<JobId>, Refusal> {
+    let ids: Result<Vec<JobId>, IdError> = form.all("id").iter().map(|id| id.parse()).collect();
+    let ids = ids.map_err(|error| Refusal::invalid(error.to_string()))?;
+    match ids.len() {
+        0 => Err(Refusal::invalid("no jobs are selected")),
+        1..=JOBS_MAX => Ok(ids),
+        _ => Err(Refusal::invalid(format!("select at most {JOBS_MAX} jobs"))),
+    }
+}
+
+fn parse_filter(frame: &Frame, query: &str) -> Result<JobFilter, Refusal> {
+    let mut query = Query::new(query.as_bytes());
+    let filter = JobFilter::parse(&mut query, &frame.zone)?;
+    query.end().map(|()| filter)
+}
+
+/// Reads the state that a page showed, so that an action ignores what happened afterwards.
+async fn at_entry<T: Send + 'static>(
+    call: &Call,
+    entry: Index,
+    read: impl FnOnce(&Machine) -> T + Send + 'static,
+) -> Result<T, Refusal> {
+    replica_queries::queue(&call.ctx, Consistency::AtIndex(entry), read).await.map_err(|refusal| {
+        let message = format!("the page is out of date: reload it ({})", refusal.message);
+        Refusal { message, ..refusal }
+    })
+}
+
+pub(super) async fn confirm_selected(
+    call: &Call,
+    form: &mut Query,
+    operation: Operation,
+) -> Result<Confirmation, Refusal> {
+    // The list's form also has the fields for all matching jobs.
+    let _unused = (form.text("filter")?, form.text("entry")?);
+    let ids = selected_ids(form)?;
+    form.end()?;
+    replica_queries::look(&call.ctx, move |look| {
+        let known = ids.iter().filter_map(|id| look.machine.job(*id)).map(|job| &**job);
+        let targets: Vec<&Job> = known.filter(|job| operation.applies_to(job.status)).collect();
+        if targets.is_empty() {
+            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule())));
+        }
+        let skipped = (ids.len() - targets.len()) as u64;
+        let scope = html! {
+            @if skipped > 0 {
+                p .notice { (jobs(skipped)) " will be skipped. " (operation.rule()) }
+            }
+        };
+        let fields = targets.iter().map(|job| ("id", job.id.to_string())).collect();
+        Ok(operation.confirmation(&targets, &scope, fields))
+    })
+    .await?
+}
+
+pub(super) async fn confirm_matching(
+    call: &Call,
+    frame: &Frame,
+    form: &mut Query,
+    operation: Operation,
+) -> Result<Confirmation, Refusal> {
+    let query = required(form.text("filter")?, "filter")?;
+    let entry = Index(required(form.get("entry")?, "entry")?);
+    let _selected = form.all("id");
+    form.end()?;
+    let filter = parse_filter(frame, &query)?;
+    at_entry(call, entry, move |machine| {
+        let eligible = |job: &Job| operation.applies_to(job.status);
+        let found = filter.select(machine, JOBS_MAX, Budget::CONFIRMATION, eligible);
+        if found.jobs.is_empty() {
+            return Err(Refusal::invalid(match found.is_partial {
+                true => "the search timed out without a result: narrow the filter".into(),
+                false => format!("Nothing to do. {}", operation.rule()),
+            }));
+        }
+        let scope = html! {
+            p .chips { @for (name, value) in filter.terms.pairs() {
+                span .tag { (name) ": " (value) }
+            } }
+            p .dim { (operation.rule()) " Jobs that match the filter later are not affected." }
+            @if found.next.is_some() {
+                p .notice { "These are only the newest matches. Repeat the action for the rest." }
+            }
+        };
+        let fields = vec![
+            ("filter", query),
+            ("entry", entry.to_string()),
+            ("count", found.jobs.len().to_string()),
+            ("confirmed", "yes".into()),
+        ];
+        Ok(operation.confirmation(&found.jobs, &scope, fields))
+    })
+    .await?
+}
+
+/// Returns the jobs that a form selects: by a confirmed filter, by a similar failure, or by id.
+async fn targets(
+    call: &Call,
+    frame: &Frame,
+    form: &mut Query,
+    operation: Operation,
+) -> Result<Vec<JobId>, Refusal> {
+    let (filter, like) = (form.text("filter")?, form.get::<JobId>("like")?);
+    let (entry, count) = (form.get("entry")?.map(Index), form.get::<usize>("count")?);
+    let is_confirmed = form.text("confirmed")?.is_some();
+    let ids: Vec<JobId> = match (filter, like, entry) {
+        (Some(filter), _, Some(entry)) if is_confirmed => {
+            let filter = parse_filter(frame, &filter)?;
+            let limit = count.unwrap_or(JOBS_MAX).min(JOBS_MAX);
+            let select = move |machine: &Machine| {
+                let eligible = |job: &Job| operation.applies_to(job.status);
+                let found = filter.select(machine, limit, Budget::ACTION, eligible);
+                if found.is_partial && found.jobs.len() < limit {
+                    return Err(Refusal::invalid("the search timed out: narrow the filter"));
+                }
+                Ok(found.jobs.iter().map(|job| job.id).collect())
+            };
+            at_entry(call, entry, select).await??
+        }
+        (_, Some(like), Some(entry)) => {
+            let select = move |machine: &Machine| {
+                let key = |job: &Job| (job.queue.clone(), failure::cause(job));
+                let wanted = machine.job(like).map(|job| key(job));
+                let grouped = machine.failures().take(failure::GROUPED_MAX);
+                grouped.filter(|job| Some(key(job)) == wanted).map(|job| job.id).collect()
+            };
+            at_entry(call, entry, select).await?
+        }
+        _ => selected_ids(form)?,
+    };
+    if ids.is_empty() { Err(Refusal::invalid("no matching jobs")) } else { Ok(ids) }
+}
+
+/// `back` is the page on which the action began.
+pub(super) async fn perform(
+    call: &Call,
+    frame: &Frame,
+    form: &mut Query,
+    operation: Operation,
+    back: &str,
+) -> Result<Outcome, Refusal> {
+    let ids = targets(call, frame, form, operation).await?;
+    form.end()?;
+    let client = call.client();
+    let results: Vec<Result<(), Refusal>> = match operation {
+        Operation::Retry => client.retry(&in_retry_order(call, &ids).await?).await?,
+        Operation::Cancel => {
+            client.cancel(&ids).await?.into_iter().map(|it| it.map(drop)).collect()
+        }
+        Operation::Purge => client.purge(&ids).await?,
+    };
+    let done = results.iter().filter(|result| result.is_ok()).count();
+    let message = format!("{} {}.", jobs(done as u64), operation.participle());
+    let own_id = back.split(['?', '#']).next().and_then(|page| page.rsplit('/').next());
+    let is_own_page = own_id.and_then(|id| id.parse().ok()).is_some_and(|id: JobId| ids == [id]);
+    match results.into_iter().find_map(Result::err) {
+        Some(refusal) if done == 0 => Err(refusal),
+        Some(refusal) => {
+            let skipped = jobs((ids.len() - done) as u64);
+            Ok(Outcome::Partial(format!("{message} {skipped} skipped: {}", refusal.message)))
+        }
+        None if operation == Operation::Purge && is_own_page => {
+            Ok(Outcome::Redirect { message, to: "jobs".into() })
+        }
+        None => Ok(Outcome::Done(message)),
+    }
+}
+
+/// Puts prerequisites first if the retry needs more than one request.
+async fn in_retry_order(call: &Call, ids: &[JobId]) -> Result<Vec<JobId>, Refusal> {
+    let ids = ids.to_vec();
+    if ids.len() <= WAIT_JOBS_MAX {
+        return Ok(ids);
+    }
+    let ordered = move |machine: &Machine| {
+        let options = |id| machine.job(id).map_or(Options::NONE, |job| job.options());
+        let jobs: Vec<_> = ids.iter().map(|id| (*id, options(*id))).collect();
+        prerequisites_first(&jobs).into_iter().filter_map(|at| ids.get(at).copied()).collect()
+    };
+    replica_queries::queue(&call.ctx, Consistency::Linearizable, ordered).await
+}

@@ -1,0 +1,177 @@
+//! Handles form submissions. Each submission makes one change through the client library.
+//!
+//! The field `do` names an action to perform. The fields `ask` and `all` name an action to confirm
+//! first, for the selected jobs and for all matching jobs respectively.
+
+mod confirmation;
+mod jobs;
+mod settings;
+mod submit;
+
+use hyper::StatusCode;
+use hyper::header::{ACCEPT, HOST, HeaderValue, REFERER};
+use maud::html;
+
+use self::confirmation::Confirmation;
+pub(crate) use self::jobs::Operation;
+use crate::jobs::access::Right;
+use crate::net::http::messages::Response;
+use crate::types::JobId;
+use crate::web::pages::layout::{self, Content, Frame, Warning};
+use crate::web::pages::widgets::display::sentence;
+use crate::web::pages::widgets::links::job_url;
+use crate::web::query::Query;
+use crate::web::request::Call;
+use crate::web::response::{self, see_other};
+use crate::wire::message::{Code, Refusal};
+
+/// After this long without a leader, an action fails at once. An election takes much less time.
+const LEADERLESS_MS_MAX: u64 = 3000;
+
+/// The result of an action.
+enum Outcome {
+    Done(String),
+    /// The action applied to only some of its jobs.
+    Partial(String),
+    /// The action succeeded, and the user continues on the page at the path `to`.
+    Redirect {
+        message: String,
+        to: String,
+    },
+    /// The job was not submitted because of the existing job `holder`.
+    Duplicate {
+        refusal: Refusal,
+        holder: JobId,
+    },
+    Confirm(Confirmation),
+}
+
+/// Returns the right that the leader requires for an action.
+pub(crate) fn required_right(action: &str) -> Right {
+    match action {
+        "submit" | "cancel" | "retry" | "close" => Right::Submit,
+        _ => Right::Admin,
+    }
+}
+
+/// Performs a form's action and redirects back. The script gets a short message instead.
+pub(super) async fn answer(mut call: Call) -> Response {
+    let frame = Frame::new(&call);
+    let form = call.body().await.map(|body| Query::new(&body));
+    let back = back(&call, form.as_ref().ok().and_then(|form| form.peek("back")));
+    let outcome = match form {
+        Ok(mut form) => perform(&call, &frame, &mut form, &back).await,
+        Err(refusal) => Err(refusal),
+    };
+    let outcome = outcome.map_err(|refusal| match refusal.unknown {
+        true => {
+            let advice = "The action may still take effect, so check before you repeat it.";
+            let message = format!("{}. {advice}", refusal.message.trim_end_matches('.'));
+            Refusal { message, ..refusal }
+        }
+        false => refusal,
+    });
+    if call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain") {
+        as_text(&frame, outcome, &back)
+    } else {
+        as_page(&frame, outcome, &back)
+    }
+}
+
+/// Responds to the script.
+fn as_text(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+    let (status, message, link) = match outcome {
+        Ok(Outcome::Confirm(confirmation)) => return confirmation.respond(frame, back),
+        Ok(Outcome::Done(message)) => (StatusCode::OK, message, None),
+        Ok(Outcome::Partial(message)) => (StatusCode::MULTI_STATUS, message, None),
+        Ok(Outcome::Redirect { message, to }) => (StatusCode::OK, message, Some(to)),
+        Ok(Outcome::Duplicate { refusal, holder }) => {
+            (response::status(&refusal), refusal.message, Some(format!("jobs/{holder}")))
+        }
+        Err(refusal) => (response::status(&refusal), refusal.message, None),
+    };
+    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
+    let mut answer = response::bytes(status, kind, sentence(&message));
+    if let Some(link) = link.and_then(|link| HeaderValue::from_str(&link).ok()) {
+        answer.headers_mut().insert("x-raftq-go", link);
+    }
+    answer
+}
+
+/// Responds to a browser that submitted the form itself.
+fn as_page(frame: &Frame, outcome: Result<Outcome, Refusal>, back: &str) -> Response {
+    match outcome {
+        Ok(Outcome::Confirm(confirmation)) => confirmation.respond(frame, back),
+        Ok(Outcome::Done(_)) => see_other(back),
+        Ok(Outcome::Redirect { to, .. }) => see_other(&to),
+        Ok(Outcome::Partial(message)) => {
+            let body = html! {
+                div .title { h1 { "Partly done" } }
+                p .notice { (message) }
+                p { a .button href=(back) { "Back" } }
+            };
+            layout::respond(frame, &Content::fixed("Partly done", body), StatusCode::OK)
+        }
+        Ok(Outcome::Duplicate { refusal, holder }) => {
+            let link = html! { p { a .button href=(job_url(frame, holder)) { "Open that job" } } };
+            layout::error_page_with(frame, &refusal, &link)
+        }
+        Err(refusal) => layout::error_page(frame, &refusal),
+    }
+}
+
+/// Returns the page on which the action began, or the overview if that page is on another host.
+/// A confirmation form passes the page on as `carried`.
+fn back(call: &Call, carried: Option<&str>) -> String {
+    let header = |name| call.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let page = carried.or_else(|| header(REFERER)).filter(|page| {
+        let rest = page.strip_prefix("http://").or_else(|| page.strip_prefix("https://"));
+        let host = rest.and_then(|rest| rest.split('/').next());
+        header(HOST).zip(host).is_some_and(|(own, host)| own.eq_ignore_ascii_case(host))
+    });
+    page.unwrap_or("./").to_owned()
+}
+
+fn required<T>(value: Option<T>, name: &str) -> Result<T, Refusal> {
+    value.ok_or_else(|| Refusal::invalid(format!("the field `{name}` is required")))
+}
+
+fn unknown_action(action: &str) -> Refusal {
+    Refusal::invalid(format!("unknown action {action:?}"))
+}
+
+async fn perform(
+    call: &Call,
+    frame: &Frame,
+    form: &mut Query,
+    back: &str,
+) -> Result<Outcome, Refusal> {
+    let _back = form.text("back")?;
+    if let Some(warning @ Warning::NoLeader { since: Some(since) }) = frame.warning
+        && frame.now.since(since) > LEADERLESS_MS_MAX
+    {
+        let message = format!("Nothing was changed. {}", warning.text(&frame.zone));
+        return Err(Refusal::new(Code::Unavailable, message));
+    }
+    if let Some(action) = form.text("all")? {
+        let operation = Operation::parse(&action).ok_or_else(|| unknown_action(&action))?;
+        return jobs::confirm_matching(call, frame, form, operation).await.map(Outcome::Confirm);
+    }
+    if let Some(action) = form.text("ask")? {
+        let confirmation = match Operation::parse(&action) {
+            Some(operation) => jobs::confirm_selected(call, form, operation).await,
+            None => settings::confirm(form, &action),
+        };
+        return confirmation.map(Outcome::Confirm);
+    }
+    let action = required(form.text("do")?, "do")?;
+    if let Some(operation) = Operation::parse(&action) {
+        return jobs::perform(call, frame, form, operation, back).await;
+    }
+    match action.as_str() {
+        "submit" => submit::job(call, form).await,
+        "add-cron" => submit::cron(call, form, false).await,
+        "edit-cron" => submit::cron(call, form, true).await,
+        _ => settings::perform(call, form, &action).await,
+    }
+}

@@ -1,0 +1,128 @@
+//! Changes queues, workers, crons, batches and the leader.
+
+use maud::html;
+
+use crate::format::queue_rules;
+use crate::jobs::cron::CronChange;
+use crate::jobs::intake::Intake;
+use crate::jobs::queue_rules::QueueChange;
+use crate::types::{CronName, JobId, NodeId, QueueName, WorkerId};
+use crate::web::pages::actions::submit::submitted;
+use crate::web::pages::actions::{Confirmation, Outcome, required, unknown_action};
+use crate::web::query::Query;
+use crate::web::request::{Call, new_id};
+use crate::wire::message::Refusal;
+
+pub(super) fn confirm(form: &mut Query, action: &str) -> Result<Confirmation, Refusal> {
+    let (field, verb, explanation) = match action {
+        "drain" => (
+            "queue",
+            "Drain queue",
+            "The queue rejects new jobs until you resume it. Its existing jobs still run.",
+        ),
+        "drain-worker" => (
+            "worker",
+            "Drain worker",
+            "The worker accepts no new jobs, and exits when its running jobs have finished.",
+        ),
+        "remove-cron" => (
+            "cron",
+            "Delete cron",
+            "The schedule is deleted, but its jobs remain. This cannot be undone.",
+        ),
+        "close" => (
+            "id",
+            "Close batch",
+            "The callback runs as soon as all jobs in the batch have finished.",
+        ),
+        _ => return Err(unknown_action(action)),
+    };
+    let target = required(form.text(field)?, field)?;
+    form.end()?;
+    Ok(Confirmation {
+        label: if field == "id" { verb.into() } else { format!("{verb} {target}") },
+        explanation: html! { p { (explanation) } },
+        is_destructive: action == "remove-cron",
+        fields: vec![("do", action.into()), (field, target)],
+    })
+}
+
+pub(super) async fn perform(
+    call: &Call,
+    form: &mut Query,
+    action: &str,
+) -> Result<Outcome, Refusal> {
+    match action {
+        "pause" | "resume" | "drain" | "limit" | "rate" => change_queue(call, form, action).await,
+        "quiet" | "drain-worker" | "resume-worker" => change_worker(call, form, action).await,
+        "pause-cron" | "resume-cron" | "remove-cron" | "trigger" => {
+            change_cron(call, form, action).await
+        }
+        "close" => {
+            let id: JobId = required(form.get("id")?, "id")?;
+            form.end()?;
+            call.client().close_batch(id).await?;
+            Ok(Outcome::Done("Batch closed.".into()))
+        }
+        "lead" => {
+            let node = form.get("node")?.map(NodeId);
+            form.end()?;
+            let to = call.client().transfer(node).await?;
+            Ok(Outcome::Done(format!("Transferring leadership to node {to}.")))
+        }
+        _ => Err(unknown_action(action)),
+    }
+}
+
+async fn change_queue(call: &Call, form: &mut Query, action: &str) -> Result<Outcome, Refusal> {
+    let queue: QueueName = required(form.get("queue")?, "queue")?;
+    let value = form.text("value")?.unwrap_or_default();
+    let value = value.trim();
+    form.end()?;
+    let rule = |name: &str, change: Result<QueueChange, String>| {
+        let result = if value == "none" { "removed".into() } else { format!("set to {value}") };
+        let message = format!("{name} of queue {queue} {result}.");
+        change.map(|change| (change, message)).map_err(Refusal::invalid)
+    };
+    let (change, message) = match action {
+        "pause" => (QueueChange::Pause, format!("Queue {queue} paused.")),
+        "drain" => (QueueChange::Drain, format!("Queue {queue} is draining.")),
+        "limit" => rule("Concurrency limit", queue_rules::limit(value))?,
+        "rate" => rule("Rate limit", queue_rules::rate(value))?,
+        _ => (QueueChange::Resume, format!("Queue {queue} resumed.")),
+    };
+    call.client().change_queue(queue, change).await?;
+    Ok(Outcome::Done(message))
+}
+
+async fn change_worker(call: &Call, form: &mut Query, action: &str) -> Result<Outcome, Refusal> {
+    let worker: WorkerId = required(form.get("worker")?, "worker")?;
+    form.end()?;
+    let (intake, result) = match action {
+        "quiet" => (Intake::Quiet, "is quiet, and accepts no new jobs"),
+        "drain-worker" => (Intake::Drain, "is draining"),
+        _ => (Intake::Open, "resumed"),
+    };
+    call.client().change_worker(worker.clone(), intake).await?;
+    Ok(Outcome::Done(format!("Worker {worker} {result}.")))
+}
+
+async fn change_cron(call: &Call, form: &mut Query, action: &str) -> Result<Outcome, Refusal> {
+    let cron: CronName = required(form.get("cron")?, "cron")?;
+    form.end()?;
+    let change = match action {
+        "pause-cron" => CronChange::Pause,
+        "resume-cron" => CronChange::Resume,
+        "remove-cron" => CronChange::Remove,
+        _ => CronChange::Trigger(new_id()),
+    };
+    call.client().change_cron(cron.clone(), change).await?;
+    Ok(match change {
+        CronChange::Pause => Outcome::Done(format!("Cron {cron} paused.")),
+        CronChange::Resume => Outcome::Done(format!("Cron {cron} resumed.")),
+        CronChange::Remove => {
+            Outcome::Redirect { message: format!("Cron {cron} deleted."), to: "crons".into() }
+        }
+        CronChange::Trigger(id) => submitted(call, id).await,
+    })
+}

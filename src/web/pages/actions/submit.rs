@@ -1,0 +1,95 @@
+//! Submits jobs, and adds and edits crons.
+
+use std::time::Duration;
+
+use async_std::future::timeout;
+
+use crate::format::schedule;
+use crate::jobs::cron::{NewCron, Placing, UTC};
+use crate::jobs::job::NewJob;
+use crate::net::replica_queries;
+use crate::types::{CronName, JobId};
+use crate::web::pages::actions::{Outcome, required};
+use crate::web::pages::widgets::job_fields;
+use crate::web::pages::widgets::links::cron_path;
+use crate::web::query::Query;
+use crate::web::request::Call;
+use crate::wire::message::{Code, Refusal};
+use crate::wire::reads::Consistency;
+
+/// How long a redirect waits for this node to apply the change that the next page shows.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) async fn job(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
+    let job = match (form.text("object")?, form.get::<JobId>("like")?) {
+        (Some(object), _) => job_fields::parse_object(&object)?,
+        (None, None) => job_fields::parse(form, None)?,
+        (None, Some(like)) => {
+            let original =
+                replica_queries::look(&call.ctx, move |look| look.machine.job(like)?.unpacked());
+            job_fields::parse(form, original.await?.as_ref())?
+        }
+    };
+    form.end()?;
+    let (id, key) = (job.id, job.options.as_ref().and_then(|options| options.unique.clone()));
+    let result = call.client().submit(job).await?;
+    // If the client library had to resend the job, the job exists under its own id.
+    if result.id == id {
+        return Ok(submitted(call, id).await);
+    }
+    let message = format!(
+        "Not submitted: job {} holds the unique key `{}`. Change or remove the key.",
+        result.id,
+        key.as_ref().map(|key| key.as_str()).unwrap_or_default()
+    );
+    Ok(Outcome::Duplicate {
+        refusal: Refusal::new(Code::AlreadyExists, message),
+        holder: result.id,
+    })
+}
+
+pub(super) async fn submitted(call: &Call, id: JobId) -> Outcome {
+    redirect(call, "Job submitted.".into(), format!("jobs/{id}")).await
+}
+
+/// Adds a cron, or replaces the cron of the same name if `is_edit` is set.
+pub(super) async fn cron(call: &Call, form: &mut Query, is_edit: bool) -> Result<Outcome, Refusal> {
+    let name: CronName = required(form.get("cron")?, "cron")?;
+    let spec = required(form.text("spec")?, "spec")?;
+    let spec = schedule::spec(spec.trim()).map_err(Refusal::invalid)?;
+    let tz = form.text("tz")?.map_or_else(|| UTC.into(), |tz| tz.trim().to_owned());
+    let missed = form.get("missed")?.unwrap_or_default();
+    let wanted = name.clone();
+    let original = replica_queries::look(&call.ctx, move |look| {
+        look.machine.crons().get(&wanted).map(|cron| cron.new.body.clone())
+    });
+    let original = original.await?;
+    if is_edit && original.is_none() {
+        return Err(Refusal::not_found(format!("cron {name} has been deleted")));
+    }
+    let NewJob { queue, body, options, .. } = job_fields::parse(form, original.as_ref())?;
+    form.end()?;
+    let cron = NewCron { name: name.clone(), spec, tz, missed, queue, body, options };
+    let placing = Placing { replace: is_edit, ..Placing::default() };
+    let added = call.client().place_cron(cron, placing).await.map_err(|error| {
+        let refusal = Refusal::from(&error);
+        if refusal.code != Code::AlreadyExists {
+            return refusal;
+        }
+        let message = format!("cron {name} already exists: edit it, or choose another name");
+        Refusal { message, ..refusal }
+    })?;
+    let result = match (added.created, added.replaced) {
+        (true, _) => "added",
+        (false, true) => "saved",
+        (false, false) => "is unchanged",
+    };
+    Ok(redirect(call, format!("Cron {name} {result}."), cron_path(&name)).await)
+}
+
+async fn redirect(call: &Call, message: String, to: String) -> Outcome {
+    let caught_up = replica_queries::queue(&call.ctx, Consistency::Linearizable, |_| ());
+    // The change is committed in any case, and the next page updates itself.
+    let _caught_up = timeout(CATCH_UP_TIMEOUT, caught_up).await;
+    Outcome::Redirect { message, to }
+}

@@ -1,0 +1,98 @@
+//! The controls that show a page at an earlier time or log index.
+
+use maud::{Markup, html};
+
+use crate::net::http::messages::Response;
+use crate::net::replica_queries;
+use crate::queue::machine::Machine;
+use crate::types::Index;
+use crate::web::pages::layout::Frame;
+use crate::web::pages::widgets::display::number;
+use crate::web::request::Call;
+use crate::web::response::see_other;
+use crate::wire::message::Refusal;
+use crate::wire::reads::Consistency;
+
+/// Returns the applied index and the earliest index that can be shown.
+pub(super) async fn bounds(call: &Call) -> Result<(Index, Index), Refusal> {
+    replica_queries::look(&call.ctx, |look| (look.machine.applied_index(), look.past_from)).await
+}
+
+/// Redirects to the requested page at the last log entry that is no later than `time`.
+pub(crate) async fn redirect_to_time(call: &Call, time: &str) -> Result<Response, Refusal> {
+    let frame = Frame::new(call);
+    let time = frame.zone.parse_past(time.trim()).map_err(Refusal::invalid)?;
+    let time_at =
+        |index| replica_queries::queue(&call.ctx, Consistency::AtIndex(index), Machine::now);
+    let (mut high, mut low) = bounds(call).await?;
+    let earliest = time_at(low).await?;
+    if time < earliest {
+        return Err(Refusal::not_found(format!(
+            "this node's history starts at {}: choose a later time",
+            frame.zone.full(earliest)
+        )));
+    }
+    // The log's time never decreases.
+    while low < high {
+        let middle = Index(low.0 + (high.0 - low.0).div_ceil(2));
+        if time_at(middle).await? <= time {
+            low = middle;
+        } else {
+            high = middle.prev();
+        }
+    }
+    Ok(see_other(&frame.link_at(Some(low))))
+}
+
+/// Renders the menu in the header of a live page.
+pub(super) fn menu(frame: &Frame) -> Markup {
+    html! {
+        details #past .menu {
+            summary .button { "Look back" }
+            div .panel { strong { "Show this page at an earlier time" } (controls(frame)) }
+        }
+    }
+}
+
+/// Renders the bar at the top of a historical page.
+pub(super) fn bar(frame: &Frame, at: Index) -> Markup {
+    let (earlier, later) = (at.prev().max(frame.past_from), at.next().min(frame.applied));
+    html! {
+        section #past .past-bar aria-label="Look back" {
+            strong {
+                @if frame.now.0 == 0 { "Before the first job" }
+                @else { "As of " (frame.clock(frame.now)) }
+            }
+            (controls(frame))
+            span .actions {
+                a #earlier .button href=(frame.link_at(Some(earlier))) { "\u{2190} Previous" }
+                a #later .button href=(frame.link_at(Some(later))) { "Next \u{2192}" }
+                a #back-to-live .button .primary href=(frame.link_at(None)) { "Back to live" }
+            }
+        }
+    }
+}
+
+fn controls(frame: &Frame) -> Markup {
+    let shown = frame.at.unwrap_or(frame.applied);
+    let query = html! {
+        @for (name, value) in form_urlencoded::parse(frame.query.as_bytes()) {
+            input type="hidden" name=(name) value=(value);
+        }
+    };
+    html! {
+        form .inline action="" {
+            (query)
+            input name="time" aria-label={ "Time, in " (frame.zone.name()) } required
+                placeholder="14:00, 10m, yesterday 9:00" autocomplete="off";
+            button { "Go" }
+        }
+        form .inline .slider action="" {
+            (query)
+            input #slider type="range" name="at" aria-label="Log entry"
+                min=(frame.past_from) max=(frame.applied) value=(shown);
+            output { "entry " (number(shown.0)) }
+            button .no-script { "Show" }
+        }
+    }
+}

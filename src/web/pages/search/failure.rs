@@ -1,0 +1,134 @@
+//! Summarizes job failures, and groups those that have the same cause.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::jobs::job::Status;
+use crate::jobs::terminal::{Colours, readable};
+use crate::queue::job::Job;
+use crate::types::{Millis, QueueName};
+
+/// Maximum number of recent failures that are grouped.
+pub(crate) const GROUPED_MAX: usize = 5000;
+
+/// How much of the end of the output is searched for the last line.
+const TAIL_BYTES: usize = 1024;
+
+const SUMMARY_CHARS_MAX: usize = 200;
+
+/// The characters that separate the words of an error, besides white space.
+const SEPARATORS: &str = ",;()[]{}<>\"'`=";
+
+/// Failed jobs of one queue with the same cause.
+pub(crate) struct Group<'a> {
+    pub(crate) cause: String,
+    pub(crate) count: u64,
+    pub(crate) newest: &'a Job,
+}
+
+/// Groups failed jobs, which must be ordered newest first. The largest group comes first.
+pub(crate) fn groups<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Group<'a>> {
+    let mut groups: BTreeMap<(&QueueName, String), (u64, &Job)> = BTreeMap::new();
+    for job in jobs {
+        groups.entry((&job.queue, cause(job).unwrap_or_default())).or_insert((0, job)).0 += 1;
+    }
+    let group = |((_, cause), (count, newest))| Group { cause, count, newest };
+    let mut groups: Vec<Group<'a>> = groups.into_iter().map(group).collect();
+    groups.sort_by_key(|group| Reverse(group.count));
+    groups
+}
+
+/// Summarizes in one line why a job, or the last attempt of a pending job, did not succeed. If the
+/// error is only an exit code, the last line of output usually has the reason.
+pub(crate) fn summary(job: &Job) -> Option<String> {
+    let (error, output) = match job.status {
+        Status::Failed | Status::Cancelled => {
+            let ending = job.ending.as_ref()?;
+            (ending.error.as_deref().unwrap_or_default(), ending.output())
+        }
+        Status::Pending => {
+            let past = job.extra.as_ref()?.past.back().filter(|it| it.attempt < job.attempt)?;
+            (&*past.error, [].as_slice())
+        }
+        Status::Running | Status::Completed => return None,
+    };
+    let output = if error.starts_with("exited with code") { output } else { &[] };
+    let tail = output.get(output.len().saturating_sub(TAIL_BYTES)..).unwrap_or_default();
+    let tail = readable(tail, Colours::Dropped);
+    let line = lines(&tail).next_back().or_else(|| {
+        // A Python traceback ends with its exception.
+        if error.starts_with("Traceback") { lines(error).next_back() } else { lines(error).next() }
+    });
+    let line = line.unwrap_or("no error message");
+    let start: String = line.chars().take(SUMMARY_CHARS_MAX).collect();
+    Some(if start.len() < line.len() { format!("{start}\u{2026}") } else { start })
+}
+
+fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| !line.is_empty())
+}
+
+/// Returns what a failure has in common with similar ones: its exit code, and its summary without
+/// the parts that differ from job to job.
+pub(crate) fn cause(job: &Job) -> Option<String> {
+    let text = masked(&summary(job)?);
+    Some(match job.ending.as_ref().and_then(|ending| ending.exit_code) {
+        Some(code) => format!("{text} (exit code {code})"),
+        None => text,
+    })
+}
+
+pub(crate) fn finished(job: &Job) -> Millis {
+    job.ending.as_ref().map_or(job.created_ms, |ending| ending.finished_ms)
+}
+
+/// Replaces numbers, ids, addresses, URLs and paths with `*`.
+fn masked(error: &str) -> String {
+    let is_separator = |c: char| c.is_whitespace() || SEPARATORS.contains(c);
+    let (mut text, mut previous) = (String::new(), "");
+    for part in error.split_inclusive(is_separator) {
+        let word = part.trim_end_matches(|c| is_separator(c) || ":.".contains(c));
+        text.push_str(if varies(word) && !is_status_code(previous, word) { "*" } else { word });
+        text.push_str(part.get(word.len()..).unwrap_or_default());
+        if !word.is_empty() {
+            previous = word;
+        }
+    }
+    text
+}
+
+fn varies(word: &str) -> bool {
+    let is_class = word.ends_with("Error") || word.ends_with("Exception");
+    let is_hex = word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
+    !is_class && (is_hex || word.contains(|c: char| c.is_ascii_digit() || "@/".contains(c)))
+}
+
+/// Returns whether a word is an HTTP or SMTP error code. A 404 and a 503 have different causes.
+fn is_status_code(previous: &str, word: &str) -> bool {
+    let is_labelled = || {
+        let previous = previous.to_ascii_lowercase();
+        ["error", "http", "status", "code"].iter().any(|label| previous.contains(label))
+    };
+    matches!(word.parse::<u16>(), Ok(400..600)) && (previous.is_empty() || is_labelled())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_and_addresses_are_masked_but_status_codes_and_classes_are_kept() {
+        for (error, expected) in [
+            (
+                "HTTPError: 503 for https://a.example/x, request id 3f2a9c1e-77b0-4c1d",
+                "HTTPError: 503 for *, request id *",
+            ),
+            ("550 mailbox unavailable: <fay@example.org>", "550 mailbox unavailable: <*>"),
+            ("S3UploadError: order 503 of user=deadbeef.", "S3UploadError: order * of user=*."),
+            ("cannot open '/tmp/a.png' on 10.0.0.7:5432", "cannot open '*' on *"),
+            ("KeyError: 'näme'", "KeyError: 'näme'"),
+        ] {
+            assert_eq!(masked(error), expected);
+        }
+    }
+}

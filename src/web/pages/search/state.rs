@@ -1,0 +1,205 @@
+//! A job's state as the pages show it. The state splits `pending` by what the job waits for.
+
+use std::fmt;
+use std::ops::ControlFlow;
+
+use crate::jobs::job::Status;
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::queue::query::list::Filter;
+use crate::queue::queues::Queue;
+use crate::types::{Millis, QueueName};
+use crate::web::pages::search::scan::{Budget, scan};
+use crate::web::pages::widgets::display::number;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Ready,
+    Scheduled,
+    Retrying,
+    Blocked,
+    Running,
+    Completed,
+    Failed,
+    Cancelled,
+}
+
+impl State {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Ready,
+        Self::Scheduled,
+        Self::Retrying,
+        Self::Blocked,
+        Self::Running,
+        Self::Completed,
+        Self::Failed,
+        Self::Cancelled,
+    ];
+
+    pub(crate) fn of(job: &Job) -> Self {
+        match job.status {
+            Status::Pending => match job.extra.as_deref().filter(|_| job.is_held()) {
+                None => Self::Ready,
+                Some(extra) if extra.is_tied_up() || extra.held_ms.is_none() => Self::Blocked,
+                Some(extra) if extra.past.back().is_some_and(|it| it.attempt < job.attempt) => {
+                    Self::Retrying
+                }
+                Some(_) => Self::Scheduled,
+            },
+            Status::Running => Self::Running,
+            Status::Completed => Self::Completed,
+            Status::Failed => Self::Failed,
+            Status::Cancelled => Self::Cancelled,
+        }
+    }
+
+    pub(crate) fn status(self) -> Status {
+        match self {
+            Self::Ready | Self::Scheduled | Self::Retrying | Self::Blocked => Status::Pending,
+            Self::Running => Status::Running,
+            Self::Completed => Status::Completed,
+            Self::Failed => Status::Failed,
+            Self::Cancelled => Status::Cancelled,
+        }
+    }
+
+    /// Returns the name in URLs and in the style sheet.
+    pub(crate) fn name(self) -> &'static str {
+        self.texts().0
+    }
+
+    pub(crate) fn label(self) -> &'static str {
+        self.texts().1
+    }
+
+    pub(crate) fn description(self) -> &'static str {
+        self.texts().2
+    }
+
+    fn texts(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Ready => ("ready", "Ready", "Waiting for a worker, or for the queue's rules"),
+            Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time"),
+            Self::Retrying => ("retrying", "Retrying", "Waiting for a retry's backoff to end"),
+            Self::Blocked => ("blocked", "Blocked", "Waiting for other jobs"),
+            Self::Running => ("running", "Running", "Assigned to a worker"),
+            Self::Completed => ("completed", "Completed", "Succeeded, and not yet purged"),
+            Self::Failed => ("failed", "Failed", "Failed with no retries left"),
+            Self::Cancelled => ("cancelled", "Cancelled", "Cancelled, and not yet purged"),
+        }
+    }
+}
+
+/// A number of jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Count {
+    pub(crate) value: u64,
+    /// The value is a lower bound.
+    pub(crate) is_partial: bool,
+}
+
+impl fmt::Display for Count {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", number(self.value), if self.is_partial { "+" } else { "" })
+    }
+}
+
+/// The number of jobs in each state, in one queue or in all.
+pub(crate) struct StateCounts<'a> {
+    machine: &'a Machine,
+    queue: Option<&'a QueueName>,
+    /// The state machine counts scheduled, retrying and blocked jobs only together.
+    held: u64,
+    scheduled: u64,
+    retrying: u64,
+    blocked: u64,
+}
+
+impl<'a> StateCounts<'a> {
+    pub(crate) fn new(machine: &'a Machine, queue: Option<&'a QueueName>) -> Self {
+        let held = match queue {
+            None => machine.counts().held,
+            Some(name) => find_queue(machine, name).map_or(0, |queue| queue.counts.held),
+        };
+        let mut counts = Self { machine, queue, held, scheduled: 0, retrying: 0, blocked: 0 };
+        if held > 0 {
+            let (status, queue) = (Some(Status::Pending), queue.cloned());
+            let filter = Filter { status, queue, newest: true, ..Filter::default() };
+            scan(machine, &filter, Budget::PAGE, |job| {
+                let state = State::of(job);
+                counts.scheduled += u64::from(state == State::Scheduled);
+                counts.retrying += u64::from(state == State::Retrying);
+                counts.blocked += u64::from(state == State::Blocked);
+                let is_done = counts.unclassified() == 0;
+                if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+        }
+        counts
+    }
+
+    /// Returns how many scheduled, retrying or blocked jobs the scan did not reach.
+    pub(crate) fn unclassified(&self) -> u64 {
+        self.held.saturating_sub(self.scheduled + self.retrying + self.blocked)
+    }
+
+    pub(crate) fn of(&self, state: State) -> Count {
+        let scanned = |value| Count { value, is_partial: self.unclassified() > 0 };
+        let exact = |value| Count { value, is_partial: false };
+        let with_status = self.machine.count(state.status(), self.queue);
+        match state {
+            State::Ready => exact(with_status.saturating_sub(self.held)),
+            State::Scheduled => scanned(self.scheduled),
+            State::Retrying => scanned(self.retrying),
+            State::Blocked => scanned(self.blocked),
+            State::Running | State::Completed | State::Failed | State::Cancelled => {
+                exact(with_status)
+            }
+        }
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        Status::ALL.into_iter().map(|status| self.machine.count(status, self.queue)).sum()
+    }
+}
+
+/// Returns a queue that has jobs or rules.
+pub(crate) fn find_queue<'a>(machine: &'a Machine, name: &QueueName) -> Option<&'a Queue> {
+    // The state machine offers only the queues after a name, so start just before this name.
+    let before = name_before(name);
+    let mut rest = machine.queues_after(before.as_ref());
+    rest.find(|(other, _)| *other >= name).filter(|(other, _)| *other == name).map(|(_, it)| it)
+}
+
+/// Returns a name that sorts just before `name`, or `None` for the first possible name.
+fn name_before(name: &QueueName) -> Option<QueueName> {
+    let mut text = name.as_str().to_owned();
+    let last = text.pop()?;
+    let lower = ('-'..last).rev().find_map(|c| QueueName::new(&format!("{text}{c}z")).ok());
+    lower.or_else(|| QueueName::new(&text).ok())
+}
+
+/// Returns when a ready job became ready. The end of a backoff is not recorded, so for a retry
+/// this is the end of the previous attempt.
+pub(crate) fn ready_since(machine: &Machine, job: &Job) -> Millis {
+    let options = job.options();
+    let delayed = options.delay_ms.map(|ms| Millis(job.created_ms.0.saturating_add(ms)));
+    let retried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|it| it.ended_ms);
+    let prerequisites = options.after.as_slice().iter().filter_map(|id| machine.job(*id));
+    let unblocked = prerequisites.filter_map(|job| Some(job.ending.as_ref()?.finished_ms));
+    let times = [options.at_ms, delayed, retried].into_iter().flatten().chain(unblocked);
+    times.fold(job.created_ms, Millis::max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_of_a_queue_starts_before_its_name() {
+        for name in ["mail", "a", "a-", "a.", "a0", "aA", "a_", "--", &"z".repeat(64)] {
+            let name = QueueName::new(name).unwrap();
+            assert!(name_before(&name).unwrap() < name, "{name}");
+        }
+        assert_eq!(name_before(&QueueName::new("-").unwrap()), None);
+    }
+}

@@ -1,0 +1,122 @@
+//! The page for one cron: its last run, its schedule and the job that it submits.
+
+use maud::{Markup, html};
+
+use crate::format::schedule;
+use crate::jobs::access::Right;
+use crate::jobs::cron::Missed;
+use crate::jobs::options::Options;
+use crate::net::http::messages::Response;
+use crate::queue::index::crons::Cron;
+use crate::types::CronName;
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::views::crons::run_and_pause;
+use crate::web::pages::widgets::buttons::confirmed;
+use crate::web::pages::widgets::display::{badge, number, sentence};
+use crate::web::pages::widgets::links::{breadcrumb, cron_path, to_queue};
+use crate::web::pages::widgets::{body, job_table, options};
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Refusal> {
+    let reveals_env = options::reveals_env(&mut call.query)?;
+    draw(call, Tab::Crons, move |seen, frame| {
+        let (cron, path) = (find(seen, &name)?, cron_path(&name));
+        let job_options = cron.new.options.as_deref().unwrap_or(Options::NONE);
+        let page = html! {
+            (breadcrumb(frame, "crons", "Crons", name.as_str()))
+            div .title {
+                h1 { (name) }
+                @if cron.paused_ms.is_some() { (badge("warn", "Paused")) }
+                div .actions {
+                    (run_and_pause(frame, cron))
+                    @if frame.allows(Right::Admin) {
+                        a .button href=(frame.link(&format!("{path}/edit"))) { "Edit" }
+                    }
+                    (confirmed(frame, "Delete", "remove-cron", &[("cron", name.as_str())]))
+                }
+            }
+            div .columns {
+                div {
+                    (problems(frame, cron))
+                    (runs(seen, frame, cron))
+                    (body::section(&cron.new.body, None))
+                }
+                div {
+                    (timetable(frame, cron))
+                    (options::section(frame, job_options, &path, reveals_env))
+                }
+            }
+        };
+        Ok(Content::live(format!("Cron {name}"), page))
+    })
+    .await
+}
+
+pub(super) fn find<'a>(seen: &Seen<'a>, name: &CronName) -> Result<&'a Cron, Refusal> {
+    let cron = seen.machine.crons().get(name).map(|cron| &**cron);
+    cron.ok_or_else(|| Refusal::not_found(format!("cron {name} does not exist")))
+}
+
+pub(super) fn missed_label(missed: Missed) -> &'static str {
+    match missed {
+        Missed::Skip => "Skip them",
+        Missed::Once => "Run once",
+        Missed::All => "Run each",
+    }
+}
+
+fn problems(frame: &Frame, cron: &Cron) -> Markup {
+    let losses = cron.view(false).losses(|at| frame.zone.clock(at));
+    html! {
+        @if let Some(error) = cron.last_error.as_deref() {
+            p .notice .bad { "The last scheduled job was not submitted: " (error) }
+        }
+        @if !losses.is_empty() { p .notice { "Scheduled runs: " (losses.join("; ")) "." } }
+        @if let Some(note) = schedule::either_day(&cron.new.spec) {
+            p .notice { (sentence(&note)) }
+        }
+    }
+}
+
+fn runs(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    let jobs: Vec<_> =
+        cron.last_job.iter().filter_map(|id| seen.machine.job(*id)).map(|it| &**it).collect();
+    html! {
+        section #runs {
+            h2 { "Last run" }
+            @if !jobs.is_empty() { (job_table::table(frame, &jobs)) }
+            @else if cron.last_job.is_some() { p .empty { "The last job has been purged." } }
+            @else { p .empty { "This cron has not run yet." } }
+        }
+    }
+}
+
+fn timetable(frame: &Frame, cron: &Cron) -> Markup {
+    let slots = schedule::slots(&cron.new.spec, &cron.new.tz, cron.next_ms);
+    html! {
+        section #schedule .card {
+            h2 { "Details" }
+            dl .facts {
+                dt { "Schedule" } dd { code { (cron.new.spec) } }
+                dt { "Time zone" } dd { (cron.new.tz) }
+                @if let Some(since) = cron.paused_ms { dt { "Paused" } dd { (frame.when(since)) } }
+                @else {
+                    dt { "Next runs" }
+                    dd {
+                        @for &slot in &slots { div {
+                            // The viewer's zone may differ from the cron's zone above.
+                            (frame.clock(slot)) " " (frame.zone.format(slot, "%Z"))
+                        } }
+                        @if slots.is_empty() { "Never" }
+                    }
+                }
+                dt { "Missed runs" } dd { (missed_label(cron.new.missed)) }
+                dt { "Queue" } dd { (to_queue(frame, &cron.new.queue)) }
+                dt { "Runs so far" } dd { (number(cron.fired)) " on schedule" }
+                dt { "Created" } dd { (frame.when(cron.created_ms)) }
+                @if let Some(source) = &cron.source { dt { "Imported from" } dd { (source) } }
+            }
+        }
+    }
+}

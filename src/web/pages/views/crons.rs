@@ -1,0 +1,104 @@
+//! The page that lists crons, each with the result of its last run.
+
+use maud::{Markup, html};
+
+use crate::jobs::access::Right;
+use crate::net::http::messages::Response;
+use crate::queue::index::crons::Cron;
+use crate::types::CronName;
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::search::{State, failure};
+use crate::web::pages::widgets::body::body_preview;
+use crate::web::pages::widgets::buttons::button;
+use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
+use crate::web::pages::widgets::display::{badge, hidden_heading, number};
+use crate::web::pages::widgets::links::{job_url, to_cron, to_queue};
+use crate::web::pages::widgets::states::state_badge;
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+/// Crons per page.
+const SHOWN: usize = 200;
+
+pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+    let after: Option<CronName> = call.query.get("after")?;
+    draw(call, Tab::Crons, move |seen, frame| {
+        Ok(Content::live("Crons", body(seen, frame, after.as_ref())))
+    })
+    .await
+}
+
+fn body(seen: &Seen<'_>, frame: &Frame, after: Option<&CronName>) -> Markup {
+    let mut rest = seen.machine.crons().after(after);
+    let crons: Vec<_> = rest.by_ref().take(SHOWN).collect();
+    let last = crons.last().map(|cron| &cron.new.name).filter(|_| rest.next().is_some());
+    let equivalent = Equivalent::new("cron list", "crons");
+    html! {
+        div .title {
+            h1 { "Crons" }
+            span .dim { (number(seen.machine.crons().len() as u64)) }
+            @if frame.allows(Right::Admin) {
+                div .actions { a .button .primary href="new-cron" { "New cron" } }
+            }
+        }
+        @if crons.is_empty() { p .empty { "No cron jobs." } } @else { div .table { table .cards {
+            thead { tr {
+                th { "Cron" } th { "Schedule" } th { "Queue" } th { "Last run" } th { "Next run" }
+                (hidden_heading("Actions"))
+            } }
+            tbody data-hold { @for cron in &crons { (row(seen, frame, cron)) } }
+        } } }
+        @if let Some(last) = last { div .paging {
+            a .button href=(frame.link(&format!("crons?after={last}"))) { "Next \u{2192}" }
+        } }
+        (Equivalent { historical: Historical::ApiOnly, ..equivalent }.render(frame))
+    }
+}
+
+fn row(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    html! {
+        tr data-key=(cron.new.name) {
+            td .main {
+                strong { (to_cron(frame, &cron.new.name)) }
+                div .detail .mono { (body_preview(&cron.new.body)) }
+            }
+            td .nowrap { code { (cron.new.spec) } " " div .detail { (cron.new.tz) } }
+            td .nowrap data-label="queue" { (to_queue(frame, &cron.new.queue)) }
+            td .wide data-label="last run" { (last_run(seen, frame, cron)) }
+            td .nowrap data-label="next run" {
+                @if cron.paused_ms.is_some() { (badge("warn", "Paused")) }
+                @else if let Some(next) = cron.next_ms {
+                    (frame.clock(next)) " " div .detail { (frame.ago(next)) }
+                } @else { span .dim { "Never" } }
+            }
+            td .buttons { (run_and_pause(frame, cron)) }
+        }
+    }
+}
+
+fn last_run(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    html! {
+        @if let Some(error) = cron.last_error.as_deref() {
+            (badge("failed", "Not submitted")) " " div .detail .error { (error) }
+        } @else if let Some(job) = cron.last_job.and_then(|id| seen.machine.job(id)) {
+            a .nowrap href=(job_url(frame, job.id)) {
+                (state_badge(State::of(job))) " " (frame.ago(job.created_ms))
+            }
+            @if let Some(error) = failure::summary(job) { " " div .detail .error { (error) } }
+        } @else {
+            span .dim { @if cron.last_job.is_some() { "Purged" } @else { "None yet" } }
+        }
+        @if cron.skipped > 0 || !cron.lost.is_empty() {
+            " " div .detail { (cron.view(false).losses(|at| frame.zone.clock(at)).join("; ")) }
+        }
+    }
+}
+
+pub(super) fn run_and_pause(frame: &Frame, cron: &Cron) -> Markup {
+    let target = [("cron", cron.new.name.as_str())];
+    html! {
+        (button(frame, "Run now", "trigger", &target))
+        @if cron.paused_ms.is_some() { (button(frame, "Resume", "resume-cron", &target)) }
+        @else { (button(frame, "Pause", "pause-cron", &target)) }
+    }
+}

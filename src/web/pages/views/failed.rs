@@ -1,0 +1,95 @@
+//! The page of failed jobs (the dead-letter queue), grouped by cause.
+
+use maud::{Markup, html};
+
+use crate::net::http::messages::Response;
+use crate::queue::job::Job;
+use crate::types::QueueName;
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::search::Terms;
+use crate::web::pages::search::failure::{self, GROUPED_MAX, Group};
+use crate::web::pages::widgets::buttons::button;
+use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::display::{hidden_heading, jobs, number};
+use crate::web::pages::widgets::job_table;
+use crate::web::pages::widgets::links::{list_url, status_url, to_queue};
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+const GROUPS_SHOWN: usize = 50;
+
+/// Failures listed individually.
+const RECENT_SHOWN: usize = 25;
+
+pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
+    draw(call, Tab::Failed, |seen, frame| Ok(Content::live("Failed", body(seen, frame)))).await
+}
+
+fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
+    let total = seen.machine.counts().failed;
+    let recent: Vec<&Job> = seen.machine.failures().take(RECENT_SHOWN).map(|job| &**job).collect();
+    let terms = Terms::default().with("status", "failed");
+    html! {
+        div .title { h1 { "Failed" } span .dim { (jobs(total)) } }
+        @if total == 0 { p .empty { "No failed jobs." } } @else {
+            (by_cause(seen, frame, None))
+            section #recent {
+                div .title {
+                    h2 { "Recent failures" }
+                    a .actions href=(status_url(frame, "failed", None)) { "All failed jobs" }
+                }
+                (job_table::table(frame, &recent))
+            }
+        }
+        (Equivalent { terms, ..Equivalent::new("list --newest", "jobs") }.render(frame))
+    }
+}
+
+/// Renders the groups of similar failures, in one queue or in all.
+pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>) -> Markup {
+    let newest = seen.machine.failures().take(GROUPED_MAX).map(|job| &**job);
+    let groups = failure::groups(newest.filter(|job| queue.is_none_or(|it| job.queue == *it)));
+    html! {
+        section #causes {
+            h2 { "Failures by cause" }
+            @if !groups.is_empty() { div .table { table .cards {
+                thead { tr {
+                    th .end { "Jobs" } th { "Error" } th { "Queue" } th .end { "Last failure" }
+                    (hidden_heading("Actions"))
+                } }
+                tbody data-hold {
+                    @for group in groups.iter().take(GROUPS_SHOWN) { (row(frame, group)) }
+                }
+            } } }
+            @if groups.len() > GROUPS_SHOWN { p .note {
+                "Showing the " (GROUPS_SHOWN) " largest of " (number(groups.len() as u64))
+                " groups."
+            } }
+            @if seen.machine.counts().failed > GROUPED_MAX as u64 { p .note {
+                "The groups cover only the cluster's last " (number(GROUPED_MAX as u64))
+                " failures."
+            } }
+        }
+    }
+}
+
+fn row(frame: &Frame, group: &Group<'_>) -> Markup {
+    let Group { cause, count, newest } = group;
+    let terms = Terms::default().with("status", "failed").with("queue", &newest.queue);
+    let (like, entry) = (newest.id.to_string(), frame.applied.to_string());
+    let label = format!("Retry {}", jobs(*count));
+    let example = failure::summary(newest).filter(|summary| !cause.starts_with(summary.as_str()));
+    html! {
+        tr data-key={ (newest.queue) " " (cause) } {
+            td .end .error .fit data-label="jobs" { strong { (number(*count)) } }
+            td .main {
+                a href=(list_url(frame, &terms.with("cause", cause))) { code { (cause) } }
+                @if let Some(example) = example { div .detail { "Latest: " (example) } }
+            }
+            td .nowrap data-label="queue" { (to_queue(frame, &newest.queue)) }
+            td .end { (frame.when(failure::finished(newest))) }
+            // Retry only the similar jobs that had failed by this index.
+            td .buttons { (button(frame, &label, "retry", &[("like", &like), ("entry", &entry)])) }
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Finds problems that need an operator, each with a button or link to its remedy.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use crate::jobs::job::Status;
+use crate::jobs::reason::Reason;
+use crate::types::{Millis, QueueName};
+use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::search::failure;
+use crate::web::pages::views::wait_reasons;
+use crate::web::pages::widgets::buttons::button;
+use crate::web::pages::widgets::display::{count, jobs, number};
+use crate::web::pages::widgets::links::{job_url, to_cron, to_queue};
+use crate::wire::message::ClusterStatus;
+
+/// Maximum queues to inspect.
+const QUEUES_MAX: usize = 1000;
+
+/// Maximum failures to inspect.
+const FAILURES_MAX: usize = 2000;
+
+/// How long a failure counts as recent.
+const RECENT_MS: u64 = 3_600_000;
+
+/// Findings that are visible at first.
+const SHOWN: usize = 6;
+
+/// Maximum findings to list.
+const LISTED_MAX: usize = 100;
+
+pub(super) struct Finding {
+    /// Work or fault tolerance is impaired until this is fixed.
+    pub(super) is_bad: bool,
+    pub(super) text: Markup,
+}
+
+fn bad(text: Markup) -> Finding {
+    Finding { is_bad: true, text }
+}
+
+fn warn(text: Markup) -> Finding {
+    Finding { is_bad: false, text }
+}
+
+/// Renders findings, the serious ones first.
+pub(super) fn list(findings: &[Finding]) -> Markup {
+    let serious = findings.iter().filter(|finding| finding.is_bad);
+    let mut items = serious
+        .chain(findings.iter().filter(|finding| !finding.is_bad))
+        .map(|finding| html! { li .bad[finding.is_bad] { (finding.text) } });
+    let more = |shown: usize| number(findings.len().saturating_sub(shown) as u64);
+    html! {
+        @if !findings.is_empty() {
+            ul #findings .findings { @for item in items.by_ref().take(SHOWN) { (item) } }
+        }
+        @if findings.len() > SHOWN {
+            details #more-findings {
+                summary { (more(SHOWN)) " more" }
+                ul .findings {
+                    @for item in items.take(LISTED_MAX - SHOWN) { (item) }
+                    @if findings.len() > LISTED_MAX { li { "And " (more(LISTED_MAX)) " more." } }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the problems of the nodes.
+pub(super) fn nodes(status: &ClusterStatus) -> Vec<Finding> {
+    let mut found = Vec::new();
+    if status.leader.is_none() {
+        found.push(bad(html! {
+            "The cluster has no quorum. A majority of the nodes must be running and able to reach "
+            "each other."
+        }));
+    }
+    for node in status.nodes.iter().filter(|node| !node.is_alive && status.from_leader) {
+        found.push(bad(html! {
+            "Node " (node.id) " (" (node.addr) ") is unreachable. It catches up automatically "
+            "when it is back."
+        }));
+    }
+    for node in status.nodes.iter().filter(|node| node.role == "damaged") {
+        found.push(bad(html! {
+            "Node " (node.id) " has damaged data that is not repaired yet. See its log."
+        }));
+    }
+    if digests_differ(status) {
+        found.push(bad(html! {
+            "The replicas have diverged. Keep the nodes' data directories, and report this bug."
+        }));
+    }
+    found
+}
+
+/// Returns whether two nodes derived different states from the same entries.
+pub(super) fn digests_differ(status: &ClusterStatus) -> bool {
+    let mut seen = BTreeMap::new();
+    status.nodes.iter().filter(|node| !node.digest.is_empty()).any(|node| {
+        let first = seen.entry(node.digest_index).or_insert(&node.digest);
+        *first != &node.digest
+    })
+}
+
+/// Returns the problems of queues, jobs and crons.
+pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut queues = seen.machine.queues();
+    for (name, queue) in queues.by_ref().take(QUEUES_MAX) {
+        let pending = queue.counts.pending();
+        match queue.rules.as_ref().and_then(|rules| rules.paused_ms) {
+            Some(since) if pending > 0 => found.push(warn(html! {
+                span {
+                    "Queue " (to_queue(frame, name)) " was paused " (frame.ago(since)) " and has "
+                    (count(pending, "pending job", "pending jobs")) "."
+                }
+                (button(frame, "Resume", "resume", &[("queue", name.as_str())]))
+            })),
+            Some(_) | None => found.extend(stuck(seen, frame, name)),
+        }
+    }
+    if queues.next().is_some() {
+        let checked = number(QUEUES_MAX as u64);
+        found.push(warn(html! { "Only the first " (checked) " queues were checked." }));
+    }
+    found.extend(failures(seen, frame));
+    found.extend(crons(seen, frame));
+    found
+}
+
+/// Reports a queue whose first job cannot run on any live worker.
+pub(super) fn stuck(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Option<Finding> {
+    let first = seen.machine.first_waiting(queue)?;
+    let why = seen.machine.why(first.id)?;
+    let reason = why.reasons.iter().find(|reason| {
+        matches!(
+            reason,
+            Reason::NoWorker { .. } | Reason::NoWorkerWithTags { .. } | Reason::Closed { .. }
+        )
+    })?;
+    Some(bad(html! {
+        span {
+            "The next job in queue " (to_queue(frame, queue)) " cannot start. "
+            (wait_reasons::sentence(frame, &why, reason))
+        }
+        a .button .small href=(job_url(frame, first.id)) { "View job" }
+    }))
+}
+
+fn failures(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
+    let since = Millis(frame.now.0.saturating_sub(RECENT_MS));
+    let newest = seen.machine.failures().take(FAILURES_MAX).map(|job| &**job);
+    let groups = failure::groups(newest.take_while(|job| failure::finished(job) >= since));
+    let total: u64 = groups.iter().map(|group| group.count).sum();
+    let largest = groups.first()?;
+    Some(warn(html! {
+        span {
+            @if total >= FAILURES_MAX as u64 { "At least " }
+            (jobs(total)) " failed in the last hour"
+            @if groups.len() > 1 && largest.count == 1 { ", each with a different error." } @else {
+                @if groups.len() > 1 { ", " (number(largest.count)) " of them" }
+                " in queue " (to_queue(frame, &largest.newest.queue)) " with "
+                code .error { (failure::summary(largest.newest).unwrap_or_default()) }
+            }
+        }
+        a .button .small href=(frame.link("failed")) { "View failures" }
+    }))
+}
+
+fn crons(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for cron in seen.machine.crons().after(None).filter(|cron| cron.paused_ms.is_none()) {
+        let name = || to_cron(frame, &cron.new.name);
+        let last = cron.last_job.and_then(|id| seen.machine.job(id));
+        if let Some(error) = cron.last_error.as_deref() {
+            let text =
+                html! { span { "Cron " (name()) " could not submit its last job: " (error) } };
+            found.push(warn(text));
+        } else if let Some(job) = last.filter(|job| job.status == Status::Failed) {
+            found.push(warn(html! {
+                span {
+                    "The last run of cron " (name()) " failed "
+                    (frame.ago(failure::finished(job))) "."
+                }
+                a .button .small href=(job_url(frame, job.id)) { "View job" }
+            }));
+        }
+    }
+    found
+}

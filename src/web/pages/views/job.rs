@@ -1,0 +1,247 @@
+//! The page for one job. It leads with the error and the output.
+
+use hyper::StatusCode;
+use hyper::header::{CONTENT_DISPOSITION, HeaderValue};
+use maud::{Markup, html};
+
+use crate::format::display::command_line;
+use crate::format::timeline::{Event, timeline};
+use crate::format::values;
+use crate::jobs::access::Right;
+use crate::jobs::job::{Body, Status};
+use crate::jobs::reason::roughly;
+use crate::net::http::messages::Response;
+use crate::net::replica_queries;
+use crate::queue::job::{Job, Kind};
+use crate::queue::machine::Machine;
+use crate::replica::reads::from_image::{no_payload, no_such_job};
+use crate::types::{Index, JobId, Millis};
+use crate::web::pages::actions::Operation;
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::search::{State, failure};
+use crate::web::pages::views::job_output::{self, LiveOutput};
+use crate::web::pages::views::{job_relations, wait_reasons};
+use crate::web::pages::widgets::buttons::{confirmed, primary};
+use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::display::{count, meter, number, sentence, short};
+use crate::web::pages::widgets::job_table::duration_ms;
+use crate::web::pages::widgets::links::{breadcrumb, to_batch, to_queue, to_worker};
+use crate::web::pages::widgets::states::state_badge;
+use crate::web::pages::widgets::{body, options};
+use crate::web::request::Call;
+use crate::web::response;
+use crate::wire::message::Refusal;
+use crate::wire::reads::Consistency;
+
+pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
+    let reveals_env = options::reveals_env(&mut call.query)?;
+    let status =
+        replica_queries::look(&call.ctx, move |look| Some(look.machine.job(id)?.status)).await?;
+    let is_running = call.query.peek("at").is_none() && status == Some(Status::Running);
+    let live = if is_running { Some(LiveOutput::fetch(&call, id).await) } else { None };
+    draw(call, Tab::Jobs, move |seen, frame| {
+        let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
+        Ok(content(seen, frame, job, live.as_ref(), reveals_env))
+    })
+    .await
+}
+
+/// Serves a job's whole command line or payload as a file.
+pub(crate) async fn download_body(mut call: Call, id: JobId) -> Result<Response, Refusal> {
+    let at = call.query.by("at", values::entry)?.map(Index);
+    call.query.end()?;
+    let read = move |machine: &Machine| {
+        let job = machine.job(id).ok_or_else(|| no_such_job(machine, id))?;
+        job.unpacked().ok_or_else(|| no_payload(machine, id))
+    };
+    let body = match at {
+        Some(at) => replica_queries::queue(&call.ctx, Consistency::AtIndex(at), read).await??,
+        None => replica_queries::look(&call.ctx, move |look| read(&look.machine)).await??,
+    };
+    let (bytes, ending) = match body {
+        Body::Command(words) => (command_line(&words).into(), "command"),
+        Body::Payload(bytes) => (bytes, "payload"),
+    };
+    let kind = HeaderValue::from_static("application/octet-stream");
+    let mut answer = response::bytes(StatusCode::OK, kind, bytes);
+    if let Ok(file) = HeaderValue::from_str(&format!("attachment; filename=\"{id}.{ending}\"")) {
+        answer.headers_mut().insert(CONTENT_DISPOSITION, file);
+    }
+    Ok(answer)
+}
+
+fn content(
+    seen: &Seen<'_>,
+    frame: &Frame,
+    job: &Job,
+    live: Option<&LiveOutput>,
+    reveals_env: bool,
+) -> Content {
+    let (path, preview) = (format!("jobs/{}", job.id), body::job_preview(job));
+    let progress = job.extra.as_ref().and_then(|extra| extra.progress.as_ref());
+    let body_url = frame.link(&format!("{path}/body"));
+    let page = html! {
+        (breadcrumb(frame, "jobs", "Jobs", &short(job.id)))
+        div .title {
+            h1 { code { (preview) } }
+            (state_badge(State::of(job)))
+            (actions(frame, job))
+        }
+        div .columns {
+            div {
+                (error(frame, job))
+                @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
+                    p #progress .card .progress {
+                        (meter(progress.percent.into(), 100, "Progress"))
+                        strong { (progress.percent) "%" } span { (progress.note) }
+                    }
+                }
+                (wait_reasons::section(seen, frame, job))
+                (job_output::section(frame, job, live))
+                @match job.unpacked() {
+                    Some(whole) => (body::section(&whole, Some(&body_url))),
+                    None => p .notice { (sentence(&no_payload(seen.machine, job.id).message)) },
+                }
+                (attempts(frame, job))
+                (job_relations::prerequisites(seen, frame, job))
+                (job_relations::dependents(seen, frame, job))
+            }
+            div {
+                (details(frame, job))
+                (options::section(frame, job.options(), &path, reveals_env))
+            }
+        }
+        (Equivalent::new(&format!("get {}", job.id), &path).render(frame))
+    };
+    Content::live(preview, page)
+}
+
+fn actions(frame: &Frame, job: &Job) -> Markup {
+    let id = job.id.to_string();
+    let may_duplicate =
+        frame.allows(Right::Submit) && (job.kind == Kind::Payload || frame.allows_commands());
+    html! {
+        div .actions {
+            @if Operation::Retry.applies_to(job.status) {
+                (primary(frame, "Retry", "retry", &[("id", &id)]))
+            }
+            @if may_duplicate {
+                a .button href={ "new?like=" (id) } title="Edit and submit a copy" { "Duplicate" }
+            }
+            @for operation in [Operation::Cancel, Operation::Purge] {
+                @if operation.applies_to(job.status) {
+                    (confirmed(frame, operation.label(), operation.action(), &[("id", &id)]))
+                }
+            }
+        }
+    }
+}
+
+/// Renders why the job, or the last attempt of a pending job, did not succeed.
+fn error(frame: &Frame, job: &Job) -> Markup {
+    let Some(summary) = failure::summary(job) else { return html! {} };
+    let last = job.extra.as_ref().and_then(|extra| extra.past.back());
+    let (title, text, at) = match (&job.ending, last) {
+        (Some(ending), _) => {
+            let title = if job.status == Status::Failed { "Error" } else { "Cancelled" };
+            (title.to_owned(), ending.error.as_deref().unwrap_or_default(), ending.finished_ms)
+        }
+        (None, Some(past)) => {
+            (format!("Attempt {} failed", past.attempt), &*past.error, past.ended_ms)
+        }
+        (None, None) => return html! {},
+    };
+    html! {
+        section #error .failure .neutral[job.status == Status::Cancelled] {
+            div .title { h2 { (title) } span .dim { (frame.when(at)) } }
+            p .summary { (summary) }
+            @if !text.is_empty() && text.trim() != summary { pre tabindex="0" { (text) } }
+        }
+    }
+}
+
+/// Renders the attempts, if there has been more than one.
+fn attempts(frame: &Frame, job: &Job) -> Markup {
+    let view = job.view_here(true);
+    let Some(first) = view.past.first() else { return html! {} };
+    html! {
+        section #attempts {
+            h2 { "Attempts" }
+            div .table { table .cards {
+                thead { tr {
+                    th { "Attempt" } th { "Worker" } th { "Started" } th .end { "Duration" }
+                    th { "Result" }
+                } }
+                tbody { @for event in timeline(&view).iter().rev() { (attempt(frame, event)) } }
+            } }
+            @if first.attempt > 1 { p .note { "Earlier attempts are not kept." } }
+        }
+    }
+}
+
+fn attempt(frame: &Frame, event: &Event) -> Markup {
+    let Event::Attempt { attempt, worker, started_ms, ended_ms, error, .. } = event else {
+        return html! {};
+    };
+    let (started, ended) = (started_ms.as_ref(), ended_ms.as_ref());
+    html! {
+        tr {
+            td data-label="attempt" { (attempt) }
+            td .nowrap { (worker.as_deref().unwrap_or_default()) }
+            td .nowrap { @if let Some(started) = started { (frame.clock(Millis(started.0))) } }
+            td .end { @if let Some((started, ended)) = started.zip(ended) {
+                (roughly(ended.0.saturating_sub(started.0)))
+            } }
+            td .main {
+                @if let Some(error) = error { span .error { (error) } }
+                @else if ended.is_some() { "Finished" } @else { "Running" }
+            }
+        }
+    }
+}
+
+fn details(frame: &Frame, job: &Job) -> Markup {
+    let duration = duration_ms(frame, job);
+    let run = job.run.as_ref().filter(|_| duration.is_some());
+    let interrupted = job.extra.as_ref().map_or(0, |extra| extra.interrupted);
+    let note = job.ending.as_ref().and_then(|ending| ending.error.as_deref());
+    html! {
+        section #details .card {
+            div .title {
+                h2 { "Details" }
+                a .actions href=(frame.link(&format!("log?job={}", job.id))) { "Events" }
+            }
+            div .snippet {
+                code { (job.id) }
+                button .script .small type="button" data-copy="code" { "Copy" }
+            }
+            dl .facts {
+                dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
+                @if let Some(batch) = job.options().batch {
+                    dt { "Batch" } dd { (to_batch(frame, batch)) }
+                }
+                @if job.members().is_some() {
+                    dt { "Callback of" } dd { (to_batch(frame, job.id)) }
+                }
+                dt { "Submitted" } dd { (frame.when(job.created_ms)) }
+                @if let Some(run) = run { dt { "Started" } dd { (frame.when(run.started_ms)) } }
+                @if let Some(ending) = &job.ending {
+                    dt { "Finished" } dd { (frame.when(ending.finished_ms)) }
+                    @if let Some(code) = ending.exit_code { dt { "Exit code" } dd { (code) } }
+                }
+                @if let Some(ms) = duration { dt { "Duration" } dd { (roughly(ms)) } }
+                dt { "Attempt" } dd { (job.attempt) }
+                @if let Some(run) = run {
+                    dt { "Worker" } dd { (to_worker(frame, &run.worker)) }
+                    dt { "Fencing token" } dd { (number(run.fence.0)) }
+                }
+                @if interrupted > 0 {
+                    dt { "Interrupted" } dd { (count(interrupted.into(), "time", "times")) }
+                }
+                @if let Some(note) = note.filter(|_| job.status == Status::Completed) {
+                    dt { "Note" } dd { (note) }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! A job's output: stored with a finished job, or fetched from the node that runs it.
+
+use std::time::Duration;
+
+use async_std::future::timeout;
+use maud::{Markup, html};
+
+use crate::client::output::Heard;
+use crate::jobs::job::Status;
+use crate::queue::job::Job;
+use crate::types::JobId;
+use crate::web::pages::layout::Frame;
+use crate::web::pages::widgets::ansi;
+use crate::web::pages::widgets::display::size;
+use crate::web::request::Call;
+
+/// How long the page waits for the node that runs the job.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Maximum bytes of output to show, from the end.
+const SHOWN_BYTES_MAX: usize = 64 << 10;
+
+/// The output of a running attempt.
+#[derive(Default)]
+pub(super) struct LiveOutput {
+    bytes: Vec<u8>,
+    /// Earlier output is missing.
+    is_cut: bool,
+    /// The worker sends its output only with its result.
+    is_deferred: bool,
+    /// The node that runs the job has sent all output so far.
+    is_current: bool,
+}
+
+impl LiveOutput {
+    pub(super) async fn fetch(call: &Call, id: JobId) -> Self {
+        let (mut reader, mut output) = (call.client().output(id), Self::default());
+        let read = async {
+            loop {
+                match reader.next().await {
+                    Ok(Some(Heard::Bytes(bytes))) => output.append(&bytes),
+                    Ok(Some(Heard::Attempt { .. } | Heard::End)) => output = Self::default(),
+                    Ok(Some(Heard::Dropped(_))) => output.is_cut = true,
+                    Ok(Some(Heard::Later)) => output.is_deferred = true,
+                    Ok(Some(_)) => {}
+                    Ok(None) => return true,
+                    Err(_) => return false,
+                }
+            }
+        };
+        let is_current = timeout(FETCH_TIMEOUT, read).await.unwrap_or_default();
+        Self { is_current, ..output }
+    }
+
+    fn append(&mut self, bytes: &[u8]) {
+        self.bytes.extend_from_slice(bytes);
+        let surplus = self.bytes.len().saturating_sub(SHOWN_BYTES_MAX);
+        self.bytes.drain(..surplus);
+        self.is_cut |= surplus > 0;
+    }
+}
+
+pub(super) fn section(frame: &Frame, job: &Job, live: Option<&LiveOutput>) -> Markup {
+    let (bytes, is_cut, absence) = match (&job.ending, live) {
+        (Some(ending), _) => (ending.output(), ending.output_cut, "No output."),
+        (None, _) if job.status == Status::Pending => return html! {},
+        (None, None) if !frame.is_live() => {
+            (&[][..], false, "The output of a running job is not recorded in the log.")
+        }
+        (None, None) => (&[][..], false, "No output yet."),
+        (None, Some(live)) => {
+            let absence = match (live.is_deferred, live.is_current) {
+                (true, _) => "This worker reports its output when the job finishes.",
+                (false, true) => "No output yet.",
+                (false, false) => "The node that runs this job is not responding.",
+            };
+            (live.bytes.as_slice(), live.is_cut, absence)
+        }
+    };
+    let start = bytes.len().saturating_sub(SHOWN_BYTES_MAX);
+    let (shown, is_partial) = (bytes.get(start..).unwrap_or_default(), is_cut || start > 0);
+    let is_behind = job.ending.is_none() && live.is_some_and(|live| !live.is_current);
+    html! {
+        section #job-output {
+            div .title {
+                h2 { "Output" }
+                @if !shown.is_empty() { div .actions {
+                    button .script .small type="button" data-copy="#output" {
+                        @if is_partial { "Copy this part" } @else { "Copy" }
+                    }
+                    @if frame.is_live() {
+                        a .button .small href={ (frame.up) "api/v1/jobs/" (job.id) "/output" }
+                            download={ (job.id) ".txt" } { "Download" }
+                    }
+                } }
+            }
+            @if shown.is_empty() { p .empty { (absence) } } @else {
+                @if is_partial {
+                    p .notice { "The output is truncated to " (size(shown.len() as u64)) "." }
+                }
+                @if is_behind { p .notice { "The latest output could not be fetched in time." } }
+                pre #output data-follow tabindex="0" { (ansi::render(shown)) }
+            }
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Lists the jobs that a job waits for, and the jobs that wait for it.
+
+use maud::{Markup, html};
+
+use crate::queue::job::Job;
+use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::search::related;
+use crate::web::pages::widgets::display::count;
+use crate::web::pages::widgets::job_table;
+
+/// Maximum dependents to list.
+const DEPENDENTS_MAX: usize = 50;
+
+pub(super) fn prerequisites(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+    let ids = job.options().after.as_slice();
+    let jobs: Vec<&Job> =
+        ids.iter().filter_map(|id| seen.machine.job(*id)).map(|it| &**it).collect();
+    let purged = (ids.len() - jobs.len()) as u64;
+    html! {
+        @if !ids.is_empty() {
+            section #prerequisites {
+                h2 { "Prerequisites" }
+                @if !jobs.is_empty() { (job_table::table(frame, &jobs)) }
+                @if purged > 0 {
+                    p .note {
+                        (count(purged, "prerequisite has", "prerequisites have")) " been purged."
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn dependents(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+    let waits_for_job = |other: &Job| other.options().after.contains(job.id);
+    let found = related(seen.machine, job.id, DEPENDENTS_MAX, None, waits_for_job);
+    html! {
+        @if !found.jobs.is_empty() {
+            section #dependents {
+                h2 { "Dependents" }
+                (job_table::table(frame, &found.jobs))
+            }
+        }
+        @if found.is_partial {
+            p .note { "Only the jobs submitted around the same time were searched for dependents." }
+        } @else if found.jobs.len() >= DEPENDENTS_MAX {
+            p .note { "Only the first " (DEPENDENTS_MAX) " dependents are shown." }
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! The page that lists and searches jobs, newest first.
+
+use maud::{Markup, html};
+
+use crate::jobs::access::Right;
+use crate::net::http::messages::Response;
+use crate::net::replica_queries;
+use crate::types::JobId;
+use crate::web::pages::actions::{Operation, required_right};
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw, error_page_with};
+use crate::web::pages::search::{FILTER_NAMES, Found, JobFilter, State, StateCounts, Terms};
+use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::display::number;
+use crate::web::pages::widgets::links::list_url;
+use crate::web::pages::widgets::{job_table, states};
+use crate::web::request::Call;
+use crate::web::response::see_other;
+use crate::wire::message::Refusal;
+
+/// The filters under "More filters": the name, the label and the placeholder.
+const MORE_FILTERS: [(&str, &str, &str); 4] = [
+    ("worker", "Worker", "node-1"),
+    ("tag", "Tag", "gpu"),
+    ("since", "Submitted since", "10m, 14:00"),
+    ("until", "Submitted until", "yesterday 9:00"),
+];
+
+pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+    if let Some(text) = call.query.text("find")? {
+        return find(&mut call, text.trim()).await;
+    }
+    let (frame, terms) = (Frame::new(&call), Terms::peek(&call.query, &FILTER_NAMES));
+    match JobFilter::parse(&mut call.query, &frame.zone) {
+        Ok(filter) => {
+            draw(call, Tab::Jobs, move |seen, frame| Ok(content(seen, frame, &filter))).await
+        }
+        Err(refusal) => Ok(error_page_with(&frame, &refusal, &filter_form(&frame, &terms, true))),
+    }
+}
+
+/// Redirects from the search box. An id or id prefix opens that job. Words such as `queue:mail
+/// status:failed` are filters, and the rest is search text.
+async fn find(call: &mut Call, typed: &str) -> Result<Response, Refusal> {
+    // A shortened id, as the pages show it, or a prefix.
+    let (first, last) = typed.split_once('\u{2026}').unwrap_or((typed, ""));
+    let (first, last) = (first.to_owned(), last.to_owned());
+    let found = replica_queries::look(&call.ctx, move |look| look.machine.find_id(&first, &last));
+    let (path, terms) = match typed.parse::<JobId>().ok().or(found.await?) {
+        Some(id) => (format!("jobs/{id}"), Terms::default()),
+        None => ("jobs".into(), search_terms(typed)),
+    };
+    let terms = call.query.text("at")?.map(|at| terms.with("at", at)).unwrap_or(terms);
+    Ok(see_other(&format!("{path}?{}", terms.query())))
+}
+
+fn search_terms(typed: &str) -> Terms {
+    let (mut terms, mut text) = (Terms::default(), Vec::new());
+    let filter = |name: &str| FILTER_NAMES.into_iter().find(|it| it.eq_ignore_ascii_case(name));
+    for word in typed.split_whitespace() {
+        let pair = word.split_once(':').filter(|(_, value)| !value.is_empty());
+        match pair.and_then(|(name, value)| Some((filter(name)?, value))) {
+            Some(("text", value)) => text.push(value),
+            Some((name, value)) => terms = terms.with(name, value),
+            None => text.push(word),
+        }
+    }
+    if text.is_empty() { terms } else { terms.with("text", text.join(" ")) }
+}
+
+fn content(seen: &Seen<'_>, frame: &Frame, filter: &JobFilter) -> Content {
+    let queue = filter.base.queue.as_ref();
+    let counts = filter.is_countable().then(|| StateCounts::new(seen.machine, queue));
+    let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.of(state));
+    let total = count.filter(|count| !count.is_partial).map(|count| count.value);
+    let found = filter.page(seen.machine, total);
+    let body = html! {
+        div .title {
+            h1 { "Jobs" }
+            @if frame.allows(Right::Submit) {
+                div .actions { a .button .primary href="jobs/new" { "New job" } }
+            }
+        }
+        (tabs(frame, filter, counts.as_ref()))
+        @if let Some(counts) = &counts { (states::partial_note(counts)) }
+        (filter_form(frame, &filter.terms, false))
+        (chips(frame, filter))
+        div #list { (list(frame, filter, &found)) }
+        (paging(frame, filter, &found))
+        (equivalent(frame, filter))
+    };
+    let title = filter.state.map_or_else(|| "Jobs".into(), |it| format!("{} jobs", it.label()));
+    Content::live(title, body)
+}
+
+fn tabs(frame: &Frame, filter: &JobFilter, counts: Option<&StateCounts<'_>>) -> Markup {
+    html! {
+        nav #states .tabs aria-label="Job status" {
+            a href=(list_url(frame, &filter.terms.without("status")))
+                aria-current=[filter.base.status.is_none().then_some("page")] {
+                "All"
+                @if let Some(counts) = counts { " " span .count { (number(counts.total())) } }
+            }
+            @for state in State::ALL {
+                a href=(list_url(frame, &filter.terms.with("status", state.name())))
+                    aria-current=[(filter.state == Some(state)).then_some("page")]
+                    title=(state.description()) {
+                    (state.label())
+                    @if let Some(count) = counts.map(|counts| counts.of(state)) {
+                        " " span .count .bad[state == State::Failed && count.value > 0] { (count) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
+    // An invalid value must be editable, even if its filter usually has no field.
+    let other_type = if has_error { "text" } else { "hidden" };
+    let has_field = |name: &str| {
+        matches!(name, "text" | "queue") || MORE_FILTERS.iter().any(|(other, ..)| *other == name)
+    };
+    html! {
+        form #filter .filter action="jobs" {
+            @if let Some(at) = frame.at { input type="hidden" name="at" value=(at); }
+            @for (name, value) in terms.pairs().filter(|(name, _)| !has_field(name)) {
+                input type=(other_type) name=(name) value=(value)
+                    aria-label=[has_error.then_some(name)];
+            }
+            input .grow name="text" value=(terms.value("text")) aria-label="Text"
+                placeholder="Text in command, payload or error" autocomplete="off";
+            input name="queue" value=(terms.value("queue")) aria-label="Queue"
+                placeholder="Queue" autocomplete="off";
+            details .menu open[has_error] {
+                summary .button { "More" }
+                div .panel .fields { @for (name, label, placeholder) in MORE_FILTERS {
+                    label {
+                        (label)
+                        input name=(name) value=(terms.value(name)) placeholder=(placeholder)
+                            autocomplete="off";
+                    }
+                } }
+            }
+            button { "Filter" }
+        }
+    }
+}
+
+/// Renders the active filters that no tab shows, each as a link that removes it.
+fn chips(frame: &Frame, filter: &JobFilter) -> Markup {
+    let shown =
+        filter.terms.pairs().filter(|(name, _)| *name != "status" || filter.state.is_none());
+    let time = |name: &str| match name {
+        "since" => filter.base.since,
+        "until" => filter.base.until,
+        _ => None,
+    };
+    html! {
+        p #chips .chips { @for (name, value) in shown {
+            a .tag href=(list_url(frame, &filter.terms.without(name))) title="Remove this filter" {
+                (name) ": "
+                @if let Some(at) = time(name) {
+                    (frame.clock(at)) " " (frame.zone.format(at, "%Z"))
+                }
+                @else { (value) }
+                " \u{d7}"
+            }
+        } }
+    }
+}
+
+fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
+    if found.jobs.is_empty() {
+        return html! { p .empty {
+            @if found.is_partial { "No matching jobs so far." }
+            @else if filter.terms.is_empty() { "No jobs." }
+            @else { "No matching jobs." }
+        } };
+    }
+    let is_offered = |operation: &Operation| {
+        let status = filter.base.status;
+        frame.allows(required_right(operation.action()))
+            && status.is_none_or(|status| operation.applies_to(status))
+    };
+    let operations: Vec<Operation> = Operation::ALL.into_iter().filter(is_offered).collect();
+    if operations.is_empty() {
+        return job_table::table(frame, &found.jobs);
+    }
+    html! {
+        form #selection method="post" action="do" {
+            // Enter presses a form's first button, unless that button is disabled.
+            button hidden disabled {}
+            (bulk_actions(frame, filter, &operations))
+            (job_table::selectable_table(frame, &found.jobs))
+        }
+    }
+}
+
+/// Renders the actions for the selected jobs, and for all jobs that match at this log index.
+fn bulk_actions(frame: &Frame, filter: &JobFilter, operations: &[Operation]) -> Markup {
+    let button = |name: &str, operation: Operation| {
+        html! {
+            button .small .danger[operation != Operation::Retry] name=(name)
+                value=(operation.action()) { (operation.label()) @if name != "do" { "\u{2026}" } }
+        }
+    };
+    html! {
+        div .bulk {
+            label .script {
+                input #select-all type="checkbox" aria-label="Select all on this page";
+            }
+            span .selected {
+                span #selected-count data-owned { "Selected" }
+                @for &operation in operations {
+                    (button(if operation == Operation::Retry { "do" } else { "ask" }, operation))
+                }
+            }
+            @if filter.terms.is_empty() {
+                span .unselected .dim { "Select jobs, or filter to act on all matches" }
+            } @else {
+                span .unselected {
+                    input type="hidden" name="filter" value=(filter.absolute_terms().query());
+                    input type="hidden" name="entry" value=(frame.applied);
+                    span .dim { "All matching" }
+                    @for &operation in operations { (button("all", operation)) }
+                }
+            }
+        }
+    }
+}
+
+fn paging(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
+    let (cursor, label) = if filter.base.newest { ("before", "Older") } else { ("after", "Newer") };
+    html! {
+        div #paging .paging {
+            @if found.is_partial {
+                span .note { "This search is partial: it stopped early to keep the page fast." }
+            }
+            @if filter.base.after.is_some() {
+                a .button href=(list_url(frame, &filter.terms)) { "Newest" }
+            }
+            @if let Some(next) = found.next {
+                a .button rel="next" href=(list_url(frame, &filter.terms.with(cursor, next))) {
+                    @if found.is_partial { "Continue search" } @else { (label) } " \u{2192}"
+                }
+            }
+        }
+    }
+}
+
+fn equivalent(frame: &Frame, filter: &JobFilter) -> Markup {
+    let mut terms = filter.absolute_terms().without("batch").without("cause");
+    if let Some(status) = filter.base.status {
+        terms = terms.with("status", status.as_str());
+    }
+    let has = |name: &str| !filter.terms.value(name).is_empty();
+    let is_split = filter.state.is_some_and(|state| state.name() != state.status().as_str());
+    let differences = [
+        (is_split, "list all pending jobs"),
+        (has("text"), "do not search errors"),
+        (has("batch"), "do not filter by batch"),
+        (has("cause"), "do not filter by cause"),
+    ];
+    let differences: Vec<&str> =
+        differences.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
+    let note = (!differences.is_empty())
+        .then(|| format!("Unlike this page, these commands {}.", differences.join(", and ")));
+    Equivalent { terms, note, ..Equivalent::new("list --newest", "jobs") }.render(frame)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_box_separates_filters_from_text() {
+        for (typed, query) in [
+            ("thumbnail 4711", "text=thumbnail+4711"),
+            ("Queue:mail  status:failed", "queue=mail&status=failed"),
+            ("queue:mail a:b c", "queue=mail&text=a%3Ab+c"),
+            ("status: x", "text=status%3A+x"),
+            ("text:a b", "text=a+b"),
+            ("", ""),
+        ] {
+            assert_eq!(search_terms(typed).query(), query, "{typed}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The form that submits a new job, or a copy of an existing one.
+
+use maud::{Markup, html};
+
+use crate::jobs::access::Right;
+use crate::jobs::options::Options;
+use crate::net::http::messages::Response;
+use crate::replica::reads::from_image::{no_payload, no_such_job};
+use crate::types::JobId;
+use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::widgets::job_fields::{self, Template};
+use crate::web::pages::widgets::links::{breadcrumb, job_url, to_job};
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+    let like: Option<JobId> = call.query.get("like")?;
+    draw(call, Tab::Jobs, move |seen, frame| {
+        frame.require(Right::Submit)?;
+        let Some(id) = like else { return Ok(content(frame, None)) };
+        let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
+        let body = job.unpacked().ok_or_else(|| no_payload(seen.machine, id))?;
+        let template = Template { queue: &job.queue, body: &body, options: job.options() };
+        Ok(content(frame, Some((id, &template))))
+    })
+    .await
+}
+
+fn content(frame: &Frame, original: Option<(JobId, &Template<'_>)>) -> Content {
+    let title = if original.is_some() { "Duplicate job" } else { "New job" };
+    let back = original.map_or_else(|| frame.link("jobs"), |(id, _)| job_url(frame, id));
+    let body = html! {
+        (breadcrumb(frame, "jobs", "Jobs", title))
+        div .title { h1 { (title) } }
+        form .card .fields .narrow method="post" action={ (frame.up) "do" } {
+            input type="hidden" name="do" value="submit";
+            @if let Some((id, template)) = original {
+                input type="hidden" name="like" value=(id);
+                p .wide { "This submits a new job, based on job " (to_job(frame, id)) "." }
+                (not_copied(template.options))
+            }
+            (job_fields::render(frame, original.map(|(_, template)| template)))
+            p .form-error .wide role="alert" {}
+            div .wide .actions {
+                button .primary { "Submit" }
+                a .button href=(back) { "Back" }
+            }
+        }
+    };
+    Content::fixed(title, body)
+}
+
+/// Lists the options that a copy does not inherit.
+fn not_copied(options: &Options) -> Markup {
+    let omitted = [
+        (!options.after.is_empty(), "its prerequisites (after)"),
+        (options.batch.is_some(), "its batch (in-batch)"),
+        (options.hold, "its role as a batch callback"),
+        (options.at_ms.is_some(), "its start time (at)"),
+        (options.replace, "the option replace"),
+    ];
+    let omitted: Vec<&str> =
+        omitted.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect();
+    html! {
+        @if !omitted.is_empty() { p .notice .wide { "Not copied: " (omitted.join(", ")) "." } }
+    }
+}

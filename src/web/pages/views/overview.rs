@@ -1,0 +1,137 @@
+//! The overview page: overall health, what needs attention, and recent activity.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use maud::{Markup, html};
+
+use crate::jobs::access::Right;
+use crate::net::http::messages::Response;
+use crate::web::pages::charts::{BacklogHistory, Charts};
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, Warning, draw};
+use crate::web::pages::search::StateCounts;
+use crate::web::pages::views::certificates;
+use crate::web::pages::views::health::{self, Finding};
+use crate::web::pages::widgets::copy_commands::{base_url, snippet};
+use crate::web::pages::widgets::display::{count, number};
+use crate::web::pages::widgets::{queue_table, states};
+use crate::web::request::Call;
+use crate::wire::message::{ClusterStatus, Refusal};
+
+/// Number of busiest queues to list.
+const QUEUES_SHOWN: usize = 10;
+
+/// Maximum number of queues to rank.
+const QUEUES_RANKED_MAX: usize = 10_000;
+
+pub(crate) async fn page(
+    mut call: Call,
+    backlog: Arc<BacklogHistory>,
+) -> Result<Response, Refusal> {
+    let charts = Charts::new(&mut call, backlog)?;
+    let status = call.site.status(&call.ctx).await?;
+    let expiring = certificates::findings(&call.ctx, &status).await;
+    draw(call, Tab::Overview, move |seen, frame| {
+        let mut findings = Vec::new();
+        if frame.is_live() {
+            findings.extend(health::nodes(&status).into_iter().chain(expiring));
+        }
+        findings.extend(health::work(seen, frame));
+        let body = html! {
+            h1 .sr { "Overview" }
+            (verdict(seen, frame, &status, &findings))
+            @if seen.machine.queues().next().is_none() { (getting_started(frame)) } @else {
+                (states::tiles(frame, &StateCounts::new(seen.machine, None), None))
+                (charts.render(seen, frame, None))
+                (queues(seen, frame))
+            }
+        };
+        Ok(Content::live("Overview", body))
+    })
+    .await
+}
+
+fn verdict(seen: &Seen<'_>, frame: &Frame, status: &ClusterStatus, findings: &[Finding]) -> Markup {
+    let problems = findings.iter().filter(|finding| finding.is_bad).count() as u64;
+    let warnings = findings.len() as u64 - problems;
+    let warning = frame.warning.filter(|_| frame.is_live());
+    let (tone, headline) = match (warning, problems, warnings) {
+        (Some(Warning::NoLeader { .. }), ..) => ("bad", "No leader".into()),
+        (Some(Warning::Behind), ..) => ("bad", "This node is out of sync".into()),
+        (None, 0, 0) => ("good", "Healthy".into()),
+        (None, 0, _) => ("warn", count(warnings, "warning", "warnings")),
+        (None, ..) => {
+            ("bad", count(problems, "problem needs attention", "problems need attention"))
+        }
+    };
+    let alive = status.nodes.iter().filter(|node| node.is_alive).count();
+    let is_in_sync = alive > 1 && alive == status.nodes.len() && !health::digests_differ(status);
+    let counts = seen.machine.counts();
+    html! {
+        section #verdict class={ "verdict " (tone) } {
+            div .title {
+                h2 { (headline) }
+                p .summary {
+                    @if !frame.is_live() { span { "Node status is not recorded" } }
+                    @else if status.from_leader {
+                        a href=(frame.link("cluster")) {
+                            (alive) " of " (count(status.nodes.len() as u64, "node", "nodes")) " up"
+                        }
+                        @if let Some(leader) = status.leader { span { "Leader: node " (leader) } }
+                        @if is_in_sync { span { "Replicas in sync" } }
+                    } @else { a href=(frame.link("cluster")) { "View nodes" } }
+                    @if warning.is_none() {
+                        a href=(frame.link("workers")) {
+                            (number(counts.running)) " of "
+                            (count(counts.slots_live, "slot", "slots")) " busy"
+                        }
+                    }
+                }
+            }
+            (health::list(findings))
+        }
+    }
+}
+
+fn queues(seen: &Seen<'_>, frame: &Frame) -> Markup {
+    let mut rest = seen.machine.queues();
+    let mut busiest: Vec<_> = rest.by_ref().take(QUEUES_RANKED_MAX).collect();
+    let has_more = busiest.len() > QUEUES_SHOWN;
+    busiest.sort_by_key(|(_, queue)| Reverse(queue.counts.pending() + queue.counts.running));
+    busiest.truncate(QUEUES_SHOWN);
+    // The rows have buttons, so their order must not depend on the load.
+    busiest.sort_by_key(|(name, _)| *name);
+    html! {
+        section #queues {
+            div .title {
+                h2 { @if has_more { "Busiest queues" } @else { "Queues" } }
+                @if has_more { a .actions href=(frame.link("queues")) { "All queues" } }
+            }
+            (queue_table::table(seen, frame, &busiest))
+            @if rest.next().is_some() { p .note {
+                "Only the first " (number(QUEUES_RANKED_MAX as u64)) " queues were ranked."
+            } }
+        }
+    }
+}
+
+fn getting_started(frame: &Frame) -> Markup {
+    html! {
+        section #getting-started .card .narrow {
+            div .title {
+                h2 { "No jobs yet" }
+                @if frame.allows(Right::Submit) {
+                    div .actions { a .button .primary href="jobs/new" { "New job" } }
+                }
+            }
+            p { "Submit a job from a terminal:" }
+            (snippet(&html! { "raftq submit --wait -- echo hello" }))
+            p { "Or over HTTP, from any language:" }
+            (snippet(&html! {
+                r#"curl --json '{"command":["echo","hello"]}' "# (base_url(frame)) "api/v1/jobs"
+            }))
+            p { "Run a command every ten minutes:" }
+            (snippet(&html! { "raftq cron add tidy '*/10 * * * *' -- ./tidy" }))
+        }
+    }
+}

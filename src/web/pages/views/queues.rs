@@ -1,0 +1,38 @@
+//! The page that lists queues.
+
+use maud::html;
+
+use crate::net::http::messages::Response;
+use crate::types::QueueName;
+use crate::web::pages::layout::{Content, Tab, draw};
+use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::queue_table;
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+/// Queues per page.
+const SHOWN: usize = 200;
+
+pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
+    let after: Option<QueueName> = call.query.get("after")?;
+    draw(call, Tab::Queues, move |seen, frame| {
+        let mut rest = seen.machine.queues_after(after.as_ref());
+        let queues: Vec<_> = rest.by_ref().take(SHOWN).collect();
+        let last = queues.last().map(|(name, _)| *name).filter(|_| rest.next().is_some());
+        let body = html! {
+            div .title { h1 { "Queues" } }
+            @if queues.is_empty() {
+                p .empty { "No queues. A queue is created when a job is submitted to it." }
+            } @else {
+                (queue_table::table(seen, frame, &queues))
+                p .note { "Finished jobs are counted until they are purged." }
+            }
+            @if let Some(last) = last { div .paging {
+                a .button href=(frame.link(&format!("queues?after={last}"))) { "Next \u{2192}" }
+            } }
+            (Equivalent::new("queue list", "queues").render(frame))
+        };
+        Ok(Content::live("Queues", body))
+    })
+    .await
+}

@@ -1,0 +1,104 @@
+//! Explains why a job is waiting, with a button for each obstacle that the viewer can remove.
+
+use maud::{Markup, html};
+
+use crate::jobs::intake::Intake;
+use crate::jobs::job::Status;
+use crate::jobs::reason::{Explanation, Reason};
+use crate::queue::index::workers::WorkerState;
+use crate::queue::job::Job;
+use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::widgets::buttons::{button, confirmed};
+use crate::web::pages::widgets::display::count;
+use crate::web::pages::widgets::links::to_job;
+
+/// Maximum workers that get a resume button.
+const RESUMABLE_MAX: usize = 6;
+
+pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+    let Some(why) = seen.machine.why(job.id) else { return html! {} };
+    let why = why.as_of(frame.now);
+    // Other parts of the page show where a job runs and how it ended.
+    let is_shown =
+        |reason: &&Reason| !matches!(reason, Reason::Running { .. } | Reason::Ended { .. });
+    let reasons: Vec<&Reason> = why.reasons.iter().filter(is_shown).collect();
+    html! {
+        @if !reasons.is_empty() {
+            section #why {
+                h2 { @if job.status == Status::Pending { "Why it is waiting" } @else { "Notes" } }
+                ul .findings { @for reason in reasons {
+                    li .holds[reason.holds()] .neutral[!reason.holds()] {
+                        span { (sentence(frame, &why, reason)) }
+                        (remedy(seen, frame, job, reason))
+                    }
+                } }
+            }
+        }
+    }
+}
+
+/// Like [`Explanation::sentence`], but with links and clock times.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no link or time")]
+pub(super) fn sentence(frame: &Frame, why: &Explanation, reason: &Reason) -> Markup {
+    match reason {
+        Reason::Delayed { until_ms } => html! { "Scheduled for " (frame.when(*until_ms)) "." },
+        Reason::Retry { attempt, until_ms: Some(until), .. } => {
+            html! { "Attempt " (attempt) " is scheduled for " (frame.when(*until)) "." }
+        }
+        Reason::Retry { attempt, .. } => html! { "Attempt " (attempt) " is due." },
+        Reason::Expires { until_ms } => {
+            html! { "Expires at " (frame.when(*until_ms)) " unless it starts before then." }
+        }
+        Reason::After { job, status, more, .. } => html! {
+            "Waiting for job " (to_job(frame, *job))
+            " (" (status.map_or("finished", Status::as_str)) ")"
+            @if *more > 0 { " and " (count(*more, "other job", "other jobs")) } "."
+            @if reason.needs_retry() { " Retry that job to continue." }
+        },
+        Reason::Batch { open, submitted, is_closed } => html! {
+            "Waiting for " a href=(frame.link(&format!("batches/{}", why.id))) { "its batch" } ": "
+            (open) " of " (count(*submitted, "job", "jobs")) " unfinished."
+            @if !is_closed { " The batch is still open." }
+        },
+        Reason::NoWorkerWithTags { missing, .. } if !missing.is_empty() => html! {
+            "No worker has the tag "
+            @for (at, tag) in missing.iter().enumerate() { @if at > 0 { " or " } code { (tag) } }
+            "."
+        },
+        _ => html! { (why.sentence(reason)) },
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have no remedy")]
+fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &Reason) -> Markup {
+    let queue = ("queue", job.queue.as_str());
+    match reason {
+        Reason::Paused { .. } => button(frame, "Resume queue", "resume", &[queue]),
+        Reason::AtLimit { .. } => {
+            button(frame, "Remove limit", "limit", &[queue, ("value", "none")])
+        }
+        Reason::Rate { .. } => {
+            button(frame, "Remove rate limit", "rate", &[queue, ("value", "none")])
+        }
+        Reason::Batch { is_closed: false, .. } => {
+            confirmed(frame, "Close batch", "close", &[("id", &job.id.to_string())])
+        }
+        Reason::Closed { .. } => resume_workers(seen, frame, job),
+        Reason::NoWorker { .. } | Reason::NoWorkerWithTags { .. } | Reason::Full { .. } => {
+            html! { a .button .small href=(frame.link("workers")) { "View workers" } }
+        }
+        _ => html! {},
+    }
+}
+
+/// Renders resume buttons for suitable workers that are not accepting jobs.
+fn resume_workers(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+    let class = job.class();
+    let workers = seen.machine.workers().filter(|worker| {
+        worker.state == WorkerState::Live && worker.intake != Intake::Open && worker.takes(&class)
+    });
+    html! { @for worker in workers.take(RESUMABLE_MAX) {
+        @let name = worker.id.as_str();
+        (button(frame, &format!("Resume {name}"), "resume-worker", &[("worker", name)]))
+    } }
+}

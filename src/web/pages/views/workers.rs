@@ -1,0 +1,92 @@
+//! The page that lists workers.
+
+use maud::{Markup, html};
+
+use crate::jobs::intake::Intake;
+use crate::jobs::job::Serves;
+use crate::net::http::messages::Response;
+use crate::queue::index::workers::{Worker, WorkerState};
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::widgets::buttons::{button, confirmed};
+use crate::web::pages::widgets::copy_commands::Equivalent;
+use crate::web::pages::widgets::display::{badge, hidden_heading, meter, number};
+use crate::web::pages::widgets::links::{to_queue, to_worker};
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+/// Maximum workers to show. Live ones come first.
+const SHOWN: usize = 500;
+
+pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
+    draw(call, Tab::Workers, |seen, frame| Ok(Content::live("Workers", body(seen, frame)))).await
+}
+
+fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
+    let mut workers: Vec<&Worker> = seen.machine.workers().map(|worker| &**worker).collect();
+    // Keep the order stable, because the rows have buttons.
+    workers.sort_by_key(|worker| worker.state != WorkerState::Live);
+    let counts = seen.machine.counts();
+    html! {
+        div .title {
+            h1 { "Workers" }
+            @if frame.warning.is_none() {
+                span .dim { (number(counts.workers_live)) " of " (number(counts.workers)) " live" }
+            }
+        }
+        @if workers.is_empty() {
+            p .empty {
+                "No workers. A node runs commands itself unless it has " code { "--slots 0" } "."
+            }
+        } @else { div .table { table .cards {
+            thead { tr {
+                th { "Worker" } th { "Status" } th { "Slots in use" } th { "Queues" } th { "Tags" }
+                th .end { "Registered" } (hidden_heading("Actions"))
+            } }
+            tbody data-hold { @for worker in workers.iter().take(SHOWN) { (row(frame, worker)) } }
+        } } }
+        @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
+        (Equivalent::new("workers", "workers").render(frame))
+    }
+}
+
+fn row(frame: &Frame, worker: &Worker) -> Markup {
+    let (target, running) = ([("worker", worker.id.as_str())], worker.running.len() as u64);
+    let is_live = worker.state == WorkerState::Live;
+    let (tone, label) = match (worker.state, worker.intake) {
+        (WorkerState::Lost, _) => ("failed", "Lost"),
+        (WorkerState::Left, _) => ("cancelled", "Stopped"),
+        // Only the leader detects a lost worker.
+        (WorkerState::Live, _) if frame.is_live() && frame.warning.is_some() => {
+            ("cancelled", "Unknown")
+        }
+        (WorkerState::Live, Intake::Open) => ("completed", "Live"),
+        (WorkerState::Live, Intake::Quiet) => ("warn", "Quiet"),
+        (WorkerState::Live, Intake::Drain) => ("warn", "Draining"),
+    };
+    html! {
+        tr data-key=(worker.id) {
+            td .main { strong { (to_worker(frame, &worker.id)) } }
+            td { (badge(tone, label)) }
+            td .nowrap { @if is_live {
+                (meter(running, worker.slots.into(), "Slots in use")) " "
+                (running) " of " (worker.slots)
+            } }
+            td data-label="queues" { @match &worker.serves {
+                Serves::Commands => "all (commands)",
+                Serves::Payloads(queues) => {
+                    @for (at, queue) in queues.iter().enumerate() {
+                        @if at > 0 { ", " } (to_queue(frame, queue))
+                    }
+                }
+            } }
+            td { @for tag in worker.tags.as_slice() { span .tag { (tag) } " " } }
+            td .end data-label="registered" { (frame.when(worker.registered_ms)) }
+            td .buttons { @if is_live {
+                @if worker.intake == Intake::Open {
+                    (button(frame, "Quiet", "quiet", &target))
+                    (confirmed(frame, "Drain", "drain-worker", &target))
+                } @else { (button(frame, "Resume", "resume-worker", &target)) }
+            } }
+        }
+    }
+}

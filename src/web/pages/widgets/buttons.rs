@@ -1,0 +1,39 @@
+//! Buttons that post an action. A button is omitted if the viewer may not use it.
+
+use maud::{Markup, html};
+
+use crate::web::pages::actions::required_right;
+use crate::web::pages::layout::Frame;
+
+type Fields<'a> = &'a [(&'a str, &'a str)];
+
+/// Renders a button that performs `action` at once.
+pub(crate) fn button(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
+    form(frame, action, fields, &html! { button name="do" value=(action) { (label) } })
+}
+
+/// Like [`button`], for the most likely action of a page.
+pub(crate) fn primary(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
+    form(frame, action, fields, &html! { button .primary name="do" value=(action) { (label) } })
+}
+
+/// Renders a button that asks for confirmation first.
+pub(crate) fn confirmed(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
+    let is_destructive = matches!(action, "cancel" | "purge" | "remove-cron");
+    let button = html! {
+        button .danger[is_destructive] name="ask" value=(action) { (label) "\u{2026}" }
+    };
+    form(frame, action, fields, &button)
+}
+
+fn form(frame: &Frame, action: &str, fields: Fields<'_>, button: &Markup) -> Markup {
+    let target = fields.first().map(|(_, value)| *value).unwrap_or_default();
+    html! {
+        @if frame.allows(required_right(action)) {
+            form .act method="post" action={ (frame.up) "do" } data-key={ (action) " " (target) } {
+                @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
+                (button)
+            }
+        }
+    }
+}

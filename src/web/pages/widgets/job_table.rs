@@ -1,0 +1,100 @@
+//! The table of jobs. Every row has the same height, so that an update moves no other row.
+
+use maud::{Markup, html};
+
+use crate::jobs::job::Status;
+use crate::jobs::reason::roughly;
+use crate::queue::job::Job;
+use crate::web::pages::layout::Frame;
+use crate::web::pages::search::{State, failure};
+use crate::web::pages::widgets::body::job_preview;
+use crate::web::pages::widgets::display::{meter, short};
+use crate::web::pages::widgets::links::{job_url, to_queue, to_worker};
+use crate::web::pages::widgets::states::state_badge;
+
+pub(crate) fn table(frame: &Frame, jobs: &[&Job]) -> Markup {
+    render(frame, jobs, false)
+}
+
+/// Renders the table with a checkbox in each row.
+pub(crate) fn selectable_table(frame: &Frame, jobs: &[&Job]) -> Markup {
+    render(frame, jobs, true)
+}
+
+fn render(frame: &Frame, jobs: &[&Job], is_selectable: bool) -> Markup {
+    html! {
+        div .table { table .jobs {
+            thead { tr {
+                @if is_selectable { th .select { span .sr { "Select" } } }
+                th { "Job" }
+                th .state { "Status" }
+                th .name { "Queue" }
+                th .name .minor { "Worker" }
+                th .time .end { "Submitted" }
+                th .duration .minor .end { "Duration" }
+            } }
+            tbody data-hold { @for job in jobs { (row(frame, job, is_selectable)) } }
+        } }
+    }
+}
+
+fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
+    html! {
+        tr data-key=(job.id) data-status=(job.status.as_str()) {
+            @if is_selectable {
+                td .select { label {
+                    input type="checkbox" name="id" value=(job.id)
+                        aria-label={ "Select job " (short(job.id)) };
+                } }
+            }
+            td .main {
+                a .line href=(job_url(frame, job.id)) { code { (job_preview(job)) } }
+                div .line .detail {
+                    span .mono { (short(job.id)) }
+                    @if let Some(error) = failure::summary(job) {
+                        " " span .error[job.status != Status::Cancelled] title=(error) { (error) }
+                    }
+                }
+            }
+            td .state {
+                (state_badge(State::of(job))) " "
+                div .line .detail { (state_detail(frame, job)) }
+            }
+            td .name { (to_queue(frame, &job.queue)) }
+            td .name .minor { @if let Some(worker) = job.worker() { (to_worker(frame, worker)) } }
+            td .time .end {
+                (frame.clock(job.created_ms))
+                div .detail { (frame.ago(job.created_ms)) }
+            }
+            td .duration .minor .end {
+                @if let Some(ms) = duration_ms(frame, job) { (roughly(ms)) }
+            }
+        }
+    }
+}
+
+fn state_detail(frame: &Frame, job: &Job) -> Markup {
+    let progress = job.extra.as_ref().and_then(|extra| extra.progress.as_ref());
+    html! {
+        @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
+            span title=(progress.note) {
+                (meter(progress.percent.into(), 100, "Progress")) " "
+                (progress.percent) "% " (progress.note)
+            }
+        } @else if let Some(until) = job.held_ms().filter(|_| job.status == Status::Pending) {
+            @if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
+            " " (frame.ago(until))
+        } @else if job.attempt > 1 {
+            "attempt " (job.attempt)
+        }
+    }
+}
+
+/// Returns how long the current or final attempt has run, if it has started.
+pub(crate) fn duration_ms(frame: &Frame, job: &Job) -> Option<u64> {
+    // A job keeps the assignment of its previous attempt.
+    let previous = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.fence);
+    let run = job.run.as_ref().filter(|run| Some(run.fence) != previous)?;
+    let end = job.ending.as_ref().map_or(frame.now, |ending| ending.finished_ms);
+    (job.status != Status::Pending).then(|| end.since(run.started_ms))
+}

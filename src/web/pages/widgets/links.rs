@@ -1,0 +1,65 @@
+//! The paths of jobs, batches, queues and crons, and links to them.
+
+use maud::{Markup, html};
+
+use crate::types::{CronName, JobId, QueueName, WorkerId};
+use crate::web::pages::layout::Frame;
+use crate::web::pages::search::Terms;
+use crate::web::pages::widgets::display::short;
+
+/// Precedes the names `.` and `..` in a path, because a browser would resolve them.
+pub(crate) const DOTS_PREFIX: &str = "~";
+
+fn named(folder: &str, name: &str) -> String {
+    let prefix = if matches!(name, "." | "..") { DOTS_PREFIX } else { "" };
+    format!("{folder}/{prefix}{name}")
+}
+
+pub(crate) fn queue_path(queue: &QueueName) -> String {
+    named("queues", queue.as_str())
+}
+
+pub(crate) fn cron_path(cron: &CronName) -> String {
+    named("crons", cron.as_str())
+}
+
+/// Returns the URL of the jobs that match `terms`.
+pub(crate) fn list_url(frame: &Frame, terms: &Terms) -> String {
+    frame.link(&format!("jobs?{}", terms.query()))
+}
+
+/// Returns the URL of the jobs with a status, in one queue or in all.
+pub(crate) fn status_url(frame: &Frame, status: &str, queue: Option<&QueueName>) -> String {
+    let terms = Terms::default().with("status", status);
+    list_url(frame, &queue.map(|queue| terms.with("queue", queue)).unwrap_or(terms))
+}
+
+pub(crate) fn job_url(frame: &Frame, id: JobId) -> String {
+    frame.link(&format!("jobs/{id}"))
+}
+
+pub(crate) fn to_job(frame: &Frame, id: JobId) -> Markup {
+    html! { a .mono href=(job_url(frame, id)) { (short(id)) } }
+}
+
+pub(crate) fn to_batch(frame: &Frame, callback: JobId) -> Markup {
+    html! { a .mono href=(frame.link(&format!("batches/{callback}"))) { (short(callback)) } }
+}
+
+pub(crate) fn to_queue(frame: &Frame, queue: &QueueName) -> Markup {
+    html! { a href=(frame.link(&queue_path(queue))) { (queue) } }
+}
+
+pub(crate) fn to_cron(frame: &Frame, cron: &CronName) -> Markup {
+    html! { a href=(frame.link(&cron_path(cron))) { (cron) } }
+}
+
+/// Links to a worker's jobs.
+pub(crate) fn to_worker(frame: &Frame, worker: &WorkerId) -> Markup {
+    html! { a href=(list_url(frame, &Terms::default().with("worker", worker))) { (worker) } }
+}
+
+/// Renders the link from a detail page to its list.
+pub(crate) fn breadcrumb(frame: &Frame, path: &str, list: &str, current: &str) -> Markup {
+    html! { p .breadcrumb { a href=(frame.link(path)) { (list) } " / " (current) } }
+}

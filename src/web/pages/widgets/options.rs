@@ -1,0 +1,75 @@
+//! Shows the options of a job or a cron, under the names of their flags.
+
+use maud::{Markup, html};
+
+use crate::jobs::options::{Options, Shown};
+use crate::jobs::queue_rules::in_words;
+use crate::types::Millis;
+use crate::web::pages::layout::Frame;
+use crate::web::pages::widgets::display::size;
+use crate::web::query::Query;
+use crate::wire::message::Refusal;
+
+/// Options that a page shows as links to other jobs.
+const RELATIONS: [&str; 3] = ["after", "batch", "hold"];
+
+/// Returns whether the viewer asked for the values of environment variables.
+pub(crate) fn reveals_env(query: &mut Query) -> Result<bool, Refusal> {
+    let parse = |word: &str| if word == "show" { Ok(()) } else { Err("expected show".into()) };
+    Ok(query.by("env", parse)?.is_some())
+}
+
+/// Renders the options that differ from the defaults. `path` is the path of the page.
+pub(crate) fn section(frame: &Frame, options: &Options, path: &str, reveals_env: bool) -> Markup {
+    let is_listed = |name: &str| name != "env" && !RELATIONS.contains(&name);
+    let rows: Vec<_> =
+        options.rows().filter(|(name, is_set, _)| *is_set && is_listed(name)).collect();
+    let env = options.setup.as_ref().map(|setup| &setup.env).filter(|env| !env.is_empty());
+    html! {
+        @if !rows.is_empty() {
+            section #options .card {
+                h2 { "Options" }
+                dl .facts { @for (name, _, shown) in &rows {
+                    dt { (flag(name)) }
+                    dd { (value(frame, name, shown)) }
+                } }
+            }
+        }
+        @if let Some(env) = env {
+            section #env .card {
+                div .title {
+                    h2 { "Environment" }
+                    div .actions {
+                        @if reveals_env {
+                            a .button .small href={ (frame.link(path)) "#env" } { "Hide values" }
+                        } @else {
+                            @let url = frame.link(&format!("{path}?env=show"));
+                            a .button .small href={ (url) "#env" } { "Show values" }
+                        }
+                    }
+                }
+                ul .plain .mono { @for (name, value) in env {
+                    li { (name) "=" @if reveals_env { (value) } @else { span .dim { "(hidden)" } } }
+                } }
+            }
+        }
+    }
+}
+
+fn flag(name: &str) -> String {
+    match name {
+        "delay_ms" => "delay".into(),
+        "timeout_ms" => "job-timeout".into(),
+        _ => name.trim_end_matches("_ms").trim_end_matches("_bytes").replace('_', "-"),
+    }
+}
+
+fn value(frame: &Frame, name: &str, shown: &Shown<'_>) -> Markup {
+    let Shown::Number(number) = *shown else { return html! { (shown.to_string()) } };
+    html! {
+        @if name == "at_ms" { (frame.clock(Millis(number))) }
+        @else if name.ends_with("_ms") { (in_words(number)) }
+        @else if name.ends_with("_bytes") { (size(number)) }
+        @else { (number) }
+    }
+}

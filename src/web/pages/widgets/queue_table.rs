@@ -1,0 +1,80 @@
+//! The table of queues, with their counts and rules.
+
+use maud::{Markup, html};
+
+use crate::jobs::queue_rules::in_words;
+use crate::queue::queues::{Queue, Rules};
+use crate::types::QueueName;
+use crate::web::pages::charts;
+use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::search::ready_since;
+use crate::web::pages::widgets::buttons::button;
+use crate::web::pages::widgets::display::{age, badge, hidden_heading, number};
+use crate::web::pages::widgets::links::{status_url, to_queue};
+
+pub(crate) fn table(seen: &Seen<'_>, frame: &Frame, queues: &[(&QueueName, &Queue)]) -> Markup {
+    html! {
+        div .table { table .cards {
+            thead { tr {
+                th { "Queue" }
+                th .end title="All jobs that have not started" { "Pending" }
+                th .end title="Pending jobs that can start now" { "Ready" }
+                th .end title="How long the oldest ready job has waited" { "Oldest" }
+                th .end { "Running" }
+                th .end { "Completed" }
+                th .end { "Failed" }
+                th .end title="Jobs that completed in the last minute" { "Jobs/min" }
+                (hidden_heading("Actions"))
+            } }
+            tbody data-hold { @for (name, queue) in queues { (row(seen, frame, name, queue)) } }
+        } }
+    }
+}
+
+fn row(seen: &Seen<'_>, frame: &Frame, name: &QueueName, queue: &Queue) -> Markup {
+    let (counts, rules) = (&queue.counts, queue.rules.as_deref().copied().unwrap_or_default());
+    let cell = |status: &str, count: u64| {
+        html! {
+            td .end .zero[count == 0] .error[count > 0 && status == "failed"] data-label=(status) {
+                a href=(status_url(frame, status, Some(name))) { (number(count)) }
+            }
+        }
+    };
+    let oldest = seen.machine.first_waiting(name).map(|job| ready_since(seen.machine, job));
+    let series = seen.rates.and_then(|rates| rates.queue(name));
+    let rate = series.map(|series| charts::completed_per_minute(series, frame.now));
+    html! {
+        tr data-key=(name) {
+            td .main { strong { (to_queue(frame, name)) } " " (rule_badges(&rules)) }
+            (cell("pending", counts.pending()))
+            (cell("ready", counts.waiting()))
+            td .end data-label="oldest" {
+                @if let Some(since) = oldest { (age(frame.now.since(since))) }
+            }
+            (cell("running", counts.running))
+            (cell("completed", counts.completed))
+            (cell("failed", counts.failed))
+            td .end .zero[rate == Some(0)] data-label="jobs/min" {
+                (rate.map(number).unwrap_or_default())
+            }
+            td .buttons { (pause_or_resume(frame, name, &rules)) }
+        }
+    }
+}
+
+pub(crate) fn rule_badges(rules: &Rules) -> Markup {
+    html! {
+        @if rules.paused_ms.is_some() { (badge("warn", "Paused")) " " }
+        @if rules.draining_ms.is_some() { (badge("warn", "Draining")) " " }
+        @if let Some(limit) = rules.limit { span .tag { "limit " (limit) } " " }
+        @if let Some(rate) = rules.rate {
+            span .tag { "rate " (rate.count) "/" (in_words(rate.per_ms)) }
+        }
+    }
+}
+
+pub(crate) fn pause_or_resume(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {
+    let is_open = rules.paused_ms.is_none() && rules.draining_ms.is_none();
+    let (label, action) = if is_open { ("Pause", "pause") } else { ("Resume", "resume") };
+    button(frame, label, action, &[("queue", name.as_str())])
+}

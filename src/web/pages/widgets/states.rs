@@ -1,0 +1,41 @@
+//! Shows job states: as a badge, and as tiles with counts.
+
+use maud::{Markup, html};
+
+use crate::types::QueueName;
+use crate::web::pages::layout::Frame;
+use crate::web::pages::search::{State, StateCounts};
+use crate::web::pages::widgets::display::{badge, number};
+use crate::web::pages::widgets::links::status_url;
+
+pub(crate) fn state_badge(state: State) -> Markup {
+    badge(state.name(), state.label())
+}
+
+/// Renders one tile per state, each of which links to its jobs.
+pub(crate) fn tiles(frame: &Frame, counts: &StateCounts<'_>, queue: Option<&QueueName>) -> Markup {
+    html! {
+        div #tiles .tiles { @for state in State::ALL {
+            @let count = counts.of(state);
+            a class={ "tile " (state.name()) @if count.value == 0 { " zero" } }
+                href=(status_url(frame, state.name(), queue)) title=(state.description()) {
+                span { (state.label()) }
+                strong { (count) }
+            }
+        } }
+        (partial_note(counts))
+    }
+}
+
+/// Explains the counts that are lower bounds, if any.
+pub(crate) fn partial_note(counts: &StateCounts<'_>) -> Markup {
+    html! {
+        @if counts.unclassified() > 0 {
+            p #partial-counts .note {
+                "Counts with + are partial, because only the newest jobs were examined. "
+                "Scheduled, retrying or blocked jobs not yet counted: "
+                (number(counts.unclassified())) "."
+            }
+        }
+    }
+}

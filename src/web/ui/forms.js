@@ -1,0 +1,110 @@
+// Submits forms without leaving the page, and shows confirmations in a dialog.
+
+import { base, body, closest, find, isLive, load, setText } from './dom.js';
+import { refresh } from './refresh.js';
+import { clearSelection } from './selection.js';
+import { navigateWithToast, toast } from './toast.js';
+
+/** The status of an action that applied to only some of its jobs. */
+const PARTIAL = 207;
+
+/** A node responds within about 20 s, even to a bulk action. */
+const ACTION_TIMEOUT_MS = 30000;
+
+const dialog = /** @type {HTMLDialogElement} */ (find('#dialog'));
+
+/** @param {URLSearchParams} fields */
+async function ask(fields) {
+  const page = await load(`${base}do`, fields).catch(() => null);
+  const form = page && find('#confirmation', page);
+  if (!form) {
+    const problem = page && find('#problem', page)?.textContent;
+    toast(problem || 'No response. Nothing was changed.', true);
+    return;
+  }
+  dialog.replaceChildren(document.importNode(form, true));
+  dialog.showModal();
+}
+
+/**
+ * Shows an error next to the form's button if the form has a place for it.
+ * @param {HTMLFormElement} form
+ * @param {string} text
+ * @param {string | null} [path] A related job.
+ */
+function showError(form, text, path) {
+  const place = find('.form-error', form);
+  if (!place) {
+    toast(text, true);
+    return;
+  }
+  place.textContent = text;
+  if (path) {
+    const link = Object.assign(document.createElement('a'), { href: base + path });
+    link.append('Open that job');
+    place.append(' ', link);
+  }
+}
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {URLSearchParams} fields
+ */
+async function perform(form, fields) {
+  const response = await fetch(`${base}do`, {
+    method: 'POST',
+    body: fields,
+    headers: { accept: 'text/plain' },
+    signal: AbortSignal.timeout(ACTION_TIMEOUT_MS),
+  });
+  const [text, path] = [await response.text(), response.headers.get('x-raftq-go')];
+  if (!response.ok) {
+    const isPlain = response.headers.get('content-type')?.startsWith('text/plain');
+    showError(form, isPlain ? text : `The request failed with status ${response.status}.`, path);
+  } else if (path || !isLive) {
+    navigateWithToast(path ? base + path : fields.get('back') ?? base, text);
+  } else {
+    toast(text, response.status === PARTIAL);
+    form.reset();
+    clearSelection();
+    refresh();
+  }
+}
+
+document.addEventListener('submit', async (event) => {
+  const form = event.target;
+  if (!(form instanceof HTMLFormElement) || form.method !== 'post') return;
+  event.preventDefault();
+  const button = event.submitter instanceof HTMLButtonElement ? event.submitter : null;
+  const fields = new URLSearchParams();
+  for (const [name, value] of new FormData(form, button)) fields.append(name, String(value));
+  setText(find('.form-error', form), '');
+  if (button) button.disabled = true;
+  body.classList.add('busy');
+  try {
+    if (fields.has('ask') || fields.has('all')) await ask(fields);
+    else await perform(form, fields);
+  } catch {
+    showError(form, 'No response. The action may have taken effect: check before you repeat it.');
+  }
+  if (dialog.contains(form)) dialog.close();
+  body.classList.remove('busy');
+  if (button) button.disabled = false;
+});
+
+document.addEventListener('click', (event) => {
+  if (closest(event, 'dialog [data-close]')) {
+    event.preventDefault();
+    dialog.close();
+  }
+  const menu = find('details.menu[open]');
+  if (menu && menu !== closest(event, 'details.menu')) menu.removeAttribute('open');
+});
+
+const slider = find('#slider');
+if (slider instanceof HTMLInputElement) {
+  slider.addEventListener('input', () => {
+    setText(find('#past output'), `entry ${Number(slider.value).toLocaleString('en')}`);
+  });
+  slider.addEventListener('change', () => slider.form?.requestSubmit());
+}
