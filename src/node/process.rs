@@ -293,7 +293,7 @@ impl Node {
             metrics,
             outputs: (config.slots > 0)
                 .then(|| Arc::new(LiveOutputs(live.clone())) as Arc<dyn Outputs>),
-            site: Some(Arc::new(site)),
+            site: Some(Arc::new(site.clone())),
             auth,
             tls,
         });
@@ -301,6 +301,7 @@ impl Node {
         let net =
             Arc::new(server::start(net_config, Arc::clone(&shared)).map_err(|e| e.to_string())?);
         config.backups.start(net.ctx())?;
+        site.start_sampling(net.ctx());
         let (control, control_out) = bounded(8);
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let raft_thread = RaftThread {

@@ -92,7 +92,7 @@ impl Pages {
         Ok(Self { site, backlog: Arc::default() })
     }
 
-    /// Starts sampling the backlog for the charts, unless sampling has already started.
+    /// Samples the backlog for the charts until the node stops.
     pub(crate) fn start_sampling(&self, ctx: &Arc<Ctx>) {
         self.backlog.start(ctx);
     }
@@ -101,9 +101,6 @@ impl Pages {
 impl Site for Pages {
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response> {
         let is_api = request.uri().path().starts_with(API);
-        if !is_api {
-            self.start_sampling(&ctx);
-        }
         let pages = self.clone();
         async move {
             let mut answer = serve(ctx, pages, request, is_api).await;

@@ -18,10 +18,11 @@ fn text_of_users_is_never_markup() {
     pages.extend(["/crons/hostile?env=show", "/crons/hostile/edit"].map(String::from));
     let query: String = http_query(HOSTILE);
     pages.extend(
-        ["text", "queue", "since", "find", "at", "cause", "time"]
+        ["text", "queue", "since", "find", "at", "cause", "time", "group", "cron", "batch", "meta"]
             .map(|name| format!("/jobs?{name}={query}")),
     );
     pages.extend([
+        format!("/jobs?meta=task%3D{query}"),
         format!("/log?queue={query}"),
         format!("/{query}"),
         format!("/ui/{query}/{query}"),
@@ -37,6 +38,12 @@ fn text_of_users_is_never_markup() {
         assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{page}");
     }
     assert!(told >= 10, "{told} pages have shown the text");
+    let retrying = get(cluster.addr(1), &format!("/jobs/{}", ids[4])).text();
+    for place in ["class=\"task\">", "<bdi>", "data-follow tabindex=\"0\">", "class=\"summary\">"] {
+        assert!(retrying.contains(&format!("{place}&lt;img")), "{place}: {retrying}");
+    }
+    let asked = post(cluster.addr(1), &format!("ask=run-now&id={}", ids[4])).text();
+    assert!(asked.contains("&lt;img") && !asked.contains("<img"), "{asked}");
     // Job output is served as plain text, even if it looks like HTML.
     let output = get(cluster.addr(1), &format!("/api/v1/jobs/{}/output", ids[1]));
     assert!(output.text().contains(HOSTILE), "{}", output.text());
@@ -69,7 +76,10 @@ fn every_link_leads_to_a_page_now_and_in_the_past() {
     cluster.raftq(&["submit", "--wait", "--queue", "mail", "--", "false"]);
     cluster.ok(&["cron", "add", "..", "@hourly", "--env", "A=b", "--", "true"]);
     let batch = cluster.ok(&["batch", "open", "--", "true"]);
-    cluster.ok(&["submit", "--wait", "--in-batch", batch.trim(), "--", "true"]);
+    cluster.ok(&["cron", "trigger", ".."]);
+    let member =
+        ["submit", "--wait", "--group", "a & b", "--meta", "a=#?", "--in-batch", batch.trim()];
+    cluster.ok(&[&member[..], &["--", "true"]].concat());
     until("node 2 has every job", || {
         get(cluster.addr(2), "/jobs").text().contains(batch.trim()).then_some(())
     });
@@ -241,18 +251,112 @@ fn jobs_are_found_by_state_error_relation_and_time() {
 }
 
 #[test]
-fn editing_a_cron_keeps_what_was_not_edited() {
-    let cluster = Cluster::start("web cron", 1, &[]);
+fn groups_and_metadata_select_the_jobs_that_run_now() {
+    let cluster = Cluster::start("web groups", 1, &[]);
     let addr = cluster.addr(1);
-    cluster.ok(&["cron", "add", "tidy", "@hourly", "--chdir", "/", "--", "echo", "a b"]);
+    let submit = |group: &str, task: &str| {
+        let args = ["submit", "--in", "1h", "--group", group, "--meta", task, "--meta", "v=1"];
+        cluster.ok(&[&args[..], &["--payload", "x"]].concat()).trim().to_owned()
+    };
+    let other = submit("a", "task=charge");
+    let (charge, refund) = (submit("b c", "task=charge"), submit("b c", "task=refund"));
+    assert_eq!(rows(addr, "/queues/default")[..2], ["b c", "a"]);
+    assert_eq!(rows(addr, "/jobs?text=refund"), [&*refund]);
+    let filter = "group=b+c&meta=task%3Dcharge&meta=v%3D1";
+    assert_eq!(rows(addr, &format!("/jobs?{filter}")), [&*charge]);
+
+    // The bulk action and the copied command have every term.
+    let page = get(addr, &format!("/jobs?{filter}")).text();
+    assert!(page.contains(&format!("name=\"filter\" value=\"{}\"", filter.replace('&', "&amp;"))));
+    assert!(page.replace('\'', "").contains("--group=b c --meta=task=charge --meta=v=1"), "{page}");
+    let entry = cluster.json(&["cluster", "status"])["commit_index"].to_string();
+    let fields = format!("filter={}&entry={entry}", http_query(filter));
+    assert!(post(addr, &format!("all=run-now&{fields}")).text().contains("Run 1 job now?"));
+    assert_eq!(post(addr, &format!("do=run-now&{fields}&confirmed=yes")).status, 303);
+    assert_eq!(rows(addr, "/jobs?status=ready"), [&*charge]);
+    assert_eq!(post(addr, &format!("ask=run-now&id={charge}")).status, 400);
+    assert_eq!(post(addr, &format!("do=run-now&id={other}")).status, 303);
+    assert_eq!(rows(addr, "/jobs?status=scheduled"), [&*refund]);
+
+    for (form, status, is_ordered) in [
+        ("do=group-limit&value=1&ordered=on", 303, true),
+        ("do=group-limit&value=none&ordered=on", 400, true),
+        ("do=group-rate&value=5/1m", 303, true),
+        ("do=remove-group-limit", 303, false),
+    ] {
+        assert_eq!(post(addr, &format!("{form}&queue=default")).status, status, "{form}");
+        let page = get(addr, "/queues/default").text();
+        assert_eq!(page.contains("name=\"ordered\" checked"), is_ordered, "{form}");
+    }
+    assert!(get(addr, "/queues").text().contains("rate 5/1m per group"));
+}
+
+#[test]
+fn cron_is_failing_until_a_run_completes_and_shows_its_runs() {
+    let cluster = Cluster::start("web failing cron", 1, &[]);
+    let addr = cluster.addr(1);
+    cluster.ok(&["cron", "add", "tidy", "@yearly", "--", "sh", "-c", "echo disk full; false"]);
+    let run = || {
+        let redirect = post(addr, "do=trigger&cron=tidy");
+        let id = redirect.header("location").unwrap().strip_prefix("jobs/").unwrap().to_owned();
+        cluster.raftq(&["wait", &id]);
+        id
+    };
+    let has = |page: &str, text: &str| get(addr, page).text().contains(text);
+    let (first, second) = (run(), run());
+    assert_eq!(rows(addr, "/crons/tidy"), [&*second, &*first]);
+    assert_eq!(rows(addr, "/jobs?cron=tidy"), [&*second, &*first]);
+    assert!(has(&format!("/jobs/{first}"), "../crons/tidy"));
+    assert!(has("/crons/tidy", "The last 2 runs failed"));
+    assert_eq!(post(addr, &format!("do=purge&id={second}")).status, 303);
+    assert!(has("/", "2 times in a row") && has("/crons", "Failing"));
+    assert_eq!(post(addr, "do=edit-cron&cron=tidy&spec=@yearly&line=true").status, 303);
+    run();
+    assert!(!has("/", "in a row") && !has("/crons", "Failing"));
+}
+
+/// Returns what a browser would send for the job's fields of a form that was not edited.
+fn job_fields(addr: &str, page: &str) -> String {
+    let text = get(addr, page).text().replace("&quot;", "\u{1}");
+    let (_, fields) = text.split_once("Command or payload").unwrap();
+    let pairs = fields.split(" name=\"").skip(1).filter_map(|rest| {
+        let (name, rest) = rest.split_once('"')?;
+        let value = match name {
+            "line" | "options" => rest.split_once('>')?.1.split_once('<')?.0.trim_start(),
+            _ => rest.strip_prefix(" value=\"")?.split_once('"')?.0,
+        };
+        Some(format!("&{name}={}", http_query(&value.replace('\u{1}', "\""))))
+    });
+    pairs.collect()
+}
+
+#[test]
+fn duplicating_a_job_and_editing_a_cron_keep_what_was_not_edited() {
+    let cluster = Cluster::start("web copies", 1, &[]);
+    let addr = cluster.addr(1);
+    let options = "--chdir / --meta task=007 --keep-output 1MiB --final-codes 2,65 --retries 2";
+    let mut args: Vec<&str> = options.split(' ').collect();
+    args.extend(["--group", " 42", "--", "echo", "a b"]);
+    let unique = ["--unique", "k", "--unique-until", "started"];
+
+    let id = cluster.ok(&[&["submit", "--wait"], &unique[..], &args].concat());
+    let fields = job_fields(addr, &format!("/jobs/new?like={}", id.trim()));
+    let copy = post(addr, &format!("do=submit&like={}{fields}", id.trim()));
+    let copy = copy.header("location").unwrap().strip_prefix("jobs/").unwrap();
+    let (original, copy) = (cluster.json(&["get", id.trim()]), cluster.json(&["get", copy]));
+    for key in ["command", "group", "meta", "keep_output", "final_codes", "unique_until"] {
+        assert!(!original[key].is_null() && copy[key] == original[key], "{key}: {copy}");
+    }
+
+    cluster.ok(&[&["cron", "add", "tidy", "@hourly", "--on-failure", "true"], &args[..]].concat());
     assert!(get(addr, "/crons").text().contains("echo 'a b'"));
-    assert!(get(addr, "/crons/tidy/edit").text().contains("&quot;chdir&quot;: &quot;/&quot;"));
-    let form = r#"cron=tidy&spec=@daily&line=echo+'a+b'&retries=2&options={"chdir":"/"}"#;
+    let before = cluster.json(&["cron", "show", "tidy"]);
+    let form = format!("cron=tidy&spec=@daily{}", job_fields(addr, "/crons/tidy/edit"));
     assert!(post(addr, &format!("do=add-cron&{form}")).text().contains("already exists: edit it"));
     assert_eq!(post(addr, &format!("do=edit-cron&{form}")).header("location"), Some("crons/tidy"));
-    let cron = cluster.json(&["cron", "show", "tidy"]);
-    let shown = serde_json::json!([cron["spec"], cron["command"], cron["options"]]);
-    assert_eq!(shown, serde_json::json!(["@daily", ["echo", "a b"], {"retries": 2, "chdir": "/"}]));
+    let after = cluster.json(&["cron", "show", "tidy"]);
+    assert_eq!(after["spec"], "@daily");
+    assert_eq!([&after["command"], &after["options"]], [&before["command"], &before["options"]]);
 }
 
 #[test]
@@ -262,7 +366,8 @@ fn token_sees_only_the_buttons_that_it_may_use() {
     cluster.raftq(&["wait", &id]);
     cluster.ok(&["cron", "add", "tidy", "@hourly", "--", "true"]);
     let job = format!("/jobs/{id}");
-    for (role, expected) in [("reader", vec![]), ("submitter", vec!["cancel", "retry"])] {
+    for (role, expected) in [("reader", vec![]), ("submitter", vec!["cancel", "retry", "run-now"])]
+    {
         let token = cluster.ok(&["token", "add", role, "--role", role]);
         let header = format!("Authorization: Bearer {}", token.trim());
         let mut actions = BTreeSet::new();
@@ -277,4 +382,15 @@ fn token_sees_only_the_buttons_that_it_may_use() {
         }
         assert_eq!(actions.into_iter().collect::<Vec<_>>(), expected, "{role}");
     }
+
+    // The pages show all queues, so a token that is limited to some gets none of them.
+    let token = cluster.ok(&["token", "add", "shop", "--role", "submitter", "--queue", "default"]);
+    let header = format!("Authorization: Bearer {}", token.trim());
+    let (body, batch) = (format!("{job}/body"), format!("/batches/{id}"));
+    for page in PAGES.into_iter().chain([&*job, &*body, &*batch, "/crons/tidy", "/ui/live"]) {
+        let answer = http::request(cluster.addr(1), "GET", page, &[&header], "");
+        assert_eq!(answer.status, 403, "{page}");
+    }
+    let form = format!("ask=purge&id={id}");
+    assert_eq!(http::request(cluster.addr(1), "POST", "/do", &[&header], &form).status, 403);
 }

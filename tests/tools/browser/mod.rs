@@ -92,7 +92,7 @@ fn scripts_of_others_do_not_run_on_any_page() {
     let ids = write_everywhere(&cluster);
     let mut pages: Vec<String> = PAGES.iter().map(ToString::to_string).collect();
     pages.extend(ids.iter().map(|id| format!("/jobs/{id}")));
-    pages.push(format!("/jobs?text={}", http_query(HOSTILE)));
+    pages.extend(["/crons/hostile".into(), format!("/jobs?text={}", http_query(HOSTILE))]);
     for page in &pages {
         browser.open(&format!("http://{}{page}", cluster.addr(1)));
         // Check the page after it has also refreshed itself.
@@ -101,7 +101,7 @@ fn scripts_of_others_do_not_run_on_any_page() {
         assert_eq!(browser.run("return window.hit ?? null"), Value::Null, "{page}");
         assert_eq!(browser.complaints(), Vec::<String>::new(), "{page}");
     }
-    let shown = browser.run("return document.querySelector('tbody code').textContent");
+    let shown = browser.run("return document.querySelector('tbody').textContent");
     assert!(shown.as_str().unwrap().contains("<img src=x"), "{shown}");
 }
 

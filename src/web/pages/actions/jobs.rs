@@ -1,4 +1,4 @@
-//! Cancels, retries and deletes jobs: the selected ones, or all that match a filter.
+//! Starts, retries, cancels and deletes jobs: the selected ones, or all that match a filter.
 
 use maud::{Markup, html};
 
@@ -11,8 +11,8 @@ use crate::queue::machine::Machine;
 use crate::types::{IdError, Index, JobId};
 use crate::web::pages::actions::{Confirmation, Outcome, required};
 use crate::web::pages::layout::Frame;
-use crate::web::pages::search::{Budget, JobFilter, failure};
-use crate::web::pages::widgets::body::job_preview;
+use crate::web::pages::search::{Budget, JobFilter, State, failure};
+use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{jobs, number};
 use crate::web::query::Query;
 use crate::web::request::Call;
@@ -27,13 +27,14 @@ const EXAMPLES: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
+    RunNow,
     Retry,
     Cancel,
     Purge,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 3] = [Self::Retry, Self::Cancel, Self::Purge];
+    pub(crate) const ALL: [Self; 4] = [Self::RunNow, Self::Retry, Self::Cancel, Self::Purge];
 
     pub(super) fn parse(action: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|operation| operation.action() == action)
@@ -42,6 +43,7 @@ impl Operation {
     /// Returns the name in forms.
     pub(crate) fn action(self) -> &'static str {
         match self {
+            Self::RunNow => "run-now",
             Self::Retry => "retry",
             Self::Cancel => "cancel",
             Self::Purge => "purge",
@@ -50,31 +52,41 @@ impl Operation {
 
     pub(crate) fn label(self) -> &'static str {
         match self {
+            Self::RunNow => "Run now",
             Self::Retry => "Retry",
             Self::Cancel => "Cancel",
             Self::Purge => "Delete",
         }
     }
 
-    pub(crate) fn applies_to(self, status: Status) -> bool {
+    pub(crate) fn applies_to(self, state: State) -> bool {
+        let status = state.status();
         match self {
+            Self::RunNow => matches!(state, State::Scheduled | State::Retrying),
             Self::Retry => matches!(status, Status::Failed | Status::Cancelled),
             Self::Cancel => !status.is_final(),
             Self::Purge => status.is_final(),
         }
     }
 
-    fn participle(self) -> &'static str {
+    pub(crate) fn is_destructive(self) -> bool {
+        matches!(self, Self::Cancel | Self::Purge)
+    }
+
+    fn result(self, count: usize) -> String {
+        let jobs = jobs(count as u64);
         match self {
-            Self::Retry => "requeued",
-            Self::Cancel => "cancelled",
-            Self::Purge => "deleted",
+            Self::RunNow => format!("Delay skipped for {jobs}."),
+            Self::Retry => format!("{jobs} requeued."),
+            Self::Cancel => format!("{jobs} cancelled."),
+            Self::Purge => format!("{jobs} deleted."),
         }
     }
 
     /// States [`Self::applies_to`] for users.
     fn rule(self) -> &'static str {
         match self {
+            Self::RunNow => "Only scheduled and retrying jobs can be run now.",
             Self::Retry => "Only failed and cancelled jobs can be retried.",
             Self::Cancel => "Only pending and running jobs can be cancelled.",
             Self::Purge => "Only finished jobs can be deleted.",
@@ -89,6 +101,10 @@ impl Operation {
         mut fields: Vec<(&'static str, String)>,
     ) -> Confirmation {
         let consequence = match self {
+            Self::RunNow => {
+                "Each job skips the rest of its delay or backoff, and any hold on its group ends. \
+                 Pauses and limits still apply."
+            }
             Self::Retry => "Each job is requeued with a full set of retries.",
             Self::Cancel => "Running attempts are stopped. You can retry a cancelled job later.",
             Self::Purge => "Deleting a job also deletes its output. This cannot be undone.",
@@ -97,7 +113,7 @@ impl Operation {
             p { (consequence) }
             ul .examples {
                 @for job in targets.iter().take(EXAMPLES) {
-                    li .line { code { (job_preview(job)) } }
+                    li .line { (job_label(job)) }
                 }
                 @if targets.len() > EXAMPLES {
                     li .dim { "and " (number((targets.len() - EXAMPLES) as u64)) " more" }
@@ -106,8 +122,10 @@ impl Operation {
             (scope)
         };
         fields.push(("do", self.action().into()));
-        let label = format!("{} {}", self.label(), jobs(targets.len() as u64));
-        Confirmation { label, explanation, is_destructive: self != Self::Retry, fields }
+        let (verb, jobs) = (self.label(), jobs(targets.len() as u64));
+        let label =
+            if self == Self::RunNow { format!("Run {jobs} now") } else { format!("{verb} {jobs}") };
+        Confirmation { label, explanation, is_destructive: self.is_destructive(), fields }
     }
 }
 
@@ -150,7 +168,7 @@ pub(super) async fn confirm_selected(
     form.end()?;
     replica_queries::look(&call.ctx, move |look| {
         let known = ids.iter().filter_map(|id| look.machine.job(*id)).map(|job| &**job);
-        let targets: Vec<&Job> = known.filter(|job| operation.applies_to(job.status)).collect();
+        let targets: Vec<&Job> = known.filter(|job| operation.applies_to(State::of(job))).collect();
         if targets.is_empty() {
             return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule())));
         }
@@ -178,7 +196,7 @@ pub(super) async fn confirm_matching(
     form.end()?;
     let filter = parse_filter(frame, &query)?;
     at_entry(call, entry, move |machine| {
-        let eligible = |job: &Job| operation.applies_to(job.status);
+        let eligible = |job: &Job| operation.applies_to(State::of(job));
         let found = filter.select(machine, JOBS_MAX, Budget::CONFIRMATION, eligible);
         if found.jobs.is_empty() {
             return Err(Refusal::invalid(match found.is_partial {
@@ -192,7 +210,7 @@ pub(super) async fn confirm_matching(
             } }
             p .dim { (operation.rule()) " Jobs that match the filter later are not affected." }
             @if found.next.is_some() {
-                p .notice { "These are only the newest matches. Repeat the action for the rest." }
+                p .notice { "More jobs may match. Repeat the action for the rest." }
             }
         };
         let fields = vec![
@@ -221,7 +239,7 @@ async fn targets(
             let filter = parse_filter(frame, &filter)?;
             let limit = count.unwrap_or(JOBS_MAX).min(JOBS_MAX);
             let select = move |machine: &Machine| {
-                let eligible = |job: &Job| operation.applies_to(job.status);
+                let eligible = |job: &Job| operation.applies_to(State::of(job));
                 let found = filter.select(machine, limit, Budget::ACTION, eligible);
                 if found.is_partial && found.jobs.len() < limit {
                     return Err(Refusal::invalid("the search timed out: narrow the filter"));
@@ -256,6 +274,7 @@ pub(super) async fn perform(
     form.end()?;
     let client = call.client();
     let results: Vec<Result<(), Refusal>> = match operation {
+        Operation::RunNow => client.run_now(&ids).await?,
         Operation::Retry => client.retry(&in_retry_order(call, &ids).await?).await?,
         Operation::Cancel => {
             client.cancel(&ids).await?.into_iter().map(|it| it.map(drop)).collect()
@@ -263,7 +282,7 @@ pub(super) async fn perform(
         Operation::Purge => client.purge(&ids).await?,
     };
     let done = results.iter().filter(|result| result.is_ok()).count();
-    let message = format!("{} {}.", jobs(done as u64), operation.participle());
+    let message = operation.result(done);
     let own_id = back.split(['?', '#']).next().and_then(|page| page.rsplit('/').next());
     let is_own_page = own_id.and_then(|id| id.parse().ok()).is_some_and(|id: JobId| ids == [id]);
     match results.into_iter().find_map(Result::err) {

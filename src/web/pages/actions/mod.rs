@@ -49,7 +49,7 @@ enum Outcome {
 /// Returns the right that the leader requires for an action.
 pub(crate) fn required_right(action: &str) -> Right {
     match action {
-        "submit" | "cancel" | "retry" | "close" => Right::Submit,
+        "submit" | "run-now" | "retry" | "cancel" | "close" => Right::Submit,
         _ => Right::Admin,
     }
 }

@@ -20,6 +20,11 @@ pub(super) fn confirm(form: &mut Query, action: &str) -> Result<Confirmation, Re
             "Drain queue",
             "The queue rejects new jobs until you resume it. Its existing jobs still run.",
         ),
+        "remove-group-limit" => (
+            "queue",
+            "Remove the limit per group of queue",
+            "Any number of a group's jobs can then run at the same time, and in any order.",
+        ),
         "drain-worker" => (
             "worker",
             "Drain worker",
@@ -54,6 +59,9 @@ pub(super) async fn perform(
 ) -> Result<Outcome, Refusal> {
     match action {
         "pause" | "resume" | "drain" | "limit" | "rate" => change_queue(call, form, action).await,
+        "group-limit" | "remove-group-limit" | "group-rate" => {
+            change_group_rules(call, form, action).await
+        }
         "quiet" | "drain-worker" | "resume-worker" => change_worker(call, form, action).await,
         "pause-cron" | "resume-cron" | "remove-cron" | "trigger" => {
             change_cron(call, form, action).await
@@ -93,6 +101,26 @@ async fn change_queue(call: &Call, form: &mut Query, action: &str) -> Result<Out
     };
     call.client().change_queue(queue, change).await?;
     Ok(Outcome::Done(message))
+}
+
+async fn change_group_rules(
+    call: &Call,
+    form: &mut Query,
+    action: &str,
+) -> Result<Outcome, Refusal> {
+    let queue: QueueName = required(form.get("queue")?, "queue")?;
+    let (value, is_ordered) = (form.text("value")?, form.text("ordered")?.is_some());
+    let value = value.as_deref().unwrap_or_default().trim();
+    form.end()?;
+    let change = match action {
+        "group-limit" => queue_rules::limit(value),
+        "group-rate" => queue_rules::rate(value),
+        _ => Ok(QueueChange::Limit(None)),
+    };
+    let change = change.and_then(|change| queue_rules::per_group(change, is_ordered));
+    let change = change.map_err(Refusal::invalid)?;
+    call.client().change_group_rules(queue.clone(), change).await?;
+    Ok(Outcome::Done(format!("Queue {queue} now has {}.", change.in_words())))
 }
 
 async fn change_worker(call: &Call, form: &mut Query, action: &str) -> Result<Outcome, Refusal> {

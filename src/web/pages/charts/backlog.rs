@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_std::future::timeout;
@@ -116,22 +116,15 @@ impl Samples {
 }
 
 /// The backlog of the last three days, as this node saw it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct BacklogHistory {
-    started: Once,
     samples: Mutex<Samples>,
 }
 
-impl Default for BacklogHistory {
-    fn default() -> Self {
-        Self { started: Once::new(), samples: Mutex::default() }
-    }
-}
-
 impl BacklogHistory {
-    /// Starts sampling until the node stops. Later calls do nothing.
+    /// Samples until the node stops.
     pub(crate) fn start(self: &Arc<Self>, ctx: &Arc<Ctx>) {
-        self.started.call_once(|| drop(task::spawn(Arc::clone(self).run(Arc::clone(ctx)))));
+        drop(task::spawn(Arc::clone(self).run(Arc::clone(ctx))));
     }
 
     async fn run(self: Arc<Self>, ctx: Arc<Ctx>) {

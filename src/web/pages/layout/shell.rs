@@ -142,7 +142,10 @@ fn shortcuts() -> Markup {
             h2 { "Keyboard shortcuts" }
             dl .facts {
                 dt { kbd { "/" } }
-                dd { "Search by id, text or filter, such as " code { "queue:mail status:failed" } }
+                dd {
+                    "Search by id, text or filter, such as " code { "queue:mail status:failed" }
+                    " or " code { "task:charge group:acme" }
+                }
                 dt { kbd { "g" } " then" }
                 dd { @for (_, name, _, key) in TABS { span .key { kbd { (key) } " " (name) } " " } }
                 dt { kbd { "j" } " " kbd { "k" } } dd { "Next or previous row" }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::jobs::job::Status;
 use crate::jobs::terminal::{Colours, readable};
 use crate::queue::job::Job;
+use crate::queue::payload_store::Kept;
 use crate::types::{Millis, QueueName};
 
 /// Maximum number of recent failures that are grouped.
@@ -48,7 +49,11 @@ pub(crate) fn summary(job: &Job) -> Option<String> {
         }
         Status::Pending => {
             let past = job.extra.as_ref()?.past.back().filter(|it| it.attempt < job.attempt)?;
-            (&*past.error, [].as_slice())
+            match job.kept_output().map(|kept| &kept.bytes) {
+                Some(Kept::Here(output)) => (&*past.error, &**output),
+                // Reading a large output from disk for every row would be too slow.
+                Some(Kept::Stored(_)) | None => (&*past.error, [].as_slice()),
+            }
         }
         Status::Running | Status::Completed => return None,
     };

@@ -1,4 +1,4 @@
-//! The filter of the jobs page. It extends the API's filter with states, errors and batches.
+//! The filter of the jobs page. It extends the API's filter with states and errors.
 
 use crate::format::times;
 use crate::jobs::job::Status;
@@ -6,7 +6,8 @@ use crate::jobs::text_search::{self, Text};
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
-use crate::types::JobId;
+use crate::web::pages::widgets::body::task_name;
+
 use crate::web::api;
 use crate::web::pages::layout::Zone;
 use crate::web::pages::search::scan::{Budget, Found, find};
@@ -15,8 +16,10 @@ use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
 /// The names of the filters, in URLs and in the search box.
-pub(crate) const FILTER_NAMES: [&str; 9] =
-    ["status", "queue", "worker", "tag", "text", "since", "until", "batch", "cause"];
+pub(crate) const FILTER_NAMES: [&str; 12] = [
+    "status", "queue", "group", "cron", "batch", "meta", "worker", "tag", "text", "since", "until",
+    "cause",
+];
 
 /// Query parameters as the user typed them.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +28,9 @@ pub(crate) struct Terms(Vec<(&'static str, String)>);
 impl Terms {
     /// Copies parameters from a query, without consuming them.
     pub(crate) fn peek(query: &Query, names: &[&'static str]) -> Self {
-        Self(names.iter().filter_map(|name| Some((*name, query.peek(name)?.to_owned()))).collect())
+        let mut query = query.clone();
+        let pairs = |&name: &&'static str| query.all(name).into_iter().map(move |it| (name, it));
+        Self(names.iter().flat_map(pairs).collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -42,9 +47,17 @@ impl Terms {
     }
 
     pub(crate) fn with(&self, name: &'static str, value: impl ToString) -> Self {
-        let mut terms = self.without(name);
-        terms.0.push((name, value.to_string()));
-        terms
+        self.without(name).and(name, value)
+    }
+
+    /// Like [`Self::with`], but keeps the other values of the parameter.
+    pub(crate) fn and(mut self, name: &'static str, value: impl ToString) -> Self {
+        self.0.push((name, value.to_string()));
+        self
+    }
+
+    pub(crate) fn without_pair(&self, name: &str, value: &str) -> Self {
+        Self(self.0.iter().filter(|it| it.0 != name || it.1 != value).cloned().collect())
     }
 
     pub(crate) fn without(&self, name: &str) -> Self {
@@ -62,11 +75,10 @@ pub(crate) struct JobFilter {
     pub(crate) base: Filter,
     pub(crate) state: Option<State>,
     pub(crate) terms: Terms,
-    /// Text in the command, the payload or an error.
+    /// Text in the command, the payload, the task name, the group or an error.
     text: Option<Text>,
     /// See [`failure::cause`].
     cause: Option<String>,
-    batch: Option<JobId>,
 }
 
 impl From<Filter> for JobFilter {
@@ -84,14 +96,20 @@ impl JobFilter {
             query.by("text", |text| text_search::fault(text).map_or(Ok(Text::new(text)), Err))?;
         let since = query.by("since", |time| zone.parse_past(time))?;
         let until = query.by("until", |time| zone.parse_past(time))?;
-        let (cause, batch) = (query.text("cause")?, query.get("batch")?);
+        let cause = query.text("cause")?;
         let base = Filter { status, since, until, ..api::jobs::filter(query)? };
-        Ok(Self { base, state: state.flatten(), terms, text, cause, batch })
+        Ok(Self { base, state: state.flatten(), terms, text, cause })
     }
 
     /// Returns whether the filter has no terms except a status and a queue.
     pub(crate) fn is_countable(&self) -> bool {
         self.terms.without("status").without("queue").is_empty()
+    }
+
+    /// Returns whether a job in `state` can match.
+    pub(crate) fn admits(&self, state: State) -> bool {
+        self.base.status.is_none_or(|status| state.status() == status)
+            && self.state.is_none_or(|wanted| state == wanted)
     }
 
     /// Returns the terms with absolute times, because `10m` will mean another time later.
@@ -124,7 +142,6 @@ impl JobFilter {
 
     fn matches(&self, job: &Job) -> bool {
         self.state.is_none_or(|state| State::of(job) == state)
-            && self.batch.is_none_or(|batch| job.options().batch == Some(batch))
             && self.cause.as_ref().is_none_or(|cause| failure::cause(job).as_ref() == Some(cause))
             && self.text.as_ref().is_none_or(|text| contains(job, text))
     }
@@ -141,8 +158,10 @@ fn parse_state(name: &str) -> Result<Option<State>, String> {
 }
 
 fn contains(job: &Job, text: &Text) -> bool {
-    let is_in = |error: &str| text.is_in_payload(error.as_bytes());
-    job.ending.as_ref().and_then(|ending| ending.error.as_deref()).is_some_and(is_in)
+    let is_in = |other: &str| text.is_in_payload(other.as_bytes());
+    task_name(job.options()).is_some_and(is_in)
+        || job.group().is_some_and(|group| is_in(group.as_str()))
+        || job.ending.as_ref().and_then(|ending| ending.error.as_deref()).is_some_and(is_in)
         || failure::summary(job).is_some_and(|summary| is_in(&summary))
         || job.whole().is_some_and(|body| match job.kind {
             Kind::Command => text.is_in_words(&body),

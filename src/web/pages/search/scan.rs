@@ -27,8 +27,8 @@ impl Budget {
     /// For a page, which makes at most three scans.
     pub(crate) const PAGE: Self = Self { candidates: 50_000, time: Duration::from_millis(150) };
 
-    /// For each direction of a search for related jobs.
-    const RELATED: Self = Self { candidates: 10_000, time: Duration::from_millis(75) };
+    /// For each of up to five scans for the dependents of a job or the members of a batch.
+    pub(crate) const RELATED: Self = Self { candidates: 10_000, time: Duration::from_millis(75) };
 
     /// For counting the jobs of a bulk action.
     pub(crate) const CONFIRMATION: Self =
@@ -105,21 +105,20 @@ pub(super) fn find<'a>(
 }
 
 /// Finds up to `limit` jobs that refer to job `id`. Such jobs are usually submitted soon after it,
-/// so the search starts with the following ids. `total` is an upper bound on their number.
+/// so the search starts with the following ids.
 pub(crate) fn related(
     machine: &Machine,
     id: JobId,
     limit: usize,
-    total: Option<u64>,
     matches: impl Fn(&Job) -> bool,
 ) -> Found<'_> {
     let later = Filter { after: Some(id), limit, ..Filter::default() };
-    let mut found = find(machine, &later, Budget::RELATED, total, &matches);
+    let mut found = find(machine, &later, Budget::RELATED, None, &matches);
     let count = found.jobs.len();
     if count < limit {
         let earlier = Filter { newest: true, limit: limit - count, ..later };
-        let total = total.map(|total| total.saturating_sub(count as u64));
-        let more = find(machine, &earlier, Budget::RELATED, total, &matches);
+
+        let more = find(machine, &earlier, Budget::RELATED, None, &matches);
         found.jobs.extend(more.jobs);
         found.next = found.next.or(more.next);
         found.is_partial |= more.is_partial;

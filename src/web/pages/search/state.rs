@@ -78,7 +78,7 @@ impl State {
 
     fn texts(self) -> (&'static str, &'static str, &'static str) {
         match self {
-            Self::Ready => ("ready", "Ready", "Waiting for a worker, or for the queue's rules"),
+            Self::Ready => ("ready", "Ready", "Waiting for a worker, or for a pause or limit"),
             Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time"),
             Self::Retrying => ("retrying", "Retrying", "Waiting for a retry's backoff to end"),
             Self::Blocked => ("blocked", "Blocked", "Waiting for other jobs"),

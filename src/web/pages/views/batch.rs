@@ -6,10 +6,11 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
 use crate::queue::job::Job;
+use crate::queue::query::list::Filter;
 use crate::replica::reads::from_image::no_such_job;
 use crate::types::JobId;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
-use crate::web::pages::search::{Terms, related};
+use crate::web::pages::search::{Budget, JobFilter, Terms};
 use crate::web::pages::widgets::buttons::confirmed;
 use crate::web::pages::widgets::display::{badge, jobs, number, short};
 use crate::web::pages::widgets::job_table;
@@ -17,9 +18,12 @@ use crate::web::pages::widgets::links::{breadcrumb, list_url};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-/// Maximum members that are ranked, and that are listed.
-const RANKED_MAX: usize = 5000;
+/// Maximum members to list.
 const SHOWN_MAX: usize = 100;
+
+/// The members that hold up a batch come first.
+const ORDER: [Status; 5] =
+    [Status::Failed, Status::Running, Status::Pending, Status::Cancelled, Status::Completed];
 
 pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
     draw(call, Tab::Jobs, move |seen, frame| {
@@ -78,21 +82,20 @@ fn progress(counts: &Members) -> Markup {
     }
 }
 
-/// Lists the members, starting with those that hold up the batch.
 fn members(seen: &Seen<'_>, frame: &Frame, id: JobId, counts: &Members) -> Markup {
-    let is_member = |job: &Job| job.options().batch == Some(id);
-    let mut found = related(seen.machine, id, RANKED_MAX, Some(counts.submitted()), is_member);
-    found.jobs.sort_by_key(|job| match job.status {
-        Status::Failed => 0,
-        Status::Running => 1,
-        Status::Pending => 2,
-        Status::Cancelled => 3,
-        Status::Completed => 4,
-    });
-    let is_partial = found.next.is_some();
-    let purged = counts.submitted().saturating_sub(found.jobs.len() as u64);
-    let is_cut = is_partial || found.jobs.len() > SHOWN_MAX;
-    found.jobs.truncate(SHOWN_MAX);
+    let (mut shown, mut is_cut) = (Vec::<&Job>::new(), false);
+    for status in ORDER {
+        let filter = Filter { batch: Some(id), status: Some(status), ..Filter::default() };
+        let room = SHOWN_MAX - shown.len();
+        if room == 0 {
+            is_cut = counts.submitted() > SHOWN_MAX as u64;
+            break;
+        }
+        let found = JobFilter::from(filter).select(seen.machine, room, Budget::RELATED, |_| true);
+        is_cut |= found.next.is_some();
+        shown.extend(found.jobs);
+    }
+    let purged = counts.submitted().saturating_sub(shown.len() as u64);
     html! {
         section #members {
             div .title {
@@ -101,10 +104,10 @@ fn members(seen: &Seen<'_>, frame: &Frame, id: JobId, counts: &Members) -> Marku
                     "Filter, retry or cancel"
                 }
             }
-            @if found.jobs.is_empty() { p .empty { "No jobs." } }
-            @else { (job_table::table(frame, &found.jobs)) }
+            @if !shown.is_empty() { (job_table::table(frame, &shown)) }
+            @else if !is_cut { p .empty { "No jobs." } }
             @if is_cut {
-                p .note { "Showing " (found.jobs.len()) " of " (jobs(counts.submitted())) "." }
+                p .note { "Showing " (shown.len()) " of " (jobs(counts.submitted())) "." }
             } @else if purged > 0 {
                 p .note { "Purged and not shown: " (jobs(purged)) "." }
             }

@@ -1,4 +1,4 @@
-//! The page for one cron: its last run, its schedule and the job that it submits.
+//! The page for one cron: its recent runs, its schedule and the job that it submits.
 
 use maud::{Markup, html};
 
@@ -8,15 +8,21 @@ use crate::jobs::cron::Missed;
 use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
+use crate::queue::query::list::Filter;
 use crate::types::CronName;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::search::{Failing, JobFilter, Terms};
 use crate::web::pages::views::crons::run_and_pause;
 use crate::web::pages::widgets::buttons::confirmed;
 use crate::web::pages::widgets::display::{badge, number, sentence};
-use crate::web::pages::widgets::links::{breadcrumb, cron_path, to_queue};
+use crate::web::pages::widgets::links::{
+    breadcrumb, cron_path, job_url, list_url, to_group, to_queue,
+};
 use crate::web::pages::widgets::{body, job_table, options};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
+
+const RUNS_SHOWN: usize = 15;
 
 pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Refusal> {
     let reveals_env = options::reveals_env(&mut call.query)?;
@@ -38,6 +44,7 @@ pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Ref
             }
             div .columns {
                 div {
+                    (last_failure(seen, frame, cron))
                     (problems(frame, cron))
                     (runs(seen, frame, cron))
                     (body::section(&cron.new.body, None))
@@ -70,7 +77,7 @@ fn problems(frame: &Frame, cron: &Cron) -> Markup {
     let losses = cron.view(false).losses(|at| frame.zone.clock(at));
     html! {
         @if let Some(error) = cron.last_error.as_deref() {
-            p .notice .bad { "The last scheduled job was not submitted: " (error) }
+            p .notice .bad { "A job was not submitted: " (error) }
         }
         @if !losses.is_empty() { p .notice { "Scheduled runs: " (losses.join("; ")) "." } }
         @if let Some(note) = schedule::either_day(&cron.new.spec) {
@@ -79,14 +86,41 @@ fn problems(frame: &Frame, cron: &Cron) -> Markup {
     }
 }
 
+fn last_failure(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    let Some(failing) = Failing::of(seen.machine, cron) else { return html! {} };
+    html! {
+        section #error .failure {
+            div .title {
+                h2 { (failing.headline()) }
+                span .dim { (frame.when(failing.finished)) }
+                @if let Some(job) = failing.job {
+                    a .actions .button .small href=(job_url(frame, job.id)) { "View job" }
+                }
+            }
+            @if let Some(error) = failing.error() { p .summary { (error) } }
+        }
+    }
+}
+
 fn runs(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
-    let jobs: Vec<_> =
-        cron.last_job.iter().filter_map(|id| seen.machine.job(*id)).map(|it| &**it).collect();
+    let name = &cron.new.name;
+    let base =
+        Filter { cron: Some(name.clone()), newest: true, limit: RUNS_SHOWN, ..Filter::default() };
+    let mut jobs = JobFilter::from(base).page(seen.machine, None).jobs;
+    // A job that was submitted below level 7 does not name its cron.
+    if jobs.is_empty() {
+        jobs.extend(cron.last_job.and_then(|id| seen.machine.job(id)).map(|job| &**job));
+    }
     html! {
         section #runs {
-            h2 { "Last run" }
+            div .title {
+                h2 { "Recent runs" }
+                a .actions href=(list_url(frame, &Terms::default().with("cron", name))) {
+                    "All runs"
+                }
+            }
             @if !jobs.is_empty() { (job_table::table(frame, &jobs)) }
-            @else if cron.last_job.is_some() { p .empty { "The last job has been purged." } }
+            @else if cron.last_job.is_some() { p .empty { "This cron's jobs have been purged." } }
             @else { p .empty { "This cron has not run yet." } }
         }
     }
@@ -113,6 +147,9 @@ fn timetable(frame: &Frame, cron: &Cron) -> Markup {
                 }
                 dt { "Missed runs" } dd { (missed_label(cron.new.missed)) }
                 dt { "Queue" } dd { (to_queue(frame, &cron.new.queue)) }
+                @if let Some(group) = cron.new.options.as_ref().and_then(|it| it.group.as_ref()) {
+                    dt { "Group" } dd { (to_group(frame, &cron.new.queue, group)) }
+                }
                 dt { "Runs so far" } dd { (number(cron.fired)) " on schedule" }
                 dt { "Created" } dd { (frame.when(cron.created_ms)) }
                 @if let Some(source) = &cron.source { dt { "Imported from" } dd { (source) } }

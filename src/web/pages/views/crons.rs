@@ -7,11 +7,11 @@ use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
 use crate::types::CronName;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
-use crate::web::pages::search::{State, failure};
-use crate::web::pages::widgets::body::body_preview;
+use crate::web::pages::search::{Failing, State, failure};
+use crate::web::pages::widgets::body::{body_preview, task_name};
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
-use crate::web::pages::widgets::display::{badge, hidden_heading, number};
+use crate::web::pages::widgets::display::{badge, hidden_heading, number, sentence};
 use crate::web::pages::widgets::links::{job_url, to_cron, to_queue};
 use crate::web::pages::widgets::states::state_badge;
 use crate::web::request::Call;
@@ -56,11 +56,22 @@ fn body(seen: &Seen<'_>, frame: &Frame, after: Option<&CronName>) -> Markup {
 }
 
 fn row(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    let failing = Failing::of(seen.machine, cron);
+    let task = cron.new.options.as_deref().and_then(task_name);
     html! {
         tr data-key=(cron.new.name) {
             td .main {
                 strong { (to_cron(frame, &cron.new.name)) }
-                div .detail .mono { (body_preview(&cron.new.body)) }
+                @if let Some(failing) = &failing {
+                    " " (badge("failed", "Failing"))
+                    @if failing.count > 1 {
+                        " " span .detail .nowrap { (number(failing.count)) " in a row" }
+                    }
+                }
+                div .detail .mono {
+                    @if let Some(task) = task { bdi .task { (task) } " " }
+                    (body_preview(&cron.new.body))
+                }
             }
             td .nowrap { code { (cron.new.spec) } " " div .detail { (cron.new.tz) } }
             td .nowrap data-label="queue" { (to_queue(frame, &cron.new.queue)) }
@@ -77,20 +88,25 @@ fn row(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
 }
 
 fn last_run(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
+    let losses = cron.view(false).losses(|at| frame.zone.clock(at));
     html! {
-        @if let Some(error) = cron.last_error.as_deref() {
-            (badge("failed", "Not submitted")) " " div .detail .error { (error) }
-        } @else if let Some(job) = cron.last_job.and_then(|id| seen.machine.job(id)) {
+        @if let Some(job) = cron.last_job.and_then(|id| seen.machine.job(id)) {
             a .nowrap href=(job_url(frame, job.id)) {
                 (state_badge(State::of(job))) " " (frame.ago(job.created_ms))
             }
             @if let Some(error) = failure::summary(job) { " " div .detail .error { (error) } }
+        } @else if let Some(last) = cron.lost.last_outcome {
+            span .nowrap {
+                (badge(last.status.as_str(), &sentence(last.status.as_str()))) " "
+                (frame.ago(last.finished_ms))
+            }
         } @else {
             span .dim { @if cron.last_job.is_some() { "Purged" } @else { "None yet" } }
         }
-        @if cron.skipped > 0 || !cron.lost.is_empty() {
-            " " div .detail { (cron.view(false).losses(|at| frame.zone.clock(at)).join("; ")) }
+        @if let Some(error) = cron.last_error.as_deref() {
+            " " div .detail .error { "Not submitted: " (error) }
         }
+        @if !losses.is_empty() { " " div .detail { (losses.join("; ")) } }
     }
 }
 

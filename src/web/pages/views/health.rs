@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use crate::jobs::job::Status;
 use crate::jobs::reason::Reason;
 use crate::types::{Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
-use crate::web::pages::search::failure;
+use crate::web::pages::search::{Failing, failure};
 use crate::web::pages::views::wait_reasons;
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::display::{count, jobs, number};
@@ -106,7 +105,7 @@ pub(super) fn digests_differ(status: &ClusterStatus) -> bool {
 
 /// Returns the problems of queues, jobs and crons.
 pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut found = crons(seen, frame);
     let mut queues = seen.machine.queues();
     for (name, queue) in queues.by_ref().take(QUEUES_MAX) {
         let pending = queue.counts.pending();
@@ -126,7 +125,7 @@ pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
         found.push(warn(html! { "Only the first " (checked) " queues were checked." }));
     }
     found.extend(failures(seen, frame));
-    found.extend(crons(seen, frame));
+
     found
 }
 
@@ -173,18 +172,22 @@ fn crons(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
     let mut found = Vec::new();
     for cron in seen.machine.crons().after(None).filter(|cron| cron.paused_ms.is_none()) {
         let name = || to_cron(frame, &cron.new.name);
-        let last = cron.last_job.and_then(|id| seen.machine.job(id));
         if let Some(error) = cron.last_error.as_deref() {
-            let text =
-                html! { span { "Cron " (name()) " could not submit its last job: " (error) } };
+            let text = html! { span { "Cron " (name()) " could not submit a job: " (error) } };
             found.push(warn(text));
-        } else if let Some(job) = last.filter(|job| job.status == Status::Failed) {
+        }
+        if let Some(failing) = Failing::of(seen.machine, cron) {
             found.push(warn(html! {
                 span {
-                    "The last run of cron " (name()) " failed "
-                    (frame.ago(failure::finished(job))) "."
+                    "Cron " (name()) " failed "
+                    @if failing.count > 1 { (number(failing.count)) " times in a row, last " }
+                    (frame.ago(failing.finished))
+                    @if let Some(error) = failing.error() { " with " code .error { (error) } }
+                    @else { "." }
                 }
-                a .button .small href=(job_url(frame, job.id)) { "View job" }
+                @if let Some(job) = failing.job {
+                    a .button .small href=(job_url(frame, job.id)) { "View job" }
+                }
             }));
         }
     }

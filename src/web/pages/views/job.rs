@@ -25,7 +25,9 @@ use crate::web::pages::widgets::buttons::{confirmed, primary};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{count, meter, number, sentence, short};
 use crate::web::pages::widgets::job_table::duration_ms;
-use crate::web::pages::widgets::links::{breadcrumb, to_batch, to_queue, to_worker};
+use crate::web::pages::widgets::links::{
+    breadcrumb, to_batch, to_cron, to_group, to_job, to_queue, to_worker,
+};
 use crate::web::pages::widgets::states::state_badge;
 use crate::web::pages::widgets::{body, options};
 use crate::web::request::Call;
@@ -83,7 +85,7 @@ fn content(
     let page = html! {
         (breadcrumb(frame, "jobs", "Jobs", &short(job.id)))
         div .title {
-            h1 { code { (preview) } }
+            h1 { (body::job_label(job)) }
             (state_badge(State::of(job)))
             (actions(frame, job))
         }
@@ -107,29 +109,31 @@ fn content(
                 (job_relations::dependents(seen, frame, job))
             }
             div {
-                (details(frame, job))
+                (details(seen, frame, job))
                 (options::section(frame, job.options(), &path, reveals_env))
             }
         }
         (Equivalent::new(&format!("get {}", job.id), &path).render(frame))
     };
-    Content::live(preview, page)
+    Content::live(body::task_name(job.options()).map_or(preview, String::from), page)
 }
 
 fn actions(frame: &Frame, job: &Job) -> Markup {
-    let id = job.id.to_string();
+    let (id, state) = (job.id.to_string(), State::of(job));
     let may_duplicate =
         frame.allows(Right::Submit) && (job.kind == Kind::Payload || frame.allows_commands());
     html! {
         div .actions {
-            @if Operation::Retry.applies_to(job.status) {
-                (primary(frame, "Retry", "retry", &[("id", &id)]))
+            @for operation in [Operation::RunNow, Operation::Retry] {
+                @if operation.applies_to(state) {
+                    (primary(frame, operation.label(), operation.action(), &[("id", &id)]))
+                }
             }
             @if may_duplicate {
                 a .button href={ "new?like=" (id) } title="Edit and submit a copy" { "Duplicate" }
             }
             @for operation in [Operation::Cancel, Operation::Purge] {
-                @if operation.applies_to(job.status) {
+                @if operation.applies_to(state) {
                     (confirmed(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
             }
@@ -200,7 +204,7 @@ fn attempt(frame: &Frame, event: &Event) -> Markup {
     }
 }
 
-fn details(frame: &Frame, job: &Job) -> Markup {
+fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
     let duration = duration_ms(frame, job);
     let run = job.run.as_ref().filter(|_| duration.is_some());
     let interrupted = job.extra.as_ref().map_or(0, |extra| extra.interrupted);
@@ -216,13 +220,7 @@ fn details(frame: &Frame, job: &Job) -> Markup {
                 button .script .small type="button" data-copy="code" { "Copy" }
             }
             dl .facts {
-                dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
-                @if let Some(batch) = job.options().batch {
-                    dt { "Batch" } dd { (to_batch(frame, batch)) }
-                }
-                @if job.members().is_some() {
-                    dt { "Callback of" } dd { (to_batch(frame, job.id)) }
-                }
+                (origin(seen, frame, job))
                 dt { "Submitted" } dd { (frame.when(job.created_ms)) }
                 @if let Some(run) = run { dt { "Started" } dd { (frame.when(run.started_ms)) } }
                 @if let Some(ending) = &job.ending {
@@ -243,5 +241,29 @@ fn details(frame: &Frame, job: &Job) -> Markup {
                 }
             }
         }
+    }
+}
+
+/// Renders the facts that say where a job belongs.
+fn origin(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+    let options = job.options();
+    html! {
+        dt { "Queue" } dd { (to_queue(frame, &job.queue)) }
+        @if let Some(group) = job.group() {
+            dt { "Group" } dd { (to_group(frame, &job.queue, group)) }
+        }
+        @if let Some(cron) = &options.cron {
+            dt { "Cron" }
+            dd {
+                @if seen.machine.crons().get(&cron.name).is_some() { (to_cron(frame, &cron.name)) }
+                @else { (cron.name) span .dim { " (deleted)" } }
+            }
+            dt { "Scheduled for" } dd { (frame.clock(cron.slot_ms)) }
+            @if let Some(failed) = cron.failed_job {
+                dt { "On failure of" } dd { (to_job(frame, failed)) }
+            }
+        }
+        @if let Some(batch) = options.batch { dt { "Batch" } dd { (to_batch(frame, batch)) } }
+        @if job.members().is_some() { dt { "Callback of" } dd { (to_batch(frame, job.id)) } }
     }
 }

@@ -1,4 +1,4 @@
-//! A job's output: stored with a finished job, or fetched from the node that runs it.
+//! A job's output: stored with a finished or retrying job, or fetched from the node that runs it.
 
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Maximum bytes of output to show, from the end.
 const SHOWN_BYTES_MAX: usize = 64 << 10;
+
+const NOT_KEPT: &str = "The output was not kept, because too many jobs are waiting for a retry.";
 
 /// The output of a running attempt.
 #[derive(Default)]
@@ -61,14 +63,19 @@ impl LiveOutput {
 }
 
 pub(super) fn section(frame: &Frame, job: &Job, live: Option<&LiveOutput>) -> Markup {
-    let (bytes, is_cut, absence) = match (&job.ending, live) {
-        (Some(ending), _) => (ending.output(), ending.output_cut, "No output."),
-        (None, _) if job.status == Status::Pending => return html! {},
-        (None, None) if !frame.is_live() => {
+    let kept = job.kept_output().map(|kept| (kept.read(), kept.is_cut));
+    let (bytes, is_cut, absence) = match (&kept, &job.ending, live) {
+        (Some((Some(bytes), is_cut)), ..) => (&**bytes, *is_cut, NOT_KEPT),
+        (Some((None, _)), ..) => {
+            (&[][..], false, "The output cannot be read from this node's disk.")
+        }
+        (None, Some(ending), _) => (ending.output(), ending.output_cut, "No output."),
+        (None, None, _) if job.status == Status::Pending => return html! {},
+        (None, None, None) if !frame.is_live() => {
             (&[][..], false, "The output of a running job is not recorded in the log.")
         }
-        (None, None) => (&[][..], false, "No output yet."),
-        (None, Some(live)) => {
+        (None, None, None) => (&[][..], false, "No output yet."),
+        (None, None, Some(live)) => {
             let absence = match (live.is_deferred, live.is_current) {
                 (true, _) => "This worker reports its output when the job finishes.",
                 (false, true) => "No output yet.",
@@ -79,11 +86,11 @@ pub(super) fn section(frame: &Frame, job: &Job, live: Option<&LiveOutput>) -> Ma
     };
     let start = bytes.len().saturating_sub(SHOWN_BYTES_MAX);
     let (shown, is_partial) = (bytes.get(start..).unwrap_or_default(), is_cut || start > 0);
-    let is_behind = job.ending.is_none() && live.is_some_and(|live| !live.is_current);
+    let is_behind = job.status == Status::Running && live.is_some_and(|live| !live.is_current);
     html! {
         section #job-output {
             div .title {
-                h2 { "Output" }
+                h2 { "Output" @if job.status == Status::Pending { " of the failed attempt" } }
                 @if !shown.is_empty() { div .actions {
                     button .script .small type="button" data-copy="#output" {
                         @if is_partial { "Copy this part" } @else { "Copy" }
@@ -95,9 +102,13 @@ pub(super) fn section(frame: &Frame, job: &Job, live: Option<&LiveOutput>) -> Ma
                 } }
             }
             @if shown.is_empty() { p .empty { (absence) } } @else {
-                @if is_partial {
-                    p .notice { "The output is truncated to " (size(shown.len() as u64)) "." }
-                }
+                @if is_partial { p .notice {
+                    @if start > 0 {
+                        "Showing the last " (size(shown.len() as u64)) " of "
+                        (size(bytes.len() as u64)) ". "
+                    }
+                    @if is_cut { "The output is truncated to " (size(bytes.len() as u64)) "." }
+                } }
                 @if is_behind { p .notice { "The latest output could not be fetched in time." } }
                 pre #output data-follow tabindex="0" { (ansi::render(shown)) }
             }

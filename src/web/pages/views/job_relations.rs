@@ -12,10 +12,10 @@ use crate::web::pages::widgets::job_table;
 const DEPENDENTS_MAX: usize = 50;
 
 pub(super) fn prerequisites(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
-    let ids = job.options().after.as_slice();
+    let ids = &job.options().after;
     let jobs: Vec<&Job> =
-        ids.iter().filter_map(|id| seen.machine.job(*id)).map(|it| &**it).collect();
-    let purged = (ids.len() - jobs.len()) as u64;
+        ids.in_order().filter_map(|id| seen.machine.job(id)).map(|it| &**it).collect();
+    let purged = (ids.as_slice().len() - jobs.len()) as u64;
     html! {
         @if !ids.is_empty() {
             section #prerequisites {
@@ -33,7 +33,7 @@ pub(super) fn prerequisites(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup
 
 pub(super) fn dependents(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
     let waits_for_job = |other: &Job| other.options().after.contains(job.id);
-    let found = related(seen.machine, job.id, DEPENDENTS_MAX, None, waits_for_job);
+    let found = related(seen.machine, job.id, DEPENDENTS_MAX, waits_for_job);
     html! {
         @if !found.jobs.is_empty() {
             section #dependents {

@@ -1,4 +1,4 @@
-//! The page that lists and searches jobs, newest first.
+//! The page that lists and searches jobs: newest first, or a batch's in submission order.
 
 use maud::{Markup, html};
 
@@ -9,6 +9,7 @@ use crate::types::JobId;
 use crate::web::pages::actions::{Operation, required_right};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw, error_page_with};
 use crate::web::pages::search::{FILTER_NAMES, Found, JobFilter, State, StateCounts, Terms};
+use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::number;
 use crate::web::pages::widgets::links::list_url;
@@ -18,11 +19,14 @@ use crate::web::response::see_other;
 use crate::wire::message::Refusal;
 
 /// The filters under "More filters": the name, the label and the placeholder.
-const MORE_FILTERS: [(&str, &str, &str); 4] = [
+const MORE_FILTERS: [(&str, &str, &str); 7] = [
+    ("group", "Group", "customer-42"),
+    ("cron", "Cron", "nightly-report"),
     ("worker", "Worker", "node-1"),
     ("tag", "Tag", "gpu"),
     ("since", "Submitted since", "10m, 14:00"),
     ("until", "Submitted until", "yesterday 9:00"),
+    ("meta", "Metadata", "task=charge"),
 ];
 
 pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
@@ -32,7 +36,13 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
     let (frame, terms) = (Frame::new(&call), Terms::peek(&call.query, &FILTER_NAMES));
     match JobFilter::parse(&mut call.query, &frame.zone) {
         Ok(filter) => {
-            draw(call, Tab::Jobs, move |seen, frame| Ok(content(seen, frame, &filter))).await
+            draw(call, Tab::Jobs, move |seen, frame| {
+                match seen.machine.cursor_fault(&filter.base) {
+                    Some(fault) => Err(Refusal::not_found(fault)),
+                    None => Ok(content(seen, frame, &filter)),
+                }
+            })
+            .await
         }
         Err(refusal) => Ok(error_page_with(&frame, &refusal, &filter_form(&frame, &terms, true))),
     }
@@ -55,16 +65,33 @@ async fn find(call: &mut Call, typed: &str) -> Result<Response, Refusal> {
 
 fn search_terms(typed: &str) -> Terms {
     let (mut terms, mut text) = (Terms::default(), Vec::new());
-    let filter = |name: &str| FILTER_NAMES.into_iter().find(|it| it.eq_ignore_ascii_case(name));
-    for word in typed.split_whitespace() {
-        let pair = word.split_once(':').filter(|(_, value)| !value.is_empty());
-        match pair.and_then(|(name, value)| Some((filter(name)?, value))) {
-            Some(("text", value)) => text.push(value),
-            Some((name, value)) => terms = terms.with(name, value),
-            None => text.push(word),
+    let mut rest = typed.trim_start();
+    while !rest.is_empty() {
+        let (name, value, after) = leading_filter(rest).unwrap_or_else(|| {
+            let (word, after) = first_word(rest);
+            ("text", word, after)
+        });
+        match name {
+            "text" => text.push(value),
+            "task" => terms = terms.and("meta", format!("{TASK}={value}")),
+            _ => terms = terms.and(name, value),
         }
+        rest = after.trim_start();
     }
     if text.is_empty() { terms } else { terms.with("text", text.join(" ")) }
+}
+
+/// Splits `name:value` or `name:"a value"` off the start of `text`, and also returns the rest.
+fn leading_filter(text: &str) -> Option<(&'static str, &str, &str)> {
+    let (name, rest) = text.split_once(':')?;
+    let name = FILTER_NAMES.into_iter().chain(["task"]).find(|it| it.eq_ignore_ascii_case(name))?;
+    let quoted = rest.strip_prefix('"').and_then(|rest| rest.split_once('"'));
+    let (value, rest) = quoted.unwrap_or_else(|| first_word(rest));
+    (!value.is_empty()).then_some((name, value, rest))
+}
+
+fn first_word(text: &str) -> (&str, &str) {
+    text.split_once(char::is_whitespace).unwrap_or((text, ""))
 }
 
 fn content(seen: &Seen<'_>, frame: &Frame, filter: &JobFilter) -> Content {
@@ -117,8 +144,10 @@ fn tabs(frame: &Frame, filter: &JobFilter, counts: Option<&StateCounts<'_>>) -> 
 fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
     // An invalid value must be editable, even if its filter usually has no field.
     let other_type = if has_error { "text" } else { "hidden" };
+    // The metadata field adds an entry to those that the filter already has.
     let has_field = |name: &str| {
-        matches!(name, "text" | "queue") || MORE_FILTERS.iter().any(|(other, ..)| *other == name)
+        let is_under_more = MORE_FILTERS.iter().any(|(other, ..)| *other == name);
+        matches!(name, "text" | "queue") || is_under_more && name != "meta"
     };
     html! {
         form #filter .filter action="jobs" {
@@ -128,7 +157,7 @@ fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
                     aria-label=[has_error.then_some(name)];
             }
             input .grow name="text" value=(terms.value("text")) aria-label="Text"
-                placeholder="Text in command, payload or error" autocomplete="off";
+                placeholder="Text in command, payload, task, group or error" autocomplete="off";
             input name="queue" value=(terms.value("queue")) aria-label="Queue"
                 placeholder="Queue" autocomplete="off";
             details .menu open[has_error] {
@@ -136,8 +165,8 @@ fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
                 div .panel .fields { @for (name, label, placeholder) in MORE_FILTERS {
                     label {
                         (label)
-                        input name=(name) value=(terms.value(name)) placeholder=(placeholder)
-                            autocomplete="off";
+                        input name=(name) value=[has_field(name).then(|| terms.value(name))]
+                            placeholder=(placeholder) autocomplete="off";
                     }
                 } }
             }
@@ -157,7 +186,8 @@ fn chips(frame: &Frame, filter: &JobFilter) -> Markup {
     };
     html! {
         p #chips .chips { @for (name, value) in shown {
-            a .tag href=(list_url(frame, &filter.terms.without(name))) title="Remove this filter" {
+            a .tag href=(list_url(frame, &filter.terms.without_pair(name, value)))
+                title="Remove this filter" {
                 (name) ": "
                 @if let Some(at) = time(name) {
                     (frame.clock(at)) " " (frame.zone.format(at, "%Z"))
@@ -178,9 +208,8 @@ fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
         } };
     }
     let is_offered = |operation: &Operation| {
-        let status = filter.base.status;
         frame.allows(required_right(operation.action()))
-            && status.is_none_or(|status| operation.applies_to(status))
+            && State::ALL.into_iter().any(|it| filter.admits(it) && operation.applies_to(it))
     };
     let operations: Vec<Operation> = Operation::ALL.into_iter().filter(is_offered).collect();
     if operations.is_empty() {
@@ -200,7 +229,7 @@ fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
 fn bulk_actions(frame: &Frame, filter: &JobFilter, operations: &[Operation]) -> Markup {
     let button = |name: &str, operation: Operation| {
         html! {
-            button .small .danger[operation != Operation::Retry] name=(name)
+            button .small .danger[operation.is_destructive()] name=(name)
                 value=(operation.action()) { (operation.label()) @if name != "do" { "\u{2026}" } }
         }
     };
@@ -237,7 +266,7 @@ fn paging(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
                 span .note { "This search is partial: it stopped early to keep the page fast." }
             }
             @if filter.base.after.is_some() {
-                a .button href=(list_url(frame, &filter.terms)) { "Newest" }
+                a .button href=(list_url(frame, &filter.terms)) { "First page" }
             }
             @if let Some(next) = found.next {
                 a .button rel="next" href=(list_url(frame, &filter.terms.with(cursor, next))) {
@@ -249,7 +278,7 @@ fn paging(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
 }
 
 fn equivalent(frame: &Frame, filter: &JobFilter) -> Markup {
-    let mut terms = filter.absolute_terms().without("batch").without("cause");
+    let mut terms = filter.absolute_terms().without("cause");
     if let Some(status) = filter.base.status {
         terms = terms.with("status", status.as_str());
     }
@@ -257,15 +286,15 @@ fn equivalent(frame: &Frame, filter: &JobFilter) -> Markup {
     let is_split = filter.state.is_some_and(|state| state.name() != state.status().as_str());
     let differences = [
         (is_split, "list all pending jobs"),
-        (has("text"), "do not search errors"),
-        (has("batch"), "do not filter by batch"),
+        (has("text"), "search only commands and payloads"),
         (has("cause"), "do not filter by cause"),
     ];
     let differences: Vec<&str> =
         differences.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
     let note = (!differences.is_empty())
         .then(|| format!("Unlike this page, these commands {}.", differences.join(", and ")));
-    Equivalent { terms, note, ..Equivalent::new("list --newest", "jobs") }.render(frame)
+    let command = if has("batch") { "list" } else { "list --newest" };
+    Equivalent { terms, note, ..Equivalent::new(command, "jobs") }.render(frame)
 }
 
 #[cfg(test)]
@@ -280,6 +309,8 @@ mod tests {
             ("queue:mail a:b c", "queue=mail&text=a%3Ab+c"),
             ("status: x", "text=status%3A+x"),
             ("text:a b", "text=a+b"),
+            (r#"group:"a b" c cron:d"#, "group=a+b&cron=d&text=c"),
+            ("task:charge meta:a=b:c", "meta=task%3Dcharge&meta=a%3Db%3Ac"),
             ("", ""),
         ] {
             assert_eq!(search_terms(typed).query(), query, "{typed}");

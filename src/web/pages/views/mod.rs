@@ -16,6 +16,8 @@ pub(super) mod log;
 pub(super) mod new_job;
 pub(super) mod overview;
 pub(super) mod queue;
+mod queue_groups;
+mod queue_limits;
 pub(super) mod queues;
 mod wait_reasons;
 pub(super) mod workers;

@@ -55,6 +55,7 @@ fn not_copied(options: &Options) -> Markup {
     let omitted = [
         (!options.after.is_empty(), "its prerequisites (after)"),
         (options.batch.is_some(), "its batch (in-batch)"),
+        (options.cron.is_some(), "its link to the cron"),
         (options.hold, "its role as a batch callback"),
         (options.at_ms.is_some(), "its start time (at)"),
         (options.replace, "the option replace"),

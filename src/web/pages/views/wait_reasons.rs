@@ -4,13 +4,16 @@ use maud::{Markup, html};
 
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Status;
-use crate::jobs::reason::{Explanation, Reason};
+use crate::jobs::reason::{
+    Explanation, GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, Reason,
+};
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
+use crate::types::JobId;
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::widgets::buttons::{button, confirmed};
 use crate::web::pages::widgets::display::count;
-use crate::web::pages::widgets::links::to_job;
+use crate::web::pages::widgets::links::{queue_path, to_job};
 
 /// Maximum workers that get a resume button.
 const RESUMABLE_MAX: usize = 6;
@@ -28,13 +31,28 @@ pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                 h2 { @if job.status == Status::Pending { "Why it is waiting" } @else { "Notes" } }
                 ul .findings { @for reason in reasons {
                     li .holds[reason.holds()] .neutral[!reason.holds()] {
-                        span { (sentence(frame, &why, reason)) }
+                        span {
+                            @if let Reason::Other { text, .. } = reason {
+                                (with_links(seen, frame, job, text))
+                            } @else { (sentence(frame, &why, reason)) }
+                        }
                         (remedy(seen, frame, job, reason))
                     }
                 } }
             }
         }
     }
+}
+
+/// Turns the ids of other jobs in a reason's text into links.
+fn with_links(seen: &Seen<'_>, frame: &Frame, job: &Job, text: &str) -> Markup {
+    let is_other_job = |id: &JobId| *id != job.id && seen.machine.job(*id).is_some();
+    html! { @for part in text.split_inclusive(' ') {
+        @let word = part.trim_end_matches([' ', ',', '.']);
+        @if let Some(id) = word.parse().ok().filter(is_other_job) {
+            (to_job(frame, id)) (part.get(word.len()..).unwrap_or_default())
+        } @else { (part) }
+    } }
 }
 
 /// Like [`Explanation::sentence`], but with links and clock times.
@@ -84,6 +102,15 @@ fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &Reason) -> Markup 
             confirmed(frame, "Close batch", "close", &[("id", &job.id.to_string())])
         }
         Reason::Closed { .. } => resume_workers(seen, frame, job),
+        Reason::Other { name, .. } if name == GROUP_HELD => {
+            button(frame, "End hold", "run-now", &[("id", &job.id.to_string())])
+        }
+        Reason::Other { name, .. }
+            if [GROUP_AT_LIMIT, GROUP_ORDER, GROUP_RATE].contains(&&**name) =>
+        {
+            let url = frame.link(&queue_path(&job.queue));
+            html! { a .button .small href={ (url) "#groups" } { "View groups" } }
+        }
         Reason::NoWorker { .. } | Reason::NoWorkerWithTags { .. } | Reason::Full { .. } => {
             html! { a .button .small href=(frame.link("workers")) { "View workers" } }
         }

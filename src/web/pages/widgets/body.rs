@@ -5,8 +5,12 @@ use serde::de::IgnoredAny;
 
 use crate::format::display::{command_line, quote};
 use crate::jobs::job::Body;
+use crate::jobs::options::Options;
 use crate::queue::job::{Job, Kind};
 use crate::web::pages::widgets::display::{number, size};
+
+/// The metadata entry in which the task libraries store a task's name.
+pub(crate) const TASK: &str = "task";
 
 /// Bytes of a command or payload that a preview shows.
 const PREVIEW_BYTES: usize = 120;
@@ -19,6 +23,18 @@ const HEX_BYTES: usize = 256;
 
 /// Deeper JSON is not indented further, which bounds the size of the result.
 const INDENT_MAX: usize = 12;
+
+pub(crate) fn task_name(options: &Options) -> Option<&str> {
+    options.meta.get(TASK).filter(|name| !name.is_empty())
+}
+
+/// Renders a job in one line: its task name, if any, and the start of its command or payload.
+pub(crate) fn job_label(job: &Job) -> Markup {
+    html! {
+        @if let Some(task) = task_name(job.options()) { bdi .task { (task) } " " }
+        code { (job_preview(job)) }
+    }
+}
 
 /// Returns the start of a job's command or payload. Never reads from disk.
 pub(crate) fn job_preview(job: &Job) -> String {

@@ -17,8 +17,9 @@ use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
 /// The options that have their own field: the JSON key, the label and the placeholder.
-const FIELDS: [(&str, &str, &str); 9] = [
+const FIELDS: [(&str, &str, &str); 10] = [
     ("queue", "Queue", "default"),
+    ("group", "Group", "none"),
     ("in", "Delay", "none"),
     ("priority", "Priority (0 to 9)", "5"),
     ("retries", "Retries", "0"),
@@ -94,7 +95,7 @@ pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
                     "Other options of " code { "raftq submit" } ", without the leading dashes"
                 }
                 textarea name="options" rows="8" spellcheck="false"
-                    placeholder=r#"{"chdir": "/srv", "tag": ["gpu"], "env": {"NAME": "value"}}"# {
+                    placeholder=r#"{"meta": {"task": "charge"}, "env": {"NAME": "value"}}"# {
                     (json.unwrap_or_default())
                 }
             }

@@ -7,9 +7,9 @@ use crate::jobs::reason::roughly;
 use crate::queue::job::Job;
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::{State, failure};
-use crate::web::pages::widgets::body::job_preview;
+use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{meter, short};
-use crate::web::pages::widgets::links::{job_url, to_queue, to_worker};
+use crate::web::pages::widgets::links::{job_url, to_group, to_queue, to_worker};
 use crate::web::pages::widgets::states::state_badge;
 
 pub(crate) fn table(frame: &Frame, jobs: &[&Job]) -> Markup {
@@ -48,9 +48,15 @@ fn row(frame: &Frame, job: &Job, is_selectable: bool) -> Markup {
                 } }
             }
             td .main {
-                a .line href=(job_url(frame, job.id)) { code { (job_preview(job)) } }
+                a .line href=(job_url(frame, job.id)) { (job_label(job)) }
                 div .line .detail {
                     span .mono { (short(job.id)) }
+                    @if let Some(group) = job.group() {
+                        " " span .group title="Group" { (to_group(frame, &job.queue, group)) }
+                    }
+                    @if job.options().cron.as_ref().is_some_and(|it| it.failed_job.is_some()) {
+                        " " span .group { "on-failure command" }
+                    }
                     @if let Some(error) = failure::summary(job) {
                         " " span .error[job.status != Status::Cancelled] title=(error) { (error) }
                     }

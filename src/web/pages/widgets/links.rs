@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::types::{CronName, JobId, QueueName, WorkerId};
+use crate::types::{CronName, GroupName, JobId, QueueName, WorkerId};
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::Terms;
 use crate::web::pages::widgets::display::short;
@@ -52,6 +52,16 @@ pub(crate) fn to_queue(frame: &Frame, queue: &QueueName) -> Markup {
 
 pub(crate) fn to_cron(frame: &Frame, cron: &CronName) -> Markup {
     html! { a href=(frame.link(&cron_path(cron))) { (cron) } }
+}
+
+/// Returns the filter for the jobs of a group.
+pub(crate) fn group_terms(queue: &QueueName, group: &GroupName) -> Terms {
+    Terms::default().with("queue", queue).with("group", group)
+}
+
+/// Links to a group's jobs.
+pub(crate) fn to_group(frame: &Frame, queue: &QueueName, group: &GroupName) -> Markup {
+    html! { a href=(list_url(frame, &group_terms(queue, group))) { bdi { (group) } } }
 }
 
 /// Links to a worker's jobs.

@@ -2,16 +2,20 @@
 
 use maud::{Markup, html};
 
+use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, Shown};
 use crate::jobs::queue_rules::in_words;
 use crate::types::Millis;
 use crate::web::pages::layout::Frame;
+use crate::web::pages::search::Terms;
 use crate::web::pages::widgets::display::size;
+use crate::web::pages::widgets::links::list_url;
 use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
-/// Options that a page shows as links to other jobs.
-const RELATIONS: [&str; 3] = ["after", "batch", "hold"];
+/// Options that have their own place on a page.
+const SHOWN_ELSEWHERE: [&str; 9] =
+    ["after", "batch", "hold", "group", "cron", "slot_ms", "failed_job", "meta", "env"];
 
 /// Returns whether the viewer asked for the values of environment variables.
 pub(crate) fn reveals_env(query: &mut Query) -> Result<bool, Refusal> {
@@ -21,11 +25,12 @@ pub(crate) fn reveals_env(query: &mut Query) -> Result<bool, Refusal> {
 
 /// Renders the options that differ from the defaults. `path` is the path of the page.
 pub(crate) fn section(frame: &Frame, options: &Options, path: &str, reveals_env: bool) -> Markup {
-    let is_listed = |name: &str| name != "env" && !RELATIONS.contains(&name);
+    let is_listed = |name: &str| !SHOWN_ELSEWHERE.contains(&name);
     let rows: Vec<_> =
         options.rows().filter(|(name, is_set, _)| *is_set && is_listed(name)).collect();
     let env = options.setup.as_ref().map(|setup| &setup.env).filter(|env| !env.is_empty());
     html! {
+        (metadata(frame, &options.meta))
         @if !rows.is_empty() {
             section #options .card {
                 h2 { "Options" }
@@ -56,6 +61,24 @@ pub(crate) fn section(frame: &Frame, options: &Options, path: &str, reveals_env:
     }
 }
 
+/// Renders metadata. Each value links to the jobs that share it.
+fn metadata(frame: &Frame, meta: &Metadata) -> Markup {
+    html! {
+        @if !meta.is_empty() {
+            section #metadata .card {
+                h2 { "Metadata" }
+                dl .facts { @for (name, value) in meta.iter() {
+                    @let terms = Terms::default().with("meta", format!("{name}={value}"));
+                    dt { (name) }
+                    dd { a href=(list_url(frame, &terms)) {
+                        @if value.trim().is_empty() { "(blank)" } @else { (value) }
+                    } }
+                } }
+            }
+        }
+    }
+}
+
 fn flag(name: &str) -> String {
     match name {
         "delay_ms" => "delay".into(),
@@ -69,7 +92,7 @@ fn value(frame: &Frame, name: &str, shown: &Shown<'_>) -> Markup {
     html! {
         @if name == "at_ms" { (frame.clock(Millis(number))) }
         @else if name.ends_with("_ms") { (in_words(number)) }
-        @else if name.ends_with("_bytes") { (size(number)) }
+        @else if name.ends_with("_bytes") || name == "keep_output" { (size(number)) }
         @else { (number) }
     }
 }

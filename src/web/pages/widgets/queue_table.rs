@@ -2,15 +2,15 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::queue_rules::{Rate, in_words};
 use crate::queue::queues::{Queue, Rules};
 use crate::types::QueueName;
 use crate::web::pages::charts;
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::search::ready_since;
 use crate::web::pages::widgets::buttons::button;
-use crate::web::pages::widgets::display::{age, badge, hidden_heading, number};
-use crate::web::pages::widgets::links::{status_url, to_queue};
+use crate::web::pages::widgets::display::{age, badge, hidden_heading, jobs, number};
+use crate::web::pages::widgets::links::{status_url, to_group, to_queue};
 
 pub(crate) fn table(seen: &Seen<'_>, frame: &Frame, queues: &[(&QueueName, &Queue)]) -> Markup {
     html! {
@@ -45,7 +45,15 @@ fn row(seen: &Seen<'_>, frame: &Frame, name: &QueueName, queue: &Queue) -> Marku
     let rate = series.map(|series| charts::completed_per_minute(series, frame.now));
     html! {
         tr data-key=(name) {
-            td .main { strong { (to_queue(frame, name)) } " " (rule_badges(&rules)) }
+            td .main {
+                strong { (to_queue(frame, name)) } " " (rule_badges(&rules))
+                @if let Some(group) = seen.machine.groups(name, 1).busiest.first() {
+                    div .detail {
+                        "Busiest group: " (to_group(frame, name, &group.name))
+                        " (" (jobs(group.pending + group.running)) ")"
+                    }
+                }
+            }
             (cell("pending", counts.pending()))
             (cell("ready", counts.waiting()))
             td .end data-label="oldest" {
@@ -67,10 +75,19 @@ pub(crate) fn rule_badges(rules: &Rules) -> Markup {
         @if rules.paused_ms.is_some() { (badge("warn", "Paused")) " " }
         @if rules.draining_ms.is_some() { (badge("warn", "Draining")) " " }
         @if let Some(limit) = rules.limit { span .tag { "limit " (limit) } " " }
-        @if let Some(rate) = rules.rate {
-            span .tag { "rate " (rate.count) "/" (in_words(rate.per_ms)) }
+        @if let Some(rate) = rules.rate { span .tag { "rate " (rate_text(rate)) } " " }
+        @if let Some(limit) = rules.per_group.limit {
+            span .tag { "limit " (limit) " per group" @if rules.per_group.ordered { ", ordered" } }
+            " "
+        }
+        @if let Some(rate) = rules.per_group.rate {
+            span .tag { "rate " (rate_text(rate)) " per group" }
         }
     }
+}
+
+pub(crate) fn rate_text(rate: Rate) -> String {
+    format!("{}/{}", rate.count, in_words(rate.per_ms))
 }
 
 pub(crate) fn pause_or_resume(frame: &Frame, name: &QueueName, rules: &Rules) -> Markup {

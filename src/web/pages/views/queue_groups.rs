@@ -1,0 +1,76 @@
+//! Lists the groups of a queue that have the most unfinished jobs.
+
+use maud::{Markup, html};
+
+use crate::jobs::groups::{GroupRules, GroupView};
+use crate::jobs::job::Status;
+use crate::types::QueueName;
+use crate::web::pages::layout::{Frame, Seen};
+use crate::web::pages::widgets::display::{badge, count, meter, number};
+use crate::web::pages::widgets::links::{group_terms, list_url, to_group};
+
+const GROUPS_SHOWN: usize = 10;
+
+pub(super) fn section(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Markup {
+    let groups = seen.machine.groups(queue, GROUPS_SHOWN);
+    let pending = seen.machine.count(Status::Pending, Some(queue));
+    html! {
+        @if !groups.busiest.is_empty() {
+            section #groups {
+                div .title {
+                    h2 { "Busiest groups" }
+                    span .dim { (count(groups.count, "active group", "active groups")) }
+                }
+                div .table { table .cards {
+                    thead { tr {
+                        th { "Group" } th { "Share of pending jobs" } th .end { "Pending" }
+                        th .end { "Running" } th { "Limited by" }
+                    } }
+                    tbody data-hold { @for group in &groups.busiest {
+                        (row(frame, queue, groups.rules, group, pending))
+                    } }
+                } }
+            }
+        }
+    }
+}
+
+/// `pending` is the number of pending jobs in the whole queue.
+fn row(
+    frame: &Frame,
+    queue: &QueueName,
+    rules: GroupRules,
+    group: &GroupView,
+    pending: u64,
+) -> Markup {
+    let cell = |status: &str, count: u64| {
+        let terms = group_terms(queue, &group.name).with("status", status);
+        html! {
+            td .end .zero[count == 0] data-label=(status) {
+                a href=(list_url(frame, &terms)) { (number(count)) }
+            }
+        }
+    };
+    let percent = group.pending * 100 / pending.max(1);
+    let is_at_limit = rules.limit.is_some_and(|limit| group.running >= u64::from(limit));
+    html! {
+        tr data-key=(group.name) {
+            td .main { strong { (to_group(frame, queue, &group.name)) } }
+            td .nowrap {
+                (meter(group.pending, pending, "Share of pending jobs")) " "
+                @if percent == 0 && group.pending > 0 { "<1" } @else { (percent) } "%"
+            }
+            (cell("pending", group.pending))
+            (cell("running", group.running))
+            td {
+                @if let Some(until) = group.held_until_ms {
+                    (badge("warn", "On hold")) " until " (frame.when(until))
+                } @else if is_at_limit {
+                    "Concurrency per group"
+                } @else if let Some(next) = group.next_start_ms {
+                    "Rate per group, next start " (frame.ago(next))
+                }
+            }
+        }
+    }
+}
