@@ -13,19 +13,22 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::format::display::quote;
-use crate::format::fields::{all_counted, command, counted, one_or_many, said, variables};
+use crate::format::fields::{
+    all_counted, command, counted, metadata, one_or_many, said, variables,
+};
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
+use crate::format::metadata::{MetaEntry, OutputSize};
 use crate::format::variable::Variable;
 use crate::format::{times, values};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::options::{
     BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, DURATION_MS_MAX, Options, PRIORITY_DEFAULT,
-    PRIORITY_MAX, RETRIES_MAX, Shown, Tags,
+    PRIORITY_MAX, RETRIES_MAX, Shown, Tags, UniqueUntil,
 };
 use crate::jobs::queue_rules::in_words;
-use crate::types::{JobId, Millis, QueueName, Tag, UniqueKey};
+use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// A job's options; `None` means unspecified.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]
@@ -37,6 +40,12 @@ pub struct JobOptions {
     #[arg(long, value_name = "0..9", allow_negative_numbers = true)]
     #[serde(deserialize_with = "counted")]
     pub priority: Option<Priority>,
+
+    /// The customer, tenant or resource that the job belongs to: up to 256 bytes of text. The
+    /// groups of a queue take turns, and can be limited separately (see queue limit --per-group).
+    #[arg(long, value_name = "NAME")]
+    #[serde(deserialize_with = "said")]
+    pub group: Option<GroupName>,
 
     /// Delay before the job may start, such as 30s, 10m or 1h30m.
     #[arg(long = "in", alias = "delay", value_name = "DUR")]
@@ -102,8 +111,15 @@ pub struct JobOptions {
     #[serde(deserialize_with = "said")]
     pub unique_for: Option<Span>,
 
+    /// When the job releases its unique key. With `started`, one more job can be submitted while
+    /// this one runs, and starts after this one has finished [default: finished].
+    #[arg(long, value_name = "started|finished")]
+    #[serde(alias = "unique_until", deserialize_with = "said")]
+    pub unique_until: Option<UniqueUntil>,
+
     /// Start after these jobs have finished. Specify up to 64 ids by repeating the flag or using
-    /// commas. Use @FILE, or - for stdin, to read one id per line.
+    /// commas. Use @FILE, or - for stdin, to read one id per line. The job can read their results,
+    /// in this order, with raftq inputs.
     #[arg(long = "after", value_name = "ID,...", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_many")]
     pub after: Option<Vec<Named>>,
@@ -118,6 +134,23 @@ pub struct JobOptions {
     #[arg(long, value_name = "ID")]
     #[serde(deserialize_with = "said")]
     pub in_batch: Option<Named>,
+
+    /// Attach metadata, up to 16 entries of 2 KiB in total. A command sees RAFTQ_META_NAME, and
+    /// TRACEPARENT for the name traceparent. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE")]
+    #[serde(deserialize_with = "metadata")]
+    pub meta: Option<Vec<MetaEntry>>,
+
+    /// How much stdout and stderr to keep, from 1KiB to 1MiB [default: 16KiB].
+    #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
+    #[serde(alias = "keep_output", deserialize_with = "said")]
+    pub keep_output: Option<OutputSize>,
+
+    /// Run this shell command whenever a job of the cron has failed. Its stdin is the job's error
+    /// and output, and RAFTQ_CRON, RAFTQ_SLOT and RAFTQ_FAILED_JOB are set.
+    #[arg(long, value_name = "SHELL_COMMAND", hide = true)]
+    #[serde(alias = "on_failure")]
+    pub on_failure: Option<String>,
 
     /// Working directory on the node that runs the command. A dot (.) means your current directory
     /// [default: the node's command directory].
@@ -139,6 +172,11 @@ pub struct JobOptions {
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
     #[serde(alias = "ok_codes", deserialize_with = "all_counted")]
     pub ok_codes: Option<Vec<ExitCodes>>,
+
+    /// Exit codes that fail the job without a retry, such as 2,65.
+    #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
+    #[serde(alias = "final_codes", deserialize_with = "all_counted")]
+    pub final_codes: Option<Vec<ExitCodes>>,
 
     /// Read the command's input, up to 64 KiB, from this file or from stdin (-). The input is read
     /// when you submit. In a batch line, use "stdin" for text and "stdin-file" for a file.
@@ -184,7 +222,7 @@ pub struct JobOptions {
 
 impl JobOptions {
     /// Fills in unspecified options from `defaults`. `in` and `at` are treated as one option, and
-    /// environment variables are merged.
+    /// environment variables and metadata are merged.
     #[must_use]
     pub fn or(self, defaults: &Self) -> Self {
         let says_when = self.delay.is_some() || self.at.is_some();
@@ -195,6 +233,7 @@ impl JobOptions {
             priority: self.priority.or(defaults.priority),
             delay: when.delay,
             at: when.at,
+            group: self.group.or_else(|| defaults.group.clone()),
             ttl: self.ttl.or(defaults.ttl),
             job_timeout: self.job_timeout.or(defaults.job_timeout),
             retries: self.retries.or(defaults.retries),
@@ -204,9 +243,18 @@ impl JobOptions {
             tags: self.tags.or_else(|| defaults.tags.clone()),
             unique: self.unique.or_else(|| defaults.unique.clone()),
             unique_for: self.unique_for.or(defaults.unique_for),
+            unique_until: self.unique_until.or(defaults.unique_until),
             after: self.after.or_else(|| defaults.after.clone()),
             after_failed: self.after_failed.or(defaults.after_failed),
             in_batch: self.in_batch.or_else(|| defaults.in_batch.clone()),
+            meta: defaults
+                .meta
+                .clone()
+                .into_iter()
+                .chain(self.meta)
+                .reduce(|all, own| [all, own].concat()),
+            keep_output: self.keep_output.or(defaults.keep_output),
+            on_failure: self.on_failure.or_else(|| defaults.on_failure.clone()),
             chdir: self.chdir.or_else(|| defaults.chdir.clone()),
             env: defaults
                 .env
@@ -216,6 +264,7 @@ impl JobOptions {
                 .reduce(|all, own| [all, own].concat()),
             kill_after: self.kill_after.or(defaults.kill_after),
             ok_codes: self.ok_codes.or_else(|| defaults.ok_codes.clone()),
+            final_codes: self.final_codes.or_else(|| defaults.final_codes.clone()),
             stdin: self.stdin.or_else(|| defaults.stdin.clone()),
             hold: self.hold || defaults.hold,
             replace,
@@ -263,12 +312,18 @@ impl JobOptions {
             tags: Tags::new(self.tags.iter().flatten().cloned()),
             unique: self.unique.clone(),
             unique_for_ms: self.unique_for.map(|span| span.0),
-            after: JobIds::new(after.into_iter().flatten().copied()),
+            after: JobIds::ordered(after.into_iter().flatten().copied()),
             after_failed: self.after_failed,
             batch,
             hold: self.hold,
             interruptions: self.interruptions.map(|times| times.0),
             replace: self.replace.unwrap_or_default(),
+            group: self.group.clone(),
+            unique_until: self.unique_until.unwrap_or_default(),
+            meta: self.meta.iter().flatten().map(|it| (&*it.name, &*it.value)).collect(),
+            keep_output: self.keep_output.map(|size| size.0),
+            cron: None,
+            on_failure: self.on_failure.clone().map(Arc::new),
             setup: self.setup()?.shared(),
         };
         options.fault().map_or(Ok(Options::shared(options)), Err)
@@ -290,12 +345,17 @@ impl JobOptions {
                 .ok_or_else(|| format!("env: {name} has no value: write {name}=VALUE"))?;
             env.insert(name.clone(), value);
         }
+        let set = |lists: &Option<Vec<ExitCodes>>| {
+            lists.iter().flatten().flat_map(|codes| &codes.0).copied().collect()
+        };
         Ok(Setup {
             chdir: self.chdir.clone(),
             env,
             kill_after_ms: self.kill_after.map(|pause| pause.0),
-            ok_codes: self.ok_codes.iter().flatten().flat_map(|codes| &codes.0).copied().collect(),
+            ok_codes: set(&self.ok_codes),
+            final_codes: set(&self.final_codes),
             stdin: self.stdin.clone(),
+            ..Setup::default()
         })
     }
 
@@ -309,6 +369,7 @@ impl JobOptions {
             }
         };
         flag("priority", shown(&self.priority));
+        flag("group", shown(&self.group));
         flag("in", shown(&self.delay));
         flag("at", shown(&self.at));
         flag("ttl", shown(&self.ttl));
@@ -320,13 +381,18 @@ impl JobOptions {
         self.tags.iter().flatten().for_each(|tag| flag("tag", Some(tag)));
         flag("unique", shown(&self.unique));
         flag("unique-for", shown(&self.unique_for));
+        flag("unique-until", shown(&self.unique_until));
         self.after.iter().flatten().for_each(|id| flag("after", Some(id)));
         flag("after-failed", shown(&self.after_failed));
         flag("in-batch", shown(&self.in_batch));
+        self.meta.iter().flatten().for_each(|entry| flag("meta", Some(entry)));
+        flag("keep-output", shown(&self.keep_output));
+        flag("on-failure", shown(&self.on_failure));
         flag("chdir", shown(&self.chdir));
         self.env.iter().flatten().for_each(|variable| flag("env", Some(variable)));
         flag("kill-after", shown(&self.kill_after));
         self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
+        self.final_codes.iter().flatten().for_each(|codes| flag("final-codes", Some(codes)));
         flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
         if self.replace == Some(true) {
             flags.push_str(" --replace");
@@ -346,6 +412,7 @@ pub(crate) fn json_for_copy(options: &Options) -> Map<String, Value> {
     for (name, _, value) in options.rows().filter(|(_, is_set, _)| *is_set) {
         let key = match name {
             "at_ms" | "after_failed" | "hold" | "replace" | "stdin_bytes" => continue,
+            "cron" | "slot_ms" | "failed_job" => continue,
             "delay_ms" => "in".into(),
             "timeout_ms" => "job-timeout".into(),
             "tags" => "tag".into(),
@@ -520,6 +587,7 @@ mod tests {
     fn flags_ask_for_the_same_again() {
         let asked = JobOptions {
             priority: Some(Priority(9)),
+            group: GroupName::new("customer 42").ok(),
             delay: Some(Pause(90_000)),
             ttl: Some(Span(3_600_000)),
             job_timeout: Some(Span(1500)),
@@ -537,7 +605,7 @@ mod tests {
         };
         assert_eq!(
             asked.flags(),
-            " --priority 9 --in 90s --ttl 1h --job-timeout 1500ms --retries 3 --interruptions 2 --backoff 0ms \
+            " --priority 9 --group 'customer 42' --in 90s --ttl 1h --job-timeout 1500ms --retries 3 --interruptions 2 --backoff 0ms \
              --backoff-max 1m --tag gpu --tag zone=a --unique 'invoice 4711' --unique-for 1m \
              --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a --after 0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
              --after-failed run --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"

@@ -4,20 +4,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::jobs::command_setup::JobDetails;
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::{
     Assignment, AttemptView, Body, ERROR_BYTES_MAX, JobView, NewJob, OUTPUT_BYTES_MAX, Status,
-    Verdict,
+    Verdict, with_details,
 };
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
 use crate::queue::digest::{Content, Fold};
+use crate::queue::index::groups::GROUP_BYTES;
 use crate::queue::index::ready_lines::{Class, Lane, Work};
 use crate::queue::index::unique_keys;
 use crate::queue::job_extra::{Extra, Past, options_weight};
 use crate::queue::payload_store::{Kept, Whole, stored_bytes};
-use crate::types::{Fence, Incarnation, JobId, Millis, QueueName, WorkerId};
+use crate::types::{Fence, GroupName, Incarnation, JobId, Millis, QueueName, WorkerId};
 
 /// The fixed overhead of a job in all byte limits. It covers the job's record, its map entries and
 /// allocator overhead. A test with a million pending jobs measured 273 bytes per job.
@@ -84,7 +86,7 @@ pub struct Job {
     pub extra: Option<Arc<Extra>>,
 }
 
-/// The highest sequence number. In a ready-line position, the higher bits contain the priority.
+/// The highest sequence number. In [`Job::place`], the higher bits contain the priority.
 pub const SEQUENCE_MAX: u64 = (1 << PRIORITY_SHIFT) - 1;
 
 const PRIORITY_SHIFT: u32 = 60;
@@ -234,8 +236,17 @@ pub fn job_content(
 ) -> Content {
     let mut fold = Fold::new(b'b');
     fold.bytes(queue.as_str().as_bytes()).u8(kind.code()).bytes(body);
-    if let Some(options) = options {
-        fold.bytes(&options.to_bytes());
+    match options {
+        Some(options) if options.has_annotations() => {
+            // A job that has only annotations is identical to a job without options.
+            if let Some(identity) = Options::shared(options.without_annotations()) {
+                fold.bytes(&identity.to_bytes());
+            }
+        }
+        Some(options) => {
+            fold.bytes(&options.to_bytes());
+        }
+        None => {}
     }
     Content::of(&fold)
 }
@@ -333,10 +344,20 @@ impl Job {
     /// Returns the job's ready line, even if the job is not ready yet.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        Lane { queue: self.queue.clone(), class: self.class() }
+        Lane { queue: self.queue.clone(), rank: self.rank(), class: self.class() }
     }
 
-    /// Returns the job's position in a ready line: by descending priority, then in commit order.
+    /// See [`Lane::rank`].
+    pub(in crate::queue) fn rank(&self) -> u8 {
+        PRIORITY_MAX.saturating_sub(self.options().priority)
+    }
+
+    #[must_use]
+    pub fn group(&self) -> Option<&GroupName> {
+        self.asked()?.group.as_ref()
+    }
+
+    /// Returns a key that sorts by descending priority, then in commit order.
     #[must_use]
     pub fn place(&self) -> u64 {
         self.first_place() | self.sequence
@@ -345,8 +366,7 @@ impl Job {
     /// Returns the first position that a job of this priority can have.
     #[must_use]
     pub fn first_place(&self) -> u64 {
-        let priority = self.options().priority.min(PRIORITY_MAX);
-        u64::from(PRIORITY_MAX - priority) << PRIORITY_SHIFT
+        u64::from(self.rank()) << PRIORITY_SHIFT
     }
 
     /// Returns whether the job is waiting for a start time or for other jobs. Such a job is in no
@@ -354,9 +374,17 @@ impl Job {
     #[must_use]
     pub fn is_held(&self) -> bool {
         let is_held = |extra: &Arc<Extra>| {
-            extra.held_ms.is_some() || extra.is_tied_up() || extra.blocked_until_ms().is_some()
+            extra.held_ms.is_some()
+                || extra.is_tied_up()
+                || extra.blocked_until_ms().is_some()
+                || extra.awaits_key()
         };
         self.status == Status::Pending && self.extra.as_ref().is_some_and(is_held)
+    }
+
+    /// Returns whether the job waits only for a worker, or for its queue's or group's rules.
+    pub(in crate::queue) fn is_ready(&self) -> bool {
+        self.status == Status::Pending && !self.is_held()
     }
 
     /// Returns one bit per awaited prerequisite. Returns 0 unless the job is pending.
@@ -461,7 +489,7 @@ impl Job {
     /// Returns the part of the weight that is only on disk.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
-        self.body.stored_bytes()
+        self.body.stored_bytes() + self.kept_output().map_or(0, |it| it.bytes.stored_bytes())
     }
 
     /// Returns the combined length of output and error.
@@ -472,15 +500,16 @@ impl Job {
         })
     }
 
-    /// Returns the job's view. If `whole` is set, the view includes the body and past attempts,
-    /// which may require a disk read. Output and payload are shared, not copied.
+    /// Returns the job's view. If `whole` is set, the view includes the body, past attempts and any
+    /// kept output, which may require disk reads. If a read fails, the view has no body. Output and
+    /// payload are shared, not copied.
     #[must_use]
     pub fn view(&self, whole: bool) -> JobView {
-        let body = whole.then(|| self.unpacked()).flatten();
-        JobView { body, ..self.view_here(whole) }
+        let view = whole.then(|| self.with_output(self.view_here(true))).flatten();
+        view.map_or_else(|| self.view_here(whole), |view| JobView { body: self.unpacked(), ..view })
     }
 
-    /// Like [`Job::view`], but without the body.
+    /// Like [`Job::view`], but without the body and the kept output.
     #[must_use]
     pub fn view_here(&self, whole: bool) -> JobView {
         let ending = self.ending.as_deref();
@@ -534,9 +563,17 @@ impl Job {
             fence,
             timeout_ms: self.options().timeout_ms,
             body: self.unpack(whole),
-            setup: self.options().setup.clone(),
+            setup: self.asked().and_then(|it| with_details(it.setup.clone(), self.details())),
             clean: clean && self.kind == Kind::Command,
         }
+    }
+
+    fn details(&self) -> JobDetails {
+        let retries = self.options().retries;
+        let retries_left = retries.saturating_sub(self.attempts_used().saturating_sub(1));
+        let Options { meta, keep_output, cron, .. } = self.options();
+        let (meta, keep_output, cron) = (meta.clone(), *keep_output, cron.clone());
+        JobDetails { group: self.group().cloned(), retries, retries_left, meta, keep_output, cron }
     }
 
     /// Hashes the job, using the stored hashes of its body and output.
@@ -586,7 +623,14 @@ impl Job {
 #[must_use]
 pub fn weight(new: &NewJob) -> u64 {
     let key = new.options.as_deref().map_or(0, |it| unique_keys::weight_of_new(&new.queue, it));
-    JOB_OVERHEAD_BYTES + new.body.len() as u64 + options_weight(new.options.as_deref()) + key
+    // The job may be the first of its group.
+    let group = new.options.as_ref().and_then(|it| it.group.as_ref());
+    let group = group.map_or(0, |name| GROUP_BYTES + name.as_str().len() as u64);
+    JOB_OVERHEAD_BYTES
+        + new.body.len() as u64
+        + options_weight(new.options.as_deref())
+        + key
+        + group
 }
 
 /// Returns how many of a new job's bytes are only on disk.

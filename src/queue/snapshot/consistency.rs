@@ -13,6 +13,7 @@ use crate::queue::index::crons::{self, Cron, Crons};
 use crate::queue::index::dependencies::{Dependencies, Due};
 use crate::queue::index::jobs::Indexes;
 use crate::queue::index::purged_ids::ForgottenIds;
+use crate::queue::index::relations::Relations;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker, WorkerState};
@@ -43,6 +44,7 @@ impl Machine {
             rebuilt.stopping, self.stopping,
             "the index of stopping attempts is inconsistent"
         );
+        assert_eq!(rebuilt.relations, self.relations, "the relations do not match the jobs");
         self.assert_waits_end();
         assert_eq!(rebuilt.crons, self.crons, "the cron index is inconsistent");
         assert_eq!(rebuilt.digest(), self.digest());
@@ -54,6 +56,8 @@ impl Machine {
             assert!(job.run.iter().all(|run| run.chosen.is_possible()), "job {}", job.id);
             assert!(job.ending.iter().all(|ending| ending.order < self.next_ending));
             assert!(self.forgotten.get(job.id).is_none(), "job {} exists but is purged", job.id);
+            let awaits_key = job.status == Status::Pending && self.key_user(job).is_some();
+            assert_eq!(job.constraints().awaits_key, awaits_key, "job {}", job.id);
             if job.status == Status::Running {
                 let run = job.run.as_ref().expect("a running job has an assignment");
                 let worker = self.registry.get(&run.worker).expect("its worker is registered");
@@ -114,6 +118,7 @@ impl Machine {
             forgotten: ForgottenIds::default(),
             uniques: Uniques::default(),
             dependencies: Dependencies::default(),
+            relations: Relations::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
             crons: Crons::default(),
@@ -151,6 +156,12 @@ impl Machine {
             }
             rebuilt.insert(job);
         }
+        self.group_records().for_each(|group| rebuilt.restore_group(&group));
+        for (queue, last) in self.indexes.groups().sweeps() {
+            rebuilt.indexes.set_sweep(queue, last.clone());
+        }
+        rebuilt.indexes.restore_starts(self.indexes.ready().starts());
+        self.turn_records().for_each(|turn| rebuilt.restore_turn(turn));
         for (id, forgotten) in self.forgotten.iter() {
             rebuilt.forgotten.keep(id, forgotten);
         }

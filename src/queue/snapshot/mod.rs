@@ -1,7 +1,9 @@
 //! Writes the state machine as snapshot records, and restores it from those records.
 
 pub mod consistency;
+mod groups;
 pub mod image;
 pub mod rebase;
 pub mod restore;
 mod restore_job;
+mod results;
