@@ -339,7 +339,8 @@ fn duplicating_a_job_and_editing_a_cron_keep_what_was_not_edited() {
     args.extend(["--group", " 42", "--", "echo", "a b"]);
     let unique = ["--unique", "k", "--unique-until", "started"];
 
-    let id = cluster.ok(&[&["submit", "--wait"], &unique[..], &args].concat());
+    let id = cluster.ok(&[&["submit"], &unique[..], &args].concat());
+    cluster.ok(&["wait", id.trim()]);
     let fields = job_fields(addr, &format!("/jobs/new?like={}", id.trim()));
     let copy = post(addr, &format!("do=submit&like={}{fields}", id.trim()));
     let copy = copy.header("location").unwrap().strip_prefix("jobs/").unwrap();

@@ -62,7 +62,7 @@ fn row(
             }
             (cell("pending", group.pending))
             (cell("running", group.running))
-            td {
+            td data-label="limited by" {
                 @if let Some(until) = group.held_until_ms {
                     (badge("warn", "On hold")) " until " (frame.when(until))
                 } @else if is_at_limit {
