@@ -1,0 +1,79 @@
+//! The page for one queue: its counts, groups, rules, charts, failures and newest jobs.
+
+use std::sync::Arc;
+
+use maud::{Markup, html};
+
+use crate::jobs::job::Status;
+use crate::net::http::messages::Response;
+use crate::queue::query::list::Filter;
+use crate::types::QueueName;
+use crate::web::pages::charts::{BacklogHistory, Charts};
+use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
+use crate::web::pages::search::{JobFilter, StateCounts, Terms};
+use crate::web::pages::views::{failed, health, queue_groups, queue_limits};
+use crate::web::pages::widgets::buttons::confirmed;
+use crate::web::pages::widgets::links::{breadcrumb, list_url};
+use crate::web::pages::widgets::queue_table::{pause_or_resume, rule_badges};
+use crate::web::pages::widgets::{job_table, states};
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+const JOBS_SHOWN: usize = 10;
+
+/// A queue without jobs or rules is shown as empty, so that a user can set its rules in advance.
+pub(crate) async fn page(
+    mut call: Call,
+    name: QueueName,
+    backlog: Arc<BacklogHistory>,
+) -> Result<Response, Refusal> {
+    let charts = Charts::new(&mut call, backlog)?;
+    draw(call, Tab::Queues, move |seen, frame| {
+        let rules = seen.machine.rules(&name).copied().unwrap_or_default();
+        let counts = StateCounts::new(seen.machine, Some(&name));
+        let has_failures = seen.machine.count(Status::Failed, Some(&name)) > 0;
+        let body = html! {
+            (breadcrumb(frame, "queues", "Queues", name.as_str()))
+            div .title {
+                h1 { (name) }
+                span { (rule_badges(&rules)) }
+                div .actions {
+                    (pause_or_resume(frame, &name, &rules))
+                    @if rules.draining_ms.is_none() {
+                        (confirmed(frame, "Drain", "drain", &[("queue", name.as_str())]))
+                    }
+                }
+            }
+            (health::list(health::stuck(seen, frame, &name).as_slice()))
+            (states::tiles(frame, &counts, Some(&name)))
+            (queue_groups::section(seen, frame, &name))
+            (queue_limits::section(frame, &name, &rules))
+            (charts.render(seen, frame, Some(&name)))
+            @if has_failures { (failed::by_cause(seen, frame, Some(&name))) }
+            (newest_jobs(seen, frame, &name, counts.total()))
+        };
+        Ok(Content::live(format!("Queue {name}"), body))
+    })
+    .await
+}
+
+fn newest_jobs(seen: &Seen<'_>, frame: &Frame, name: &QueueName, total: u64) -> Markup {
+    let base =
+        Filter { queue: Some(name.clone()), newest: true, limit: JOBS_SHOWN, ..Filter::default() };
+    let found = JobFilter::from(base).page(seen.machine, Some(total));
+    html! {
+        section #jobs {
+            div .title {
+                h2 { "Newest jobs" }
+                a .actions href=(list_url(frame, &Terms::default().with("queue", name))) {
+                    "All jobs"
+                }
+            }
+            @if total == 0 { p .empty { "No jobs." } }
+            @if !found.jobs.is_empty() { (job_table::table(frame, &found.jobs)) }
+            @if found.is_partial {
+                p .note { "This list is partial: only the cluster's newest jobs were searched." }
+            }
+        }
+    }
+}
