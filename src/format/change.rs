@@ -1,5 +1,6 @@
 //! The JSON form of a change, and descriptions of queue rule changes.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::format::number::Number;
@@ -9,12 +10,16 @@ use crate::jobs::queue_rules::{QueueChange, in_words};
 use crate::types::{Millis, QueueName, WorkerId};
 
 /// A change, as `watch` prints it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Event")]
+#[schemars(description = "A change of a job, queue, worker or cron.")]
 pub struct EventShape<'a> {
+    /// `INDEX.N`, which is the same on every node. To resume, pass it as `after`.
     position: String,
     index: Number,
     n: u32,
     now_ms: Number,
+    #[schemars(with = "What")]
     what: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
@@ -37,6 +42,7 @@ pub struct EventShape<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     rule: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Intake>")]
     intake: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     percent: Option<u8>,

@@ -1,22 +1,26 @@
 //! The JSON object of a cron.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::format::json::SetupShape;
 use crate::format::number::Number;
 use crate::format::schedule;
-use crate::jobs::cron::CronView;
-use crate::jobs::job::Body;
+use crate::jobs::cron::{CronView, Missed};
+use crate::jobs::job::{Body, Status};
 use crate::jobs::options::Options;
-use crate::types::{CronName, Millis, QueueName};
+use crate::types::{CronName, JobId, Millis, QueueName};
 use crate::wire::crons::CronAdded;
 
 /// A cron, as `cron list` and `cron show` print it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Cron")]
+#[schemars(description = "A cron.")]
 pub struct CronShape<'a> {
     name: &'a CronName,
     spec: &'a str,
     tz: &'a str,
+    #[schemars(with = "Missed")]
     missed: &'static str,
     queue: &'a QueueName,
     created_ms: Number,
@@ -43,17 +47,23 @@ pub struct CronShape<'a> {
 }
 
 /// How a cron's most recently finished job ended.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "CronOutcome")]
 struct OutcomeShape {
+    #[schemars(with = "JobId")]
     job: String,
+    #[schemars(with = "Status")]
     status: &'static str,
     finished_ms: Number,
     exit_code: Option<i32>,
+    /// The number of consecutive failed jobs.
     failures: Number,
 }
 
 /// The output of `cron add`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "CronAdded")]
+#[schemars(description = "The result of adding a cron.")]
 pub struct AddedShape<'a> {
     cron: &'a CronName,
     created: bool,
@@ -71,11 +81,14 @@ impl<'a> AddedShape<'a> {
 }
 
 /// The options of a cron's jobs.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "CronOptions")]
 pub struct AskedShape {
     #[serde(flatten)]
+    #[schemars(with = "Option<Options>")]
     others: Options,
     #[serde(flatten)]
+    #[schemars(skip)]
     setup: Option<SetupShape>,
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -19,6 +20,7 @@ use crate::format::fields::{
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
 use crate::format::metadata::{MetaEntry, OutputSize};
+use crate::format::schema::{Base64, OneOrMany, Pairs};
 use crate::format::variable::Variable;
 use crate::format::{times, values};
 use crate::jobs::command_setup::Setup;
@@ -31,10 +33,12 @@ use crate::jobs::queue_rules::in_words;
 use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// A job's options; `None` means unspecified.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize, JsonSchema)]
 #[command(next_help_heading = "Job options")]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 #[serde(expecting = "an object in braces")]
+#[schemars(rename = "NewJob", extend("minProperties" = 1))]
+#[schemars(description = "A job: either a command or a payload, and its options.")]
 pub struct JobOptions {
     /// Priority from 0 to 9; higher priorities start first [default: 5].
     #[arg(long, value_name = "0..9", allow_negative_numbers = true)]
@@ -45,6 +49,8 @@ pub struct JobOptions {
     /// groups of a queue take turns, and can be limited separately (see queue limit --per-group).
     #[arg(long, value_name = "NAME")]
     #[serde(deserialize_with = "said")]
+    #[schemars(description = "The customer, tenant or resource that the job belongs to. Groups \
+        take turns, and can be limited separately.")]
     pub group: Option<GroupName>,
 
     /// Delay before the job may start, such as 30s, 10m or 1h30m.
@@ -58,18 +64,23 @@ pub struct JobOptions {
     /// occurrence.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     #[serde(deserialize_with = "said")]
+    #[schemars(description = "Earliest start time, such as 2026-11-27T10:00:00Z. Conflicts with \
+        `in`.")]
     pub at: Option<At>,
 
     /// Fail the job if it has not started within this time. The time is measured from submission,
     /// or from the start time set with --in or --at.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     #[serde(deserialize_with = "said")]
+    #[schemars(description = "Fail the job if it has not started within this time after its \
+        start time.")]
     pub ttl: Option<Span>,
 
     /// Time limit for one attempt, after which the command is killed and the attempt fails. To set
     /// a timeout for the request to the cluster, use --timeout instead.
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     #[serde(deserialize_with = "said")]
+    #[schemars(description = "Time limit for one attempt, after which the attempt fails.")]
     pub job_timeout: Option<Span>,
 
     /// Number of retries after a failed attempt [default: 0].
@@ -97,13 +108,17 @@ pub struct JobOptions {
     /// Run only on a worker that has this tag, such as gpu or zone=a (see node --tag). If you
     /// repeat the flag, the worker must have all the tags.
     #[arg(long = "tag", value_name = "TAG")]
-    #[serde(rename = "tag", deserialize_with = "one_or_many")]
+    #[serde(rename = "tag", alias = "tags", deserialize_with = "one_or_many")]
+    #[schemars(description = "Run only on a worker that has all of these tags.")]
+    #[schemars(with = "Option<OneOrMany<Tag>>")]
     pub tags: Option<Vec<Tag>>,
 
     /// If an unfinished job in the queue has this key, print that job's id instead of creating a
     /// job.
     #[arg(long, value_name = "KEY")]
     #[serde(deserialize_with = "said")]
+    #[schemars(description = "If an unfinished job in the queue has this key, return that job \
+        instead of creating one.")]
     pub unique: Option<UniqueKey>,
 
     /// Keep the unique key reserved for this long after submission, even if the job has finished.
@@ -122,6 +137,8 @@ pub struct JobOptions {
     /// in this order, with raftq inputs.
     #[arg(long = "after", value_name = "ID,...", value_delimiter = ',')]
     #[serde(deserialize_with = "one_or_many")]
+    #[schemars(description = "Start after these jobs have finished; at most 64.")]
+    #[schemars(with = "Option<OneOrMany<JobId>>")]
     pub after: Option<Vec<Named>>,
 
     /// What to do if a prerequisite fails or is cancelled: fail this job, cancel it, or run it
@@ -133,12 +150,18 @@ pub struct JobOptions {
     /// Add the job to this batch. Use the id that raftq batch open printed.
     #[arg(long, value_name = "ID")]
     #[serde(deserialize_with = "said")]
+    #[schemars(description = "Add the job to the batch with this id.")]
     pub in_batch: Option<Named>,
 
     /// Attach metadata, up to 16 entries of 2 KiB in total. A command sees RAFTQ_META_NAME, and
     /// TRACEPARENT for the name traceparent. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     #[serde(deserialize_with = "metadata")]
+    #[schemars(
+        description = "Metadata, up to 16 entries of 2 KiB in total: an object, or a list \
+        of NAME=VALUE."
+    )]
+    #[schemars(with = "Option<Pairs>")]
     pub meta: Option<Vec<MetaEntry>>,
 
     /// How much stdout and stderr to keep, from 1KiB to 1MiB [default: 16KiB].
@@ -150,17 +173,22 @@ pub struct JobOptions {
     /// and output, and RAFTQ_CRON, RAFTQ_SLOT and RAFTQ_FAILED_JOB are set.
     #[arg(long, value_name = "SHELL_COMMAND", hide = true)]
     #[serde(alias = "on_failure")]
+    #[schemars(description = "Only for a cron: a shell command that runs whenever one of its \
+        jobs has failed.")]
     pub on_failure: Option<String>,
 
     /// Working directory on the node that runs the command. A dot (.) means your current directory
     /// [default: the node's command directory].
     #[arg(long, value_name = "DIR")]
+    #[schemars(description = "The command's working directory.")]
     pub chdir: Option<String>,
 
     /// Set an environment variable. If you omit the value, it is taken from your environment.
     /// Repeatable. Anyone who can see the job can read the value.
     #[arg(long, value_name = "NAME[=VALUE]")]
     #[serde(deserialize_with = "variables")]
+    #[schemars(description = "Environment variables: an object, or a list of NAME=VALUE.")]
+    #[schemars(with = "Option<Pairs>")]
     pub env: Option<Vec<Variable>>,
 
     /// Time between SIGTERM and SIGKILL, up to 1h [default: 5s].
@@ -171,28 +199,37 @@ pub struct JobOptions {
     /// Exit codes that count as success, such as 0,1 for grep [default: 0].
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
     #[serde(alias = "ok_codes", deserialize_with = "all_counted")]
+    #[schemars(description = "Exit codes that count as success. The default is 0.")]
+    #[schemars(with = "Option<OneOrMany<u8>>")]
     pub ok_codes: Option<Vec<ExitCodes>>,
 
     /// Exit codes that fail the job without a retry, such as 2,65.
     #[arg(long, value_name = "LIST", allow_hyphen_values = true)]
     #[serde(alias = "final_codes", deserialize_with = "all_counted")]
+    #[schemars(description = "Exit codes that fail the job without a retry.")]
+    #[schemars(with = "Option<OneOrMany<u8>>")]
     pub final_codes: Option<Vec<ExitCodes>>,
 
     /// Read the command's input, up to 64 KiB, from this file or from stdin (-). The input is read
     /// when you submit. In a batch line, use "stdin" for text and "stdin-file" for a file.
     #[arg(long = "stdin", value_name = "FILE|-")]
+    #[schemars(skip)]
     pub stdin_file: Option<PathBuf>,
-    /// The input itself.
+    /// The command's standard input, as text.
     #[arg(skip)]
+    #[schemars(with = "Option<String>")]
     pub stdin: Option<Bytes>,
-    /// Binary input.
+    /// The command's standard input, if it is binary.
     #[arg(skip)]
     #[serde(alias = "stdin_base64")]
+    #[schemars(with = "Option<Base64>")]
     pub stdin_base64: Option<String>,
 
     /// Replaces the job that holds the unique key. `submit` declares `--replace` itself, because in
     /// `cron add` that flag replaces the cron.
     #[arg(skip)]
+    #[schemars(description = "If a pending job holds the unique key, cancel that job and take \
+        over the key.")]
     pub replace: Option<bool>,
 
     /// Marks a batch's callback. Only `batch open` sets it.
@@ -200,22 +237,29 @@ pub struct JobOptions {
     #[serde(skip)]
     pub hold: bool,
 
-    /// This and the following fields are not options. They are here because serde can reject
-    /// unknown keys only if one struct has all of them.
+    // The remaining fields are not options. They are here because serde can reject unknown keys
+    // only if one struct has all of them.
+    /// A program and its arguments, which a node runs.
     #[arg(skip)]
     #[serde(deserialize_with = "command")]
+    #[schemars(length(min = 1))]
     pub command: Option<Vec<String>>,
+    /// A payload for your own worker: a text, or any other JSON value, which is kept verbatim.
     #[arg(skip)]
+    #[schemars(with = "Value")]
     pub payload: Option<String>,
-    /// A binary payload.
+    /// A binary payload for your own worker.
     #[arg(skip)]
     #[serde(alias = "payload_base64")]
+    #[schemars(with = "Option<Base64>", rename = "payload_base64")]
     pub payload_base64: Option<String>,
     #[arg(skip)]
     pub queue: Option<QueueName>,
+    /// The job's id. Submitting the same job with the same id again has no effect.
     #[arg(skip)]
     #[serde(deserialize_with = "said")]
     pub id: Option<JobId>,
+    /// Wait for the job to finish. Over HTTP, this is the same as `?wait=30s`.
     #[arg(skip)]
     pub wait: Option<bool>,
 }

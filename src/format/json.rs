@@ -1,43 +1,57 @@
 //! The fields and field order of the JSON output.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::format::catch_up::Behind;
 use crate::format::number::Number;
+use crate::format::schema;
 use crate::format::timeline::{Event, error_and_note, timeline};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::groups::{GroupRules, GroupView};
-use crate::jobs::intake::Progress;
-use crate::jobs::job::{Body, JobView, Serves};
+use crate::jobs::intake::{Intake, Progress};
+use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
 use crate::jobs::queue_rules::{Rate, Retain};
 use crate::types::JobId;
 use crate::wire::message::{ClusterStatus, LogLine, NodeStatus, QueueView, Submitted, WorkerView};
 
 /// A job, as `get`, `list`, `wait` and `submit --wait` print it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Job")]
+#[schemars(description = "A job. Lists omit the command or payload, and the timeline.")]
 pub struct JobShape {
+    #[schemars(with = "JobId")]
     id: String,
     queue: String,
+    #[schemars(with = "Status")]
     status: &'static str,
+    /// The number of the last attempt, from 1.
     attempt: u32,
     worker: Option<String>,
+    /// The fencing token of the last attempt.
     fence: Option<Number>,
     exit_code: Option<i32>,
+    /// Interleaved stdout and stderr, or the worker's result.
     output: String,
+    /// Only a part of the output was kept.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     output_cut: bool,
+    /// The exact bytes of `output`, present if they are not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     output_base64: Option<String>,
+    /// `output` without stderr.
     stdout: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stdout_cut: bool,
+    /// The exact bytes of `stdout`, present if they are not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     stdout_base64: Option<String>,
     error: Option<String>,
@@ -48,6 +62,7 @@ pub struct JobShape {
     finished_ms: Option<Number>,
     #[serde(flatten)]
     options: OptionsShape,
+    /// The number of unfinished prerequisites.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,6 +71,7 @@ pub struct JobShape {
     progress: Option<ProgressShape>,
     #[serde(skip_serializing_if = "is_zero")]
     interrupted: u32,
+    /// In lists: the start of the command or payload, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     preview: Option<String>,
     #[serde(flatten)]
@@ -65,8 +81,9 @@ pub struct JobShape {
 }
 
 /// A job's command or payload.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(transform = schema::merge_variants)]
 pub enum BodyShape {
     Command(Vec<String>),
     Payload(String),
@@ -138,9 +155,13 @@ impl From<&JobView> for JobShape {
 }
 
 /// One of a job's inputs, as `inputs` prints it. The keys are those of [`JobShape`].
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Input")]
+#[schemars(description = "The outcome of a prerequisite or batch member.")]
 pub(crate) struct InputShape {
+    #[schemars(with = "JobId")]
     id: String,
+    #[schemars(with = "Status")]
     status: &'static str,
     exit_code: Option<i32>,
     error: Option<String>,
@@ -195,6 +216,16 @@ impl OptionsShape {
     const ALWAYS: [&str; 5] = ["priority", "tags", "retries", "timeout_ms", "ttl_ms"];
 }
 
+impl JsonSchema for OptionsShape {
+    fn schema_name() -> Cow<'static, str> {
+        "JobOptions".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        schema::job_options(generator, &Self::ALWAYS)
+    }
+}
+
 impl Serialize for OptionsShape {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let options = self.options.as_deref().unwrap_or(Options::NONE);
@@ -235,7 +266,9 @@ impl Serialize for OptionShape<'_> {
     }
 }
 
-#[derive(Clone, Debug, Serialize)]
+/// The last progress report of a job.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "JobProgress")]
 pub struct ProgressShape {
     percent: u8,
     note: String,
@@ -250,7 +283,8 @@ impl From<&Progress> for ProgressShape {
 }
 
 /// A batch's job counts. They appear in the callback's [`JobShape`] and in the output of `batch`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "BatchCounts")]
 pub struct MembersShape {
     submitted: Number,
     open: Number,
@@ -334,9 +368,13 @@ impl BatchShape {
 }
 
 /// A per-job error in the output of `wait`, `cancel`, `dead retry` and `dead purge`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct FailedShape<'a> {
+    #[schemars(with = "JobId")]
     id: String,
+    /// The job's new status, or `null` if the job was not changed.
+    #[schemars(with = "Option<String>")]
     status: Option<&'static str>,
     error: &'a str,
 }
@@ -349,7 +387,8 @@ impl<'a> FailedShape<'a> {
 }
 
 /// A job's new status, as `cancel`, `dead retry` and `dead purge` print it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct ChangedShape {
     id: String,
     status: &'static str,
@@ -363,7 +402,9 @@ impl ChangedShape {
 }
 
 /// A queue, as `queue list` prints it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Queue")]
+#[schemars(description = "A queue's job counts and rules.")]
 pub struct QueueShape {
     queue: String,
     pending: Number,
@@ -389,7 +430,7 @@ impl QueueShape {
 }
 
 /// A queue's rules for groups. A key appears only if its rule is set.
-#[derive(Clone, Copy, Debug, Default, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
 pub(crate) struct GroupRulesShape {
     #[serde(skip_serializing_if = "Option::is_none")]
     limit_per_group: Option<u32>,
@@ -406,7 +447,9 @@ impl From<GroupRules> for GroupRulesShape {
 }
 
 /// A group, as `queue groups` prints it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Group")]
+#[schemars(description = "A group of jobs in a queue.")]
 pub(crate) struct GroupShape {
     group: String,
     pending: Number,
@@ -428,7 +471,9 @@ impl From<&GroupView> for GroupShape {
 }
 
 /// A queue's retention rule, in [`QueueShape`] and in the output of `queue retain`.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Retention")]
+#[schemars(description = "A queue's retention rule.")]
 pub struct RetainShape {
     count: Option<Number>,
     age_ms: Option<Number>,
@@ -469,13 +514,18 @@ impl From<&QueueView> for QueueShape {
 }
 
 /// A worker, as `workers` prints it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Worker")]
+#[schemars(description = "A worker.")]
 pub struct WorkerShape {
     id: String,
+    /// `live`, `lost` or `left`.
     state: String,
+    #[schemars(with = "Intake")]
     intake: &'static str,
     slots: u32,
     running: u32,
+    /// `commands` or `payloads`.
     serves: &'static str,
     queues: Option<Vec<String>>,
     tags: Vec<String>,
@@ -507,7 +557,9 @@ impl From<&WorkerView> for WorkerShape {
 }
 
 /// The output of `cluster status`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Cluster")]
+#[schemars(description = "The status of the cluster and its nodes.")]
 pub struct ClusterShape {
     cluster_id: String,
     term: Number,
@@ -525,7 +577,9 @@ pub struct ClusterShape {
     committed_voters: Vec<Number>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+/// The status of a node.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Node")]
 pub struct NodeShape {
     id: Number,
     addr: String,
@@ -537,9 +591,11 @@ pub struct NodeShape {
     digest: String,
     /// The number of entries that a lagging node still has to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     to_go: Option<Number>,
     /// Estimated time to catch up; null if the gap is not shrinking.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
     left_ms: Option<Option<Number>>,
 }
 
@@ -591,7 +647,9 @@ impl From<&NodeStatus> for NodeShape {
 }
 
 /// A log entry, as `log list` prints it.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "LogEntry")]
+#[schemars(description = "An entry of the Raft log.")]
 pub struct LogShape {
     index: Number,
     term: Number,

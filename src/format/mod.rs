@@ -15,6 +15,7 @@ pub mod new_job;
 pub mod number;
 pub mod queue_rules;
 pub mod schedule;
+pub(crate) mod schema;
 pub mod text_encoding;
 pub mod ticket;
 pub mod timeline;

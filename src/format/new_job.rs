@@ -14,7 +14,7 @@ use crate::types::{JobId, QueueName};
 pub const WORD_BYTES_MAX: usize = (128 << 10) - 1;
 
 /// Prefixes of JSON parser errors, each with a hint.
-const ADVICE: [(&str, &str); 7] = [
+const ADVICE: [(&str, &str); 9] = [
     ("EOF", "is a closing quote or brace missing?"),
     (
         "expected `,` or",
@@ -27,6 +27,8 @@ const ADVICE: [(&str, &str); 7] = [
     ("key must be", "keys need straight double quotes, and a job cannot contain comments"),
     ("invalid escape", r"write a backslash as \\"),
     ("unknown field `jobs`", "extract the list with `jq .jobs FILE`"),
+    ("unknown field `timeout_ms`", r#"write a duration, as in "job-timeout": "30s""#),
+    ("unknown field `delay_ms`", r#"write a duration, as in "in": "30s""#),
     ("unknown field", r#"put your own data in "payload""#),
 ];
 

@@ -1,21 +1,23 @@
 //! A job's history as a list of events.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::format::number::Number;
 use crate::jobs::job::{AttemptView, JobView, Status};
 use crate::types::{Fence, Millis};
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+/// An event in a job's history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
+#[schemars(rename = "TimelineEvent")]
 pub enum Event {
-    Submitted {
-        at_ms: Number,
-    },
+    #[schemars(title = "TimelineSubmitted")]
+    Submitted { at_ms: Number },
     /// The submit specified a later start time.
-    Held {
-        until_ms: Number,
-    },
+    #[schemars(title = "TimelineHeld")]
+    Held { until_ms: Number },
+    #[schemars(title = "TimelineAttempt")]
     Attempt {
         /// Starts at 1.
         attempt: u32,
@@ -32,12 +34,15 @@ pub enum Event {
         note: Option<String>,
     },
     /// The job is currently pending.
+    #[schemars(title = "TimelineWaits")]
     Waits {
         /// `None` if the job is not delayed.
         until_ms: Option<Number>,
     },
+    #[schemars(title = "TimelineEnded")]
     Ended {
         at_ms: Number,
+        #[schemars(with = "Status")]
         status: &'static str,
     },
 }

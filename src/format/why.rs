@@ -1,21 +1,38 @@
 //! The output of `why`, as JSON and as one sentence per reason.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::format::display::moment;
 use crate::format::number::{EXACT_MAX, Number};
+use crate::jobs::job::Status;
 use crate::jobs::reason::Explanation;
-use crate::wire::reasons;
+use crate::wire::reasons::{self, ReasonBody};
 
-#[derive(Debug, Serialize)]
+/// The reasons why a job has its status, most important first.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Why")]
 pub struct WhyShape {
     id: String,
     queue: String,
+    #[schemars(with = "Status")]
     status: &'static str,
     now_ms: Number,
     index: Number,
+    #[schemars(with = "Vec<ReasonShape>")]
     reasons: Vec<Value>,
+}
+
+/// One reason. The keys other than `reason` and `text` depend on its kind.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Reason")]
+struct ReasonShape {
+    #[serde(flatten)]
+    details: ReasonBody,
+    /// The id in `job`, as text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job_id: Option<String>,
 }
 
 /// Formats each reason as a sentence, and appends the reason's time, if any.
@@ -33,7 +50,8 @@ pub fn lines(explanation: &Explanation) -> Vec<String> {
 
 impl From<&Explanation> for WhyShape {
     fn from(explanation: &Explanation) -> Self {
-        let object = |reason| {
+        let object = |details: ReasonBody| {
+            let reason = ReasonShape { job_id: details.job.map(|id| id.to_string()), details };
             exact(serde_json::to_value(reason).expect("a reason is a map of strings and numbers"))
         };
         Self {

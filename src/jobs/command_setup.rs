@@ -52,6 +52,7 @@ const QUOTED_CHARS_MAX: usize = 64;
 
 /// How a command is run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Setup {
     /// The working directory. A relative path is resolved against the worker's command directory.
@@ -67,6 +68,8 @@ pub struct Setup {
     /// work with any worker. Requires [`crate::types::Level::GROUPS`].
     pub final_codes: BTreeSet<u8>,
     /// The command's standard input.
+    #[cfg_attr(feature = "server", schemars(rename = "stdin_bytes", with = "u32"))]
+    #[cfg_attr(feature = "server", schemars(description = "The size of the standard input."))]
     pub stdin: Option<Bytes>,
     /// Set only in an assignment, which serializes these details as keys of its own.
     #[serde(skip)]

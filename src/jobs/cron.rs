@@ -46,9 +46,11 @@ pub(crate) fn on_failure_fault(command: &str) -> Option<String> {
 
 /// The cron that submitted a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct CronOrigin {
     /// The cron's name.
+    #[cfg_attr(feature = "server", schemars(rename = "cron"))]
     pub name: CronName,
     /// The scheduled time. For a triggered job, this is the time of the trigger.
     pub slot_ms: Millis,

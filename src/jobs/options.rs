@@ -46,11 +46,13 @@ macro_rules! options {
     ($($(#[$doc:meta])* $name:ident: $type:ty = $none:expr,)*) => {
         /// A job's options. By default, a job runs once, as soon as possible.
         #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+        #[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
         #[serde(default)]
         pub struct Options {
             $($(#[$doc])* pub $name: $type,)*
             /// How the command is run. Stored separately because it is rare. Requires
             /// [`Level::COMMANDS`].
+            #[cfg_attr(feature = "server", schemars(flatten))]
             pub setup: Option<Arc<Setup>>,
         }
 
@@ -110,7 +112,7 @@ macro_rules! options {
 }
 
 options! {
-    /// The priority, from 0 to [`PRIORITY_MAX`]. Jobs with a higher priority are assigned first.
+    /// Jobs with a higher priority are assigned first. The range is 0 to [`PRIORITY_MAX`].
     /// Within a priority, queues and groups take turns, and each starts its oldest job.
     priority: u8 = PRIORITY_DEFAULT,
     /// Wait at least this long after the submit, in milliseconds.
@@ -140,7 +142,7 @@ options! {
     /// Hold the key for this many milliseconds after the submit, whatever happens to the job.
     /// Requires `unique`.
     unique_for_ms: Option<u64> = None,
-    /// Up to [`AFTER_MAX`] jobs that must finish first. Each must exist at submit time.
+    /// The jobs that must finish first. Each must exist at submit time. The limit is [`AFTER_MAX`].
     after: JobIds = JobIds(None),
     /// What to do if a prerequisite or batch member fails or is cancelled. By default, a dependent
     /// job fails, but a batch callback still runs. Requires `after` or `hold`.
@@ -168,6 +170,7 @@ options! {
     /// [`Level::RESULTS`].
     keep_output: Option<u32> = None,
     /// The cron that submitted the job. Only the cluster sets this, from [`Level::RESULTS`] on.
+    #[cfg_attr(feature = "server", schemars(flatten))]
     cron: Option<Arc<CronOrigin>> = None,
     /// Only for a cron: a shell command that runs whenever one of its jobs has failed. Requires
     /// [`Level::RESULTS`].

@@ -11,10 +11,13 @@ pub const RATE_COUNT_MAX: u32 = 1_000_000;
 
 /// A limit on job starts per period. The starts are spread evenly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
 pub struct Rate {
-    /// Starts per period, from 1 to [`RATE_COUNT_MAX`].
+    /// Starts per period. The range is 1 to [`RATE_COUNT_MAX`].
+    #[cfg_attr(feature = "server", schemars(range(min = 1, max = RATE_COUNT_MAX)))]
     pub count: u32,
     /// The period in milliseconds; at least 1.
+    #[cfg_attr(feature = "server", schemars(range(min = 1, max = DURATION_MS_MAX)))]
     pub per_ms: u64,
 }
 

@@ -9,6 +9,7 @@ use crate::types::{Fence, Index, JobId, Millis, QueueName, Tag, WorkerId};
 
 /// The state of the candidate workers just before an attempt was assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
 pub struct Chosen {
     /// The number of jobs that the chosen worker was running. Always less than `slots`.
     pub running: u32,

@@ -503,6 +503,10 @@ impl Machine {
         self.indexes.queues().iter()
     }
 
+    pub(crate) fn queue(&self, name: &QueueName) -> Option<&Queue> {
+        self.indexes.queues().get(name)
+    }
+
     /// Like [`Machine::queues`], starting after the given name.
     pub fn queues_after(
         &self,

@@ -76,10 +76,10 @@ impl Query {
         let Some((name, _)) = self.left.first() else { return Ok(()) };
         let shown: String = name.chars().take(SHOWN_BYTES_MAX).collect();
         let known = match self.known.as_slice() {
-            [] => "expected none".into(),
-            names => format!("expected {}", names.join(", ")),
+            [] => "this path has none".into(),
+            names => format!("known: `{}`", names.join("`, `")),
         };
-        Err(Refusal::invalid(format!("unknown parameter {shown}; {known}")))
+        Err(Refusal::invalid(format!("unknown parameter `{shown}` ({known})")))
     }
 }
 
@@ -108,6 +108,6 @@ mod tests {
         let mut query = Query::new(b"stauts=running");
         assert_eq!(query.text("status").unwrap(), None);
         let why = said(query.end().unwrap_err());
-        assert_eq!(why, "unknown parameter stauts; expected status");
+        assert_eq!(why, "unknown parameter `stauts` (known: `status`)");
     }
 }

@@ -102,7 +102,7 @@ impl Call {
 
     /// Parses the body as a JSON object. An empty body counts as `{}`.
     pub async fn object<T: DeserializeOwned + Send + 'static>(&mut self) -> Result<T, Refusal> {
-        self.object_by(|body| serde_json::from_slice(body)).await
+        self.object_by(parse_json).await
     }
 
     /// Like [`Call::object`], with another parser.
@@ -111,6 +111,10 @@ impl Call {
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
         let body = self.body().await?;
+        // serde would assign the items of a list to the fields of a struct.
+        if body.trim_ascii_start().starts_with(b"[") {
+            return Err(Refusal::invalid("invalid body: expected a JSON object, not a list"));
+        }
         let is_long = body.len() > PARSED_AT_ONCE;
         let parse = move || {
             let body = if body.trim_ascii().is_empty() { b"{}" } else { &*body };
@@ -119,6 +123,18 @@ impl Call {
         let parsed = if is_long { spawn_blocking(parse).await } else { parse() };
         parsed.map_err(|error| Refusal::invalid(format!("invalid body: {error}")))
     }
+}
+
+/// Parses JSON. An error names the key with the invalid value. Tracking keys is slow, so it is done
+/// in a second pass, only after an error.
+pub(in crate::web) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_slice(body).map_err(|error| {
+        let mut body = serde_json::Deserializer::from_slice(body);
+        match serde_path_to_error::deserialize::<_, T>(&mut body) {
+            Err(located) if error.is_data() => serde::de::Error::custom(located),
+            Ok(_) | Err(_) => error,
+        }
+    })
 }
 
 #[must_use]

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use hyper::{StatusCode, header};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::format::number::Number;
@@ -55,15 +56,18 @@ pub fn at(index: Index, is_past: bool, mut answer: Response) -> Response {
     answer
 }
 
-/// The JSON form of a rejection.
-#[derive(Serialize)]
-struct RefusalShape<'a> {
+/// An error response.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Refusal")]
+pub(super) struct RefusalShape<'a> {
+    #[schemars(with = "Code")]
     code: &'static str,
     message: &'a str,
     /// The request may have taken effect, or may take effect later. Retry with the same id.
     unknown: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<Number>,
+    /// The position of the first invalid job in a list, from 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     item: Option<u32>,
 }

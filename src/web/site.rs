@@ -136,8 +136,10 @@ async fn serve(ctx: Arc<Ctx>, site: Arc<Inner>, request: Request, is_api: bool) 
         allowed = origin_check::check_json(&head.headers);
     }
     if let Err((status, why)) = allowed {
+        let is_malformed = status == StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        let code = if is_malformed { Code::InvalidArgument } else { Code::PermissionDenied };
         // Close the connection, because further requests from this client would fail too.
-        let mut answer = response::refused_with(status, &Refusal::new(Code::PermissionDenied, why));
+        let mut answer = response::refused_with(status, &Refusal::new(code, why));
         answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         return answer;
     }
@@ -215,7 +217,7 @@ fn stranger(refusal: &Refusal, is_api: bool) -> Response {
 #[must_use]
 pub fn not_allowed(methods: &[&str]) -> Response {
     let allowed = methods.join(", ");
-    let refusal = Refusal::invalid(format!("this path allows only {allowed}"));
+    let refusal = Refusal::invalid(format!("method not allowed (allowed: {allowed})"));
     let mut answer = response::refused_with(StatusCode::METHOD_NOT_ALLOWED, &refusal);
     if let Ok(allowed) = HeaderValue::from_str(&allowed) {
         answer.headers_mut().insert(ALLOW, allowed);

@@ -34,8 +34,11 @@ struct Body {
 
 /// A flattened reason, whose keys depend on `reason`.
 #[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
 pub(crate) struct ReasonBody {
+    /// The kind of reason, such as `delayed` or `no_worker`. Later releases may add kinds.
     reason: String,
+    /// The reason as a sentence.
     #[serde(default)]
     text: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,8 +87,10 @@ pub(crate) struct ReasonBody {
     higher: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     is_more: Option<bool>,
+    /// The bytes of a job id.
     #[serde(skip_serializing_if = "Option::is_none")]
-    job: Option<JobId>,
+    #[cfg_attr(feature = "server", schemars(with = "Option<[u8; 16]>"))]
+    pub(crate) job: Option<JobId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<Status>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -16,7 +16,6 @@ use hyper::header::HeaderValue;
 
 use crate::clock;
 use crate::jobs::access::Role;
-use crate::net::http::messages::Response;
 use crate::net::metrics::Metrics;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
@@ -24,6 +23,7 @@ use crate::queue::machine::Machine;
 use crate::storage::backup::{self, Head};
 use crate::storage::threads::in_background;
 use crate::types::Index;
+use crate::web::api::responses::BackupFile;
 use crate::web::reads;
 use crate::web::request::Call;
 use crate::web::response;
@@ -83,7 +83,7 @@ impl Backup {
     }
 }
 
-pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn get(mut call: Call) -> Result<BackupFile, Refusal> {
     if call.pass.role != Role::Admin {
         let (name, role) = (&call.pass.name, call.pass.role.as_str());
         let text =
@@ -110,7 +110,7 @@ pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
     let kind = HeaderValue::from_static("application/octet-stream");
     let mut answer = response::bytes(StatusCode::OK, kind, Bytes::new());
     *answer.body_mut() = UnsyncBoxBody::new(StreamBody::new(body.map_ok(Frame::data)));
-    Ok(response::at(index, false, answer))
+    Ok(BackupFile(response::at(index, false, answer)))
 }
 
 /// Writes to a response body.

@@ -4,19 +4,20 @@
 use std::fmt::{self, Formatter};
 use std::marker::PhantomData;
 
-use hyper::StatusCode;
+use schemars::JsonSchema;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::format::job_options::JobOptions;
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
-use crate::net::http::messages::Response;
+use crate::format::schema::merge_variants;
 use crate::types::JobId;
-use crate::web::api::{jobs, json_payloads};
+use crate::web::api::jobs;
+use crate::web::api::json_payloads::WithPayloads;
+use crate::web::api::responses::Json;
 use crate::web::request::Call;
-use crate::web::response;
-use crate::wire::message::{Refusal, Submitted};
+use crate::wire::message::{Code, Refusal, Submitted};
 
 /// Maximum jobs per request.
 const JOBS_MAX: usize = 10_000;
@@ -50,10 +51,13 @@ fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Ve
     from.deserialize_seq(Items(PhantomData))
 }
 
-#[derive(Deserialize)]
+/// Jobs to submit.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct BatchBody {
+#[schemars(rename = "NewJobs")]
+pub(super) struct BatchBody {
     #[serde(deserialize_with = "bounded")]
+    #[schemars(length(max = JOBS_MAX))]
     jobs: Vec<JobOptions>,
     /// Accept all jobs or none.
     #[serde(default)]
@@ -61,16 +65,19 @@ struct BatchBody {
 }
 
 /// The result for one job. `id` is set if the job was accepted.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SubmitResult")]
 struct TakenShape {
     id: Option<String>,
     created: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<Number>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Code>")]
     code: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    /// The job may have been accepted. Retry with the same id.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unknown: bool,
 }
@@ -90,14 +97,18 @@ impl From<Result<Submitted, Refusal>> for TakenShape {
     }
 }
 
-#[derive(Serialize)]
-struct Results<T> {
-    jobs: Vec<T>,
+/// One result per job, in request order.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct SubmitResults {
+    jobs: Vec<TakenShape>,
 }
 
-pub(super) async fn submit(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn submit(
+    call: Call,
+    body: WithPayloads<BatchBody>,
+) -> Result<Json<SubmitResults>, Refusal> {
     call.query.end()?;
-    let BatchBody { jobs, atomic } = call.object_by(json_payloads::parse_many).await?;
+    let BatchBody { jobs, atomic } = body.0;
     let mut new = Vec::with_capacity(jobs.len());
     for (at, asked) in (0..).zip(jobs) {
         new.push(jobs::job(asked, None).map_err(|refusal| {
@@ -111,20 +122,17 @@ pub(super) async fn submit(mut call: Call) -> Result<Response, Refusal> {
         call.client().submit_batch(new).await?
     };
     let jobs = results.into_iter().map(TakenShape::from).collect();
-    Ok(response::json(StatusCode::OK, &Results { jobs }))
+    Ok(Json::new(&SubmitResults { jobs }))
 }
 
-#[derive(Deserialize)]
+/// The jobs to change.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct IdsBody {
+#[schemars(rename = "Ids")]
+pub(super) struct IdsBody {
     #[serde(deserialize_with = "bounded")]
+    #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
     ids: Vec<String>,
-}
-
-async fn ids(call: &mut Call) -> Result<Vec<JobId>, Refusal> {
-    call.query.end()?;
-    let IdsBody { ids } = call.object().await?;
-    parse_ids(&ids)
 }
 
 fn parse_ids(ids: &[String]) -> Result<Vec<JobId>, Refusal> {
@@ -135,43 +143,55 @@ fn parse_ids(ids: &[String]) -> Result<Vec<JobId>, Refusal> {
 }
 
 /// The result of changing one job.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
+#[schemars(rename = "ChangeResult", transform = merge_variants)]
 enum Changed<'a> {
     Done(ChangedShape),
     Not(FailedShape<'a>),
+}
+
+/// One result per job, in request order.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Results<'a> {
+    jobs: Vec<Changed<'a>>,
 }
 
 fn changed<T>(
     ids: &[JobId],
     results: &[Result<T, Refusal>],
     word: impl Fn(&T) -> &'static str,
-) -> Response {
+) -> Json<Results<'static>> {
     let each = ids.iter().zip(results).map(|(id, result)| match result {
         Ok(done) => Changed::Done(ChangedShape::new(*id, word(done))),
         Err(refusal) => Changed::Not(FailedShape::new(*id, &refusal.message)),
     });
-    response::json(StatusCode::OK, &Results { jobs: each.collect() })
+    Json::new(&Results { jobs: each.collect() })
 }
 
-pub(super) async fn cancel(mut call: Call) -> Result<Response, Refusal> {
-    let ids = ids(&mut call).await?;
+pub(super) async fn cancel(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
+    call.query.end()?;
+    let ids = parse_ids(&body.ids)?;
     let results = call.client().cancel(&ids).await?;
     Ok(changed(&ids, &results, |status| status.as_str()))
 }
 
-#[derive(Deserialize)]
+/// The jobs to retry.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RetryBody {
+#[schemars(rename = "Retry")]
+pub(super) struct RetryBody {
     #[serde(deserialize_with = "bounded")]
+    #[schemars(with = "Vec<JobId>", length(max = JOBS_MAX))]
     ids: Vec<String>,
+    /// Start the jobs regardless of their prerequisites, batch members and start times.
     #[serde(default)]
     ignore_after: bool,
 }
 
-pub(super) async fn retry(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
-    let RetryBody { ids, ignore_after } = call.object().await?;
+    let RetryBody { ids, ignore_after } = body;
     let ids = parse_ids(&ids)?;
     let results = if ignore_after {
         call.client().retry_ignoring_after(&ids).await?
@@ -181,14 +201,16 @@ pub(super) async fn retry(mut call: Call) -> Result<Response, Refusal> {
     Ok(changed(&ids, &results, |()| "pending"))
 }
 
-pub(super) async fn run_now(mut call: Call) -> Result<Response, Refusal> {
-    let ids = ids(&mut call).await?;
+pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
+    call.query.end()?;
+    let ids = parse_ids(&body.ids)?;
     let results = call.client().run_now(&ids).await?;
     Ok(changed(&ids, &results, |()| "pending"))
 }
 
-pub(super) async fn purge(mut call: Call) -> Result<Response, Refusal> {
-    let ids = ids(&mut call).await?;
+pub(super) async fn purge(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {
+    call.query.end()?;
+    let ids = parse_ids(&body.ids)?;
     let results = call.client().purge(&ids).await?;
     Ok(changed(&ids, &results, |()| "purged"))
 }

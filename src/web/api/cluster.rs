@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -11,10 +12,10 @@ use crate::format::json::{ClusterShape, LogShape};
 use crate::format::number::Number;
 use crate::format::values;
 use crate::net::http;
-use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::replica::rates::{Counts, Step};
 use crate::types::{Index, NodeId, QueueName};
+use crate::web::api::responses::{Json, Text};
 use crate::web::remote_status;
 use crate::web::request::{Call, applied};
 use crate::web::response;
@@ -27,27 +28,36 @@ const LOG_DEFAULT: u64 = 100;
 /// Maximum entries per page of the log.
 const LOG_MAX: u64 = 1000;
 
-pub(super) async fn status(call: Call) -> Result<Response, Refusal> {
+pub(super) async fn status(call: Call) -> Result<Json<ClusterShape>, Refusal> {
     call.query.end()?;
     let status = call.site.status(&call.ctx).await?;
-    Ok(response::json(StatusCode::OK, &ClusterShape::new(&status, &[])))
+    Ok(Json::new(&ClusterShape::new(&status, &[])))
 }
 
-#[derive(Default, Deserialize)]
+/// A request to transfer leadership.
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct TransferBody {
+#[schemars(rename = "Transfer")]
+pub(super) struct TransferBody {
+    /// The new leader's id. By default, the leader chooses.
     to: Option<Number>,
 }
 
-pub(super) async fn transfer(mut call: Call) -> Result<Response, Refusal> {
+/// The new leader.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Transferred {
+    to: Number,
+}
+
+pub(super) async fn transfer(call: Call, body: TransferBody) -> Result<Json<Transferred>, Refusal> {
     call.query.end()?;
-    let TransferBody { to } = call.object().await?;
+    let TransferBody { to } = body;
     let to = call.client().transfer(to.map(|id| NodeId(id.0))).await?;
-    Ok(response::json(StatusCode::OK, &serde_json::json!({ "to": Number(to.0) })))
+    Ok(Json::new(&Transferred { to: Number(to.0) }))
 }
 
 /// Returns the metrics of any node, without resetting the recent maxima.
-pub(super) async fn metrics(call: Call) -> Result<Response, Refusal> {
+pub(super) async fn metrics(call: Call) -> Result<Text, Refusal> {
     call.query.end()?;
     let id = call.name::<u64>().map(NodeId)?;
     let text = if id == call.ctx.config.node {
@@ -58,16 +68,18 @@ pub(super) async fn metrics(call: Call) -> Result<Response, Refusal> {
         remote_status::metrics(&call.ctx, &address).await.map_err(Refusal::unavailable)?
     };
     let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    Ok(response::bytes(StatusCode::OK, kind, text))
+    Ok(Text(response::bytes(StatusCode::OK, kind, text)))
 }
 
-#[derive(Serialize)]
-struct EntriesShape {
+/// A page of the log.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Log")]
+pub(super) struct EntriesShape {
     entries: Vec<LogShape>,
 }
 
 /// Returns entries of this node's log, starting at `from`. The default is the newest entries.
-pub(super) async fn log(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn log(mut call: Call) -> Result<Json<EntriesShape>, Refusal> {
     let from = call.query.by("from", values::entry)?;
     let limit = call.query.by("limit", values::count)?.unwrap_or(LOG_DEFAULT);
     call.query.end()?;
@@ -82,11 +94,13 @@ pub(super) async fn log(mut call: Call) -> Result<Response, Refusal> {
         return Err(misplaced());
     };
     let entries = lines.iter().map(LogShape::from).collect();
-    Ok(response::json(StatusCode::OK, &EntriesShape { entries }))
+    Ok(Json::new(&EntriesShape { entries }))
 }
 
-#[derive(Serialize)]
-struct RatesShape {
+/// Job counts per time step, oldest first.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Rates")]
+pub(super) struct RatesShape {
     step_ms: Number,
     /// The end of the last step, which is still incomplete.
     now_ms: Number,
@@ -101,7 +115,7 @@ fn step(text: &str) -> Result<Step, String> {
     Step::ALL.into_iter().find(|step| step.ms() == ms).ok_or_else(|| "use 1s, 15s or 5m".into())
 }
 
-pub(super) async fn rates(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn rates(mut call: Call) -> Result<Json<RatesShape>, Refusal> {
     let queue: Option<QueueName> = call.query.get("queue")?;
     let step = call.query.by("step", step)?.unwrap_or(Step::Second);
     call.query.end()?;
@@ -125,5 +139,5 @@ pub(super) async fn rates(mut call: Call) -> Result<Response, Refusal> {
         completed: each(|counts| counts.completed),
         failed: each(|counts| counts.failed),
     };
-    Ok(response::json(StatusCode::OK, &shape))
+    Ok(Json::new(&shape))
 }

@@ -1,125 +1,159 @@
 //! API routes that list, add, change and trigger crons.
 
-use hyper::StatusCode;
-use serde::ser::SerializeMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use crate::format::cron::{AddedShape, CronShape};
+use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
 use crate::format::schedule;
+use crate::format::schema::CronJob;
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
-use crate::net::http::messages::Response;
 use crate::types::{CronName, JobId};
-use crate::web::api::{jobs, json_payloads};
+use crate::web::api::jobs;
+use crate::web::api::json_payloads::WithPayload;
+use crate::web::api::responses::{Created, Json, Read};
 use crate::web::reads;
 use crate::web::request::{Call, new_id};
-use crate::web::response;
 use crate::wire::message::Refusal;
 
-struct Crons {
-    crons: Vec<CronView>,
+/// All crons.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Crons {
+    crons: Vec<OwnedCron>,
     index: Number,
 }
 
-impl Serialize for Crons {
+#[derive(JsonSchema)]
+#[schemars(inline, description = "")]
+pub(super) struct OwnedCron(#[schemars(with = "CronShape<'_>")] CronView);
+
+impl Serialize for OwnedCron {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let crons: Vec<CronShape<'_>> = self.crons.iter().map(CronShape::from).collect();
-        let mut map = serializer.serialize_map(Some(2))?;
-        map.serialize_entry("crons", &crons)?;
-        map.serialize_entry("index", &self.index)?;
-        map.end()
+        CronShape::from(&self.0).serialize(serializer)
     }
 }
 
-pub(super) async fn list(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn list(mut call: Call) -> Result<Read<Crons>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
-    reads::json(&call.ctx, consistency, |machine| {
-        let crons: Vec<CronView> =
-            machine.crons().after(None).map(|cron| cron.view(true)).collect();
+    Read::new(&call.ctx, consistency, |machine| {
+        let crons = machine.crons().after(None).map(|cron| OwnedCron(cron.view(true))).collect();
         Ok(Crons { crons, index: Number(machine.applied_index().0) })
     })
     .await
 }
 
-/// Removes one of the cron's own fields from a body. The remaining fields describe its job.
-fn take<T: for<'de> Deserialize<'de>>(
-    body: &mut Map<String, Value>,
-    key: &str,
-) -> Result<Option<T>, Refusal> {
-    let value = body.remove(key).map(serde_json::from_value).transpose();
-    value.map_err(|error| Refusal::invalid(format!("{key}: {error}")))
+pub(super) async fn get(mut call: Call) -> Result<Read<OwnedCron>, Refusal> {
+    let name: CronName = call.name()?;
+    let consistency = reads::consistency(&mut call.query)?;
+    call.query.end()?;
+    Read::new(&call.ctx, consistency, move |machine| {
+        let cron = machine.crons().get(&name).map(|cron| cron.view(true));
+        let cron = cron.filter(|cron| call.pass.is_for(&cron.queue)).map(OwnedCron);
+        cron.ok_or_else(|| Refusal::not_found(format!("no cron {name}")))
+    })
+    .await
 }
 
-/// Unless `replace` is set, the request fails if a different cron has the same name. Adding an
-/// identical cron changes nothing. A different cron with the same name is rejected unless `replace`
-/// is set.
-pub(super) async fn put(mut call: Call) -> Result<Response, Refusal> {
+/// A cron's schedule, and the job that it submits.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "NewCron", deny_unknown_fields)]
+pub(super) struct CronBody {
+    /// The schedule, such as `*/10 * * * *`, `@hourly` or `@every 90s`.
+    #[schemars(required, example = &"@hourly")]
+    spec: Option<String>,
+    /// The schedule's time zone, such as `Europe/Berlin`. The default is `UTC`.
+    tz: Option<String>,
+    /// What to do with runs that were missed while there was no leader. The default is `skip`.
+    missed: Option<Missed>,
+    /// Replace a different cron of this name, keeping its pause and its counts.
+    #[serde(default)]
+    replace: bool,
+    /// The name of the file or application that declares the cron.
+    source: Option<CronName>,
+    #[serde(flatten)]
+    #[schemars(with = "CronJob")]
+    job: Map<String, Value>,
+}
+
+/// Adding an identical cron changes nothing. A different cron with the same name is rejected unless
+/// `replace` is set.
+pub(super) async fn put(
+    call: Call,
+    body: WithPayload<CronBody>,
+) -> Result<Created<AddedShape<'static>>, Refusal> {
     let name: CronName = call.name()?;
     call.query.end()?;
-    let mut body: Map<String, Value> = call.object_by(json_payloads::parse_one).await?;
-    let spec: Option<String> = take(&mut body, "spec")?;
+    let CronBody { spec, tz, missed, replace, source, job } = body.0;
     let spec = spec.ok_or_else(|| {
         Refusal::invalid(r#"a cron needs a spec, such as "*/10 * * * *" or "@hourly""#)
     })?;
     let spec = schedule::spec(&spec).map_err(Refusal::invalid)?;
-    let source: Option<String> = take(&mut body, "source")?;
-    let source = source.as_deref().map(CronName::new).transpose();
-    let source = source.map_err(|error| Refusal::invalid(format!("source: {error}")))?;
-    let placing = Placing { replace: take(&mut body, "replace")?.unwrap_or_default(), source };
-    let tz = take(&mut body, "tz")?.unwrap_or_else(|| UTC.into());
-    let missed: Missed = take(&mut body, "missed")?.unwrap_or_default();
-    let asked = serde_json::from_value(Value::Object(body));
-    let job = jobs::job(asked.map_err(|error| Refusal::invalid(error.to_string()))?, None)?;
+    let placing = Placing { replace, source };
+    let (tz, missed) = (tz.unwrap_or_else(|| UTC.into()), missed.unwrap_or_default());
+    let asked: JobOptions = serde_path_to_error::deserialize(Value::Object(job))
+        .map_err(|error| Refusal::invalid(error.to_string()))?;
+    if asked.id.is_some() {
+        return Err(Refusal::invalid("each job of a cron gets its own id: omit `id`"));
+    }
+    let job = jobs::job(asked, None)?;
     let (queue, body, options) = (job.queue, job.body, job.options);
     let cron = NewCron { name: name.clone(), spec, tz, missed, queue, body, options };
     let added = call.client().place_cron(cron, placing).await?;
-    let status = if added.created { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(response::json(status, &AddedShape::new(&name, added)))
+    Ok(Created::new(added.created, &AddedShape::new(&name, added)))
 }
 
-#[derive(Serialize)]
-struct ChangedShape {
+/// The result of changing or triggering a cron.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "CronChanged")]
+pub(super) struct ChangedShape {
     cron: String,
     next_ms: Option<Number>,
+    /// The id of the job that was triggered.
     #[serde(skip_serializing_if = "Option::is_none")]
     job: Option<String>,
 }
 
-async fn change(call: &Call, change: CronChange) -> Result<Response, Refusal> {
+async fn change(call: &Call, change: CronChange) -> Result<Json<ChangedShape>, Refusal> {
     let name: CronName = call.name()?;
     call.query.end()?;
     let changed = call.client().change_cron(name.clone(), change).await?;
     let next_ms = changed.next_ms.map(|at| Number(at.0));
     let job = changed.job.map(|id| id.to_string());
-    Ok(response::json(StatusCode::OK, &ChangedShape { cron: name.to_string(), next_ms, job }))
+    Ok(Json::new(&ChangedShape { cron: name.to_string(), next_ms, job }))
 }
 
-pub(super) async fn remove(call: Call) -> Result<Response, Refusal> {
+pub(super) async fn remove(call: Call) -> Result<Json<ChangedShape>, Refusal> {
     change(&call, CronChange::Remove).await
 }
 
-#[derive(Deserialize)]
+/// Whether a cron is paused.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct PausedBody {
+#[schemars(rename = "Paused")]
+pub(super) struct PausedBody {
     paused: bool,
 }
 
-pub(super) async fn patch(mut call: Call) -> Result<Response, Refusal> {
-    let PausedBody { paused } = call.object().await?;
+pub(super) async fn patch(call: Call, body: PausedBody) -> Result<Json<ChangedShape>, Refusal> {
+    let PausedBody { paused } = body;
     change(&call, if paused { CronChange::Pause } else { CronChange::Resume }).await
 }
 
-#[derive(Default, Deserialize)]
+/// A request to submit a cron's job now.
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct TriggerBody {
+#[schemars(rename = "Trigger")]
+pub(super) struct TriggerBody {
     /// The job's id. Repeating a request with the same id does not submit a second job.
+    #[schemars(with = "Option<JobId>")]
     id: Option<String>,
 }
 
-pub(super) async fn trigger(mut call: Call) -> Result<Response, Refusal> {
-    let TriggerBody { id } = call.object().await?;
+pub(super) async fn trigger(call: Call, body: TriggerBody) -> Result<Json<ChangedShape>, Refusal> {
+    let TriggerBody { id } = body;
     let id: Option<JobId> = id
         .map(|id| id.parse())
         .transpose()

@@ -15,6 +15,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::StatusCode;
 use hyper::body::Frame;
 use hyper::header::{ACCEPT, HeaderValue};
+use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 
 use crate::format::change::EventShape;
@@ -24,9 +25,12 @@ use crate::net::http::messages::Response;
 use crate::net::permits::Place;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
+use crate::web::api::operation::Operation;
+use crate::web::api::parameters::LAST_EVENT_ID;
+use crate::web::api::responses::{Json, Output};
 use crate::web::request::{Call, wait_ms};
 use crate::web::response;
-use crate::web::response::misplaced;
+use crate::web::response::{RefusalShape, misplaced};
 use crate::wire::message::{Code, Refusal, Reply, Request, Watch, Watched};
 use crate::wire::rights;
 
@@ -39,10 +43,41 @@ const POLL_PAUSE: Duration = Duration::from_millis(50);
 /// Pause after a poll failed temporarily.
 const TROUBLE_PAUSE: Duration = Duration::from_millis(500);
 
-#[derive(Serialize)]
-struct EventsShape<'a> {
+/// A page of events.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Events")]
+pub(super) struct EventsShape<'a> {
     events: Vec<EventShape<'a>>,
+    /// The position to resume from, on any node.
     next: String,
+}
+
+/// The response to a request for events.
+pub(super) enum Events {
+    Page(Json<EventsShape<'static>>),
+    Stream(Response),
+    Expired(Refusal),
+}
+
+impl Output for Events {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Page(page) => page.into_response(),
+            Self::Stream(stream) => stream,
+            Self::Expired(refusal) => response::refused_with(StatusCode::GONE, &refusal),
+        }
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.parameter("header", &LAST_EVENT_ID);
+        Json::<EventsShape<'_>>::describe(operation);
+        let about = "Server-sent events. Each `change` has a position as its id, and an `Event` as \
+            its data. If the client falls too far behind, the stream ends with a `gone` event.";
+        let stream = serde_json::json!({ "type": "string", "description": about });
+        operation.content("text/event-stream", stream);
+        let refusal = SchemaGenerator::subschema_for::<RefusalShape<'_>>;
+        operation.json(StatusCode::GONE, "The position has expired.", refusal);
+    }
 }
 
 fn watch(call: &mut Call) -> Result<Watch, Refusal> {
@@ -72,7 +107,7 @@ async fn ask(ctx: &Ctx, watch: Watch) -> Result<Watched, Refusal> {
     Ok(watched)
 }
 
-pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn get(mut call: Call) -> Result<Events, Refusal> {
     let mut watch = watch(&mut call)?;
     let wait = call.query.by("wait", values::duration)?;
     call.query.end()?;
@@ -86,11 +121,9 @@ pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
         Ok(Watched { events, next }) => {
             let events = events.iter().map(EventShape::from).collect();
             let shape = EventsShape { events, next: next.to_string() };
-            Ok(response::json(StatusCode::OK, &shape))
+            Ok(Events::Page(Json::new(&shape)))
         }
-        Err(refusal) if refusal.code == Code::FailedPrecondition => {
-            Ok(response::refused_with(StatusCode::GONE, &refusal))
-        }
+        Err(refusal) if refusal.code == Code::FailedPrecondition => Ok(Events::Expired(refusal)),
         Err(refusal) => Err(refusal),
     }
 }
@@ -104,7 +137,7 @@ struct Changes {
     _place: Place,
 }
 
-async fn stream(call: Call, mut watch: Watch) -> Result<Response, Refusal> {
+async fn stream(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
     let place = call.site.streams.take();
     let place = place.ok_or_else(|| Refusal::exhausted("too many open event streams", 1000))?;
     // The first poll returns immediately with the start position. The poll fails if that position
@@ -112,7 +145,7 @@ async fn stream(call: Call, mut watch: Watch) -> Result<Response, Refusal> {
     let Watched { events, next } = match ask(&call.ctx, watch.clone()).await {
         Ok(watched) => watched,
         Err(refusal) if refusal.code == Code::FailedPrecondition => {
-            return Ok(response::refused_with(StatusCode::GONE, &refusal));
+            return Ok(Events::Expired(refusal));
         }
         Err(refusal) => return Err(refusal),
     };
@@ -123,13 +156,13 @@ async fn stream(call: Call, mut watch: Watch) -> Result<Response, Refusal> {
     (watch.after, watch.oldest, watch.wait_ms) = (Some(next), false, POLL_MS);
     let ctx = Arc::clone(&call.ctx);
     let changes = Changes { ctx: call.ctx, watch, ready, is_over: false, _place: place };
-    Ok(stream_of(
+    Ok(Events::Stream(stream_of(
         &ctx,
         unfold(changes, |mut changes| async move {
             let next = changes.next().await?;
             Some((next, changes))
         }),
-    ))
+    )))
 }
 
 /// Creates a server-sent event response. The stream ends at shutdown, and clients resume at another

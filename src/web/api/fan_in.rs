@@ -1,83 +1,112 @@
 //! API routes that open, close and cancel batches, and that read a job's inputs.
 
-use hyper::StatusCode;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::format::job_options::JobOptions;
 use crate::format::json::{InputShape, MembersShape};
 use crate::format::number::Number;
 use crate::format::values;
 use crate::jobs::dependencies::inputs::ReadInputs;
-use crate::net::http::messages::Response;
 use crate::types::{Fence, JobId, QueueName};
-use crate::web::api::jobs;
+use crate::web::api::jobs::{self, AcceptedShape, JobBody};
+use crate::web::api::responses::{Created, Json};
 use crate::web::request::Call;
-use crate::web::response;
 use crate::web::response::misplaced;
 use crate::wire::message::{Refusal, Reply, Request};
 
 /// Opens a batch, generating an id unless the body has one.
-pub(super) async fn post_batch(mut call: Call) -> Result<Response, Refusal> {
-    call.query.end()?;
-    jobs::submit(&mut call, None, true).await
+pub(super) async fn post_batch(
+    call: Call,
+    body: JobBody,
+) -> Result<Created<AcceptedShape>, Refusal> {
+    open_batch(call, body, None).await
 }
 
 /// Opens a batch with the id in the URL. Safe to retry.
-pub(super) async fn put_batch(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn put_batch(
+    call: Call,
+    body: JobBody,
+) -> Result<Created<AcceptedShape>, Refusal> {
     let id: JobId = call.name()?;
-    call.query.end()?;
-    jobs::submit(&mut call, Some(id), true).await
+    open_batch(call, body, Some(id)).await
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CloseBody {}
+async fn open_batch(
+    call: Call,
+    JobBody(callback): JobBody,
+    id: Option<JobId>,
+) -> Result<Created<AcceptedShape>, Refusal> {
+    call.query.end()?;
+    let callback = jobs::job(JobOptions { hold: true, ..callback }, id)?;
+    Ok(AcceptedShape::response(&call.client().submit(callback).await?, None))
+}
 
-#[derive(Serialize)]
-struct ClosedShape {
+/// A request to close a batch.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "CloseBatch")]
+pub(super) struct CloseBody {}
+
+/// A closed batch and its job counts.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BatchClosed")]
+pub(super) struct ClosedShape {
     id: String,
     #[serde(flatten)]
     members: MembersShape,
 }
 
-pub(super) async fn close_batch(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn close_batch(call: Call, body: CloseBody) -> Result<Json<ClosedShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    let CloseBody {} = call.object().await?;
+    let CloseBody {} = body;
     let members = MembersShape::from(&call.client().close_batch(id).await?);
-    Ok(response::json(StatusCode::OK, &ClosedShape { id: id.to_string(), members }))
+    Ok(Json::new(&ClosedShape { id: id.to_string(), members }))
 }
 
-#[derive(Default, Deserialize)]
+/// Which jobs of a batch to cancel.
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct CancelBody {
+#[schemars(rename = "CancelBatch")]
+pub(super) struct CancelBody {
     /// Cancel the callback too.
     callback: bool,
     /// Cancel only the members in this queue.
     queue: Option<QueueName>,
 }
 
-#[derive(Serialize)]
-struct CancelledShape {
+/// The number of jobs that were cancelled.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BatchCancelled")]
+pub(super) struct CancelledShape {
     id: String,
     cancelled: Number,
 }
 
-pub(super) async fn cancel_batch(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn cancel_batch(
+    call: Call,
+    body: CancelBody,
+) -> Result<Json<CancelledShape>, Refusal> {
     let id: JobId = call.name()?;
     call.query.end()?;
-    let CancelBody { callback, queue } = call.object().await?;
+    let CancelBody { callback, queue } = body;
     let cancelled = Number(call.client().cancel_members(id, queue, callback).await?);
-    Ok(response::json(StatusCode::OK, &CancelledShape { id: id.to_string(), cancelled }))
+    Ok(Json::new(&CancelledShape { id: id.to_string(), cancelled }))
 }
 
-#[derive(Serialize)]
-struct InputsShape {
+/// A page of a job's inputs.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Inputs")]
+pub(super) struct InputsShape {
     inputs: Vec<InputShape>,
+    /// The `cursor` for the next page, or `null` on the last page.
     next: Option<Number>,
+    /// The number of inputs that no longer exist.
     purged: Number,
 }
 
-pub(super) async fn inputs(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn inputs(mut call: Call) -> Result<Json<InputsShape>, Refusal> {
     let request = ReadInputs {
         id: call.name()?,
         fence: call.query.by("fence", values::number)?.map(Fence),
@@ -94,5 +123,5 @@ pub(super) async fn inputs(mut call: Call) -> Result<Response, Refusal> {
         next: page.next.map(Number),
         purged: Number(page.purged),
     };
-    Ok(response::json(StatusCode::OK, &shape))
+    Ok(Json::new(&shape))
 }

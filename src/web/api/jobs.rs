@@ -4,30 +4,33 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
 use crate::format::job_options::JobOptions;
-use crate::format::json::{JobShape, SubmittedShape};
+use crate::format::json::JobShape;
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::number::Number;
+use crate::format::schema::keep_null;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::NewJob;
 use crate::jobs::text_search;
 use crate::jobs::text_search::Text;
-use crate::net::http::messages::Response;
 use crate::queue::query::list::Filter;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Fence, GroupName, JobId, QueueName};
+use crate::web::api::handler::Input;
 use crate::web::api::lossy_text::LossyText;
+use crate::web::api::responses::{Created, Json, Read, ResultBytes};
 use crate::web::query::Query;
 use crate::web::reads;
 use crate::web::request::{Call, WAIT_MAX, new_id};
 use crate::web::response;
 use crate::web::response::misplaced;
-use crate::wire::message::{Code, LIST_JOBS_MAX, Refusal, Reply, Request};
+use crate::wire::message::{Code, LIST_JOBS_MAX, Refusal, Reply, Request, Submitted};
 use crate::wire::reads::Consistency;
 use crate::wire::rights;
 
@@ -71,8 +74,10 @@ pub(in crate::web) fn filter(query: &mut Query) -> Result<Filter, Refusal> {
     })
 }
 
-#[derive(Serialize)]
-struct PageShape {
+/// A page of jobs.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Jobs")]
+pub(super) struct PageShape {
     jobs: Vec<JobShape>,
     /// The cursor for the next page. Pass the cursor as `after` if the oldest jobs come first.
     /// Otherwise pass the cursor as `before`.
@@ -80,12 +85,12 @@ struct PageShape {
     index: Number,
 }
 
-pub(super) async fn list(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     let filter = filter(&mut call.query)?;
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     rights::check_queue(&call.pass, filter.queue.as_ref())?;
-    reads::json(&call.ctx, consistency, move |machine| {
+    Read::new(&call.ctx, consistency, move |machine| {
         if let Some(fault) = machine.cursor_fault(&filter) {
             return Err(Refusal::failed_precondition(fault));
         }
@@ -99,7 +104,7 @@ pub(super) async fn list(mut call: Call) -> Result<Response, Refusal> {
     .await
 }
 
-pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     let id: JobId = call.name()?;
     let wait = call.query.by("wait", values::duration)?;
     let consistency = reads::consistency(&mut call.query)?;
@@ -107,7 +112,7 @@ pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
     if let Some(wait) = wait {
         wait_for(&call, id, wait).await?;
     }
-    reads::json(&call.ctx, consistency, move |machine| {
+    Read::new(&call.ctx, consistency, move |machine| {
         let job = machine.view(id).filter(|job| call.pass.is_for(&job.queue));
         let job = job.ok_or_else(|| no_such_job(machine, id))?;
         if job.body.is_none() {
@@ -124,11 +129,11 @@ async fn wait_for(call: &Call, id: JobId, wait: Duration) -> Result<(), Refusal>
     jobs.pop().ok_or_else(misplaced)?.map(drop)
 }
 
-pub(super) async fn why(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn why(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
     let id: JobId = call.name()?;
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
-    reads::json(&call.ctx, consistency, move |machine| {
+    Read::new(&call.ctx, consistency, move |machine| {
         let why = machine.why(id).filter(|why| call.pass.is_for(&why.queue));
         let why = why.ok_or_else(|| no_such_job(machine, id))?;
         // A historical read uses the log's clock.
@@ -138,7 +143,7 @@ pub(super) async fn why(mut call: Call) -> Result<Response, Refusal> {
     .await
 }
 
-pub(super) async fn result(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn result(mut call: Call) -> Result<ResultBytes, Refusal> {
     let id: JobId = call.name()?;
     let partial = call.query.get("partial")?.unwrap_or(false);
     call.query.end()?;
@@ -153,11 +158,16 @@ pub(super) async fn result(mut call: Call) -> Result<Response, Refusal> {
     if job.is_stdout_cut() {
         response.headers_mut().insert("x-raftq-truncated", HeaderValue::from_static("true"));
     }
-    Ok(response)
+    Ok(ResultBytes(response))
 }
 
 /// Builds a job from a request body. `id` comes from the URL, and must match any id in the body.
 pub(in crate::web) fn job(asked: JobOptions, id: Option<JobId>) -> Result<NewJob, Refusal> {
+    if asked.wait == Some(true) {
+        return Err(Refusal::invalid(
+            "`wait` works only when you submit a single job: omit it, and use GET jobs/ID?wait=30s",
+        ));
+    }
     let id = match (id, asked.id) {
         (Some(id), Some(other)) if id != other => {
             return Err(Refusal::invalid(format!(
@@ -169,55 +179,95 @@ pub(in crate::web) fn job(asked: JobOptions, id: Option<JobId>) -> Result<NewJob
     new_job::job(asked, id, &QueueName::default(), &JobOptions::default()).map_err(Refusal::invalid)
 }
 
+/// A job in a request body. Its parser keeps a JSON payload verbatim.
+#[derive(JsonSchema)]
+#[schemars(inline, description = "")]
+pub(super) struct JobBody(pub(super) JobOptions);
+
+impl Input for JobBody {
+    async fn read(call: &mut Call) -> Result<Self, Refusal> {
+        new_job::read(&call.body().await?).map(Self).map_err(Refusal::invalid)
+    }
+}
+
+/// An accepted job. If the request waited, the response also has the job's keys.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Submitted", transform = keep_null)]
+pub(super) struct AcceptedShape {
+    #[serde(flatten)]
+    job: Option<JobShape>,
+    // Serialized here only if `job` does not have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "JobId", !skip_serializing_if)]
+    id: Option<String>,
+    /// `false` if the job already existed.
+    created: bool,
+    /// The index of the log entry that has the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<Number>,
+}
+
+impl AcceptedShape {
+    pub(super) fn response(submitted: &Submitted, job: Option<JobShape>) -> Created<Self> {
+        let id = job.is_none().then(|| submitted.id.to_string());
+        let index = submitted.index.map(|index| Number(index.0));
+        Created::new(submitted.created, &Self { job, id, created: submitted.created, index })
+    }
+}
+
 /// Submits a job with the id in the URL. Safe to retry.
-pub(super) async fn put(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn put(call: Call, body: JobBody) -> Result<Created<AcceptedShape>, Refusal> {
     let id: JobId = call.name()?;
-    submit(&mut call, Some(id), false).await
+    submit(call, body, Some(id)).await
 }
 
 /// Submits a job, generating an id unless the body has one.
-pub(super) async fn post(mut call: Call) -> Result<Response, Refusal> {
-    submit(&mut call, None, false).await
+pub(super) async fn post(call: Call, body: JobBody) -> Result<Created<AcceptedShape>, Refusal> {
+    submit(call, body, None).await
 }
 
-/// Submits the job in the body. With `hold`, the job is the callback of a new batch.
-pub(super) async fn submit(
-    call: &mut Call,
+async fn submit(
+    mut call: Call,
+    JobBody(mut asked): JobBody,
     id: Option<JobId>,
-    hold: bool,
-) -> Result<Response, Refusal> {
-    let wait = call.query.by("wait", values::duration)?;
+) -> Result<Created<AcceptedShape>, Refusal> {
+    let wait_in_body = asked.wait.take().unwrap_or_default().then_some(WAIT_MAX);
+    let wait = call.query.by("wait", values::duration)?.or(wait_in_body);
     call.query.end()?;
-    let asked = new_job::read(&call.body().await?).map_err(Refusal::invalid)?;
-    let job = job(JobOptions { hold, ..asked }, id)?;
-    let submitted = call.client().submit(job).await?;
-    let status = if submitted.created { StatusCode::CREATED } else { StatusCode::OK };
+    let submitted = call.client().submit(job(asked, id)?).await?;
     let Some(wait) = wait else {
-        return Ok(response::json(status, &SubmittedShape::from(&submitted)));
+        return Ok(AcceptedShape::response(&submitted, None));
     };
     // The job is accepted even if the wait fails.
-    if wait_for(call, submitted.id, wait).await.is_err() {
-        return Ok(response::json(status, &SubmittedShape::from(&submitted)));
+    if wait_for(&call, submitted.id, wait).await.is_err() {
+        return Ok(AcceptedShape::response(&submitted, None));
     }
     let Reply::Job(job) = call.ask(Request::GetJob { id: submitted.id }).await? else {
         return Err(misplaced());
     };
-    Ok(response::json(status, &JobShape::whole(&job)))
+    Ok(AcceptedShape::response(&submitted, Some(JobShape::whole(&job))))
 }
 
-#[derive(Deserialize)]
+/// The progress of a running attempt.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ProgressBody {
+#[schemars(rename = "Progress")]
+pub(super) struct ProgressBody {
     fence: Number,
+    #[schemars(range(max = PERCENT_MAX))]
     percent: u8,
     #[serde(default)]
     note: LossyText,
 }
 
-pub(super) async fn progress(mut call: Call) -> Result<Response, Refusal> {
+/// An object without keys.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Empty {}
+
+pub(super) async fn progress(call: Call, body: ProgressBody) -> Result<Json<Empty>, Refusal> {
     let job: JobId = call.name()?;
     call.query.end()?;
-    let ProgressBody { fence, percent, note: LossyText(note) } = call.object().await?;
+    let ProgressBody { fence, percent, note: LossyText(note) } = body;
     if percent > PERCENT_MAX {
         return Err(Refusal::invalid(format!("percent must be 0 to {PERCENT_MAX}, not {percent}")));
     }
@@ -225,5 +275,5 @@ pub(super) async fn progress(mut call: Call) -> Result<Response, Refusal> {
     let Reply::ProgressNoted = call.ask(Request::ReportProgress(report)).await? else {
         return Err(misplaced());
     };
-    Ok(response::json(StatusCode::OK, &serde_json::json!({})))
+    Ok(Json::new(&Empty {}))
 }

@@ -3,19 +3,43 @@
 //! The value is replaced with a string that contains its text, so numbers are not rounded and keys
 //! are not reordered. The ordinary parser then reads the body, and reports any error.
 
+use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use crate::format::new_job::leading_value;
+use crate::web::api::handler::Input;
+use crate::web::request::{Call, parse_json};
+use crate::wire::message::Refusal;
 
-/// Parses an object that may have a `payload`.
-pub(super) fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    parse_quoted(body, |text| payload_of(text).map(|payload| vec![payload]))
-        .unwrap_or_else(|| serde_json::from_slice(body))
+/// A request body that may have a `payload`.
+#[derive(JsonSchema)]
+#[schemars(inline, description = "")]
+pub(super) struct WithPayload<T>(pub(super) T);
+
+impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayload<T> {
+    async fn read(call: &mut Call) -> Result<Self, Refusal> {
+        call.object_by(parse_one).await.map(Self)
+    }
 }
 
-/// Parses an object whose `jobs` may each have a `payload`.
-pub(super) fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+/// A request body whose `jobs` may each have a `payload`.
+#[derive(JsonSchema)]
+#[schemars(inline, description = "")]
+pub(super) struct WithPayloads<T>(pub(super) T);
+
+impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayloads<T> {
+    async fn read(call: &mut Call) -> Result<Self, Refusal> {
+        call.object_by(parse_many).await.map(Self)
+    }
+}
+
+fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+    parse_quoted(body, |text| payload_of(text).map(|payload| vec![payload]))
+        .unwrap_or_else(|| parse_json(body))
+}
+
+fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(body)
         .or_else(|error| parse_quoted(body, payloads_of_jobs).unwrap_or(Err(error)))
 }
@@ -35,7 +59,7 @@ fn parse_quoted<T: DeserializeOwned>(
         copied = at + value.len();
     }
     quoted.push_str(text.get(copied..)?);
-    Some(serde_json::from_str(&quoted))
+    Some(parse_json(quoted.as_bytes()))
 }
 
 fn payloads_of_jobs(body: &str) -> Option<Vec<&str>> {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Deserializer};
 ///
 /// Workers produce such text when they truncate a string inside a character. If the report were
 /// rejected, the worker would run the job again and produce the same text.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, JsonSchema)]
+#[schemars(inline, description = "")]
 pub(super) struct LossyText(pub(super) String);
 
 impl<'de> Deserialize<'de> for LossyText {

@@ -14,9 +14,9 @@ use hyper::header::HeaderValue;
 
 use crate::client::error::Error;
 use crate::client::output::{Heard, OutputReader};
-use crate::net::http::messages::Response;
 use crate::net::shared::Ctx;
 use crate::types::JobId;
+use crate::web::api::responses::Text;
 use crate::web::request::Call;
 use crate::web::response;
 use crate::wire::message::Refusal;
@@ -29,7 +29,7 @@ struct Printed {
     first: Option<Heard>,
 }
 
-pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn get(mut call: Call) -> Result<Text, Refusal> {
     let id: JobId = call.name()?;
     let follow = call.query.get("follow")?.unwrap_or(false);
     call.query.end()?;
@@ -53,7 +53,7 @@ pub(super) async fn get(mut call: Call) -> Result<Response, Refusal> {
     let mut answer = response::bytes(StatusCode::OK, kind, Bytes::new());
     answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     *answer.body_mut() = UnsyncBoxBody::new(StreamBody::new(parts));
-    Ok(answer)
+    Ok(Text(answer))
 }
 
 impl Printed {

@@ -1,92 +1,173 @@
 //! The route table of `/api/v1/`, used for dispatch and for the OpenAPI description.
 
-use std::future::{Ready, ready};
-
-use futures::FutureExt;
+use futures::future::BoxFuture;
 use hyper::StatusCode;
 use percent_encoding::percent_decode_str;
 
+use crate::jobs::access::Pass;
 use crate::net::http::messages::Response;
-use crate::web::api::openapi::{self, Route, Sees};
+use crate::types::JobId;
+use crate::web::api::handler::Handler;
+use crate::web::api::operation::Operation;
+use crate::web::api::parameters::{self, Parameter};
 use crate::web::api::{
-    backup, batch, cluster, crons, events, fan_in, jobs, output, queues, workers,
+    backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, queues, workers,
 };
 use crate::web::request::Call;
 use crate::web::response;
 use crate::web::site::not_allowed;
-use crate::wire::message::Refusal;
+use crate::wire::message::{Refusal, Request};
+use crate::wire::rights;
 
-macro_rules! route {
-    ($method:literal $path:literal, $sees:ident, $about:literal, [$($query:literal),*], $body:literal => $answer:literal, $run:path) => {
-        Route {
-            method: $method,
-            path: $path,
-            sees: Sees::$sees,
-            about: $about,
-            query: &[$($query),*],
-            body: $body,
-            answer: $answer,
-            run: |call| $run(call).boxed(),
+pub(super) struct Route {
+    pub(super) method: &'static str,
+    /// Braces mark path parameters.
+    pub(super) path: &'static str,
+    /// The operation id, from which generated clients take their method names.
+    pub(super) id: &'static str,
+    sees: Sees,
+    /// The query parameters, except for those that the handler's return type implies.
+    pub(super) query: &'static [Parameter],
+    pub(super) about: &'static str,
+    /// Adds the request body and the responses.
+    pub(super) describe: fn(&mut Operation<'_>),
+    run: fn(Call) -> BoxFuture<'static, Result<Response, Refusal>>,
+}
+
+/// The data that a route's response reveals. This data determines who may call the route.
+#[derive(Clone, Copy)]
+enum Sees {
+    /// No job data.
+    Any,
+    /// Jobs of particular queues. The handler checks access as soon as it knows the queue.
+    Queue,
+    /// All queues.
+    All,
+    /// The results of forwarded requests, each of which is authorized separately.
+    Asked,
+}
+
+impl Sees {
+    fn check(self, pass: &Pass) -> Result<(), Refusal> {
+        match self {
+            Self::Any | Self::Asked => Ok(()),
+            Self::Queue => rights::check(pass, &Request::GetJob { id: JobId::default() }),
+            Self::All => rights::check(pass, &Request::ListWorkers),
         }
+    }
+}
+
+macro_rules! routes {
+    ($($method:ident $path:literal $([$($query:ident),*])? => $handler:path, $sees:ident,
+        $id:literal, $about:literal;)*) => {
+        &[$(Route {
+            method: stringify!($method),
+            path: $path,
+            id: $id,
+            sees: Sees::$sees,
+            query: &[$($(parameters::$query),*)?],
+            about: $about,
+            describe: |operation| Handler::describe($handler, operation),
+            run: |call| Handler::run($handler, call),
+        }),*]
     };
 }
 
-pub(super) const ROUTES: &[Route] = &[
-    route!("GET" "jobs", Queue, "List jobs, newest first. If `after` is set, the oldest come first.",
-        ["status", "queue", "group", "worker", "tag", "batch", "cron", "meta", "text", "since", "until", "limit", "before", "after", "consistency", "min_index", "at_index"],
-        "" => "Jobs", jobs::list),
-    route!("POST" "jobs", Asked, "Submit a job. An id is generated unless the body has one.", ["wait"], "NewJob" => "Submitted", jobs::post),
-    route!("PUT" "jobs/{id}", Asked, "Submit a job with a client-chosen id. Safe to retry.", ["wait"], "NewJob" => "Submitted", jobs::put),
-    route!("GET" "jobs/{id}", Queue, "Get a job. If `wait` is set, first wait up to that long for the job to finish.",
-        ["wait", "consistency", "min_index", "at_index"], "" => "Job", jobs::get),
-    route!("GET" "jobs/{id}/why", Queue, "Explain a job's status.", ["consistency", "min_index", "at_index"], "" => "Why", jobs::why),
-    route!("GET" "jobs/{id}/output", Queue, "Get a job's output. With `follow=true`, stream it until the job finishes.", ["follow"], "" => "text/plain", output::get),
-    route!("GET" "jobs/{id}/result", Queue, "Get the exact result of a completed job. A truncated result returns 409 unless `partial=true` is set.",
-        ["partial"], "" => "application/octet-stream", jobs::result),
-    route!("GET" "jobs/{id}/inputs", Asked, "Get a page of the results of a job's prerequisites and batch members. With `fence`, a worker's token is enough.",
-        ["fence", "cursor", "limit", "partial"], "" => "Inputs", fan_in::inputs),
-    route!("POST" "jobs/{id}:progress", Asked, "Report the progress of a running attempt.", [], "Progress" => "Empty", jobs::progress),
-    route!("POST" "jobs:batch", Asked, "Submit many jobs. If `atomic` is set, either all or none of them are accepted.", [], "NewJobs" => "Results", batch::submit),
-    route!("POST" "jobs:cancel", Asked, "Cancel unfinished jobs.", [], "Ids" => "Results", batch::cancel),
-    route!("POST" "jobs:retry", Asked, "Retry failed or cancelled jobs.", [], "Retry" => "Results", batch::retry),
-    route!("POST" "jobs:run-now", Asked, "Skip the delay or backoff of pending jobs, and end any hold on their groups.", [], "Ids" => "Results", batch::run_now),
-    route!("POST" "jobs:purge", Asked, "Purge finished jobs.", [], "Ids" => "Results", batch::purge),
-    route!("POST" "batches", Asked, "Open a batch by submitting its callback. An id is generated unless the body has one.", [], "NewJob" => "Submitted", fan_in::post_batch),
-    route!("PUT" "batches/{id}", Asked, "Open a batch with a client-chosen id. Safe to retry.", [], "NewJob" => "Submitted", fan_in::put_batch),
-    route!("POST" "batches/{id}:close", Asked, "Close a batch. Its callback runs when all its jobs have finished.", [], "Empty" => "BatchClosed", fan_in::close_batch),
-    route!("POST" "batches/{id}:cancel", Asked, "Cancel the unfinished jobs of a batch.", [], "CancelBatch" => "BatchCancelled", fan_in::cancel_batch),
-    route!("GET" "queues", All, "List the queues that have jobs or rules.", ["after", "consistency", "min_index", "at_index"], "" => "Queues", queues::list),
-    route!("GET" "queues/{name}/groups", Queue, "List the groups of a queue that have the most unfinished jobs.",
-        ["limit", "consistency", "min_index", "at_index"], "" => "Groups", queues::groups),
-    route!("PATCH" "queues/{name}", Asked, "Change a queue's rules: pause, drain or limit it.", [], "QueueRules" => "QueueChanged", queues::patch),
-    route!("GET" "workers", All, "List the workers.", ["consistency", "min_index", "at_index"], "" => "Workers", workers::list),
-    route!("PATCH" "workers/{name}", Asked, "Set whether a worker is assigned jobs.", [], "Intake" => "WorkerChanged", workers::patch),
-    route!("POST" "workers/{name}:register", Asked, "Register a worker.", [], "Register" => "Registered", workers::register),
-    route!("POST" "workers/{name}:reserve", Asked, "Wait for jobs. The node sends the worker's heartbeats meanwhile.", [], "Reserve" => "Reserved", workers::reserve),
-    route!("POST" "workers/{name}:heartbeat", Asked, "Send a heartbeat and get the withdrawn jobs. Call this once a second while running jobs.",
-        [], "Heartbeat" => "Beaten", workers::heartbeat),
-    route!("POST" "workers/{name}:report", Asked, "Report finished jobs. A job completes unless it has an error or a failing exit code.", [], "Report" => "Reported", workers::report),
-    route!("POST" "workers/{name}:release", Asked, "Release jobs back to their queues.", [], "Release" => "Released", workers::release),
-    route!("GET" "crons", All, "List the crons.", ["consistency", "min_index", "at_index"], "" => "Crons", crons::list),
-    route!("PUT" "crons/{name}", Asked, "Add a cron. Adding an identical one changes nothing.", [], "NewCron" => "CronAdded", crons::put),
-    route!("PATCH" "crons/{name}", Asked, "Pause or resume a cron.", [], "Paused" => "CronChanged", crons::patch),
-    route!("DELETE" "crons/{name}", Asked, "Remove a cron. Its submitted jobs remain.", [], "" => "CronChanged", crons::remove),
-    route!("POST" "crons/{name}:trigger", Asked, "Submit a cron's job now.", [], "Trigger" => "CronChanged", crons::trigger),
-    route!("GET" "events", Queue, "List events after a log position. Send `Accept: text/event-stream` to get a stream instead of a page.",
-        ["after", "queue", "job", "progress", "wait"], "" => "Events", events::get),
-    route!("GET" "cluster", Any, "Get the status of the nodes, as the leader sees it.", [], "" => "Cluster", cluster::status),
-    route!("POST" "cluster:transfer", Asked, "Transfer leadership to another node.", [], "Transfer" => "Transferred", cluster::transfer),
-    route!("GET" "nodes/{id}/metrics", All, "Get a node's metrics as Prometheus text.", [], "" => "text/plain", cluster::metrics),
-    route!("GET" "log", All, "List entries of this node's log.", ["from", "limit"], "" => "Log", cluster::log),
-    route!("GET" "rates", All, "Get recent job counts per time step, for all queues or for one queue.", ["queue", "step"], "" => "Rates", cluster::rates),
-    route!("GET" "backup", Asked, "Download a backup in the format of `raftq backup save`. Requires the admin role.",
-        ["consistency", "min_index", "at_index"], "" => "application/octet-stream", backup::get),
-    route!("GET" "openapi.json", Any, "Get this description.", [], "" => "application/json", description),
-];
+pub(super) const ROUTES: &[Route] = routes! {
+    GET "jobs" [STATUS, QUEUE, GROUP, WORKER, TAG, BATCH, CRON, META, TEXT, SINCE, UNTIL, LIMIT,
+        BEFORE_JOB, AFTER_JOB] => jobs::list, Queue,
+        "listJobs", "List jobs, newest first. If `after` is set, the oldest come first.";
+    POST "jobs" [WAIT] => jobs::post, Asked,
+        "submitJob", "Submit a job. An id is generated unless the body has one.";
+    PUT "jobs/{id}" [WAIT] => jobs::put, Asked,
+        "putJob", "Submit a job with a client-chosen id. Safe to retry.";
+    GET "jobs/{id}" [WAIT] => jobs::get, Queue,
+        "getJob", "Get a job. If `wait` is set, first wait up to that long for it to finish.";
+    GET "jobs/{id}/why" => jobs::why, Queue,
+        "explainJob", "Explain a job's status.";
+    GET "jobs/{id}/output" [FOLLOW] => output::get, Queue,
+        "getJobOutput", "Get or stream a job's output.";
+    GET "jobs/{id}/result" [PARTIAL] => jobs::result, Queue,
+        "getJobResult", "Get the exact result of a completed job, or 409 if it was truncated.";
+    GET "jobs/{id}/inputs" [FENCE, CURSOR, INPUTS_LIMIT, PARTIAL_INPUTS] => fan_in::inputs, Asked,
+        "listJobInputs", "List the results of a job's prerequisites and batch members.";
+    POST "jobs/{id}:progress" => jobs::progress, Asked,
+        "reportProgress", "Report the progress of a running attempt.";
+    POST "jobs:batch" => batch::submit, Asked,
+        "submitJobs", "Submit many jobs. If `atomic` is set, either all or none are accepted.";
+    POST "jobs:cancel" => batch::cancel, Asked,
+        "cancelJobs", "Cancel unfinished jobs.";
+    POST "jobs:retry" => batch::retry, Asked,
+        "retryJobs", "Retry failed or cancelled jobs.";
+    POST "jobs:run-now" => batch::run_now, Asked,
+        "runJobsNow", "Skip the delay or backoff of pending jobs, and end holds on their groups.";
+    POST "jobs:purge" => batch::purge, Asked,
+        "purgeJobs", "Purge finished jobs.";
 
-fn description(call: Call) -> Ready<Result<Response, Refusal>> {
-    ready(call.query.end().map(|()| openapi::answer(ROUTES)))
-}
+    POST "batches" => fan_in::post_batch, Asked,
+        "openBatch", "Open a batch by submitting its callback.";
+    PUT "batches/{id}" => fan_in::put_batch, Asked,
+        "putBatch", "Open a batch with a client-chosen id. Safe to retry.";
+    POST "batches/{id}:close" => fan_in::close_batch, Asked,
+        "closeBatch", "Close a batch. Its callback runs when all its jobs have finished.";
+    POST "batches/{id}:cancel" => fan_in::cancel_batch, Asked,
+        "cancelBatch", "Cancel the unfinished jobs of a batch.";
+
+    GET "queues" [AFTER_QUEUE] => queues::list, All,
+        "listQueues", "List the queues that have jobs or rules.";
+    GET "queues/{name}" => queues::get, Queue,
+        "getQueue", "Get a queue, or 404 if it has no jobs and no rules.";
+    GET "queues/{name}/groups" [LIMIT] => queues::groups, Queue,
+        "listGroups", "List the groups of a queue that have the most unfinished jobs.";
+    PATCH "queues/{name}" => queues::patch, Asked,
+        "updateQueue", "Change a queue's rules: pause, drain or limit it.";
+
+    GET "workers" => workers::list, All,
+        "listWorkers", "List the workers.";
+    PATCH "workers/{name}" => workers::patch, Asked,
+        "updateWorker", "Set whether a worker is assigned jobs.";
+    POST "workers/{name}:register" => workers::register, Asked,
+        "registerWorker", "Register a worker.";
+    POST "workers/{name}:reserve" => workers::reserve, Asked,
+        "reserveJobs", "Wait for jobs. The node sends the worker's heartbeats meanwhile.";
+    POST "workers/{name}:heartbeat" => workers::heartbeat, Asked,
+        "sendHeartbeat", "Get the withdrawn jobs. Call this once a second while running jobs.";
+    POST "workers/{name}:report" => workers::report, Asked,
+        "reportJobs", "Report finished attempts.";
+    POST "workers/{name}:release" => workers::release, Asked,
+        "releaseJobs", "Release jobs back to their queues.";
+
+    GET "crons" => crons::list, All,
+        "listCrons", "List the crons.";
+    GET "crons/{name}" => crons::get, Queue,
+        "getCron", "Get a cron.";
+    PUT "crons/{name}" => crons::put, Asked,
+        "putCron", "Add a cron. Adding an identical one changes nothing.";
+    PATCH "crons/{name}" => crons::patch, Asked,
+        "updateCron", "Pause or resume a cron.";
+    DELETE "crons/{name}" => crons::remove, Asked,
+        "deleteCron", "Remove a cron. Its submitted jobs remain.";
+    POST "crons/{name}:trigger" => crons::trigger, Asked,
+        "triggerCron", "Submit a cron's job now.";
+
+    GET "events" [AFTER_POSITION, QUEUE, JOB, PROGRESS, WAIT] => events::get, Queue,
+        "listEvents", "List events. Send `Accept: text/event-stream` to get a stream instead.";
+
+    GET "cluster" => cluster::status, Any,
+        "getCluster", "Get the status of the nodes, as the leader sees it.";
+    POST "cluster:transfer" => cluster::transfer, Asked,
+        "transferLeadership", "Transfer leadership to another node.";
+    GET "nodes/{id}/metrics" => cluster::metrics, All,
+        "getNodeMetrics", "Get a node's metrics as Prometheus text.";
+    GET "log" [FROM, LIMIT] => cluster::log, All,
+        "listLogEntries", "List entries of this node's log.";
+    GET "rates" [QUEUE, STEP] => cluster::rates, All,
+        "getRates", "Get recent job counts per time step, for all queues or for one queue.";
+    GET "backup" => backup::get, Asked,
+        "getBackup", "Download a backup, as `raftq backup save` does. Requires the admin role.";
+    GET "openapi.json" => openapi::get, Any,
+        "getOpenapi", "Get this description.";
+};
 
 /// Matches a path against a route, and returns the decoded path parameters.
 fn matches(route: &str, path: &str) -> Option<Vec<String>> {
@@ -162,31 +243,6 @@ mod tests {
             ("crons/{name}", "crons/%ff"),
         ] {
             assert_eq!(named(route, path), None, "{route} {path}");
-        }
-    }
-
-    #[test]
-    fn everything_that_is_named_is_described() {
-        let known: serde_json::Value = serde_json::from_str(openapi::SCHEMAS).unwrap();
-        let mut used = std::collections::BTreeSet::from(["Refusal"]);
-        for route in ROUTES {
-            let names = [route.body, route.answer].into_iter();
-            for name in names.filter(|name| !name.is_empty() && !name.contains('/')) {
-                assert!(known["schemas"][name].is_object(), "{name} of {}", route.path);
-                used.insert(name);
-            }
-            for name in route.query {
-                assert!(known["query"][name].is_string(), "{name} of {}", route.path);
-            }
-        }
-        let text = known["schemas"].to_string();
-        for name in known["schemas"].as_object().unwrap().keys() {
-            let is_used = used.contains(&**name) || text.contains(&format!("/{name}\""));
-            assert!(is_used, "nothing is a {name}");
-        }
-        for found in text.split("#/components/schemas/").skip(1) {
-            let name = found.split('"').next().unwrap();
-            assert!(known["schemas"][name].is_object(), "{name} is no schema");
         }
     }
 }

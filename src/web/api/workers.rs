@@ -6,19 +6,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::StatusCode;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
 use crate::format::json::{BodyShape, SetupShape, WorkerShape};
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
+use crate::format::schema;
 use crate::format::values;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{
-    Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Verdict, WORKER_QUEUES_MAX,
+    Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
     WORKER_SLOTS_MAX, exit_error,
 };
 use crate::jobs::metadata::Metadata;
@@ -27,19 +28,18 @@ use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::queue_rules::in_words;
-use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::replica::reads::from_image::worker_view;
 use crate::types::{
     CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
 };
 use crate::web::api::lossy_text::LossyText;
+use crate::web::api::responses::{Json, Read};
 use crate::web::reads;
 use crate::web::request::{Call, wait_ms};
-use crate::web::response;
 use crate::web::response::misplaced;
 use crate::wire::message::{
-    BATCH_UPDATES_MAX, HELD_MAX, RESERVE_JOBS_MAX, Refusal, Reply, Request, Withdrawn,
+    BATCH_UPDATES_MAX, Code, HELD_MAX, RESERVE_JOBS_MAX, Refusal, Reply, Request, Withdrawn,
 };
 use crate::wire::reads::Consistency;
 use crate::wire::refusal::cut;
@@ -51,16 +51,18 @@ const BEAT_MS: u64 = 1000;
 /// Maximum attempts to generate a new highest incarnation number.
 const DRAWS_MAX: u32 = 4;
 
-#[derive(Serialize)]
-struct WorkersShape {
+/// All workers.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Workers")]
+pub(super) struct WorkersShape {
     workers: Vec<WorkerShape>,
     index: Number,
 }
 
-pub(super) async fn list(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn list(mut call: Call) -> Result<Read<WorkersShape>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
-    reads::json(&call.ctx, consistency, |machine| {
+    Read::new(&call.ctx, consistency, |machine| {
         let views = machine.workers().map(|worker| worker_view(worker));
         let workers: Vec<WorkerShape> = views.map(|view| WorkerShape::from(&view)).collect();
         Ok(WorkersShape { workers, index: Number(machine.applied_index().0) })
@@ -68,30 +70,45 @@ pub(super) async fn list(mut call: Call) -> Result<Response, Refusal> {
     .await
 }
 
-#[derive(Deserialize)]
+/// Whether a worker is assigned jobs.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct IntakeBody {
+#[schemars(rename = "Intake")]
+pub(super) struct IntakeBody {
     intake: Intake,
 }
 
-pub(super) async fn patch(mut call: Call) -> Result<Response, Refusal> {
-    let worker: WorkerId = call.name()?;
-    call.query.end()?;
-    let IntakeBody { intake } = call.object().await?;
-    let running = call.client().change_worker(worker.clone(), intake).await?;
-    let changed = serde_json::json!({
-        "worker": worker.as_str(), "intake": intake.as_str(), "running": running
-    });
-    Ok(response::json(StatusCode::OK, &changed))
+/// A worker after a change of its intake.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct WorkerChanged {
+    worker: WorkerId,
+    intake: Intake,
+    /// The number of jobs that the worker is running.
+    running: u32,
 }
 
-#[derive(Deserialize)]
+pub(super) async fn patch(call: Call, body: IntakeBody) -> Result<Json<WorkerChanged>, Refusal> {
+    let worker: WorkerId = call.name()?;
+    call.query.end()?;
+    let IntakeBody { intake } = body;
+    let running = call.client().change_worker(worker.clone(), intake).await?;
+    let changed = WorkerChanged { worker, intake, running };
+    Ok(Json::new(&changed))
+}
+
+/// The jobs that a worker accepts.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RegisterBody {
+#[schemars(rename = "Register")]
+pub(super) struct RegisterBody {
+    #[schemars(with = "Vec<QueueName>", length(min = 1, max = WORKER_QUEUES_MAX))]
     queues: Vec<String>,
+    /// Maximum number of concurrent jobs. The default is 1.
     #[serde(default = "one")]
+    #[schemars(range(min = 1, max = WORKER_SLOTS_MAX))]
     slots: u32,
     #[serde(default)]
+    #[schemars(with = "Tags")]
     tags: Vec<String>,
     /// The incarnation whose jobs this process stopped after it lost contact with the cluster.
     #[serde(default)]
@@ -102,11 +119,19 @@ fn one() -> u32 {
     1
 }
 
+/// A registered worker.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Registered {
+    worker: WorkerId,
+    /// Identifies this run of the worker in later requests.
+    incarnation: Number,
+}
+
 /// Registers a new incarnation of a worker, and returns its number.
-pub(super) async fn register(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Registered>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let RegisterBody { queues, slots, tags, gave_up } = call.object().await?;
+    let RegisterBody { queues, slots, tags, gave_up } = body;
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return Err(Refusal::invalid(format!(
             "`slots` must be between 1 and {WORKER_SLOTS_MAX}, not {slots}"
@@ -141,10 +166,8 @@ pub(super) async fn register(mut call: Call) -> Result<Response, Refusal> {
         };
         match call.ask(Request::RegisterWorker(registration)).await {
             Ok(Reply::Registered) => {
-                let registered = serde_json::json!({
-                    "worker": worker.as_str(), "incarnation": Number(incarnation.0)
-                });
-                return Ok(response::json(StatusCode::OK, &registered));
+                let registered = Registered { worker, incarnation: Number(incarnation.0) };
+                return Ok(Json::new(&registered));
             }
             Ok(_) => return Err(misplaced()),
             // The previous incarnation number came from a clock that was ahead. The rejection
@@ -159,8 +182,10 @@ pub(super) async fn register(mut call: Call) -> Result<Response, Refusal> {
 }
 
 /// Identifies an attempt.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Attempt")]
 struct HeldBody {
+    #[schemars(with = "JobId")]
     id: String,
     fence: Number,
 }
@@ -172,24 +197,33 @@ impl HeldBody {
     }
 }
 
-#[derive(Deserialize)]
+/// A request for assigned jobs.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ReserveBody {
+#[schemars(rename = "Reserve")]
+pub(super) struct ReserveBody {
     incarnation: Number,
+    /// The worker is shutting down, and must not be assigned more jobs.
     #[serde(default)]
     draining: bool,
-    /// Only attempts with a higher fence are returned.
+    /// The highest fence that the worker has seen. If this is omitted, all of the worker's
+    /// unreported jobs are returned again.
     #[serde(default)]
     after: Option<Number>,
+    /// Maximum number of jobs to return. The default is 1.
     #[serde(default)]
     max: Option<u32>,
+    /// How long to wait for a job, up to 30s.
     #[serde(default)]
+    #[schemars(with = "Option<schema::Duration>")]
     wait: Option<String>,
 }
 
 /// An attempt assigned to a worker.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Assignment")]
 struct AssignedShape {
+    #[schemars(with = "JobId")]
     id: String,
     queue: String,
     attempt: u32,
@@ -207,6 +241,7 @@ struct AssignedShape {
     #[serde(skip_serializing_if = "Option::is_none")]
     slot_ms: Option<Number>,
     #[serde(flatten)]
+    #[schemars(with = "Option<Setup>")]
     setup: Option<SetupShape>,
     #[serde(flatten)]
     body: BodyShape,
@@ -236,17 +271,20 @@ impl From<&Assignment> for AssignedShape {
     }
 }
 
-#[derive(Serialize)]
-struct ReservedShape {
+/// A worker's assigned jobs.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Reserved")]
+pub(super) struct ReservedShape {
     jobs: Vec<AssignedShape>,
+    #[schemars(with = "Intake")]
     intake: &'static str,
 }
 
 /// Waits for assignments, and sends the worker's heartbeats meanwhile.
-pub(super) async fn reserve(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<ReservedShape>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let ReserveBody { incarnation, draining, after, max, wait } = call.object().await?;
+    let ReserveBody { incarnation, draining, after, max, wait } = body;
     let wait = wait.as_deref().map(values::duration).transpose();
     let mut left_ms = wait_ms(wait.map_err(|why| Refusal::invalid(format!("wait: {why}")))?);
     let incarnation = Incarnation(incarnation.0);
@@ -271,7 +309,7 @@ pub(super) async fn reserve(mut call: Call) -> Result<Response, Refusal> {
         if !jobs.is_empty() || is_over {
             let jobs: Vec<AssignedShape> = jobs.iter().map(AssignedShape::from).collect();
             let reserved = ReservedShape { jobs, intake: intake.as_str() };
-            return Ok(response::json(StatusCode::OK, &reserved));
+            return Ok(Json::new(&reserved));
         }
     }
 }
@@ -292,26 +330,40 @@ async fn beat(
     Ok((intake, withdrawn))
 }
 
-#[derive(Deserialize)]
+/// A worker's heartbeat, with the attempts that it is running.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct HeartbeatBody {
+#[schemars(rename = "Heartbeat")]
+pub(super) struct HeartbeatBody {
     incarnation: Number,
+    /// The worker is shutting down, and must not be assigned more jobs.
     #[serde(default)]
     draining: bool,
     #[serde(default)]
+    #[schemars(length(max = HELD_MAX))]
     jobs: Vec<HeldBody>,
 }
 
-#[derive(Serialize)]
+/// An attempt that the worker must stop.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Withdrawn")]
 struct WithdrawnShape {
     fence: Number,
+    #[schemars(with = "Option<Status>")]
     status: Option<&'static str>,
 }
 
-pub(super) async fn heartbeat(mut call: Call) -> Result<Response, Refusal> {
+/// The response to a heartbeat.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Beaten {
+    intake: Intake,
+    withdrawn: Vec<WithdrawnShape>,
+}
+
+pub(super) async fn heartbeat(call: Call, body: HeartbeatBody) -> Result<Json<Beaten>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let HeartbeatBody { incarnation, draining, jobs } = call.object().await?;
+    let HeartbeatBody { incarnation, draining, jobs } = body;
     let held = jobs.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
     if held.len() > HELD_MAX {
         let text = format!("the heartbeat lists {} jobs; the limit is {HELD_MAX}", held.len());
@@ -323,35 +375,46 @@ pub(super) async fn heartbeat(mut call: Call) -> Result<Response, Refusal> {
         .iter()
         .map(|it| WithdrawnShape {
             fence: Number(it.fence.0),
-            status: it.status.map(crate::jobs::job::Status::as_str),
+            status: it.status.map(Status::as_str),
         })
         .collect();
-    let beaten = serde_json::json!({ "intake": intake.as_str(), "withdrawn": withdrawn });
-    Ok(response::json(StatusCode::OK, &beaten))
+    let beaten = Beaten { intake, withdrawn };
+    Ok(Json::new(&beaten))
 }
 
 /// The result of an attempt. The attempt succeeded unless it has an error, a failing exit code,
 /// `final` or `retry_after_ms`.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "AttemptResult")]
 struct EndBody {
+    #[schemars(with = "JobId")]
     id: String,
     fence: Number,
+    /// Why the attempt failed. If present, the attempt fails whatever its exit code.
     #[serde(default)]
     error: Option<LossyText>,
+    /// The result, as text. Invalid Unicode becomes U+FFFD.
     #[serde(default)]
     output: Option<LossyText>,
+    /// The result, if it is binary.
     #[serde(default)]
+    #[schemars(with = "Option<schema::Base64>")]
     output_base64: Option<String>,
     /// Logs, which are not part of the result.
     #[serde(default)]
     stderr: Option<LossyText>,
+    /// Treated as a command's exit code. A code in the job's `ok_codes` (by default 0) completes
+    /// the job, 75 retries it later, and any other code fails the attempt.
     #[serde(default)]
     exit_code: Option<i32>,
+    /// Fail the job without a retry.
     #[serde(default, rename = "final")]
     is_final: bool,
+    /// Run the job again after this delay.
     #[serde(default)]
     retry_after_ms: Option<Number>,
+    /// Also delay the other jobs of the job's group. Requires `retry_after_ms`.
     #[serde(default)]
     hold_group: bool,
 }
@@ -387,13 +450,18 @@ impl EndBody {
     }
 }
 
-#[derive(Deserialize)]
+/// Finished attempts.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ReportBody {
+#[schemars(rename = "Report")]
+pub(super) struct ReportBody {
+    #[schemars(length(min = 1, max = BATCH_UPDATES_MAX))]
     jobs: Vec<EndBody>,
 }
 
-#[derive(Serialize)]
+/// The result of reporting one attempt.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ReportResult")]
 struct ReportedShape {
     id: String,
     /// The report was accepted. Resending it is safe.
@@ -402,17 +470,24 @@ struct ReportedShape {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     output_cut: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Code>")]
     code: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
+/// One result per attempt, in request order.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Reported {
+    jobs: Vec<ReportedShape>,
+}
+
 /// Reports finished attempts. A report for a withdrawn attempt gets `STALE_FENCE` and changes
 /// nothing.
-pub(super) async fn report(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported>, Refusal> {
     let _worker: WorkerId = call.name()?;
     call.query.end()?;
-    let ReportBody { jobs } = call.object().await?;
+    let ReportBody { jobs } = body;
     if jobs.len() > BATCH_UPDATES_MAX {
         let text =
             format!("the request has {} reports; the limit is {BATCH_UPDATES_MAX}", jobs.len());
@@ -437,7 +512,7 @@ pub(super) async fn report(mut call: Call) -> Result<Response, Refusal> {
         }
     });
     let each: Vec<ReportedShape> = each.collect();
-    Ok(response::json(StatusCode::OK, &serde_json::json!({ "jobs": each })))
+    Ok(Json::new(&Reported { jobs: each }))
 }
 
 /// Marks an attempt as failed if the job's ok-codes do not include the exit code, and truncates its
@@ -490,9 +565,11 @@ async fn send_updates(
     Ok(results)
 }
 
-#[derive(Deserialize)]
+/// Attempts to requeue.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ReleaseBody {
+#[schemars(rename = "Release")]
+pub(super) struct ReleaseBody {
     incarnation: Number,
     #[serde(default)]
     jobs: Vec<HeldBody>,
@@ -501,16 +578,22 @@ struct ReleaseBody {
     leaving: bool,
 }
 
+/// The number of jobs that were requeued.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Released {
+    released: u32,
+}
+
 /// Requeues jobs without using up an attempt.
-pub(super) async fn release(mut call: Call) -> Result<Response, Refusal> {
+pub(super) async fn release(call: Call, body: ReleaseBody) -> Result<Json<Released>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let ReleaseBody { incarnation, jobs, leaving } = call.object().await?;
+    let ReleaseBody { incarnation, jobs, leaving } = body;
     let jobs = jobs.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
     let incarnation = Incarnation(incarnation.0);
     let release = Release { worker, incarnation, jobs, leaving };
     let Reply::Released { count } = call.ask(Request::ReleaseJobs(release)).await? else {
         return Err(misplaced());
     };
-    Ok(response::json(StatusCode::OK, &serde_json::json!({ "released": count })))
+    Ok(Json::new(&Released { released: count }))
 }

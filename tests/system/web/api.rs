@@ -7,11 +7,24 @@ use std::net::TcpStream;
 use raftq::client::job::new_id;
 use serde_json::{Value, json};
 
-use super::schema::faults;
+use super::schema::{faults, resolved};
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::http::{self, call, get};
 
 const NONE: Value = Value::Null;
+
+const OPTIONS_JOB: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
+
+/// Returns a job with options of every type, so that its JSON has the optional keys.
+fn job_with_options(after: &str) -> Value {
+    json!({
+        "id": OPTIONS_JOB, "command": ["true"], "priority": 9, "in": "1h", "ttl": "2h",
+        "job-timeout": "1m", "retries": 1, "backoff": "2s", "backoff-max": "3s", "interruptions": 4,
+        "tag": ["gpu"], "unique": "key", "replace": true, "after": [after], "after-failed": "run",
+        "chdir": "/", "env": {"A": "b"}, "kill-after": "1s", "ok-codes": [0, 1], "stdin": "text",
+        "group": "g", "unique-until": "started", "final-codes": [2], "keep-output": 2048,
+    })
+}
 
 /// Returns the method, path and body of calls that cover the routes, in a valid order.
 fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
@@ -43,20 +56,29 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("POST", format!("batches/{batch}:close"), json!({})),
         ("POST", format!("batches/{batch}:cancel"), json!({"callback": true})),
         ("GET", format!("jobs/{batch}/inputs?limit=1"), NONE),
+        ("POST", "jobs".into(), job_with_options(held)),
+        ("GET", format!("jobs/{OPTIONS_JOB}"), NONE),
+        ("GET", format!("jobs/{OPTIONS_JOB}/why"), NONE),
+        ("POST", "jobs?wait=20s".into(), json!({"command": ["printf", "\\377"]})),
         ("POST", "jobs:cancel".into(), json!({"ids": [held, "0".repeat(32)]})),
         ("POST", "jobs:retry".into(), json!({"ids": [failed]})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),
         ("GET", "queues".into(), NONE),
         ("PATCH", "queues/q".into(), json!({"limit": 3, "rate": "100/1m", "retain": {"count": 5}})),
         ("GET", "queues".into(), NONE),
+        ("PATCH", "queues/q".into(), json!({"retain": {"count": "1000"}})),
+        ("GET", "queues/q".into(), NONE),
         ("GET", "workers".into(), NONE),
         ("POST", format!("workers/{worker}:register"), json!({"queues": ["tour"], "tags": ["a"]})),
         ("PATCH", format!("workers/{worker}"), json!({"intake": "quiet"})),
         ("PATCH", format!("workers/{worker}"), json!({"intake": "open"})),
         ("PUT", "crons/beat".into(), json!({"spec": "@hourly", "command": ["true"], "retries": 2})),
         ("PUT", "crons/beat".into(), json!({"spec": "5pm", "command": ["true"], "replace": true})),
+        ("PUT", "crons/env".into(), json!({"spec": "@daily", "command": ["env"], "env": ["A=b"]})),
         ("GET", "crons".into(), NONE),
+        ("GET", "crons/beat".into(), NONE),
         ("POST", "crons/beat:trigger".into(), NONE),
+        ("GET", "jobs?cron=beat".into(), NONE),
         ("PATCH", "crons/beat".into(), json!({"paused": true})),
         ("DELETE", "crons/beat".into(), NONE),
         ("GET", "events?after=oldest".into(), NONE),
@@ -89,12 +111,55 @@ fn described<'a>(spec: &'a Value, method: &str, path: &str) -> (String, &'a Valu
     (format!("{method} {route}"), &methods[method.to_lowercase()])
 }
 
+/// Checks that the handler accepts exactly the described query parameters. The error for an unknown
+/// parameter lists them.
+fn check_parameters(addr: &str, operation: &Value, method: &str, path: &str, body: &Value) {
+    let route = path.split('?').next().unwrap();
+    let error = call(addr, method, &format!("{route}?zz=1"), body).json();
+    let message = error["message"].as_str().unwrap_or_default();
+    let known = message.strip_prefix("unknown parameter `zz` ").expect(route);
+    let known: BTreeSet<&str> = known.split('`').skip(1).step_by(2).collect();
+    let parameters = operation["parameters"].as_array().unwrap().iter();
+    let in_query = parameters.filter(|it| it["in"] == "query");
+    let described: BTreeSet<&str> = in_query.map(|it| it["name"].as_str().unwrap()).collect();
+    assert_eq!(known, described, "{method} {route}");
+}
+
+fn check_body(spec: &Value, operation: &Value, body: &Value) {
+    let (id, request) = (&operation["operationId"], &operation["requestBody"]);
+    if body.is_null() {
+        assert_ne!(request["required"], true, "{id}");
+    } else {
+        let found = faults(body, &request["content"]["application/json"]["schema"], spec, "body");
+        assert!(found.is_empty(), "{id}: {found:#?}");
+    }
+}
+
+/// Checks a response's status, headers and body, and returns the body if it is JSON.
+fn check_response(spec: &Value, operation: &Value, answer: &http::Answer) -> Value {
+    let id = &operation["operationId"];
+    let status = if answer.status < 400 { answer.status.to_string() } else { "default".into() };
+    let response = resolved(&operation["responses"][status], spec);
+    for name in ["X-Raftq-Index", "X-Raftq-Truncated", "Retry-After"] {
+        assert!(answer.header(name).is_none() || response["headers"][name].is_object(), "{id}");
+    }
+    let kind = answer.header("content-type").unwrap().split(';').next().unwrap();
+    let schema = &response["content"][kind]["schema"];
+    assert!(schema.is_object(), "{id}: {} with {kind} is not described", answer.status);
+    if kind != "application/json" {
+        return NONE;
+    }
+    let value = answer.json();
+    let found = faults(&value, schema, spec, "response");
+    assert!(found.is_empty(), "{id}: {found:#?} in {value}");
+    value
+}
+
 #[test]
 fn every_route_answers_as_it_is_described() {
     let cluster = Cluster::start("web tour", 3, &[]);
     let addr = cluster.addr(1);
     let spec = get(addr, "/api/v1/openapi.json").json();
-    let schemas = &spec["components"]["schemas"];
     let job = cluster.ok(&["submit", "--", "true"]).trim().to_owned();
     let failed = cluster.ok(&["submit", "--", "false"]).trim().to_owned();
     let held = cluster.ok(&["submit", "--in", "1h", "--", "true"]).trim().to_owned();
@@ -102,29 +167,12 @@ fn every_route_answers_as_it_is_described() {
     let mut seen = BTreeSet::new();
     let mut check = |method: &str, path: &str, body: &Value| -> Value {
         let (route, described) = described(&spec, method, path);
+        seen.insert(route);
+        check_parameters(addr, described, method, path, body);
         let answer = call(addr, method, path, body);
-        assert!(
-            (200..300).contains(&answer.status),
-            "{route}: {} {}",
-            answer.status,
-            answer.text()
-        );
-        seen.insert(route.clone());
-        let request = &described["requestBody"]["content"]["application/json"]["schema"];
-        if !body.is_null() {
-            assert_eq!(faults(body, request, schemas, "body"), Vec::<String>::new(), "{route}");
-        }
-        let kinds =
-            described["responses"][answer.status.to_string()]["content"].as_object().unwrap();
-        let (kind, content) = kinds.iter().next().unwrap();
-        assert!(answer.header("content-type").unwrap().starts_with(kind.as_str()), "{route}");
-        if kind != "application/json" || content["schema"].is_null() {
-            return Value::Null;
-        }
-        let value = answer.json();
-        let found = faults(&value, &content["schema"], schemas, "answer");
-        assert_eq!(found, Vec::<String>::new(), "{route}: {value}");
-        value
+        assert!(answer.status < 300, "{method} {path}: {} {}", answer.status, answer.text());
+        check_body(&spec, described, body);
+        check_response(&spec, described, &answer)
     };
     let ids = [job, failed, held];
     for (method, path, body) in tour(&ids, "tourist") {
@@ -143,10 +191,13 @@ fn every_route_answers_as_it_is_described() {
     let progress = json!({"fence": attempt["fence"], "percent": 50, "note": "half"});
     let id = attempt["id"].as_str().unwrap();
     check("POST", &format!("jobs/{id}:progress"), &progress);
+    check("GET", &format!("jobs/{id}"), &NONE);
+    check("GET", &format!("jobs/{id}/why"), &NONE);
     let end = json!({"id": id, "fence": attempt["fence"], "output": "done"});
     let reported = check("POST", "workers/tourist:report", &json!({"jobs": [end]}));
     assert_eq!(reported["jobs"][0]["taken"], true);
     check("POST", "workers/tourist:release", &json!({"incarnation": start, "leaving": true}));
+    check("GET", "events?after=oldest", &NONE);
     let leader = cluster.leader();
     let other = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     check("POST", "cluster:transfer", &json!({"to": other}));
@@ -166,27 +217,53 @@ fn every_route_answers_as_it_is_described() {
 }
 
 #[test]
-fn query_takes_the_names_that_are_described_and_no_others() {
-    let cluster = Cluster::start("web names", 1, &[]);
+fn invalid_requests_are_rejected_as_described() {
+    let cluster = Cluster::start("web errors", 1, &[]);
     let addr = cluster.addr(1);
     let spec = get(addr, "/api/v1/openapi.json").json();
-    let id = cluster.ok(&["submit", "--", "true"]).trim().to_owned();
-    for (path, methods) in spec["paths"].as_object().unwrap() {
-        if methods["get"].is_null() {
-            continue;
-        }
-        let filled = path.replace("jobs/{id}", &format!("jobs/{id}")).replace("{id}", "1");
-        let filled = filled.replace("{name}", "default");
-        let answer = get(addr, &format!("/api/v1{filled}?zz=1"));
-        assert_eq!(answer.status, 400, "{path}: {}", answer.text());
-        let said = answer.json()["message"].as_str().unwrap().to_owned();
-        let (_, known) = said.split_once("; expected ").unwrap();
-        let known: BTreeSet<&str> = known.split(", ").filter(|name| *name != "none").collect();
-        let parameters = methods["get"]["parameters"].as_array().unwrap();
-        let named = parameters.iter().filter(|it| it["in"] == "query");
-        let named: BTreeSet<&str> = named.map(|it| it["name"].as_str().unwrap()).collect();
-        assert_eq!(known, named, "{path}");
+    let waiting = json!({"payload": "x", "wait": true});
+    let cron = |key: &str, value: Value| json!({"spec": "@daily", "payload": "x", key: value});
+    for (method, path, body, status, expected) in [
+        ("GET", "queues/q", NONE, 404, "queue q has no jobs and no rules"),
+        ("GET", "crons/c", NONE, 404, "no cron c"),
+        ("POST", "jobs", json!({"payload": "x", "timeout_ms": 5}), 400, r#""job-timeout": "30s""#),
+        ("POST", "jobs:batch", json!({"jobs": [waiting]}), 400, "only when you submit a single"),
+        ("PUT", "crons/c", cron("wait", json!(true)), 400, "only when you submit a single"),
+        ("PUT", "crons/c", cron("id", json!(OPTIONS_JOB)), 400, "omit `id`"),
+        ("PUT", "crons/c", cron("retries", json!("x")), 400, "retries: "),
+        ("PATCH", "queues/q", json!([true]), 400, "expected a JSON object"),
+        ("PATCH", "queues/q", json!({}), 400, "nothing to change"),
+        ("PATCH", "queues/q", json!({"paused": true, "limit": 0}), 400, "limit: "),
+        ("PATCH", "queues/q", json!({"paused": null}), 400, "paused: "),
+        ("PATCH", "queues/q", json!({"retain": {"count": 1, "age": "1h"}}), 400, "`age`"),
+    ] {
+        let answer = call(addr, method, path, &body);
+        let error = check_response(&spec, described(&spec, method, path).1, &answer);
+        let message = error["message"].as_str().unwrap_or_default();
+        assert!(answer.status == status && message.contains(expected), "{path} {body}: {error}");
     }
+    assert_eq!(get(addr, "/api/v1/queues").json()["queues"], json!([]), "nothing was accepted");
+    let form = http::request(addr, "POST", "/api/v1/jobs", &["Content-Type: text/plain"], "{}");
+    assert_eq!((form.status, &form.json()["code"]), (415, &json!("INVALID_ARGUMENT")));
+    let wrong = get(addr, "/api/v1/workers/w");
+    assert_eq!(wrong.json()["message"], "method not allowed (allowed: PATCH)");
+}
+
+#[test]
+fn limited_token_reads_only_its_own_queue_and_crons() {
+    let cluster = Cluster::start("web limited", 1, &[]);
+    let addr = cluster.addr(1);
+    for queue in ["own", "other"] {
+        call(addr, "PATCH", &format!("queues/{queue}"), &json!({"limit": 1}));
+        let cron = json!({"spec": "@daily", "payload": "x", "queue": queue});
+        assert_eq!(call(addr, "PUT", &format!("crons/{queue}"), &cron).status, 201);
+    }
+    let token = cluster.ok(&["token", "add", "limited", "--role", "reader", "--queue", "own"]);
+    let header = format!("Authorization: Bearer {}", token.trim());
+    let status =
+        |path| http::request(addr, "GET", &format!("/api/v1/{path}"), &[&header], "").status;
+    let paths = ["queues/own", "queues/other", "crons/own", "crons/other"];
+    assert_eq!(paths.map(status), [200, 403, 200, 404]);
 }
 
 #[test]
@@ -216,6 +293,10 @@ fn objects_are_those_of_the_command_line() {
     assert_eq!(get(addr, "/api/v1/workers").json()["workers"], json!(lines(&["workers"])));
     let crons = get(addr, "/api/v1/crons").json();
     assert_eq!(crons["crons"][0], cluster.json(&["cron", "show", "tidy"]));
+    assert_eq!(get(addr, "/api/v1/crons/tidy").json(), crons["crons"][0]);
+    let queues = lines(&["queue", "list"]);
+    let mail = queues.iter().find(|queue| queue["queue"] == "mail").unwrap();
+    assert_eq!(get(addr, "/api/v1/queues/mail").json(), *mail);
     let events = get(addr, "/api/v1/events?after=oldest").json();
     let events = events["events"].as_array().unwrap();
     let count = events.len().to_string();
@@ -238,6 +319,9 @@ fn submit_can_be_repeated_and_an_id_means_one_job() {
     assert_eq!(other.json()["unknown"], false);
     let ended = call(cluster.addr(3), "PUT", &format!("{path}?wait=20s"), &body).json();
     assert_eq!((&ended["status"], &ended["output"]), (&json!("completed"), &json!("once\n")));
+    let waiting = json!({"command": ["echo", "once"], "retries": 2, "tags": [], "wait": true});
+    let waited = call(cluster.addr(2), "PUT", &path, &waiting).json();
+    assert_eq!((&waited["output"], &waited["created"]), (&json!("once\n"), &json!(false)));
     for (wrong, said) in [
         (json!({"command": ["true"], "retires": 1}), "unknown field `retires`"),
         (json!({"command": []}), "an empty command"),

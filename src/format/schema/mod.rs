@@ -1,0 +1,9 @@
+//! JSON Schemas for the OpenAPI description that `#[derive(JsonSchema)]` cannot produce.
+
+mod options;
+mod transforms;
+mod values;
+
+pub(crate) use options::{CronJob, job_options};
+pub(crate) use transforms::{OmitNull, Portable, keep_null, merge_variants};
+pub(crate) use values::{Base64, Duration, OneOrMany, Pairs};
