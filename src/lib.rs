@@ -13,7 +13,7 @@
 //! use raftq::{Client, Error, Job};
 //!
 //! # async fn example() -> Result<(), Error> {
-//! let client = Client::builder().seeds(["127.0.0.1:7101", "127.0.0.1:7102"]).build()?;
+//! let client = Client::from_env()?;
 //! let id = client.submit(Job::payload("mail", "ada@example.org").retries(3)).await?.id;
 //! for result in client.wait(&[id], None).await? {
 //!     match result {
@@ -37,7 +37,7 @@
 //! use raftq::{Client, Error, Worker};
 //!
 //! # async fn example(shutdown: impl Future<Output = ()>) -> Result<(), Error> {
-//! let client = Client::builder().seeds(["127.0.0.1:7101", "127.0.0.1:7102"]).build()?;
+//! let client = Client::from_env()?;
 //! Worker::new(&client)
 //!     .slots(8)
 //!     .queue("mail", |context, address| async move {
@@ -54,7 +54,7 @@
 //!
 //! ```no_run
 //! # fn example() -> Result<(), raftq::Error> {
-//! let client = raftq::blocking::Client::builder().seeds(["127.0.0.1:7101"]).build()?;
+//! let client = raftq::blocking::Client::from_env()?;
 //! let submitted = client.submit(raftq::Job::command(["echo", "hello"]))?;
 //! println!("{}", submitted.id);
 //! # Ok(())
@@ -63,8 +63,10 @@
 //!
 //! # Features
 //!
-//! The default features build the whole server. An application needs only
-//! `default-features = false, features = ["client", "tls"]`.
+//! The default features build the whole server, which needs Linux. An application needs only
+//! `default-features = false, features = ["json", "tls"]`. The feature `json` adds serde payloads
+//! and results (`Job::json`, `Worker::json`, `Client::wait_json`) to the feature `client`.
+//! `docs/rust.md` shows a complete application.
 //!
 //! Modules that are hidden from this documentation are internal to the server. `docs/design.md`
 //! describes them.
@@ -147,6 +149,7 @@ pub use crate::{
     client::worker::Worker,
     client::worker::context::{Abandoned, Context},
     client::worker::failure::Failure,
+    client::worker::test_attempt::TestAttempt,
     client::worker_protocol::{StopReason, StopReport},
     jobs::cron::{CronOrigin, CronOutcome, CronView, Missed},
     jobs::dependencies::inputs::Input,
@@ -164,12 +167,17 @@ pub use crate::{
     wire::reads::Consistency,
 };
 
+#[cfg(feature = "json")]
+#[doc(inline)]
+pub use crate::client::json::ResultError;
+
 /// The types for managing a cluster, its queues, its workers and its tokens with a [`Client`].
 pub mod admin {
     #[doc(inline)]
     pub use crate::{
         jobs::access::{KeyChange, Role, TokenView},
         jobs::command::Limits,
+        jobs::cron::Placing,
         jobs::groups::{GroupRuleChange, GroupRules, GroupView, QueueGroups},
         jobs::intake::Intake,
         jobs::limits::LimitsChange,

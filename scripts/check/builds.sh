@@ -22,7 +22,7 @@ build() { # NAME PROFILE DIRECTORY
 # A copy of the source whose jobs have a field that nobody reads: wherever the size of the type counted, it would show.
 rm -rf "$here/source"
 mkdir "$here/source"
-cp -r Cargo.toml Cargo.lock src tests "$here/source"
+cp -r Cargo.toml Cargo.lock build.rs src tests "$here/source"
 resident=$here/source/src/queue/job.rs
 sed -i 's/^pub struct Job {$/&\n    \/\/\/ Nothing.\n    pub spare: [u64; 9],/' "$resident"
 sed -i 's/^\( *\)let job = Job {$/&\n\1    spare: [7; 9],/' "$here"/source/src/queue/{apply/jobs,snapshot/restore}.rs

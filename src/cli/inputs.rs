@@ -7,7 +7,7 @@ use crate::cli::support::job_ids;
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
-use crate::client::inputs::InputReader;
+use crate::client::inputs::{InputReader, InputSource};
 use crate::format::display::plain;
 use crate::format::job_references::Named;
 use crate::format::json::InputShape;
@@ -59,7 +59,8 @@ pub(super) fn run(args: &InputsArgs, session: &Session, out: &mut Out) -> Outcom
         None => return Err(Failure::usage("this command does not run as a job: specify an ID")),
     };
     let open = |fence| {
-        let reader = InputReader::new(session.async_client().clone(), id, fence);
+        let source = InputSource::Cluster(session.async_client().clone());
+        let reader = InputReader::new(source, id, fence);
         let mut reader = if args.partial { reader.partial() } else { reader };
         session.told(reader.next_blocking(), Effect::Reads).map(|first| (reader, first))
     };

@@ -327,7 +327,5 @@ fn open_in_job(cli: &Cli) -> Option<Session> {
 }
 
 fn target(cli: &Cli) -> Result<Target, Failure> {
-    let from = std::env::current_dir().unwrap_or_else(|_gone| PathBuf::from("."));
-    let dir = std::env::var_os("CLUSTER_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    Target::find(cli.global.addrs.as_ref(), dir.as_deref(), &from)
+    Target::from_env(cli.global.addrs.as_ref())
 }

@@ -123,7 +123,8 @@ pub(crate) fn wants_local_auth() -> bool {
 
 /// Returns the path of a file in the user's settings directory.
 pub(crate) fn setting(name: &str) -> Option<PathBuf> {
-    let home = || variable("HOME").map(|home| Path::new(&home).join(".config"));
+    let profile = || variable("USERPROFILE").filter(|_| cfg!(windows));
+    let home = || variable("HOME").or_else(profile).map(|home| Path::new(&home).join(".config"));
     let directory = variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
     Some(directory.join("raftq").join(name))
 }

@@ -1,12 +1,13 @@
 //! Reads a job's inputs page by page.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use async_std::task;
 
 use crate::client::client::{Client, misplaced};
 use crate::client::error::Error;
-use crate::jobs::dependencies::inputs::{Input, ReadInputs};
+use crate::jobs::dependencies::inputs::{Input, InputPage, ReadInputs};
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 
@@ -24,17 +25,39 @@ use crate::wire::message::{Reply, Request};
 /// ```
 #[derive(Debug)]
 pub struct InputReader {
-    client: Client,
+    source: InputSource,
     request: ReadInputs,
     page: VecDeque<Input>,
     is_last_page: bool,
     purged: u64,
 }
 
+#[derive(Clone, Debug)]
+pub(crate) enum InputSource {
+    Cluster(Client),
+    /// The inputs of a [`TestAttempt`](crate::TestAttempt).
+    Fixed(Arc<[Input]>),
+}
+
+impl InputSource {
+    async fn page(&self, request: ReadInputs) -> Result<InputPage, Error> {
+        let client = match self {
+            Self::Cluster(client) => client,
+            Self::Fixed(all) => {
+                return Ok(InputPage { inputs: all.to_vec(), next: None, purged: 0 });
+            }
+        };
+        let Reply::Inputs(page) = client.ask(Request::ReadInputs(request)).await? else {
+            return Err(misplaced());
+        };
+        Ok(*page)
+    }
+}
+
 impl InputReader {
-    pub(crate) fn new(client: Client, id: JobId, fence: Option<Fence>) -> Self {
+    pub(crate) fn new(source: InputSource, id: JobId, fence: Option<Fence>) -> Self {
         let request = ReadInputs::new(id, fence);
-        Self { client, request, page: VecDeque::new(), is_last_page: false, purged: 0 }
+        Self { source, request, page: VecDeque::new(), is_last_page: false, purged: 0 }
     }
 
     /// Skips inputs that were purged, instead of failing. [`InputReader::purged`] counts them.
@@ -59,10 +82,7 @@ impl InputReader {
     /// - `STALE_FENCE` if the reader belongs to an attempt that is no longer running.
     pub async fn next(&mut self) -> Result<Option<Input>, Error> {
         while self.page.is_empty() && !self.is_last_page {
-            let Reply::Inputs(page) = self.client.ask(Request::ReadInputs(self.request)).await?
-            else {
-                return Err(misplaced());
-            };
+            let page = self.source.page(self.request).await?;
             if page.next.is_some() && page.next <= self.request.cursor {
                 return Err(misplaced());
             }
@@ -106,6 +126,6 @@ impl Client {
     /// which needs only a worker's token.
     #[must_use]
     pub fn inputs(&self, id: JobId) -> InputReader {
-        InputReader::new(self.clone(), id, None)
+        InputReader::new(InputSource::Cluster(self.clone()), id, None)
     }
 }

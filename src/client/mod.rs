@@ -15,11 +15,14 @@ pub(crate) mod clock;
 pub(crate) mod connection;
 pub(crate) mod credentials;
 pub mod crons;
+pub mod discovery;
 pub mod error;
 mod groups;
 pub mod http;
 pub mod inputs;
 pub mod job;
+#[cfg(feature = "json")]
+pub(crate) mod json;
 pub mod moment;
 pub mod output;
 pub(crate) mod poll_interval;

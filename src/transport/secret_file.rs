@@ -29,6 +29,7 @@ pub(crate) enum SecretFileError {
         "other users can read or change this secret (mode {mode:04o}): use chmod 600, or 640 if \
          root owns the file"
     )]
+    #[cfg_attr(not(unix), expect(dead_code, reason = "only Unix has permission bits"))]
     Exposed {
         /// The permission bits.
         mode: u32,

@@ -4,6 +4,7 @@
 //! A body is either a [`named`] map, which can be extended, or a [`positional`] array, which is
 //! faster.
 
+pub mod address;
 mod batch_decoding;
 mod bodies;
 pub mod calls;

@@ -1,6 +1,6 @@
 //! `cert revoke`: revokes every client certificate with a given name.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -31,9 +31,7 @@ pub struct RevokeArgs {
 
 pub(in crate::cli) fn run(args: &RevokeArgs) -> Outcome {
     let name = name_in(&args.certificate)?;
-    let from = std::env::current_dir().unwrap_or_else(|_gone| PathBuf::from("."));
-    let dir = std::env::var_os("CLUSTER_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let target = Target::find(args.addrs.as_ref(), dir.as_deref(), &from)?;
+    let target = Target::from_env(args.addrs.as_ref())?;
     let session = Session::open(target, args.timeout, false)?;
     session.change_keys(KeyChange::Revoke(TokenId::for_certificate(&name)))?;
     narrate(&format!("raftq: every client certificate named {name} is revoked permanently"));

@@ -7,9 +7,8 @@ use std::time::Duration;
 use futures::channel::{mpsc, oneshot};
 use futures::future::{FutureExt, Shared};
 
-use crate::client::client::Client;
 use crate::client::clock;
-use crate::client::inputs::InputReader;
+use crate::client::inputs::{InputReader, InputSource};
 use crate::client::moment::Moment;
 use crate::jobs::command_setup::JobDetails;
 use crate::jobs::cron::CronOrigin;
@@ -109,6 +108,8 @@ impl SharedState {
 }
 
 /// Gives a handler access to its current attempt. Clones refer to the same attempt.
+///
+/// In a unit test, [`TestAttempt`](crate::TestAttempt) provides a context.
 #[derive(Clone, Debug)]
 pub struct Context {
     id: JobId,
@@ -117,8 +118,7 @@ pub struct Context {
     fence: Fence,
     timeout: Option<Duration>,
     details: JobDetails,
-    /// Reads the inputs. Its connections are not those of the heartbeats.
-    client: Client,
+    inputs: InputSource,
     ties: Arc<SharedState>,
     /// Completes when the worker drops its `ContextHandle`.
     over: Shared<oneshot::Receiver<()>>,
@@ -167,7 +167,7 @@ impl Context {
     /// Creates both ends for an assignment. `wake` notifies the worker of pending updates.
     pub(crate) fn new(
         assignment: &Assignment,
-        client: Client,
+        inputs: InputSource,
         lease: Lease,
         wake: mpsc::Sender<()>,
     ) -> (Self, ContextHandle) {
@@ -182,7 +182,7 @@ impl Context {
             fence: assignment.fence,
             timeout: assignment.timeout_ms.map(Duration::from_millis),
             details: assignment.details().clone(),
-            client,
+            inputs,
             ties,
             over: over.shared(),
         };
@@ -242,7 +242,7 @@ impl Context {
     /// while the attempt is running, and needs only the worker's token.
     #[must_use]
     pub fn inputs(&self) -> InputReader {
-        InputReader::new(self.client.clone(), self.id, Some(self.fence))
+        InputReader::new(self.inputs.clone(), self.id, Some(self.fence))
     }
 
     /// Returns the attempt number, starting at 1. A higher number means that an earlier attempt
@@ -338,12 +338,7 @@ mod tests {
         };
         let lease = Lease::default();
         lease.set(Moment::NEVER);
-        let (context, hold) = Context::new(
-            &assignment,
-            Client::builder().seeds(["127.0.0.1:1"]).build().unwrap(),
-            lease,
-            wake,
-        );
+        let (context, hold) = Context::new(&assignment, InputSource::Fixed([].into()), lease, wake);
         (context, hold, woken)
     }
 

@@ -1,16 +1,22 @@
 //! The error by which a handler says what happens after its attempt.
 
-use std::fmt::Display;
+use std::error::Error;
 use std::time::Duration;
 
 use crate::client::clock;
 use crate::jobs::next_step::NextStep;
 
+/// Maximum number of causes in a failure's message.
+const CAUSES_MAX: usize = 16;
+
+/// Any error type, a string, or a wrapper such as `anyhow::Error`.
+type BoxError = Box<dyn Error + Send + Sync>;
+
 /// A failed attempt, and what happens to its job next.
 ///
-/// A handler may return any error that implements [`Display`]. Such an error converts to a
-/// `Failure` that leaves the decision to the job's `retries`, so `?` works in a handler that
-/// returns a `Failure`. To allow that conversion, `Failure` itself does not implement `Display`.
+/// Any error or string converts to a `Failure` that leaves the decision to the job's `retries`, so
+/// `?` works in a handler that returns a `Failure`. The message includes the error's causes. To
+/// allow that conversion, `Failure` itself does not implement `Error` or `Display`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -40,34 +46,34 @@ pub struct Failure {
 impl Failure {
     /// Creates an ordinary failure. The job is retried if it has retries left.
     #[must_use]
-    pub fn new(error: impl Display) -> Self {
-        Self { message: error.to_string(), next: NextStep::Usual }
+    pub fn new(error: impl Into<BoxError>) -> Self {
+        Self { message: with_causes(&*error.into()), next: NextStep::Usual }
     }
 
     /// Fails the job now, even if it has retries left.
     #[must_use]
-    pub fn final_(error: impl Display) -> Self {
+    pub fn final_(error: impl Into<BoxError>) -> Self {
         Self { next: NextStep::Final, ..Self::new(error) }
     }
 
     /// Runs the job again after `delay`. Up to 1000 such retries use no attempt. A delay of more
     /// than 30 days makes this an ordinary failure, whose message says why.
     #[must_use]
-    pub fn retry_after(delay: Duration, error: impl Display) -> Self {
+    pub fn retry_after(delay: Duration, error: impl Into<BoxError>) -> Self {
         Self::delayed(delay, false, error)
     }
 
     /// Like [`Failure::retry_after`], and no other job of the same group starts during the delay.
     /// If the job has no group, only the job waits.
     #[must_use]
-    pub fn hold_group(delay: Duration, error: impl Display) -> Self {
+    pub fn hold_group(delay: Duration, error: impl Into<BoxError>) -> Self {
         Self::delayed(delay, true, error)
     }
 
-    fn delayed(delay: Duration, hold_group: bool, error: impl Display) -> Self {
+    fn delayed(delay: Duration, hold_group: bool, error: impl Into<BoxError>) -> Self {
         match NextStep::from_keys(false, Some(clock::whole_ms(delay)), hold_group) {
             Ok(next) => Self { next, ..Self::new(error) },
-            Err(why) => Self::new(format_args!("{why}; {error}")),
+            Err(why) => Self::new(format!("{why}; {}", with_causes(&*error.into()))),
         }
     }
 
@@ -82,8 +88,43 @@ impl Failure {
     }
 }
 
-impl<E: Display> From<E> for Failure {
+impl<E: Into<BoxError>> From<E> for Failure {
     fn from(error: E) -> Self {
         Self::new(error)
+    }
+}
+
+/// Formats an error as `error: cause: root cause`.
+fn with_causes(error: &(dyn Error + 'static)) -> String {
+    let mut message = error.to_string();
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()).take(CAUSES_MAX) {
+        let cause = cause.to_string();
+        // Many errors already show their cause.
+        if !message.ends_with(&cause) {
+            message = format!("{message}: {cause}");
+        }
+    }
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    enum Nested {
+        #[error("cannot charge")]
+        Silent(#[source] BoxError),
+        #[error("request failed: {0}")]
+        Verbose(#[source] BoxError),
+    }
+
+    #[test]
+    fn the_message_has_each_cause_once() {
+        let error =
+            || Nested::Silent(Nested::Verbose(Nested::Silent("reset".into()).into()).into());
+        let expected = "cannot charge: request failed: cannot charge: reset";
+        assert_eq!(Failure::from(error()).message(), expected);
+        assert_eq!(Failure::final_(error()).message(), expected);
     }
 }

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
+use crate::client::worker::returns::{HandlerError, Returns};
 use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
@@ -27,12 +28,11 @@ pub(crate) type Handler = Arc<dyn Fn(Context, Bytes) -> BoxFuture<'static, Ended
 
 pub(crate) type Handlers = BTreeMap<QueueName, Handler>;
 
-pub(crate) fn of_async<H, F, O, E>(handler: H) -> Handler
+pub(crate) fn of_async<M, H, F, O, E>(handler: H) -> Handler
 where
-    H: Fn(Context, Bytes) -> F + Send + Sync + 'static,
+    H: Fn(Context, Bytes) -> F + Returns<M, O> + Send + Sync + 'static,
     F: Future<Output = Result<O, E>> + Send + 'static,
-    O: Into<Bytes>,
-    E: Into<Failure>,
+    E: HandlerError,
 {
     Arc::new(move |context: Context, payload| {
         let limit = context.result_bytes_max();
@@ -41,8 +41,8 @@ where
             Ok(future) => AssertUnwindSafe(future)
                 .catch_unwind()
                 .map(move |result| match result {
-                    Ok(Ok(output)) => verdict(fitting(output.into(), limit)),
-                    Ok(Err(error)) => verdict(Err(error.into())),
+                    Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
+                    Ok(Err(error)) => verdict(Err(error.into_failure())),
                     Err(panic) => verdict(Err(panicked(panic.as_ref()))),
                 })
                 .boxed(),
@@ -52,11 +52,10 @@ where
 }
 
 /// Wraps a blocking handler, which runs on the blocking thread pool.
-pub(crate) fn of_blocking<H, O, E>(handler: H) -> Handler
+pub(crate) fn of_blocking<M, H, O, E>(handler: H) -> Handler
 where
-    H: Fn(Context, Bytes) -> Result<O, E> + Send + Sync + 'static,
-    O: Into<Bytes>,
-    E: Into<Failure>,
+    H: Fn(Context, Bytes) -> Result<O, E> + Returns<M, O> + Send + Sync + 'static,
+    E: HandlerError,
 {
     let handler = Arc::new(handler);
     Arc::new(move |context: Context, payload| {
@@ -66,8 +65,8 @@ where
             // The attempt counts as running until the last clone of its context is dropped.
             let _running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
-                Ok(Ok(output)) => verdict(fitting(output.into(), limit)),
-                Ok(Err(error)) => verdict(Err(error.into())),
+                Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
+                Ok(Err(error)) => verdict(Err(error.into_failure())),
                 Err(panic) => verdict(Err(panicked(panic.as_ref()))),
             }
         })
@@ -81,11 +80,20 @@ pub(crate) fn run(
     assignment: Assignment,
 ) -> BoxFuture<'static, Ended> {
     let why = match (handlers.get(&assignment.queue), assignment.body) {
-        (Some(handler), Body::Payload(payload)) => return handler(context, payload),
+        (Some(handler), Body::Payload(payload)) => {
+            // Defer the call, so that all of the handler runs on the application's runtime.
+            let handler = Arc::clone(handler);
+            return async move { handler(context, payload).await }.boxed();
+        }
         (Some(_), Body::Command(_)) => "this worker cannot run commands".to_owned(),
         (None, _) => format!("this worker has no handler for the queue {}", assignment.queue),
     };
-    futures::future::ready(verdict(Err(Failure::new(why)))).boxed()
+    failed(Failure::new(why))
+}
+
+/// Fails an attempt without running a handler.
+pub(super) fn failed(failure: Failure) -> BoxFuture<'static, Ended> {
+    futures::future::ready(verdict(Err(failure))).boxed()
 }
 
 /// An oversized result fails the attempt, because a partial result is worse than none.
@@ -122,7 +130,7 @@ fn panicked(panic: &(dyn Any + Send)) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::client::Client;
+    use crate::client::inputs::InputSource;
     use crate::jobs::job::OUTPUT_BYTES_MAX;
     use crate::types::{Fence, JobId};
 
@@ -149,7 +157,7 @@ mod tests {
         let assignment = assignment(body);
         let (context, _hold) = Context::new(
             &assignment,
-            Client::builder().seeds(["127.0.0.1:1"]).build().unwrap(),
+            InputSource::Fixed([].into()),
             Default::default(),
             futures::channel::mpsc::channel(1).0,
         );
@@ -189,6 +197,13 @@ mod tests {
         let wrong = of_blocking(|_, _| Err::<Bytes, _>("é".repeat(ERROR_BYTES_MAX)));
         let error = handle(wrong, Body::Payload(Bytes::new())).error.unwrap();
         assert_eq!(error.len(), ERROR_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_handler_may_return_nothing() {
+        let verdict =
+            handle(of_async(|_, _| async { Ok::<_, String>(()) }), Body::Payload("x".into()));
+        assert!(verdict.completed && verdict.output.is_empty());
     }
 
     #[test]

@@ -1,17 +1,21 @@
 //! The library worker, which runs Rust handlers for payload jobs.
 
 pub mod context;
+mod executor;
 pub(crate) mod failure;
 pub mod handler;
+#[cfg(feature = "json")]
+mod json;
+mod returns;
+pub(crate) mod test_attempt;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
-use async_std::task;
 use bytes::Bytes;
-use futures::channel::mpsc;
+use futures::channel::{mpsc, oneshot};
 use futures::future::{AbortHandle, BoxFuture, Fuse, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -19,10 +23,12 @@ use futures::{FutureExt, StreamExt};
 use crate::client::client::{CallOptions, Client};
 use crate::client::clock;
 use crate::client::error::Error;
+use crate::client::inputs::InputSource;
 use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
-use crate::client::worker::failure::Failure;
+use crate::client::worker::executor::{Attempt, Spawner};
 use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
+use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
     Ask, Order, Profile, Runs, Source, StopReport, Timing, WorkerProtocol,
 };
@@ -53,6 +59,10 @@ pub struct Worker {
     client: Client,
     name: Option<String>,
     handlers: Handlers,
+    /// The named tasks of each queue, whose entry in `handlers` selects among them.
+    #[cfg(feature = "json")]
+    tasks: BTreeMap<String, json::Tasks>,
+    spawner: Option<Spawner>,
     tags: Vec<Tag>,
     slots: u32,
     grace: Duration,
@@ -79,6 +89,9 @@ impl Worker {
             client: client.sibling(),
             name: None,
             handlers: Handlers::new(),
+            #[cfg(feature = "json")]
+            tasks: BTreeMap::new(),
+            spawner: None,
             tags: Vec::new(),
             slots: SLOTS,
             grace: GRACE,
@@ -96,22 +109,24 @@ impl Worker {
         self
     }
 
-    /// Serves a queue with an async handler, which returns the job's result or an error. The error
-    /// can be a [`Failure`], which says what happens next, or any type that implements `Display`.
+    /// Serves a queue with an async handler. Its result is `()` or anything that converts to
+    /// `Bytes`. Its error is a [`Failure`](crate::Failure), which says what happens next and keeps
+    /// the causes, or any type that implements `Display`.
     ///
     /// The attempt also fails if the handler panics or returns more than
-    /// [`Context::result_bytes_max`] bytes. The handler must not block
-    /// its thread, because that would delay heartbeats. Use [`Worker::queue_blocking`] for a
-    /// handler that blocks.
+    /// [`Context::result_bytes_max`] bytes. The handler must not block its thread, because that
+    /// would delay the other handlers. Use [`Worker::queue_blocking`] for a handler that blocks.
     #[must_use]
-    pub fn queue<H, F, O, E>(self, queue: impl AsRef<str>, handler: H) -> Self
+    pub fn queue<H, F, O, E>(
+        self,
+        queue: impl AsRef<str>,
+        handler: impl Fn(Context, Bytes) -> F + Returns<H, O> + Send + Sync + 'static,
+    ) -> Self
     where
-        H: Fn(Context, Bytes) -> F + Send + Sync + 'static,
         F: Future<Output = Result<O, E>> + Send + 'static,
-        O: Into<Bytes>,
-        E: Into<Failure>,
+        E: HandlerError,
     {
-        self.serve(queue.as_ref(), of_async(handler))
+        self.serve(queue.as_ref(), of_async::<H, _, F, O, E>(handler))
     }
 
     /// Serves a queue with a blocking handler.
@@ -119,13 +134,27 @@ impl Worker {
     /// The worker cannot interrupt a blocking handler. The handler should therefore check
     /// [`Context::is_abandoned`] or [`Context::why_abandoned`] periodically.
     #[must_use]
-    pub fn queue_blocking<H, O, E>(self, queue: impl AsRef<str>, handler: H) -> Self
-    where
-        H: Fn(Context, Bytes) -> Result<O, E> + Send + Sync + 'static,
-        O: Into<Bytes>,
-        E: Into<Failure>,
-    {
-        self.serve(queue.as_ref(), of_blocking(handler))
+    pub fn queue_blocking<H, O, E: HandlerError>(
+        self,
+        queue: impl AsRef<str>,
+        handler: impl Fn(Context, Bytes) -> Result<O, E> + Returns<H, O> + Send + Sync + 'static,
+    ) -> Self {
+        self.serve(queue.as_ref(), of_blocking::<H, _, O, E>(handler))
+    }
+
+    /// Runs each attempt in its own task, so that async handlers can use several cores. On tokio,
+    /// pass `|attempt| drop(tokio::spawn(attempt))`. The task must keep running when `spawn`
+    /// returns.
+    ///
+    /// By default, the future of [`Worker::run_until`] polls the handlers itself, so they can use
+    /// the runtime that awaits it. If that runtime is async-std, each attempt is spawned there.
+    #[must_use]
+    pub fn spawn_with(
+        mut self,
+        spawn: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static,
+    ) -> Self {
+        self.spawner = Some(Box::new(spawn));
+        self
     }
 
     fn serve(mut self, queue: &str, handler: Handler) -> Self {
@@ -231,18 +260,22 @@ impl Worker {
         let client = self.client.clone();
         let (wake, woken) = mpsc::channel(1);
         let inputs_client = self.client.sibling();
+        let (started, attempts) = mpsc::unbounded();
+        let (stop, stopped) = oneshot::channel();
         let shift = WorkerLoop {
             client,
             inputs_client: inputs_client.clone(),
             handlers: self.handlers,
             running: BTreeMap::new(),
             abandoned: BTreeMap::new(),
+            started,
             ended,
             wake,
             lease: Lease::default(),
             grace: self.grace,
         };
-        let report = shift.work(protocol, endings, woken, shutdown).await;
+        let work = shift.work(protocol, endings, woken, stopped.map(drop)).boxed();
+        let report = executor::run(work, attempts, self.spawner, shutdown, stop).await;
         self.client.close().await;
         inputs_client.close().await;
         Ok(report)
@@ -275,6 +308,8 @@ struct WorkerLoop {
     running: BTreeMap<Fence, Running>,
     /// Abandoned handlers that may still be running.
     abandoned: BTreeMap<Fence, WeakHandle>,
+    /// New attempts for the executor. Bounded by the number of running and abandoned handlers.
+    started: mpsc::UnboundedSender<Attempt>,
     /// Results of finished handlers. Bounded by the number of running handlers.
     ended: mpsc::UnboundedSender<(Fence, Ended)>,
     /// Signals that a handler has pending updates.
@@ -372,23 +407,24 @@ impl WorkerLoop {
         }
     }
 
-    /// Spawns the handler in its own task, so that it never delays the protocol.
+    /// Passes the handler to the executor, so that it never delays the protocol.
     fn start(&mut self, assignment: Assignment) {
         let fence = assignment.fence;
         let (context, hold) = Context::new(
             &assignment,
-            self.inputs_client.clone(),
+            InputSource::Cluster(self.inputs_client.clone()),
             self.lease.clone(),
             self.wake.clone(),
         );
         let (handling, abort) = abortable(run(&self.handlers, context.clone(), assignment));
         let ended = self.ended.clone();
         self.running.insert(fence, Running { abort, hold });
-        task::spawn(async move {
+        let attempt = async move {
             if let Ok(verdict) = handling.await {
                 let _nobody_asks = ended.unbounded_send((fence, verdict)).is_err();
             }
             drop(context);
-        });
+        };
+        let _worker_was_dropped = self.started.unbounded_send(attempt.boxed()).is_err();
     }
 }

@@ -1,4 +1,5 @@
-//! The client library over real sockets, against scripted nodes.
+//! The client library over real sockets, against scripted nodes and a real cluster.
 
 mod calls;
+mod examples;
 mod worker;

@@ -463,3 +463,30 @@ fn worker_that_cannot_be_right_is_refused_before_it_registers() {
         assert!(matches!(&refused, Err(Error::Invalid(why)) if why.contains(text)), "{refused:?}");
     }
 }
+
+#[tokio::test]
+async fn handlers_run_on_tokio_and_cannot_delay_heartbeats() {
+    let (world, node) = (World::default(), Node::bind());
+    let worker = worker(&[&node.addr]).timing(QUICK);
+    world.lead(node);
+    let handler_world = world.clone();
+    let worker = worker.queue("mail", move |_, payload| {
+        // This call needs tokio even before the handler's future exists.
+        let timer = tokio::time::sleep(Duration::ZERO);
+        let before = handler_world.change(|known| known.heartbeats);
+        handler_world.until("more heartbeats", |known| known.heartbeats > before + 1);
+        async move {
+            timer.await;
+            Ok::<_, String>(payload)
+        }
+    });
+    let watcher = world.clone();
+    let shutdown = task::spawn_blocking(move || {
+        watcher.until("a registration", |known| !known.registrations.is_empty());
+        watcher.assign([1]);
+        watcher.until("a report", |known| !known.updates.is_empty());
+    });
+    worker.run_until(shutdown).await.unwrap();
+    let verdict = world.change(|known| known.updates[0].verdict.clone());
+    assert_eq!((verdict.error, verdict.output), (None, "1".into()));
+}

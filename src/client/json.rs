@@ -1,0 +1,193 @@
+//! Submits JSON payloads and reads JSON results, in the format of the Python and Node.js packages.
+
+use std::time::Duration;
+
+use async_std::task;
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::client::blocking;
+use crate::client::client::{Client, misplaced};
+use crate::client::error::{Error, Story};
+use crate::client::job::Job;
+use crate::jobs::dependencies::inputs::Input;
+use crate::jobs::job::{JobView, Status};
+use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
+use crate::types::JobId;
+
+/// The metadata entry that holds a task's name.
+pub(super) const TASK: &str = "task";
+
+/// The metadata entry that makes a job's inputs its argument. It has one of the next two values.
+pub(super) const TASK_INPUT: &str = "task_input";
+pub(super) const CHAIN: &str = "result";
+pub(super) const FAN_IN: &str = "results";
+
+/// Why a job's result is not available as the requested type.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ResultError {
+    /// The job could not be read.
+    #[error(transparent)]
+    Request(#[from] Error),
+    /// The job is still pending or running. It has not been cancelled.
+    #[error("job {} has no result yet: it is {}", .0.id, .0.status.as_str())]
+    Unfinished(Box<JobView>),
+    /// The job failed or was cancelled.
+    #[error(
+        "job {} has no result: its status is {} ({})",
+        .0.id,
+        .0.status.as_str(),
+        .0.error.as_deref().unwrap_or("reason unknown")
+    )]
+    Failed(Box<JobView>),
+    /// The job completed, but its result is truncated or does not match the type.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl Job {
+    /// Creates a job whose payload is `value` as JSON, for [`Worker::json`](crate::Worker::json).
+    /// Its result may have up to 1 MiB. Requires cluster level 7.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`], which names the field that cannot be serialized.
+    pub fn json<T>(queue: impl Into<String>, value: &T) -> Result<Self, Error>
+    where
+        T: Serialize + ?Sized,
+    {
+        let payload = encode(value)
+            .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
+        Ok(Self::encoded(queue, payload))
+    }
+
+    /// Creates a job that waits for `previous`. Its JSON handler receives that job's result.
+    #[must_use]
+    pub fn chain(queue: impl Into<String>, previous: JobId) -> Self {
+        Self::encoded(queue, "{}").meta(TASK_INPUT, CHAIN).after([previous])
+    }
+
+    /// Creates a job whose JSON handler receives a list of results. Use [`Job::after`] to name the
+    /// jobs in order, or [`Job::hold`] to collect the results of a batch of any size.
+    #[must_use]
+    pub fn fan_in(queue: impl Into<String>) -> Self {
+        Self::encoded(queue, "{}").meta(TASK_INPUT, FAN_IN)
+    }
+
+    /// Names the task to run, for [`Worker::task`](crate::Worker::task) or for a worker of the
+    /// Python or Node.js package.
+    #[must_use]
+    pub fn task(self, name: impl Into<String>) -> Self {
+        self.meta(TASK, name)
+    }
+
+    fn encoded(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
+        Self::payload(queue, payload).keep_output(KEEP_OUTPUT_BYTES_MAX)
+    }
+}
+
+impl JobView {
+    /// Parses the result of a completed job as JSON.
+    ///
+    /// # Errors
+    /// Any [`ResultError`] except `Request`.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, ResultError> {
+        match self.status {
+            Status::Pending | Status::Running => Err(ResultError::Unfinished(self.clone().into())),
+            Status::Failed | Status::Cancelled => Err(ResultError::Failed(self.clone().into())),
+            Status::Completed if self.is_stdout_cut() => {
+                Err(ResultError::Invalid(self.truncation_message()))
+            }
+            Status::Completed => {
+                decode_result(self.id, &self.stdout()).map_err(ResultError::Invalid)
+            }
+        }
+    }
+}
+
+impl Input {
+    /// Parses the result of a completed job as JSON.
+    ///
+    /// # Errors
+    /// Returns a message if the job did not complete, or if its result is truncated or does not
+    /// match `T`.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
+        decode_result(self.id, self.complete_result()?)
+    }
+}
+
+impl Client {
+    /// Waits until a job finishes or `limit` elapses, and parses the job's result as JSON. The wait
+    /// survives leader changes.
+    ///
+    /// # Errors
+    /// Any [`ResultError`]. If `limit` elapses, the error is [`ResultError::Unfinished`].
+    pub async fn wait_json<T: DeserializeOwned>(
+        &self,
+        id: JobId,
+        limit: Option<Duration>,
+    ) -> Result<T, ResultError> {
+        let job = self.wait(&[id], limit).await?.pop().ok_or_else(misplaced)?;
+        let job = job.map_err(|refusal| {
+            let story =
+                Story { what: format!("wait for job {id}"), ids: vec![id], ..Story::default() };
+            Error::Refused { refusal: refusal.into(), story: story.into() }
+        })?;
+        job.json()
+    }
+}
+
+impl blocking::Client {
+    /// See [`Client::wait_json`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn wait_json<T: DeserializeOwned>(
+        &self,
+        id: JobId,
+        limit: Option<Duration>,
+    ) -> Result<T, ResultError> {
+        task::block_on(self.as_async().wait_json(id, limit))
+    }
+}
+
+/// Serializes a value. The error names the offending field.
+pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> {
+    let mut bytes = Vec::new();
+    serde_path_to_error::serialize(value, &mut serde_json::Serializer::new(&mut bytes))
+        .map_err(|error| error.to_string())?;
+    Ok(bytes.into())
+}
+
+/// Parses exactly one JSON value. The error names the offending field.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let mut parser = serde_json::Deserializer::from_slice(bytes);
+    let value = serde_path_to_error::deserialize(&mut parser).map_err(|error| error.to_string())?;
+    parser.end().map_err(|error| error.to_string())?;
+    Ok(value)
+}
+
+fn decode_result<T: DeserializeOwned>(id: JobId, bytes: &[u8]) -> Result<T, String> {
+    decode(bytes).map_err(|why| format!("cannot parse the result of job {id}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_payload_that_cannot_be_serialized_is_rejected_with_its_field() {
+        let value = BTreeMap::from([("prices", BTreeMap::from([((1, 2), 3)]))]);
+        let error = Job::json("pay", &value).unwrap_err().to_string();
+        assert!(error.starts_with("cannot serialize the payload: prices"), "{error}");
+    }
+
+    #[test]
+    fn text_after_the_value_is_rejected() {
+        assert_eq!(decode::<u8>(b" 1\n"), Ok(1));
+        assert!(decode::<u8>(b"1 2").unwrap_err().starts_with("trailing characters"));
+    }
+}

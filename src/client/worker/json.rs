@@ -1,0 +1,299 @@
+//! Handlers with JSON arguments and results, and their selection by task name.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_std::task;
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::client::error::Error;
+use crate::client::json::{CHAIN, FAN_IN, TASK, TASK_INPUT, decode, encode};
+use crate::client::worker::Worker;
+use crate::client::worker::context::Context;
+use crate::client::worker::failure::Failure;
+use crate::client::worker::handler::{Handler, failed, of_async, of_blocking};
+use crate::types::QueueName;
+
+/// Delay before a job runs again if its task is unknown or its inputs are temporarily unavailable.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Maximum total size of the results that a fan-in holds in memory.
+const FAN_IN_BYTES_MAX: usize = 256 << 20;
+
+/// The handlers of one queue, by task name.
+pub(super) type Tasks = BTreeMap<String, Handler>;
+
+impl Worker {
+    /// Serves a queue with an async handler whose argument and result are JSON.
+    ///
+    /// The argument is the payload of [`Job::json`](crate::Job::json), the previous result of
+    /// [`Job::chain`](crate::Job::chain), or the list of results of
+    /// [`Job::fan_in`](crate::Job::fan_in). The result `()` is stored as `null`. The job fails
+    /// without a retry if the argument does not match `A`, or if the result cannot be stored.
+    #[must_use]
+    pub fn json<H, A, F, R>(self, queue: impl AsRef<str>, handler: H) -> Self
+    where
+        H: Fn(Context, A) -> F + Send + Sync + 'static,
+        A: DeserializeOwned + Send,
+        F: Future<Output = Result<R, Failure>> + Send,
+        R: Serialize,
+    {
+        self.serve(queue.as_ref(), of_json(handler))
+    }
+
+    /// Like [`Worker::json`], for a handler that blocks. See [`Worker::queue_blocking`].
+    #[must_use]
+    pub fn json_blocking<H, A, R>(self, queue: impl AsRef<str>, handler: H) -> Self
+    where
+        H: Fn(Context, A) -> Result<R, Failure> + Send + Sync + 'static,
+        A: DeserializeOwned,
+        R: Serialize,
+    {
+        self.serve(queue.as_ref(), of_json_blocking(handler))
+    }
+
+    /// Like [`Worker::json`], but only for the jobs whose [`Job::task`](crate::Job::task) is
+    /// `name`. A queue can have any number of tasks.
+    ///
+    /// A job with an unknown task runs again after 2 s without using an attempt, so that old and
+    /// new workers can overlap in a deploy. A job without a task name fails.
+    #[must_use]
+    pub fn task<H, A, F, R>(self, queue: impl AsRef<str>, name: &str, handler: H) -> Self
+    where
+        H: Fn(Context, A) -> F + Send + Sync + 'static,
+        A: DeserializeOwned + Send,
+        F: Future<Output = Result<R, Failure>> + Send,
+        R: Serialize,
+    {
+        self.add_task(queue.as_ref(), name, of_json(handler))
+    }
+
+    /// Like [`Worker::task`], for a handler that blocks. See [`Worker::queue_blocking`].
+    #[must_use]
+    pub fn task_blocking<H, A, R>(self, queue: impl AsRef<str>, name: &str, handler: H) -> Self
+    where
+        H: Fn(Context, A) -> Result<R, Failure> + Send + Sync + 'static,
+        A: DeserializeOwned,
+        R: Serialize,
+    {
+        self.add_task(queue.as_ref(), name, of_json_blocking(handler))
+    }
+
+    fn add_task(mut self, queue: &str, name: &str, handler: Handler) -> Self {
+        // Replace the queue's dispatcher. Any other handler stays, so `serve` reports the conflict.
+        let mut tasks = self.tasks.remove(queue).unwrap_or_default();
+        if let Ok(queue) = QueueName::new(queue)
+            && !tasks.is_empty()
+        {
+            self.handlers.remove(&queue);
+        }
+        if tasks.insert(name.to_owned(), handler).is_some() {
+            self.wrong(format!("the task {name:?} has two handlers in the queue {queue:?}"));
+        }
+        self.tasks.insert(queue.to_owned(), tasks.clone());
+        self.serve(queue, dispatcher(tasks))
+    }
+}
+
+impl Context {
+    /// Reads all of the job's [inputs](Context::inputs), and parses their results as JSON. Use this
+    /// method in a job that needs both its own payload and its inputs.
+    ///
+    /// # Errors
+    /// The failure is final if an input did not complete, was purged or does not match `T`, or if
+    /// the results exceed 256 MiB. If the cluster is unavailable, the failure is a delayed retry.
+    pub async fn json_inputs<T: DeserializeOwned>(&self) -> Result<Vec<T>, Failure> {
+        decode(&array(&results(self).await?))
+            .map_err(|why| Failure::final_(format!("cannot parse the inputs: {why}")))
+    }
+}
+
+fn dispatcher(tasks: Tasks) -> Handler {
+    Arc::new(move |context, payload| {
+        let Some(name) = context.meta().get(TASK) else {
+            return failed(Failure::final_(
+                "the job names no task: submit it with --meta task=NAME",
+            ));
+        };
+        match tasks.get(name) {
+            Some(handler) => handler(context, payload),
+            None => {
+                let why = format!("this worker does not know the task {name}");
+                failed(Failure::retry_after(RETRY_DELAY, why))
+            }
+        }
+    })
+}
+
+fn of_json<H, A, F, R>(handler: H) -> Handler
+where
+    H: Fn(Context, A) -> F + Send + Sync + 'static,
+    A: DeserializeOwned + Send,
+    F: Future<Output = Result<R, Failure>> + Send,
+    R: Serialize,
+{
+    let handler = Arc::new(handler);
+    of_async(move |context: Context, payload| {
+        let handler = Arc::clone(&handler);
+        async move {
+            let argument = argument(&context, payload).await?;
+            let result = handler(context.clone(), argument).await?;
+            encode_result(&context, &result)
+        }
+    })
+}
+
+fn of_json_blocking<H, A, R>(handler: H) -> Handler
+where
+    H: Fn(Context, A) -> Result<R, Failure> + Send + Sync + 'static,
+    A: DeserializeOwned,
+    R: Serialize,
+{
+    of_blocking(move |context: Context, payload| {
+        let argument = task::block_on(argument(&context, payload))?;
+        encode_result(&context, &handler(context.clone(), argument)?)
+    })
+}
+
+async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Result<A, Failure> {
+    let text = match context.meta().get(TASK_INPUT) {
+        None => payload,
+        Some(FAN_IN) => array(&results(context).await?),
+        Some(CHAIN) => match results(context).await?.as_slice() {
+            [only] => only.clone(),
+            all => {
+                let count = all.len();
+                let why = format!("a job in a chain needs one prerequisite, but it has {count}");
+                return Err(Failure::final_(why));
+            }
+        },
+        Some(other) => {
+            let why =
+                format!("the metadata {TASK_INPUT} is {other:?}: expected {CHAIN} or {FAN_IN}");
+            return Err(Failure::final_(why));
+        }
+    };
+    decode(&text).map_err(|why| Failure::final_(format!("cannot parse the argument: {why}")))
+}
+
+/// Returns the results of the job's inputs. Each is exactly one JSON value.
+async fn results(context: &Context) -> Result<Vec<Bytes>, Failure> {
+    let unread = |error: Error| match error.is_retryable() {
+        true => Failure::retry_after(RETRY_DELAY, error),
+        false => Failure::final_(error),
+    };
+    let (mut inputs, mut results, mut bytes) = (context.inputs(), Vec::new(), 0);
+    while let Some(input) = inputs.next().await.map_err(unread)? {
+        input.json::<IgnoredAny>().map_err(Failure::final_)?;
+        bytes += input.result.len();
+        if bytes > FAN_IN_BYTES_MAX {
+            return Err(Failure::final_(format!(
+                "the inputs exceed {} MiB: read them one at a time with Context::inputs",
+                FAN_IN_BYTES_MAX >> 20
+            )));
+        }
+        results.push(input.result);
+    }
+    Ok(results)
+}
+
+fn array(values: &[Bytes]) -> Bytes {
+    [b"[".as_slice(), &values.join(&b','), b"]"].concat().into()
+}
+
+/// Both errors are final, because a retry would repeat the work and then fail in the same way.
+fn encode_result(context: &Context, result: &impl Serialize) -> Result<Bytes, Failure> {
+    let bytes = encode(result)
+        .map_err(|why| Failure::final_(format!("cannot serialize the result: {why}")))?;
+    let (size, limit) = (bytes.len(), context.result_bytes_max());
+    if size > limit {
+        return Err(Failure::final_(format!(
+            "the result has {size} bytes, but the job can store at most {limit}: store the result \
+             elsewhere and return its location"
+        )));
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::client::Client;
+    use crate::client::job::{Job, new_id};
+    use crate::client::worker::test_attempt::TestAttempt;
+    use crate::jobs::job::Body;
+    use crate::jobs::next_step::NextStep;
+
+    fn worker() -> Worker {
+        let client = Client::builder().seeds(["127.0.0.1:1"]).build().unwrap();
+        Worker::new(&client)
+            .task("q", "sum", async |_, terms: Vec<u32>| Ok(terms.iter().sum::<u32>()))
+            .task("q", "nothing", async |_, ()| Ok(()))
+            .task("q", "inputs", async |job: Context, ()| job.json_inputs::<u8>().await)
+            .task_blocking("q", "text", |_, bytes: usize| Ok("a".repeat(bytes - 2)))
+    }
+
+    /// Returns the result, or the next step and the error.
+    fn run(job: Job, inputs: &[&'static str]) -> Result<Bytes, (NextStep, String)> {
+        let Body::Payload(payload) = job.clone().into_new().unwrap().body else { panic!() };
+        let attempt = TestAttempt::new(job).unwrap().inputs(inputs.iter().copied());
+        let (_, handler) = worker().handlers.pop_first().unwrap();
+        let (verdict, next) = task::block_on(handler(attempt.context(), payload));
+        verdict.error.map_or(Ok(verdict.output), |error| Err((next, error)))
+    }
+
+    fn task(name: &str, payload: &'static str) -> Job {
+        Job::payload("q", payload).task(name)
+    }
+
+    #[test]
+    fn the_argument_is_the_payload_the_previous_result_or_the_list_of_results() {
+        assert_eq!(run(task("sum", "[1, 2]"), &["7"]), Ok("3".into()));
+        assert_eq!(run(task("nothing", "null"), &[]), Ok("null".into()));
+        assert_eq!(run(task("inputs", "null"), &["2", "1"]), Ok("[2,1]".into()));
+        assert_eq!(run(Job::chain("q", new_id()).task("sum"), &["[4,5]"]), Ok("9".into()));
+        assert_eq!(run(Job::fan_in("q").task("sum"), &["4", "6\n"]), Ok("10".into()));
+        assert_eq!(run(Job::fan_in("q").task("sum"), &[]), Ok("0".into()));
+    }
+
+    #[test]
+    fn a_job_that_can_never_succeed_fails_without_a_retry() {
+        for (job, inputs, text) in [
+            (task("sum", r#"[1, "2"]"#), &[][..], "cannot parse the argument: [1]: invalid type"),
+            (Job::fan_in("q").task("sum"), &["1,2"], "cannot parse the result of job"),
+            (Job::chain("q", new_id()).task("sum"), &["[]", "[]"], "but it has 2"),
+            (task("sum", "[]").meta(TASK_INPUT, "all"), &[], "expected result or results"),
+            (task("text", "1025").keep_output(1024), &[], "the result has 1025 bytes"),
+            (Job::payload("q", "[]"), &[], "the job names no task"),
+        ] {
+            let (next, error) = run(job, inputs).unwrap_err();
+            assert!(next == NextStep::Final && error.contains(text), "{next:?}: {error}");
+        }
+        let largest = Job::json("q", &(1 << 20)).unwrap().task("text");
+        assert_eq!(run(largest, &[]).unwrap().len(), 1 << 20);
+    }
+
+    #[test]
+    fn an_unknown_task_waits_for_another_worker() {
+        let (next, error) = run(task("new", "null"), &[]).unwrap_err();
+        assert_eq!(next, Failure::retry_after(RETRY_DELAY, "").next());
+        assert_eq!(error, "this worker does not know the task new");
+    }
+
+    #[test]
+    fn conflicting_handlers_are_rejected() {
+        let nothing = |_, ()| Ok(());
+        assert!(worker().check().is_ok());
+        for worker in [
+            worker().task_blocking("q", "sum", nothing),
+            worker().json_blocking("q", nothing),
+            worker().json_blocking("other", nothing).task_blocking("other", "sum", nothing),
+        ] {
+            assert!(worker.check().unwrap_err().to_string().contains("has two handlers"));
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Runs a handler in a unit test, without a cluster.
+
+use bytes::Bytes;
+use futures::channel::mpsc;
+
+use crate::client::error::Error;
+use crate::client::inputs::InputSource;
+use crate::client::job::{Job, new_id};
+use crate::client::moment::Moment;
+use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease};
+use crate::jobs::command_setup::JobDetails;
+use crate::jobs::dependencies::inputs::Input;
+use crate::jobs::job::{Assignment, NewJob, Status, with_details};
+use crate::types::Fence;
+
+/// An attempt of a job that exists only in a test. It provides the [`Context`] for calling a
+/// handler directly, and takes the worker's place.
+///
+/// ```
+/// use raftq::{Abandoned, Job, TestAttempt};
+///
+/// let mut attempt = TestAttempt::new(Job::payload("mail", "").retries(3))?.attempt(4);
+/// let job = attempt.context();
+/// assert_eq!(job.retries_left(), 0);
+///
+/// job.progress(50, "sending");
+/// assert_eq!(attempt.take_progress(), Some((50, "sending".into())));
+///
+/// attempt.abandon(Abandoned::Cancelled);
+/// assert!(job.is_cancelled());
+/// # Ok::<(), raftq::Error>(())
+/// ```
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TestAttempt {
+    job: NewJob,
+    inputs: Vec<Input>,
+    context: Context,
+    /// `None` once the attempt is abandoned.
+    handle: Option<ContextHandle>,
+}
+
+impl TestAttempt {
+    /// Creates the first attempt of `job`. The context has the job's id, queue, group, metadata,
+    /// retries, timeout and result limit.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the job is invalid.
+    pub fn new(job: Job) -> Result<Self, Error> {
+        Ok(Self::start(job.into_new()?, 1, Vec::new()))
+    }
+
+    /// Sets the attempt number, which starts at 1. The fence has the same value.
+    #[must_use]
+    pub fn attempt(self, number: u32) -> Self {
+        Self::start(self.job, number, self.inputs)
+    }
+
+    /// Sets the results of the job's inputs, all of which have completed.
+    #[must_use]
+    pub fn inputs<R: Into<Bytes>>(self, results: impl IntoIterator<Item = R>) -> Self {
+        let input = |result: R| Input {
+            id: new_id(),
+            status: Status::Completed,
+            exit_code: None,
+            error: None,
+            result: result.into(),
+            cut: false,
+        };
+        Self::start(self.job, self.context.attempt(), results.into_iter().map(input).collect())
+    }
+
+    /// Returns the context to pass to the handler.
+    #[must_use]
+    pub fn context(&self) -> Context {
+        self.context.clone()
+    }
+
+    /// Returns the latest percentage and note that the handler has reported since the last call.
+    /// An abandoned attempt has none.
+    #[must_use]
+    pub fn take_progress(&mut self) -> Option<(u8, String)> {
+        self.handle.as_ref()?.take_updates().progress
+    }
+
+    /// Abandons the attempt, as a worker does after a cancellation, a timeout or a lost lease.
+    pub fn abandon(&mut self, why: Abandoned) {
+        if let Some(handle) = self.handle.take() {
+            handle.let_go(why);
+        }
+    }
+
+    fn start(job: NewJob, attempt: u32, inputs: Vec<Input>) -> Self {
+        let options = job.options.as_deref().cloned().unwrap_or_default();
+        let details = JobDetails {
+            group: options.group,
+            retries: options.retries,
+            retries_left: options.retries.saturating_sub(attempt.saturating_sub(1)),
+            meta: options.meta,
+            keep_output: options.keep_output,
+            cron: None,
+        };
+        let assignment = Assignment {
+            id: job.id,
+            queue: job.queue.clone(),
+            attempt,
+            fence: Fence(attempt.into()),
+            timeout_ms: options.timeout_ms,
+            body: job.body.clone(),
+            setup: with_details(options.setup, details),
+            clean: false,
+        };
+        let lease = Lease::default();
+        lease.set(Moment::NEVER);
+        let source = InputSource::Fixed(inputs.as_slice().into());
+        let (context, handle) = Context::new(&assignment, source, lease, mpsc::channel(1).0);
+        Self { job, inputs, context, handle: Some(handle) }
+    }
+}

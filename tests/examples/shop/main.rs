@@ -1,0 +1,68 @@
+//! A shop's back end on tokio. `docs/rust.md` describes it.
+//!
+//! ```text
+//! shop apply          install the queue rule and the cron (admin token)
+//! shop worker         run the tasks until SIGTERM (worker token)
+//! shop web ADDRESS    serve POST /checkout (submitter token)
+//! shop load JOBS      submit about JOBS jobs and check every result (submitter token)
+//! ```
+
+mod gateway;
+mod load;
+mod tasks;
+mod web;
+
+use std::process::ExitCode;
+
+use raftq::admin::{GroupRuleChange, Placing};
+use raftq::{Client, Cron, Job, QueueName, Worker};
+use tokio::signal::unix::{SignalKind, signal};
+
+use tasks::{charge, report, total};
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+fn main() -> ExitCode {
+    run(&std::env::args().skip(1).collect::<Vec<_>>().join(" "))
+}
+
+#[tokio::main]
+pub(crate) async fn run(command: &str) -> ExitCode {
+    let outcome = async {
+        let client = Client::from_env()?;
+        match command.split_once(' ').unwrap_or((command, "")) {
+            ("apply", "") => apply(&client).await,
+            ("worker", "") => work(&client).await,
+            ("web", address) => web::serve(&client, address).await,
+            ("load", jobs) => load::run(&client, jobs.parse()?).await,
+            _ => Err("usage: shop apply | worker | web ADDRESS | load JOBS".into()),
+        }
+    };
+    match outcome.await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("shop: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn apply(client: &Client) -> Result<(), Error> {
+    client.change_group_rules(QueueName::new("shop")?, GroupRuleChange::Limit(Some(1))).await?;
+    let cron = Cron::new("report", "0 6 * * *", Job::json("shop", &())?.task("report"));
+    client.place_cron(cron.into_new()?, Placing { replace: true, source: None }).await?;
+    Ok(())
+}
+
+async fn work(client: &Client) -> Result<(), Error> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    Worker::new(client)
+        .slots(32)
+        .spawn_with(|attempt| drop(tokio::spawn(attempt)))
+        .task("shop", "charge", charge)
+        .task("shop", "total", total)
+        .task("shop", "report", report)
+        .run_until(async { terminate.recv().await.unwrap_or_default() })
+        .await?;
+    Ok(())
+}
