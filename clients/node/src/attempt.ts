@@ -14,6 +14,9 @@ const UNKNOWN_TASK_MS = 2000;
 
 export const KILL_AFTER_MS_DEFAULT = 5000;
 
+/** The payloads of a chain or fan-in step that has no arguments of its own. */
+const NO_ARGUMENTS = /^\s*(?:(?:null|\{\s*\})\s*)?$/;
+
 const ERROR_CHARS_MAX = 1024;
 const NOTE_BYTES_MAX = 256;
 
@@ -154,6 +157,12 @@ async function readArgument({ meta, payload }: Assignment, host: Host): Promise<
   }
   if (kind !== 'result' && kind !== 'results') {
     throw new Final(`the metadata task_input is ${inspect(kind)}: expected result or results`);
+  }
+  if (payload === undefined || !NO_ARGUMENTS.test(payload)) {
+    throw new Final(
+      'the step has extra arguments, but a Node.js task receives only the previous result: ' +
+        'return them from the previous step',
+    );
   }
   const results = await Promise.all((await host.inputs()).map(inputValue));
   if (kind === 'results') return results;

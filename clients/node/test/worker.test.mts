@@ -191,6 +191,23 @@ void describe('a worker', { concurrency: 6 }, () => {
     assert.match(await error(submit('{}', 'other=1')), /names no task/);
   });
 
+  test('fails a step with extra arguments, instead of dropping them', async (t) => {
+    const app = newApp();
+    const echo = app.task('echo', { queue: 'steps' }, (value: unknown) => value);
+    work(t, app);
+    const { id } = await echo.submit(3);
+    const step = async (kind: string, payload: string) => app.job(await cluster.cli(
+      'submit', '--queue=steps', '--retries=3', '--after', id, '--payload', payload,
+      '--meta', 'task=echo', '--meta', `task_input=${kind}`,
+    ));
+    for (const [kind, expected] of [['result', 3], ['results', [3]]] as const) {
+      assert.deepEqual(await (await step(kind, '{}')).result(), expected);
+      const { attempt, error } = await failure(await step(kind, '{"b":4}'));
+      assert.equal(attempt, 1);
+      assert.match(error ?? '', /extra arguments/);
+    }
+  });
+
   test('leaves rules and crons to apply(), which removes only the crons of its app', async () => {
     const declare = (name: string | undefined, ...crons: string[]) => {
       const app = newApp({ name });
