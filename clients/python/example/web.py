@@ -3,7 +3,7 @@
 from uuid import UUID
 
 import raftq
-from fastapi import FastAPI
+from fastapi import FastAPI, HTTPException
 from shop import charge, invoice
 
 api = FastAPI()
@@ -24,3 +24,7 @@ async def status(order_id: UUID) -> dict[str, str]:
         return {"status": "pending"}
     except raftq.JobFailed as failure:
         return {"status": "failed", "error": failure.error}
+    except raftq.Refused as error:
+        if error.code == raftq.NOT_FOUND:
+            raise HTTPException(404, "no such order") from error
+        raise

@@ -10,6 +10,7 @@ import threading
 import unittest
 from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 from support import DEADLINE_S, TESTS, Cluster, free_ports, until
@@ -98,6 +99,10 @@ class Example(unittest.TestCase):
 
         self.assertEqual(order("ada", [3, 1, 2])["invoice"], "ada paid 6 cents (R3, R1, R2)")
         self.assertEqual(order("broke", [5])["status"], "failed")
+        with self.assertRaises(HTTPError) as caught:
+            request(f"http://127.0.0.1:{port}/orders/{'1' * 32}")
+        with caught.exception as response:
+            self.assertEqual(response.code, 404)
         cluster.cli("wait", cluster.cli("cron", "trigger", "settle").strip())
         self.assertEqual(gateway.requests, {"ada": 4, "broke": 1, "/settlements": 1})
 
