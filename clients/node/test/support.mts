@@ -23,6 +23,8 @@ export const quiet: Logger = { info: () => undefined, warn: () => undefined };
 for (const name of Object.keys(process.env).filter((each) => each.startsWith('RAFTQ_'))) {
   Reflect.deleteProperty(process.env, name);
 }
+// Tests match the output of child processes, which must be plain text.
+delete process.env.FORCE_COLOR;
 process.env.XDG_CONFIG_HOME = join(directory, 'config');
 // An app without addresses fails, instead of contacting the default address.
 process.env.RAFTQ_ADDRS = '';

@@ -17,6 +17,9 @@ from typing import Any
 TESTS = Path(__file__).resolve().parent
 DEADLINE_S = 60
 
+# Otherwise urllib sends even loopback requests to the machine's HTTP proxy.
+os.environ["no_proxy"] = "*"
+
 
 def until(condition: Callable[[], object], what: str) -> None:
     deadline = time.monotonic() + DEADLINE_S
