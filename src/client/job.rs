@@ -22,6 +22,8 @@ pub struct Job {
     id: Option<JobId>,
     queue: Option<String>,
     group: Option<String>,
+    /// The task's name. It prefixes the unique key, so that tasks do not share keys.
+    pub(super) task: Option<String>,
     body: Body,
     options: Options,
 }
@@ -35,6 +37,7 @@ impl Job {
             id: None,
             queue: None,
             group: None,
+            task: None,
             body: Body::Command(words),
             options: Options::default(),
         }
@@ -44,7 +47,7 @@ impl Job {
     #[must_use]
     pub fn payload(queue: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         let (queue, body) = (Some(queue.into()), Body::Payload(payload.into()));
-        Self { id: None, queue, group: None, body, options: Options::default() }
+        Self { id: None, queue, group: None, task: None, body, options: Options::default() }
     }
 
     /// Sets the id, which must never be used for another job.
@@ -64,7 +67,7 @@ impl Job {
     /// Replaces all of the job's [`Options`].
     #[must_use]
     pub fn options(mut self, options: Options) -> Self {
-        (self.options, self.group) = (options, None);
+        (self.options, self.group, self.task) = (options, None, None);
         self
     }
 
@@ -301,6 +304,11 @@ impl Job {
             let group = GroupName::new(text).map_err(|error| Error::Invalid(error.to_string()))?;
             self.options.group = Some(group);
         }
+        if let (Some(task), Some(key)) = (&self.task, &self.options.unique) {
+            let key = UniqueKey::new(&format!("{task}:{}", key.as_str()))
+                .map_err(|error| Error::Invalid(format!("task name and unique key: {error}")))?;
+            self.options.unique = Some(key);
+        }
         let options = Options::shared(self.options);
         let job = NewJob { id: self.id.unwrap_or_else(new_id), queue, body: self.body, options };
         job.fault().map_or(Ok(job), |fault| Err(Error::Invalid(fault)))
@@ -311,7 +319,7 @@ impl From<NewJob> for Job {
     fn from(job: NewJob) -> Self {
         let options = job.options.map_or_else(Options::default, Arc::unwrap_or_clone);
         let queue = Some(job.queue.as_str().into());
-        Self { id: Some(job.id), queue, group: None, body: job.body, options }
+        Self { id: Some(job.id), queue, group: None, task: None, body: job.body, options }
     }
 }
 

@@ -76,9 +76,11 @@ impl Job {
     }
 
     /// Names the task to run, for [`Worker::task`](crate::Worker::task) or for a worker of the
-    /// Python or Node.js package.
+    /// Python or Node.js package. A task's unique key is stored as `TASK:KEY`.
     #[must_use]
-    pub fn task(self, name: impl Into<String>) -> Self {
+    pub fn task(mut self, name: impl Into<String>) -> Self {
+        let name = name.into();
+        self.task = Some(name.clone());
         self.meta(TASK, name)
     }
 

@@ -162,6 +162,12 @@ where
 async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Result<A, Failure> {
     let text = match context.meta().get(TASK_INPUT) {
         None => payload,
+        Some(FAN_IN | CHAIN) if !matches!(payload.trim_ascii(), b"" | b"{}" | b"null") => {
+            return Err(Failure::final_(
+                "the step has extra arguments, but a Rust task receives only the previous result: \
+                 return them from the previous step",
+            ));
+        }
         Some(FAN_IN) => array(&results(context).await?),
         Some(CHAIN) => match results(context).await?.as_slice() {
             [only] => only.clone(),
@@ -227,6 +233,7 @@ mod tests {
     use crate::client::worker::test_attempt::TestAttempt;
     use crate::jobs::job::Body;
     use crate::jobs::next_step::NextStep;
+    use crate::types::UniqueKey;
 
     fn worker() -> Worker {
         let client = Client::builder().seeds(["127.0.0.1:1"]).build().unwrap();
@@ -267,6 +274,7 @@ mod tests {
             (Job::fan_in("q").task("sum"), &["1,2"], "cannot parse the result of job"),
             (Job::chain("q", new_id()).task("sum"), &["[]", "[]"], "but it has 2"),
             (task("sum", "[]").meta(TASK_INPUT, "all"), &[], "expected result or results"),
+            (task("sum", "[1]").meta(TASK_INPUT, CHAIN), &["[2]"], "has extra arguments"),
             (task("text", "1025").keep_output(1024), &[], "the result has 1025 bytes"),
             (Job::payload("q", "[]"), &[], "the job names no task"),
         ] {
@@ -275,6 +283,13 @@ mod tests {
         }
         let largest = Job::json("q", &(1 << 20)).unwrap().task("text");
         assert_eq!(run(largest, &[]).unwrap().len(), 1 << 20);
+    }
+
+    #[test]
+    fn tasks_do_not_share_unique_keys() {
+        let job = task("sum", "[]").unique(UniqueKey::new("k").unwrap()).into_new().unwrap();
+        let again = Job::from(job).into_new().unwrap();
+        assert_eq!(again.options.unwrap().unique.as_ref().unwrap().as_str(), "sum:k");
     }
 
     #[test]
