@@ -37,8 +37,9 @@ async fn respond(client: Client, mut socket: TcpStream) -> std::io::Result<()> {
         Ok(order) => post_checkout(&client, order).await.unwrap_or_else(|why| error(500, why)),
         Err(why) => error(400, why),
     };
-    let head = format!("HTTP/1.0 {status} \r\nContent-Type: application/json");
-    socket.write_all(format!("{head}\r\n\r\n{body}\n").as_bytes()).await
+    let body = format!("{body}\n");
+    let head = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+    socket.write_all(format!("HTTP/1.0 {status} \r\n{head}\r\n\r\n{body}").as_bytes()).await
 }
 
 async fn read_order(socket: &mut TcpStream) -> Result<Order, Error> {
