@@ -372,7 +372,7 @@ fn check_attempts(cluster: &Cluster) -> Vec<String> {
                 json!({"jobs": reports}),
             )
         }),
-        ("attempt: output bytes", 16_384, &|n| frame(Request::UpdateJobStatus(update(n)))),
+        ("attempt: output bytes", 1 << 20, &|n| frame(Request::UpdateJobStatus(update(n)))),
         ("attempt: jobs in a heartbeat", 256, &|n| {
             let (worker, incarnation) = (WorkerId::new("w").unwrap(), Incarnation(1));
             frame(Request::Heartbeat { worker, incarnation, draining: false, held: attempts(n) })

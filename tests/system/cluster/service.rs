@@ -246,6 +246,7 @@ fn every_public_verb_has_a_page_and_is_completed() {
 #[test]
 fn every_metric_of_alerts_and_dashboard_exists() {
     let cluster = Cluster::start("service", 1, &[]);
+    cluster.ok(&["cron", "add", "tidy", "0 3 1 1 *", "--", "true"]);
     cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
     let page = until("queues", || Some(scrape(&cluster, 1)).filter(|page| page.contains("mail")));
     let served = page.lines().filter_map(|line| line.split([' ', '{']).next());

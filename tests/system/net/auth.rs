@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raftq::jobs::access::{KeyChange, NewToken, QueuePattern, Right, Role, Secret};
 use raftq::jobs::command::{Command, Registration, Release, Stamped, StatusUpdate};
 use raftq::jobs::cron::{CronChange, NewCron, Placing};
+use raftq::jobs::dependencies::inputs::ReadInputs;
 use raftq::jobs::intake::{Intake, ProgressReport};
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
 use raftq::jobs::options::Tags;
@@ -174,6 +175,8 @@ fn requests() -> Vec<Request> {
             change: GroupRuleChange::Limit(None),
         },
         Request::ListGroups { queues: vec![QueueName::default()], limit: 1 },
+        Request::ReadInputs(ReadInputs::new(id, None)),
+        Request::ReadInputs(ReadInputs::new(id, Some(fence))),
     ]
 }
 
