@@ -67,7 +67,7 @@ fn split_payload(text: &[u8]) -> Option<(String, &str)> {
         let start = behind.trim_start().strip_prefix(':')?.trim_start();
         let (IgnoredAny, behind) = leading_value(start)?;
         if key == "payload" && !start.starts_with(['"', 'n']) {
-            let payload = start.strip_suffix(behind)?;
+            let payload = start.get(..start.len() - behind.len())?;
             let blanks: String =
                 payload.bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }).collect();
             return Some((

@@ -95,7 +95,8 @@ fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
 fn raw_value(text: &str) -> Option<(&str, &str)> {
     let text = text.trim_start();
     let (IgnoredAny, behind) = leading_value(text)?;
-    Some((text.strip_suffix(behind)?, behind))
+    // `strip_suffix` would compare the whole remainder, which makes a list quadratic.
+    Some((text.get(..text.len() - behind.len())?, behind))
 }
 
 #[cfg(test)]
