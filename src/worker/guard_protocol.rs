@@ -24,6 +24,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// A message from a node to its guard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "orders are handled one at a time")]
 pub enum Order {
     /// Starts a command. The guard sends [`Event::Started`] if the command starts, and then
     /// [`Event::Ended`].
