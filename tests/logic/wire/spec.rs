@@ -98,7 +98,7 @@ fn no_hex_block_escapes_the_test() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "one case per frame kind")]
+#[expect(clippy::too_many_lines, reason = "one row per limit")]
 fn limits_equal_the_code() {
     use raftq::jobs::command_setup;
     use raftq::jobs::queue_rules;
