@@ -20,7 +20,7 @@ use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::{Event, Position};
 use crate::jobs::command::Limits;
 use crate::jobs::dependencies::Members;
-use crate::jobs::groups::{GroupRuleChange, QueueGroups, RejectedGroups};
+use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::limits::LimitsChange;
@@ -141,10 +141,11 @@ impl Client {
     }
 
     /// Submits one part of a longer batch. All parts share `rejected`.
+    #[cfg(feature = "server")]
     pub(crate) fn submit_batch_part<J: Into<Job>>(
         &self,
         jobs: impl IntoIterator<Item = J>,
-        rejected: &mut RejectedGroups<Refusal>,
+        rejected: &mut crate::jobs::groups::RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
         task::block_on(self.inner.submit_batch_part(jobs, rejected))
     }

@@ -38,7 +38,7 @@ pub struct Ended {
 /// [`Indexes::enter`] with the new state. Each index contains exactly the following:
 ///
 /// - `ready`: the ready jobs that have no group, and the groups that may start a job.
-/// - `groups`: the unfinished jobs that have a group. [`Indexes::move_member`] updates this index
+/// - `groups`: the unfinished jobs that have a group. `move_member` updates this index
 ///   in one step, so that a group keeps its state while its only job changes.
 /// - `timers`: the jobs and queues that have a timer.
 /// - `deadlines`: the running jobs whose timeout the leader enforces.

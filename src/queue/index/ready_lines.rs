@@ -1,7 +1,7 @@
 //! The ready lines, in which jobs wait for a worker, and the order in which the lines take turns.
 //!
 //! A line contains the ready jobs that have the same queue, priority and class. A job with a group
-//! waits in its group instead ([`crate::queue::index::groups`]), and the line lists only the groups
+//! waits in its group instead (see `groups.rs`), and the line lists only the groups
 //! that may start a job. The scheduler therefore never sees a blocked group or a closed queue.
 //!
 //! Turns go to whatever has waited longest since its last start. Each line has its own turn, so
