@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 use crate::jobs::command::Pair;
+use crate::jobs::options::Tags;
 use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn, Work};
 use crate::queue::index::sorted_map::{Iter, Ordered};
 use crate::queue::job::Kind;
@@ -124,6 +125,10 @@ impl<'a> OpenLine<'a> {
         firsts.map(|(_, sequence)| (self.turn, sequence)).min()
     }
 
+    fn is_served_by(&self, kind: Kind, worker_tags: &Tags) -> bool {
+        self.kind() == kind && self.lane.class.tags.are_among(worker_tags)
+    }
+
     fn kind(&self) -> Kind {
         match self.lane.class.work {
             Work::Commands => Kind::Command,
@@ -181,7 +186,19 @@ impl<'a> Backlog<'a> {
             }
             line.worker.is_some() && line.key().is_some()
         });
-        self.lines.iter().filter_map(OpenLine::key).min()
+        match self.lines.as_slice() {
+            [line] => line.key(),
+            _ => self.key_of_next_start(),
+        }
+    }
+
+    /// Returns the best key among the lines that the next start moves to the back. Any other line
+    /// keeps its turn, so the queue could use that turn again and again to pass other queues.
+    fn key_of_next_start(&self) -> Option<Key> {
+        let next = self.lines.get(self.next_line()?.0)?;
+        let worker = self.machine.worker(next.worker.as_ref()?)?;
+        let moved = self.lines.iter().filter(|line| line.is_served_by(next.kind(), &worker.tags));
+        moved.filter_map(OpenLine::key).min()
     }
 
     /// Assigns the job whose turn it is. Call [`Backlog::refresh`] first.
@@ -235,9 +252,7 @@ impl<'a> Backlog<'a> {
     /// Anticipates [`crate::queue::index::ready_lines::ReadyLines::take_turn`].
     fn take_turn(&mut self, start: &Start, number: u64) {
         for line in &mut self.lines {
-            if (line.lane.rank, line.kind()) == (start.rank, start.kind)
-                && line.lane.class.tags.are_among(&start.worker_tags)
-            {
+            if line.lane.rank == start.rank && line.is_served_by(start.kind, &start.worker_tags) {
                 line.turn = Recency::Proposed(number);
                 if !start.is_grouped {
                     line.ungrouped.turn = line.turn;

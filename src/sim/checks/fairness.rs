@@ -12,10 +12,8 @@ use crate::sim::violation::Violation;
 use crate::types::{GroupName, Index, JobId, QueueName};
 
 /// In how many entries one rival may pass a job. Strict rotation allows one. A queue has a turn for
-/// each kind of worker, and the simulated workers are of three kinds. The bound is higher than
-/// three because of a known fault: world 21 of seed 1000001 has four passes. The suspected cause is
-/// that `scheduler::place` ignores the waiting jobs of other queues.
-const PASSES_MAX: usize = 8;
+/// each kind of worker, and the simulated workers are of three kinds.
+const PASSES_MAX: usize = 3;
 
 /// Who started a job while another job was waiting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,8 +1,8 @@
 //! Turns, limits, rates and order of groups, and how `why` explains them.
 
-use raftq::jobs::command::{Command, Limits, Outcome, QueueOutcome, SubmitOutcome};
+use raftq::jobs::command::{Command, Limits, Outcome, QueueOutcome, Registration, SubmitOutcome};
 use raftq::jobs::groups::GroupRuleChange;
-use raftq::jobs::job::{Body, NewJob};
+use raftq::jobs::job::{Body, NewJob, Serves};
 use raftq::jobs::next_step::{AttemptNote, Note};
 use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::queue_rules::{QueueChange, Rate};
@@ -13,7 +13,7 @@ use raftq::types::{Fence, GroupName, Level, Tag};
 
 use super::level::raise;
 use super::properties::{records, restored};
-use super::support::{Rig, command, id, pair, queue, update};
+use super::support::{Rig, command, id, pair, payload, queue, registration, update};
 
 pub(super) const NONE: [u64; 0] = [];
 
@@ -132,6 +132,27 @@ fn queues_take_turns_only_from_level_7() {
             rig.submit(member(number, name, ""));
         }
         assert_eq!(rig.drain(9), expected);
+    }
+}
+
+/// The queue's limit keeps its last job waiting beside an idle worker, so that line keeps its turn.
+#[test]
+fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
+    let tags = |name| Tags::new([Tag::new(name).unwrap()]);
+    let needs = |name| Options { tags: tags(name), ..Options::default() };
+    let payloads = registration("idle", 1, 1, Serves::Payloads(vec![queue("q")]));
+    let tagged = Registration { tags: tags("y"), ..registration("idle", 1, 1, Serves::Commands) };
+    for (idle, last) in [(payloads, payload(4, "q", b"")), (tagged, with(4, "", needs("y")))] {
+        let mut rig = Rig::new();
+        raise(&mut rig, Level::GROUPS);
+        rig.register(Registration { tags: tags("x"), ..registration("w", 1, 1, Serves::Commands) });
+        rig.register(idle);
+        rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
+        (1..=3).for_each(|number| _ = rig.submit(with(number, "", needs("x"))));
+        rig.submit(last);
+        rig.submit(NewJob { queue: queue("other"), ..with(11, "", needs("x")) });
+        assert_eq!(rig.drain(1), [1]);
+        assert_eq!(rig.start(), [11, 4]);
     }
 }
 
