@@ -129,8 +129,7 @@ impl Fold {
         hash(self.gathered.get(..self.len).unwrap_or_default())
     }
 
-    /// Inlined because most fields are one word long, so a call would cost more than the copy. This
-    /// is inlined, because most fields are one word and a call would cost more than the copy.
+    /// Inlined because most fields are one word long, so a call would cost more than the copy.
     #[inline]
     fn put<const N: usize>(&mut self, value: &[u8; N]) -> &mut Self {
         if self.len + N > GATHERED_BYTES {

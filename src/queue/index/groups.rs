@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::job::Status;
 use crate::queue::digest::{Fold, Sum};
+use crate::queue::index::group_key::GroupKey;
 use crate::queue::index::ready_lines::{Lane, Position, Turn};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
@@ -154,6 +155,8 @@ pub(in crate::queue) struct GroupLine {
     pub(in crate::queue) turn: Turn,
     /// By sequence number. Never empty.
     pub(in crate::queue) jobs: Ordered<u64, JobId>,
+    /// See [`Lane::salt`].
+    salt: u128,
 }
 
 impl GroupLine {
@@ -185,6 +188,8 @@ pub(in crate::queue) struct Group {
     lines: Ordered<Arc<Lane>, GroupLine>,
     /// The turns of `lines`, for the digest.
     turns: Sum,
+    /// The hash of the group's name and `state`. It is odd, so that it can multiply `turns`.
+    salt: u128,
 }
 
 impl Group {
@@ -257,10 +262,12 @@ impl Group {
         self.pending += 1;
         let lane = lane.as_ref().map(|lane| {
             if !self.lines.contains_key(lane) {
-                let (lane, turn) = (Arc::new(lane.clone()), newcomer_turn(lane));
-                self.turns.add(turn.record(lane.salt()));
-                self.lines
-                    .insert(Arc::clone(&lane), GroupLine { lane, turn, jobs: Ordered::new() });
+                let (lane, turn, salt) = (Arc::new(lane.clone()), newcomer_turn(lane), lane.salt());
+                self.turns.add(turn.record(salt));
+                self.lines.insert(
+                    Arc::clone(&lane),
+                    GroupLine { lane, turn, jobs: Ordered::new(), salt },
+                );
             }
             let line = self.lines.get_mut(lane).expect("the line was just created");
             line.jobs.insert(*sequence, *id);
@@ -282,7 +289,7 @@ impl Group {
         let line = self.lines.get_mut(lane).expect("a ready job's line exists");
         line.jobs.remove(sequence).expect("a ready job is in its line");
         if line.jobs.is_empty() {
-            self.turns.take(line.turn.record(lane.salt()));
+            self.turns.take(line.turn.record(line.salt));
             self.lines.remove(lane);
         }
     }
@@ -298,9 +305,8 @@ impl Group {
     /// Does nothing if the group has no ready job in this lane.
     pub(in crate::queue) fn set_turn(&mut self, lane: &Lane, turn: Turn) {
         let Some(line) = self.lines.get_mut(lane) else { return };
-        let salt = lane.salt();
-        self.turns.take(std::mem::replace(&mut line.turn, turn).record(salt));
-        self.turns.add(turn.record(salt));
+        self.turns.take(std::mem::replace(&mut line.turn, turn).record(line.salt));
+        self.turns.add(turn.record(line.salt));
     }
 
     pub(in crate::queue) fn change_stopping(&mut self, change: fn(u64) -> u64) {
@@ -350,36 +356,44 @@ impl Group {
         self.unfinished() + self.stopping == 0 && !rests && self.state.held_until_ms.is_none()
     }
 
-    /// Returns the values that the indexes of [`Groups`] depend on, or `None` for an unused group.
-    fn summary(&self) -> Option<Summary> {
-        let unfinished = self.unfinished();
-        (!self.is_unused()).then_some(Summary { state: self.state, turns: self.turns, unfinished })
+    /// Returns the values that the indexes of [`Groups`] depend on.
+    fn summary(&self) -> Summary {
+        if self.is_unused() {
+            return Summary::default();
+        }
+        Summary {
+            size: Some(Reverse(self.unfinished())),
+            wakes_ms: self.state.wakes_ms(),
+            record: self.salt.wrapping_mul(self.turns.value().wrapping_add(1)),
+        }
     }
 }
 
-#[derive(Clone, Copy)]
+/// The default describes an unused group.
+#[derive(Clone, Copy, Default)]
 struct Summary {
-    state: GroupState,
-    turns: Sum,
-    unfinished: u64,
+    size: Option<Reverse<u64>>,
+    wakes_ms: Option<Millis>,
+    /// The contribution to the digest.
+    record: u128,
 }
 
-fn record(queue: &QueueName, name: &GroupName, (state, turns): (GroupState, Sum)) -> u128 {
+fn salt(queue: &QueueName, name: &GroupName, state: GroupState) -> u128 {
     let GroupState { rules, next_start_us, rests, held_until_ms } = state;
     let mut fold = Fold::new(b'g');
     fold.bytes(queue.as_str().as_bytes()).bytes(name.as_str().as_bytes());
     fold_rules(rules, &mut fold);
-    fold.u64(next_start_us).u8(u8::from(rests)).id(&turns.value().to_le_bytes());
-    fold.u64(held_until_ms.map_or(0, |at| at.0.saturating_add(1))).finish()
+    fold.u64(next_start_us).u8(u8::from(rests));
+    fold.u64(held_until_ms.map_or(0, |at| at.0.saturating_add(1))).finish() | 1
 }
 
 /// The groups of one queue. The scheduler visits groups in no particular key order, so these maps
 /// have narrow nodes, which are cheap to copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct QueueIndex {
-    by_name: OrdMap<GroupName, Arc<Group>>,
+    by_name: OrdMap<GroupKey, Arc<Group>>,
     /// By descending number of unfinished jobs.
-    by_size: OrdMap<(Reverse<u64>, GroupName), ()>,
+    by_size: OrdMap<(Reverse<u64>, GroupKey), ()>,
 }
 
 /// A group's offers before and after a change.
@@ -405,13 +419,13 @@ impl Groups {
     pub(in crate::queue) fn get(&self, queue: &QueueName, name: &GroupName) -> Option<&Group> {
         #[cfg(test)]
         crate::queue::step_counter::count();
-        self.queues.get(queue)?.by_name.get(name).map(|group| &**group)
+        self.queues.get(queue)?.by_name.get(&GroupKey::new(name)).map(|group| &**group)
     }
 
     /// Iterates by queue and name.
     pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = (&QueueName, &GroupName, &Group)> {
         self.queues.iter().flat_map(|(queue, index)| {
-            index.by_name.iter().map(move |(name, group)| (queue, name, &**group))
+            index.by_name.iter().map(move |(key, group)| (queue, key.name(), &**group))
         })
     }
 
@@ -425,7 +439,10 @@ impl Groups {
         queue: &QueueName,
     ) -> impl Iterator<Item = (&GroupName, &Group)> {
         self.queues.get(queue).into_iter().flat_map(|index| {
-            index.by_size.keys().filter_map(|(_, name)| Some((name, &**index.by_name.get(name)?)))
+            index
+                .by_size
+                .keys()
+                .filter_map(|(_, key)| Some((key.name(), &**index.by_name.get(key)?)))
         })
     }
 
@@ -459,32 +476,32 @@ impl Groups {
             Some(index) => index,
             None => self.queues.entry(queue.clone()).or_default(),
         };
-        let group = Arc::make_mut(match index.by_name.get_mut(name) {
+        let key = GroupKey::new(name);
+        let group = Arc::make_mut(match index.by_name.get_mut(&key) {
             Some(group) => group,
-            None => index.by_name.entry(name.clone()).or_default(),
+            None => index.by_name.entry(key.clone()).or_default(),
         });
-        let (before, offered) = (group.summary(), group.offers());
+        let (before, state, offered) = (group.summary(), group.state, group.offers());
         change(group);
+        if before.size.is_none() || group.state != state {
+            group.salt = salt(queue, name, group.state);
+        }
         let after = group.summary();
         let offers = Offers { before: offered, after: group.offers() };
 
-        let [from, to] = [before, after].map(|it| it.map(|it| Reverse(it.unfinished)));
-        move_key(&mut index.by_size, from, to, |size| (size, name.clone()));
-        if after.is_none() {
-            index.by_name.remove(name);
+        move_key(&mut index.by_size, before.size, after.size, |size| (size, key.clone()));
+        if after.size.is_none() {
+            index.by_name.remove(&key);
         }
         if index.by_name.is_empty() {
             self.queues.remove(queue);
         }
-        let [from, to] = [before, after].map(|it| it?.state.wakes_ms());
-        move_key(&mut self.timers, from, to, |at| (at, queue.clone(), name.clone()));
-        let [from, to] = [before, after].map(|it| it.map(|it| (it.state, it.turns)));
-        if from != to {
-            self.sum.take(from.map_or(0, |it| record(queue, name, it)));
-            self.sum.add(to.map_or(0, |it| record(queue, name, it)));
-            let bytes = GROUP_BYTES + name.as_str().len() as u64;
-            self.bytes = self.bytes + to.map_or(0, |_| bytes) - from.map_or(0, |_| bytes);
-        }
+        let timer = |at| (at, queue.clone(), name.clone());
+        move_key(&mut self.timers, before.wakes_ms, after.wakes_ms, timer);
+        self.sum.take(before.record);
+        self.sum.add(after.record);
+        let bytes = |it: Summary| it.size.map_or(0, |_| GROUP_BYTES + name.as_str().len() as u64);
+        self.bytes = self.bytes + bytes(after) - bytes(before);
         offers
     }
 
@@ -507,10 +524,11 @@ impl Groups {
         max: usize,
     ) -> Option<(QueueName, Vec<GroupName>)> {
         let (queue, last) = self.sweeps.get_min()?.clone();
+        let last = last.as_ref().map(GroupKey::new);
         let rest = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let names: Vec<GroupName> = self.queues.get(&queue).map_or_else(Vec::new, |index| {
-            let groups = index.by_name.range::<_, GroupName>(rest);
-            groups.take(max).map(|(name, _)| name.clone()).collect()
+            let groups = index.by_name.range::<_, GroupKey>(rest);
+            groups.take(max).map(|(key, _)| key.name().clone()).collect()
         });
         match names.len() < max {
             true => self.end_sweep(&queue),

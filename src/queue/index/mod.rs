@@ -3,6 +3,7 @@
 pub mod crons;
 pub(super) mod cycles;
 pub mod dependencies;
+mod group_key;
 pub(crate) mod groups;
 pub mod jobs;
 pub mod purged_ids;
