@@ -23,8 +23,8 @@ use raftq::replica::core::{Config, Replica};
 use raftq::replica::input::{Input, Output, Turn};
 use raftq::replica::view::Answer;
 use raftq::types::{
-    ClusterId, DirId, Fence, Incarnation, Index, JobId, Millis, NodeId, QueueName, Term, Ticks,
-    WorkerId,
+    ClusterId, DirId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term,
+    Ticks, WorkerId,
 };
 use raftq::wire::frame::{BODY_BYTES_MAX, FrameCodec};
 use raftq::wire::message::{Reply, Request};
@@ -62,6 +62,7 @@ fn replica(node: u64) -> Replica<u64> {
         configuration: Configuration {
             cluster: ClusterId([1; 16]),
             voters: (1..=3).map(voter).collect(),
+            level: Level::NEWEST,
             ..Configuration::default()
         },
         first_index: Index(1),
@@ -78,7 +79,7 @@ fn replica(node: u64) -> Replica<u64> {
         dir: dir(node),
         limits: raftq::jobs::command::Limits::default(),
         snapshot_bytes_min: 1 << 40,
-        level_max: raftq::types::Level::FIRST,
+        level_max: Level::NEWEST,
         history_bytes_max: 32 << 20,
         snapshot_bytes: 0,
         seed: u128::from(node),
@@ -157,7 +158,7 @@ impl World {
             world.settle(3);
             let leads = |replica: &Replica<u64>| replica.raft().role() == Role::Leader;
             if let Some(leader) = world.replicas.iter().position(leads)
-                && world.replicas[leader].raft().own_term_applied()
+                && world.replicas.iter().all(|it| it.machine().level() == Level::NEWEST)
             {
                 return (world, leader);
             }
