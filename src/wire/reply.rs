@@ -420,11 +420,22 @@ pub(crate) fn did_not_fit() -> Refusal {
     Refusal::exhausted("this job did not fit in the response: request it again", REST_AFTER_MS)
 }
 
+/// Returns the bytes that the jobs may take in a response to a wait for `count` jobs.
+fn waited_bytes_max(count: usize) -> usize {
+    // An error can have a full-length message and an address.
+    LIST_BYTES_MAX.saturating_sub(count * 2 * ITEM_OVERHEAD_BYTES)
+}
+
+/// Returns by how many bytes these results of a wait can grow and still fit in one response.
+#[cfg(feature = "server")]
+pub(crate) fn waited_bytes_free(results: &[Result<JobView, Refusal>]) -> usize {
+    let used: usize = results.iter().flatten().map(job_bytes_max).sum();
+    waited_bytes_max(results.len()).saturating_sub(used)
+}
+
 /// Drops bodies, and replaces jobs that do not fit with errors. Reserves room for every error.
 fn waited_fitting(results: &[Result<JobView, Refusal>]) -> Vec<Result<JobView, Refusal>> {
-    // An error can have a full-length message and an address.
-    let refused_bytes = 2 * ITEM_OVERHEAD_BYTES;
-    let mut left = LIST_BYTES_MAX.saturating_sub(results.len() * refused_bytes);
+    let mut left = waited_bytes_max(results.len());
     let fitted = results.iter().map(|result| {
         let job = without_body(result.as_ref().map_err(Clone::clone)?);
         left = left.checked_sub(job_bytes_max(&job)).ok_or_else(did_not_fit)?;

@@ -461,6 +461,40 @@ fn command_sees_128_variables_and_every_client_can_read_its_job() {
 }
 
 #[test]
+fn released_command_line_gets_every_awaited_job_and_omitted_output_is_marked() {
+    let cluster = Cluster::start("large results", 1, &[]);
+    // The large outputs take 3 MiB at most, and leave the rest of the frame to the small ones.
+    let submit = |bytes: usize, count: usize| {
+        let command = ["head", "-c", &bytes.to_string(), "/dev/zero"];
+        let id = cluster.ok(&[&["submit", "--keep-output", "1MiB", "--"], &command[..]].concat());
+        cluster.ok(&["wait", id.trim()]);
+        vec![id.trim().parse::<JobId>().unwrap(); count]
+    };
+    let (large, small) = (submit(1 << 20, 4), submit(16_384, 100));
+    let wait = |agent: &str, ids: Vec<JobId>| {
+        let mut client = Client::greeting(cluster.addr(1).parse().unwrap(), &Hello::client(agent));
+        client.greeted();
+        let reply = ask(&mut client, &Request::WaitJobs { ids, wait_ms: 0 });
+        let Reply::Waited(jobs) = reply else { panic!("{reply:?}") };
+        jobs
+    };
+    for (ids, whole) in [(large.clone(), 3), ([large.clone(), small].concat(), 2)] {
+        for (at, job) in wait("raftq cli/0.1.0", ids).into_iter().enumerate() {
+            let job = job.unwrap();
+            let is_omitted = (whole..4).contains(&at);
+            assert_eq!((job.output_cut, job.is_stdout_cut()), (is_omitted, is_omitted), "{at}");
+            if is_omitted {
+                assert!(job.stdout().is_empty() && job.output.starts_with(b"[raftq: output too"));
+            } else {
+                assert_eq!(job.stdout().len(), if at < 4 { 1 << 20 } else { 16_384 });
+            }
+        }
+    }
+    let deferred = wait("raftq client/0.1.0", large).pop().unwrap().unwrap_err();
+    assert_eq!(deferred.code, Code::ResourceExhausted, "a library requests the job again");
+}
+
+#[test]
 fn more_than_64_variables_need_level_7() {
     let level =
         |count| new_job(with_setup(Setup { env: variables(count), ..Setup::default() })).level();

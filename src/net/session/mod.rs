@@ -111,6 +111,7 @@ pub async fn serve(
         frames_left: 0,
         has_asked: false,
         is_old_client: old_clients::is_old(&guest.agent),
+        is_old_cli: old_clients::is_old_cli(&guest.agent),
         questions: VecDeque::new(),
         reading: BTreeMap::new(),
         out: Vec::new(),
@@ -285,6 +286,7 @@ struct Session {
     /// A request was sent to the Raft thread in this turn.
     has_asked: bool,
     is_old_client: bool,
+    is_old_cli: bool,
     /// Requests waiting to read an image.
     questions: VecDeque<Question>,
     /// The memory reserved for each image read that is running or has a queued response.
@@ -631,9 +633,10 @@ impl Session {
         };
         let reply = self.reply_to(number);
         let ctx = Arc::clone(&self.ctx);
+        let read = if self.is_old_cli { old_clients::answer_old_cli } else { Image::answer };
         task::spawn(async move {
             let working = ctx.images.of(&request).work(place).await;
-            let answer = spawn_blocking(move || image.answer(&request)).await;
+            let answer = spawn_blocking(move || read(*image, &request)).await;
             drop(working);
             reply.answer(answer.into());
         });

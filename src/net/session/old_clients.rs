@@ -3,15 +3,22 @@
 //! Those clients reject any response that contains a map of more than 64 entries. One job with many
 //! environment variables would therefore break every list that includes it. The clients only
 //! display the variables, so they get the first 63 and a note about the rest.
+//!
+//! The command line of those releases also needs all awaited jobs in one response. It gets a notice
+//! in place of each large output that does not fit. The libraries request such a job again.
 
 use std::sync::Arc;
 
 use crate::jobs::command_setup::ENV_COUNT_MAX_LEVEL_6;
 use crate::jobs::options::Options;
-use crate::wire::message::Reply;
+use crate::replica::reads::from_image::waited_in_one_response;
+use crate::replica::reads::point_in_time::Image;
+use crate::wire::message::{Reply, Request};
 
 /// The agent strings of those clients. Newer clients append their level.
-const AGENTS: [&str; 2] = ["raftq cli/0.1.0", "raftq client/0.1.0"];
+const AGENTS: [&str; 2] = [CLI_AGENT, "raftq client/0.1.0"];
+
+const CLI_AGENT: &str = "raftq cli/0.1.0";
 
 /// The placeholder variable that stands for the omitted variables.
 const OMITTED: &str = "RAFTQ_ENV_OMITTED";
@@ -19,6 +26,19 @@ const OMITTED: &str = "RAFTQ_ENV_OMITTED";
 /// Returns whether a client cannot read large maps.
 pub(super) fn is_old(agent: &str) -> bool {
     AGENTS.contains(&agent)
+}
+
+/// Returns whether a client treats an awaited job that did not fit in a response as an error.
+pub(super) fn is_old_cli(agent: &str) -> bool {
+    agent == CLI_AGENT
+}
+
+/// Responds to a request of an old command line from an image.
+pub(super) fn answer_old_cli(image: Image, request: &Request) -> Reply {
+    if let Request::WaitJobs { ids, .. } = request {
+        return waited_in_one_response(&image.machine(), ids);
+    }
+    image.answer(request)
 }
 
 /// Returns whether an old client would reject this response.

@@ -3,7 +3,8 @@
 use std::ops::Bound::{Excluded, Unbounded};
 
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
-use crate::jobs::job::Status;
+use crate::jobs::job::{JobView, Status};
+use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::codec;
 use crate::queue::index::workers::Worker;
@@ -20,7 +21,7 @@ use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
 };
-use crate::wire::reply::did_not_fit;
+use crate::wire::reply::{did_not_fit, waited_bytes_free};
 
 /// Maximum bytes of jobs in a response to `Reserve`. One job is always included.
 pub(in crate::replica) const RESERVE_BYTES_MAX: usize = 1 << 20;
@@ -147,6 +148,39 @@ pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
         job.with_output(view).ok_or_else(|| unreadable(*id, StoredPart::Output))
     };
     Reply::Waited(ids.iter().map(job).collect())
+}
+
+/// Like [`waited`], for a client that cannot request a job again. If a large output does not fit,
+/// a notice replaces it, and the job is marked as truncated.
+pub(crate) fn waited_in_one_response(machine: &Machine, ids: &[JobId]) -> Reply {
+    let job = |id: &JobId| machine.job(*id).ok_or_else(|| no_such_job(machine, *id));
+    let large_output = |id: &JobId| {
+        let job = machine.job(*id).filter(|it| it.status.is_final() && it.stored_output_len() > 0);
+        job.and_then(|job| job.kept_output())
+    };
+    let brief = |id: &JobId| {
+        let view = job(id)?.view(false);
+        Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
+    };
+    let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();
+    let mut bytes_left = waited_bytes_free(&results).min(WAITED_BYTES_MAX);
+    let complete = |(id, result): (&JobId, Result<JobView, Refusal>)| {
+        let view = result?;
+        let bytes = large_output(id).map(|output| output.bytes.len() + output.layout.memory());
+        let Some(rest) = bytes.and_then(|bytes| bytes_left.checked_sub(bytes)) else {
+            return Ok(view);
+        };
+        bytes_left = rest;
+        job(id)?.with_output(view).ok_or_else(|| unreadable(*id, StoredPart::Output))
+    };
+    Reply::Waited(ids.iter().zip(results).map(complete).collect())
+}
+
+fn with_omission_notice(view: JobView) -> JobView {
+    let notice =
+        format!("[raftq: output too large for this response; see: raftq logs {}]\n", view.id);
+    let layout = Layout::new([(Span::Gap(Stream::Stdout), notice.len())]);
+    JobView { output: notice.into(), output_cut: true, layout, ..view }
 }
 
 /// Returns the error for a payload or output whose file has been released or is damaged.
