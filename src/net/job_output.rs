@@ -53,10 +53,10 @@ pub async fn read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
     }
     let draining = ctx.stop.draining();
     let reading = Box::pin(async {
-        let reading = Reading::new(&ctx, asked);
+        let reading = Reading::new(&ctx, &pass, asked);
         if pass.is_bound() {
-            let (job, _) = reading.job().await?;
-            rights::check_queue(&pass, Some(&job.queue))?;
+            // `run` may read from the worker without looking up the job and its queue.
+            reading.job().await?;
         }
         reading.run().await
     });
@@ -70,15 +70,16 @@ pub async fn read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
 /// A request in progress.
 struct Reading<'a> {
     ctx: &'a Ctx,
+    pass: &'a Pass,
     asked: ReadOutput,
     /// The deadline on the node's clock.
     deadline_ms: u64,
 }
 
 impl<'a> Reading<'a> {
-    fn new(ctx: &'a Ctx, asked: ReadOutput) -> Self {
+    fn new(ctx: &'a Ctx, pass: &'a Pass, asked: ReadOutput) -> Self {
         let now_ms = (ctx.shared.clock)().0.saturating_mul(TICK_MS);
-        Self { ctx, deadline_ms: now_ms.saturating_add(asked.wait_ms), asked }
+        Self { ctx, pass, deadline_ms: now_ms.saturating_add(asked.wait_ms), asked }
     }
 
     fn left(&self) -> Duration {
@@ -163,11 +164,14 @@ impl<'a> Reading<'a> {
         }))
     }
 
-    /// Returns the job and the index at which it was read.
+    /// Returns the job and the index at which it was read, if the caller may see the job.
     async fn job(&self) -> Result<(JobView, Index), Refusal> {
         let read = Box::new(Request::GetJob { id: self.asked.id });
         let request = Request::ReadAt { consistency: Consistency::Linearizable, read };
         match told_index(replica_queries::reply(self.ctx, request, Duration::ZERO).await?) {
+            (Reply::Job(job), _) if self.pass.is_bound() && !self.pass.is_for(&job.queue) => {
+                Err(rights::no_job(job.id))
+            }
             (Reply::Job(job), Some(index)) => Ok((*job, index)),
             _ => Err(Refusal::internal("unexpected response from the Raft thread")),
         }

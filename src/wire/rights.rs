@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::{By, Pass, Right, Role, TOKEN_NAME_BYTES_MAX, TokenId};
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::{Body, NewJob, Serves};
-use crate::types::QueueName;
+use crate::types::{JobId, QueueName};
 use crate::wire::error::WireError;
 use crate::wire::message::{Code, Refusal, Reply, Request};
 use crate::wire::refusal::cut;
@@ -175,21 +175,27 @@ fn on_behalf(pass: &Pass, request: Request) -> Request {
     Request::By { by, request: Box::new(request) }
 }
 
+/// Returns the error for an unknown job. A job outside the queues of a token gets the same error.
+pub(crate) fn no_job(id: JobId) -> Refusal {
+    Refusal::not_found(format!("no job {id}"))
+}
+
 /// Filters a response, so that it shows only the queues that `pass` allows.
 #[must_use]
 pub fn shown(pass: &Pass, reply: Reply) -> Reply {
     if !pass.is_bound() {
         return reply;
     }
-    let hidden = || Refusal::not_found("no such job in the queues that this token can access");
     #[expect(clippy::wildcard_enum_match_arm, reason = "other responses need no filtering")]
     match reply {
-        Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(hidden()),
-        Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(hidden()),
+        Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(no_job(job.id)),
+        Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
         Reply::Waited(results) => {
             let seen = results.into_iter();
             let seen = seen.map(|it| {
-                it.and_then(|job| if pass.is_for(&job.queue) { Ok(job) } else { Err(hidden()) })
+                it.and_then(
+                    |job| if pass.is_for(&job.queue) { Ok(job) } else { Err(no_job(job.id)) },
+                )
             });
             Reply::Waited(seen.collect())
         }

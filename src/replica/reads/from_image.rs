@@ -22,6 +22,7 @@ use crate::wire::message::{
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
 };
 use crate::wire::reply::{did_not_fit, waited_bytes_free};
+use crate::wire::rights::no_job;
 
 /// Maximum bytes of jobs in a response to `Reserve`. One job is always included.
 pub(in crate::replica) const RESERVE_BYTES_MAX: usize = 1 << 20;
@@ -206,16 +207,14 @@ fn unreadable(id: JobId, part: StoredPart) -> Refusal {
     ))
 }
 
+/// Returns the error for a job that is unknown, purged, or hidden from the caller.
 #[must_use]
 pub fn no_such_job(machine: &Machine, id: JobId) -> Refusal {
-    let text = if machine.is_known(id) {
-        let how =
-            machine.status_of(id).map(|status| format!("; its status was {}", status.as_str()));
-        format!("job {id} has finished and was purged{}", how.unwrap_or_default())
-    } else {
-        format!("no job {id}")
-    };
-    Refusal::not_found(text)
+    if !machine.is_known(id) || machine.job(id).is_some() {
+        return no_job(id);
+    }
+    let how = machine.status_of(id).map(|status| format!("; its status was {}", status.as_str()));
+    Refusal::not_found(format!("job {id} has finished and was purged{}", how.unwrap_or_default()))
 }
 
 /// Converts a wire filter into a state machine filter, and clamps the filter's limit.

@@ -155,11 +155,14 @@ impl<W> Replica<W> {
 
     /// Responds to a wait, or parks it until its jobs have finished.
     pub(in crate::replica) fn wait_jobs(&mut self, waiter: W, ids: Vec<JobId>, deadline: Ticks) {
-        let open: BTreeSet<JobId> = ids
-            .iter()
-            .filter(|id| self.machine.job(**id).is_some_and(|job| !job.status.is_final()))
-            .copied()
-            .collect();
+        // Waiting for a job of another queue would tell a restricted token when that job finishes.
+        let token = self.callers.credential_of(&waiter).and_then(|id| self.machine.keys().get(&id));
+        let is_open = |id: &JobId| {
+            self.machine.job(*id).is_some_and(|job| {
+                !job.status.is_final() && token.is_none_or(|token| token.allows(&job.queue))
+            })
+        };
+        let open: BTreeSet<JobId> = ids.iter().copied().filter(is_open).collect();
         if open.is_empty() || deadline <= self.now {
             self.answer_waited(waiter, ids);
             return;

@@ -125,6 +125,10 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
 
 /// Waits up to `wait` for a job to finish.
 async fn wait_for(call: &Call, id: JobId, wait: Duration) -> Result<(), Refusal> {
+    if call.pass.is_bound() {
+        // The wait uses this node's credential, and would reveal when a hidden job finishes.
+        call.client().get(id).await?;
+    }
     let mut jobs = call.client().wait(&[id], Some(wait.min(WAIT_MAX))).await?;
     jobs.pop().ok_or_else(misplaced)?.map(drop)
 }

@@ -12,13 +12,46 @@ use raftq::jobs::options::Tags;
 use raftq::jobs::output_layout::Layout;
 use raftq::types::{Fence, Incarnation, JobId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Reply, Request};
+use raftq::wire::output::ReadOutput;
 
 use crate::support::harness::{Cluster, until};
+use crate::support::probe::{Caller, add_token};
 
 fn call(client: &Client, request: Request) -> Result<Reply, Code> {
     let options = CallOptions::timeout(std::time::Duration::from_secs(10));
     let answer = block_on(client.call(request, options));
     answer.map_err(|error| error.refusal().map_or(Code::Internal, |refusal| refusal.code))
+}
+
+#[test]
+fn job_of_another_queue_is_read_like_an_unknown_job() {
+    let cluster = Cluster::start("hidden jobs", 1, &["--slots", "0"]);
+    let token = add_token(&cluster, "mail", &["--role", "reader", "--queue", "mail"]);
+    let client = Client::builder().seeds([cluster.addr(1)]).token(token.clone()).build().unwrap();
+    let hidden = cluster.ok(&["submit", "--queue", "payroll", "--payload", "x"]);
+    for id in [hidden.trim().parse().unwrap(), raftq::client::job::new_id()] {
+        let expected = format!("no job {id}");
+        // The job never finishes, so a request that waited for it would time out.
+        for request in [
+            Request::ReadOutput(ReadOutput { id, wait_ms: 30_000, ..ReadOutput::default() }),
+            Request::WaitJobs { ids: vec![id], wait_ms: 30_000 },
+            Request::GetJob { id },
+            Request::WhyJob { id },
+        ] {
+            let options = CallOptions::timeout(std::time::Duration::from_secs(20));
+            let refusal = match block_on(client.call(request, options)) {
+                Ok(Reply::Waited(mut jobs)) => jobs.remove(0).unwrap_err(),
+                other => other.unwrap_err().refusal().unwrap().clone(),
+            };
+            assert_eq!((refusal.code, &refusal.message), (Code::NotFound, &expected));
+        }
+        for route in ["", "?wait=30s", "/why", "/result", "/output"] {
+            let line = format!("GET /api/v1/jobs/{id}{route}");
+            let caller = Caller::with("mail", &token);
+            let (status, text) = caller.http(cluster.addr(1), &line, "", "").unwrap();
+            assert!(status == 404 && text.contains(&format!("\"{expected}\"")), "{line}: {text}");
+        }
+    }
 }
 
 /// Rule S11. The clients present tokens, although the user of this process would need none.
