@@ -5,7 +5,7 @@ use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::session::Session;
 use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
-use crate::jobs::retry_order::prerequisites_first;
+use crate::jobs::retry_order::retry_order;
 use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
 
@@ -25,7 +25,19 @@ pub(super) fn in_order(ids: &[JobId], session: &Session) -> Result<Vec<JobId>, F
     }
     let options = found.iter().map(|options| options.as_deref().unwrap_or(Options::NONE));
     let jobs: Vec<_> = ids.iter().copied().zip(options).collect();
-    Ok(prerequisites_first(&jobs).into_iter().filter_map(|at| ids.get(at).copied()).collect())
+    Ok(positions(&jobs, session)?.into_iter().filter_map(|at| ids.get(at).copied()).collect())
+}
+
+/// Returns the positions of `jobs` in retry order.
+pub(super) fn positions(
+    jobs: &[(JobId, &Options)],
+    session: &Session,
+) -> Result<Vec<usize>, Failure> {
+    // The nodes order the jobs within a request.
+    if jobs.len() <= ASKED_AT_ONCE_MAX || !jobs.iter().any(|(_, options)| options.is_tied()) {
+        return Ok((0..jobs.len()).collect());
+    }
+    Ok(retry_order(jobs, session.status()?.level))
 }
 
 /// Reports retried jobs that are blocked by another job, which also needs a retry. Checks only the

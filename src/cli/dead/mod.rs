@@ -23,7 +23,6 @@ use crate::format::number::Number;
 use crate::format::values;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
-use crate::jobs::retry_order::prerequisites_first;
 use crate::types::{GroupName, JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
@@ -409,8 +408,8 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
     let mut dead = all_dead(args, session)?;
     if deed == Operation::Retry {
         let jobs: Vec<_> = dead.iter().map(|job| (job.id, job.options())).collect();
-        dead =
-            prerequisites_first(&jobs).into_iter().filter_map(|at| dead.get(at).cloned()).collect();
+        let positions = dependents::positions(&jobs, session)?;
+        dead = positions.into_iter().filter_map(|at| dead.get(at).cloned()).collect();
     }
     let total = u64::try_from(dead.len()).unwrap_or(u64::MAX);
     let (mut done, mut left, mut exit) = (0u64, 0u64, Exit::Ok);

@@ -58,6 +58,32 @@ fn retry_of_many_dependents_runs_none_before_their_prerequisite() {
 }
 
 #[test]
+fn dependents_of_a_bulk_retry_fail_when_their_prerequisite_fails_again() {
+    let cluster = Cluster::start("bulk retry", 1, &["--slots", "1"]);
+    let first = submit(&cluster, &["--", "false"]);
+    wait_for(&cluster, &first, "failed");
+    // More jobs than one request takes.
+    let lines = "true\n".repeat(1100);
+    let args = ["submit", "--after", &first, "--lines", "-"];
+    let ids = String::from_utf8(cluster.raftq_in(&args, lines.as_bytes()).stdout).unwrap();
+    let all_fail = || {
+        let failed = || cluster.json(&["queue", "list"])["failed"] == 1101;
+        until("all jobs fail", || failed().then_some(()));
+    };
+    all_fail();
+    assert_eq!(cluster.ok(&["dead", "retry", "--all"]), "1101\n");
+    all_fail();
+    let unknown = raftq::client::job::new_id().to_string();
+    let ids: Vec<&str> = [first.as_str(), &unknown].into_iter().chain(ids.lines()).collect();
+    let response = http::call(cluster.addr(1), "POST", "jobs:retry", &json!({"ids": ids})).json();
+    for (at, id) in ids.iter().enumerate() {
+        let result = &response["jobs"][at];
+        assert!(result["id"] == *id && (result["status"] == "pending") == (at != 1), "{result}");
+    }
+    all_fail();
+}
+
+#[test]
 fn next_job_starts_when_the_cancelled_command_has_ended() {
     let cluster = Cluster::start("stopping", 1, &["--slots", "2"]);
     let log = cluster.dir().join("order");
