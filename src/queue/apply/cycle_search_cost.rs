@@ -48,7 +48,7 @@ impl Machine {
 
     /// Estimates how many jobs a search from `start` visits, up to `max`. The estimate is an upper
     /// bound, because a job may be counted once per path.
-    fn looks_from(&self, start: JobId, max: usize) -> usize {
+    pub(super) fn looks_from(&self, start: JobId, max: usize) -> usize {
         let (mut to_see, mut looks) = (vec![start], 0);
         while let Some(at) = to_see.pop() {
             let callback = self.job(at).and_then(|job| job.batch()).map(|(callback, _)| callback);

@@ -13,6 +13,9 @@ use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{JobId, Level};
 
+/// A cycle search that visits fewer jobs is cheap enough to run for every retried job of an entry.
+const SMALL_SEARCH_LOOKS: usize = 16;
+
 /// The state of a new job's prerequisites.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::queue) struct Prerequisites {
@@ -309,9 +312,9 @@ impl Machine {
     /// Checks whether retrying a job would create a cycle, and returns the prerequisite in that
     /// cycle.
     ///
-    /// `searches_left` limits the number of searches for one entry. The limit may hide a cycle, but
-    /// no job starts early as a result. The jobs in the cycle stay pending, and `raftq why` shows
-    /// what each job is waiting for.
+    /// `searches_left` limits the number of large searches for one entry. The limit may hide a
+    /// cycle, but no job starts early as a result. The jobs in the cycle stay pending, and `raftq
+    /// why` shows what each job is waiting for.
     pub(in crate::queue) fn cycle_on_retry(
         &mut self,
         job: &Job,
@@ -327,14 +330,15 @@ impl Machine {
         if through_batch.is_some()
             || self.level < Level::ORDERING
             || waits == 0
-            || *searches_left == 0
             || !self.dependencies.is_awaited(job.id)
         {
             return through_batch;
         }
+        if self.looks_from(job.id, SMALL_SEARCH_LOOKS) >= SMALL_SEARCH_LOOKS {
+            *searches_left = searches_left.checked_sub(1)?;
+        }
         // Allow the retry if the search reaches its limit. Otherwise a job with many dependents
         // could never be retried.
-        *searches_left -= 1;
         self.waiter_among(job.id, after, waits).unwrap_or(None)
     }
 

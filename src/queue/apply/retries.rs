@@ -25,7 +25,7 @@ pub(in crate::queue) const GIVEN_BACK: &str = "given back";
 /// A release counts as an interruption only if the job has run for at least this long.
 pub(in crate::queue) const INTERRUPTION_MS_MIN: u64 = 1000;
 
-/// Limits the cycle searches in one entry. Each search covers the dependents of one retried job.
+/// Limits the large cycle searches in one entry. A search covers one retried job's dependents.
 const CYCLE_SEARCHES_MAX: usize = 4;
 
 impl Machine {
@@ -182,12 +182,21 @@ impl Machine {
             ids.iter().enumerate().map(|(at, id)| (place(*id), at, *id)).collect();
         order.sort_unstable();
         let mut searches_left = CYCLE_SEARCHES_MAX;
+        let mut orphans = Vec::new();
         let mut outcomes: Vec<_> = order
             .into_iter()
             .map(|(_, at, id)| {
-                (at, id, self.retry_one(id, ignores_after, &mut searches_left, events))
+                (at, id, self.retry_one(id, ignores_after, &mut searches_left, &mut orphans))
             })
             .collect();
+        // These jobs fail last, so that the dependents that were retried with them fail too.
+        for (id, prerequisite) in orphans {
+            let reason = format!(
+                "prerequisite {prerequisite} was purged and is not known to have completed; to run \
+                 this job anyway: raftq dead retry --ignore-after {id}"
+            );
+            self.end(id, End::decided(Status::Failed, &reason), events);
+        }
         for (_, id, outcome) in &outcomes {
             if self.level < Level::ORDERING && *outcome == RetryOutcome::Retried {
                 self.release_again(*id);
@@ -197,13 +206,14 @@ impl Machine {
         outcomes.into_iter().map(|(.., outcome)| outcome).collect()
     }
 
-    /// Requeues a job at its old position, with a fresh set of attempts.
+    /// Requeues a job at its old position, with a fresh set of attempts. If a prerequisite was
+    /// purged, adds the job and that prerequisite to `orphans`, and the caller must fail the job.
     fn retry_one(
         &mut self,
         id: JobId,
         ignores_after: bool,
         searches_left: &mut usize,
-        events: &mut Vec<Event>,
+        orphans: &mut Vec<(JobId, JobId)>,
     ) -> RetryOutcome {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id)).map(Arc::clone);
         let Some(job) = job else { return RetryOutcome::NotFound };
@@ -233,11 +243,7 @@ impl Machine {
         if ignores_after {
             self.ignore_after(id);
         } else if let Some(other) = unmet.purged {
-            let reason = format!(
-                "prerequisite {other} was purged and is not known to have completed; to run \
-                 this job anyway: raftq dead retry --ignore-after {id}"
-            );
-            self.end(id, End::decided(Status::Failed, &reason), events);
+            orphans.push((id, other));
         } else {
             self.reopen_callback(id);
         }

@@ -134,6 +134,31 @@ fn retry_that_would_close_a_cycle_through_a_batch_is_rejected_in_either_order() 
 }
 
 #[test]
+fn bulk_retry_rejects_every_small_cycle() {
+    let mut rig = rig([job(1, Options { hold: true, ..Options::default() })]);
+    for number in 10..20 {
+        rig.submit(job(number, after(1, AfterFailed::Fail)));
+        rig.cancel(number);
+        let member = Options { batch: Some(id(1)), ..after(number, AfterFailed::Fail) };
+        rig.submit(job(number + 10, member));
+        retry(&mut rig, number + 10);
+    }
+    let outcome = rig.apply(Command::RetryJob((10..20).map(id).collect()));
+    assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Cycle(id(1)); 10]));
+}
+
+#[test]
+fn dependents_fail_with_a_job_that_is_retried_after_its_prerequisite_was_purged() {
+    let chain = (2..=4).map(|number| job(number, after(number - 1, AfterFailed::Fail)));
+    let mut rig = rig([command(1)].into_iter().chain(chain));
+    run(&mut rig, 1, false);
+    rig.apply(Command::PurgeJob(vec![id(1)]));
+    let outcome = rig.apply(Command::RetryJob((2..=4).map(id).collect()));
+    assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 3]));
+    assert_eq!([2, 3, 4].map(|number| status(&rig, number)), [Status::Failed; 3]);
+}
+
+#[test]
 fn ignoring_prerequisites_also_skips_the_start_time() {
     for is_retried_first in [false, true] {
         let timed = Options { at_ms: Some(Millis(60_000)), ..after(1, AfterFailed::Fail) };
