@@ -11,6 +11,7 @@ use crate::jobs::change::Change;
 use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped, StatusUpdate};
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::next_step::NextStep;
+use crate::queue::apply::cron_outcomes::EndedCronJob;
 use crate::queue::apply::draining_workers::Draining;
 use crate::queue::apply::job_changes::Before;
 use crate::queue::apply::results::ReaderState;
@@ -76,7 +77,7 @@ pub struct Machine {
     /// The changes made by the current entry. Empty between entries.
     pub(in crate::queue) changes: Vec<Change>,
     /// The jobs of crons that the current entry finished. Empty between entries.
-    pub(in crate::queue) ended_cron_jobs: Vec<JobId>,
+    pub(in crate::queue) ended_cron_jobs: Vec<EndedCronJob>,
     /// The caller of the current entry. `None` between entries.
     pub(in crate::queue) by: Option<By>,
 }
@@ -666,7 +667,7 @@ impl Machine {
             (batch, is_of_cron) = (job.batch(), job.options().cron.is_some());
         });
         if is_of_cron {
-            self.ended_cron_jobs.push(id);
+            self.ended_cron_jobs.push(EndedCronJob::new(id));
         }
         self.unlock_ended(id);
         self.note_ended(id, status, order, batch);

@@ -8,7 +8,7 @@ use crate::jobs::command::{Event, SubmitOutcome};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::{CronOrigin, CronOutcome};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
-use crate::jobs::job::{Body, NewJob, Status};
+use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX, Status};
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::digest::Fold;
@@ -21,7 +21,30 @@ use crate::types::{JobId, Level, Millis};
 /// each failure.
 const ON_FAILURE_TIMEOUT_MS: u64 = 600_000;
 
+/// A cron's job that the current entry finished.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct EndedCronJob {
+    id: JobId,
+    /// The reported output, if the job's ending may not have it. The state machine cannot read a
+    /// stored output back from disk.
+    output: Option<Bytes>,
+}
+
+impl EndedCronJob {
+    pub(in crate::queue) fn new(id: JobId) -> Self {
+        Self { id, output: None }
+    }
+}
+
 impl Machine {
+    /// Remembers the output of a report that has just finished a cron's job. Does nothing after any
+    /// other report.
+    pub(super) fn note_cron_output(&mut self, id: JobId, output: Bytes) {
+        if let Some(ended) = self.ended_cron_jobs.last_mut().filter(|ended| ended.id == id) {
+            ended.output = Some(output);
+        }
+    }
+
     /// Submits a cron's job for a slot, or for the time of a trigger.
     pub(super) fn submit_for_cron(
         &mut self,
@@ -41,7 +64,7 @@ impl Machine {
 
     /// Records the outcomes of the cron jobs that this entry finished.
     pub(in crate::queue) fn record_cron_outcomes(&mut self, events: &mut Vec<Event>) {
-        for id in std::mem::take(&mut self.ended_cron_jobs) {
+        for EndedCronJob { id, output } in std::mem::take(&mut self.ended_cron_jobs) {
             let Some(job) = self.jobs.get(&id).map(Arc::clone) else { continue };
             let (Some(origin), Some(ending)) = (&job.options().cron, &job.ending) else { continue };
             // A cron that is newer than the job only reuses the name.
@@ -60,8 +83,9 @@ impl Machine {
                 },
                 exit_code: ending.exit_code,
             });
+            let output = output.as_deref().unwrap_or_else(|| ending.output());
             if job.status == Status::Failed
-                && let Some(new) = failure_job(&cron, &job, origin, ending)
+                && let Some(new) = failure_job(&cron, &job, origin, ending, output)
                 && self.submit_valid(&new, &EntryJobs::new(&[]), events) != SubmitOutcome::Created
             {
                 let why = "its on-failure command was rejected: the queue is full or draining";
@@ -73,11 +97,17 @@ impl Machine {
 }
 
 /// Builds the job that runs a cron's failure command, if the cron has one.
-fn failure_job(cron: &Cron, failed: &Job, origin: &CronOrigin, ending: &Ending) -> Option<NewJob> {
+fn failure_job(
+    cron: &Cron,
+    failed: &Job,
+    origin: &CronOrigin,
+    ending: &Ending,
+    output: &[u8],
+) -> Option<NewJob> {
     let template = cron.new.options.as_deref()?;
     let command = template.on_failure.as_deref()?;
     let env = template.setup.as_ref().map(|setup| setup.env.clone()).unwrap_or_default();
-    let stdin = Some(report(failed, origin, ending));
+    let stdin = Some(report(failed, origin, ending, output));
     let options = Options {
         priority: PRIORITY_MAX,
         ttl_ms: template.ttl_ms,
@@ -99,13 +129,22 @@ fn failure_job(cron: &Cron, failed: &Job, origin: &CronOrigin, ending: &Ending) 
     })
 }
 
-/// Builds the failure command's stdin: a summary, an empty line, and the failed job's output.
-fn report(failed: &Job, origin: &CronOrigin, ending: &Ending) -> Bytes {
+/// Builds the failure command's stdin: a summary, an empty line, and at most the last
+/// [`OUTPUT_BYTES_MAX`] bytes of the failed job's output.
+fn report(failed: &Job, origin: &CronOrigin, ending: &Ending, output: &[u8]) -> Bytes {
     let (id, error) = (failed.id, ending.error.as_deref().unwrap_or("no error was reported"));
     let mut text = format!("Job {id} of cron {} failed: {error}\n\n", origin.name).into_bytes();
-    match failed.kept_output() {
-        Some(_) => text.extend(format!("The output is large; see: raftq logs {id}\n").bytes()),
-        None => text.extend(ending.output()),
+    let mut omitted = output.len().saturating_sub(OUTPUT_BYTES_MAX);
+    if omitted > 0 {
+        // Skip the rest of a UTF-8 character that was split.
+        let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;
+        omitted += output.iter().skip(omitted).take(3).take_while(is_continuation).count();
+        let notice =
+            format!("[raftq: the first {omitted} bytes are left out; see: raftq logs {id}]\n");
+        text.extend(notice.bytes());
+    } else if ending.output_cut {
+        text.extend(b"[raftq: only a part of the output was kept]\n");
     }
+    text.extend(output.get(omitted..).unwrap_or_default());
     text.into()
 }

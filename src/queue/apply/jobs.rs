@@ -242,6 +242,9 @@ impl Machine {
             let (update, kept) = split_output(job, update);
             self.end_attempt(update.job, End::reported(&update.verdict), next, events);
             self.keep_output(update.job, kept.as_ref().unwrap_or(&update.verdict));
+            if let Some(kept) = kept {
+                self.note_cron_output(update.job, kept.output);
+            }
             return UpdateOutcome::Applied;
         }
         // Workers resend a report until they get a response, so accept duplicates. An earlier

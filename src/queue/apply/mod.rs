@@ -2,7 +2,7 @@
 
 mod atomic_submit;
 mod change_feed;
-mod cron_outcomes;
+pub(super) mod cron_outcomes;
 mod crons;
 pub mod cycle_search_cost;
 mod dependencies;

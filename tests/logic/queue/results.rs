@@ -287,3 +287,34 @@ fn cron_records_outcomes_and_runs_its_failure_command() {
     let forged = Options { cron: options.cron.clone(), ..Options::default() };
     assert!(matches!(submit(&mut rig, 8, forged), SubmitOutcome::Invalid(_)));
 }
+
+#[test]
+fn failure_command_gets_the_end_of_a_long_output_with_a_notice() {
+    let omitted = |bytes| {
+        format!("[raftq: the first {bytes} bytes are left out; see: raftq logs {}]\n", id(1))
+    };
+    let truncated = String::from("[raftq: only a part of the output was kept]\n");
+    for (limit, start, kept, notice) in [
+        (1 << 20, "", 16_384, String::new()),
+        (1 << 20, "a", 16_384, omitted(1)),
+        (1 << 20, "é", 16_383, omitted(2)),
+        (1024, "a", 1024, truncated),
+    ] {
+        let mut rig = rig(Limits::default());
+        let name = CronName::new("backup").unwrap();
+        let on_failure = Some(Arc::new("./notify".into()));
+        let options = Options { on_failure, keep_output: Some(limit), ..Options::default() };
+        let new = NewCron { options: Options::shared(options), ..cron("backup", Missed::Skip) };
+        let (cron, next_ms, placing) = (Arc::new(new), Some(Millis(1 << 40)), Placing::default());
+        rig.apply(Command::AddCron(AddCron { cron, next_ms, placing }));
+        rig.apply(Command::ChangeCron(name.clone(), CronChange::Trigger(id(1)), None));
+        let end = "z".repeat(kept);
+        run(&mut rig, 1, false, format!("{start}{end}"));
+        restore(&mut rig);
+        let history = listed(&rig, Filter { cron: Some(name), ..Filter::default() });
+        let handler = history.into_iter().find(|job| *job != id(1)).unwrap();
+        let options = rig.machine.view(handler).unwrap().options.unwrap();
+        let stdin = options.setup.as_ref().unwrap().stdin.clone().unwrap();
+        assert!(stdin.ends_with(format!("exit code 1\n\n{notice}{end}").as_bytes()), "{notice}");
+    }
+}
