@@ -13,6 +13,7 @@ pub(crate) fn tests() -> Vec<Test> {
             an_interrupted_or_closed_connection_is_not_reused,
             wait_keeps_the_results_of_purged_jobs,
             a_retry_can_ignore_prerequisites,
+            a_long_batch_keeps_the_order_of_its_groups,
             ignored_input_is_rejected_and_truncated_output_is_reported,
             handlers_can_use_multiprocessing_fork_and_a_shared_client,
             forked_copies_of_a_worker_are_separate_workers,
@@ -95,6 +96,10 @@ fn a_doubled_sigterm_is_one_graceful_stop() {
 
 fn a_withdrawn_job_is_reported_when_its_handler_returns() {
     check(&single_node(), "worker_checks withdrawn_job");
+}
+
+fn a_long_batch_keeps_the_order_of_its_groups() {
+    check(&single_node(), "client_checks batch_order");
 }
 
 fn a_retry_can_ignore_prerequisites() {

@@ -279,6 +279,33 @@ def ignored_input():
             assert text in str(error), error
 
 
+def batch_order():
+    """No job of a batch overtakes an earlier job of its group that has to be submitted again."""
+    class FailsOnce(raftq.Client):
+        def call(self, *arguments):
+            if failures:
+                raise failures.pop()
+            return super().call(*arguments)
+
+    size = raftq.BATCH_JOBS_MAX
+    for queue, failure, name in [
+        ("full", raftq.Refused("full", raftq.RESOURCE_EXHAUSTED, "RESOURCE_EXHAUSTED"),
+         "RESOURCE_EXHAUSTED"),
+        ("lost", raftq.OutcomeUnknown("no response", unknown=True), "UNAVAILABLE"),
+    ]:
+        failures = [failure]
+        job = {"payload": b"", "queue": queue, "group": "a"}
+        others = [{**job, "group": "b"}, {**job, "queue": "other"},
+                  {"payload": b"", "queue": queue}]
+        with FailsOnce(ADDRS) as client:
+            results = client.submit_batch([job] * (2 * size + 1) + others + [job])
+            assert results[:size] == [failure] * size
+            for error in results[size:-4] + results[-1:]:
+                assert (error.name, error.unknown, error.is_final()) == (name, False, False), error
+            assert [result["created"] for result in results[-4:-1]] == [True] * 3
+            assert len(client.list(queue=queue)) == 2
+
+
 def ignore_after():
     """A retry waits for a cancelled prerequisite unless it is told not to."""
     with raftq.Client(ADDRS) as client:
