@@ -2,5 +2,6 @@
 
 mod api;
 mod pages;
+mod request_keys;
 mod results;
 mod schema;
