@@ -34,10 +34,11 @@ pub(super) fn grouped(command: Command, groups: &[(&str, &[&str])]) -> Command {
     let is_grouped = |name: &str| groups.iter().any(|(_, names)| names.contains(&name));
     let others: Vec<&str> = visible().map(Command::get_name).filter(|it| !is_grouped(it)).collect();
     let style = command.get_styles().get_header();
+    let width = visible().map(|it| it.get_name().len()).max().unwrap_or_default();
     let mut listing = String::new();
     for (heading, names) in groups.iter().copied().chain([("Other", others.as_slice())]) {
         let members = names.iter().filter_map(|name| command.find_subcommand(name));
-        let rows: String = members.map(row).collect();
+        let rows: String = members.map(|it| row(it, width)).collect();
         if !rows.is_empty() {
             listing += &format!("{style}{heading}:{style:#}\n{rows}\n");
         }
@@ -47,7 +48,20 @@ pub(super) fn grouped(command: Command, groups: &[(&str, &[&str])]) -> Command {
     command.help_template(format!("{head}\n\n{listing}{options}{{after-help}}"))
 }
 
-fn row(subcommand: &Command) -> String {
+fn row(subcommand: &Command, width: usize) -> String {
     let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
-    format!("  {:<10}{about}\n", subcommand.get_name())
+    format!("  {:<width$}  {about}\n", subcommand.get_name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_subcommand_is_separated_from_its_summary() {
+        let subcommands = ["get", "retry-after"].map(|name| Command::new(name).about("Summary"));
+        let mut command = grouped(Command::new("raftq").subcommands(subcommands), &[]);
+        let help = command.render_help().to_string();
+        assert!(help.contains("  get          Summary\n  retry-after  Summary\n"), "{help}");
+    }
 }
