@@ -56,6 +56,12 @@ fn item(line: u64, asked: JobOptions, defaults: &Defaults) -> Result<Item, Strin
     let wait = asked.wait.unwrap_or_default();
     let id = asked.id.unwrap_or_else(Session::new_id);
     let job = new_job::job(asked, id, &defaults.queue, &defaults.options)?;
+    // Crons share the options of jobs, so the parser accepts `on-failure`.
+    if job.options.as_ref().is_some_and(|options| options.on_failure.is_some())
+        && let Some(fault) = job.fault()
+    {
+        return Err(fault);
+    }
     Ok(Item { line, job, wait })
 }
 

@@ -331,3 +331,9 @@ fn any_id_is_found_in_what_was_printed_and_by_its_parts() {
         }
     }
 }
+
+#[test]
+fn an_option_for_crons_invalidates_the_whole_batch() {
+    let file = "{\"command\":\"a\"}\n{\"command\":\"b\",\"on-failure\":\"c\"}";
+    refused(&Form::Json, file, 2, "only a cron can have");
+}
