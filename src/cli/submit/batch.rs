@@ -54,7 +54,9 @@ pub fn run(source: &Path, args: &SubmitArgs, session: &Session, out: &mut Out) -
     let options =
         resolve(args.options.clone(), source != Path::new("-")).map_err(Failure::usage)?;
     options.options().map_err(Failure::usage)?;
-    let options = JobOptions { replace: args.replace.then_some(true), ..options };
+    // With `--csv`, the group is a template, which must not become the default of a row.
+    let group = options.group.clone().filter(|_| args.csv.is_none());
+    let options = JobOptions { replace: args.replace.then_some(true), group, ..options };
     let defaults = Defaults { queue: args.queue.clone(), options, form };
     if args.atomic {
         return run_atomic(input, &defaults, args, session, out);

@@ -5,6 +5,9 @@ use serde_json::Value;
 
 use crate::cli::submit::template::Word;
 
+/// A template that starts with one of these is meant to be JSON.
+const JSON_STARTS: [&str; 3] = ["{\"", "[\"", "[{\""];
+
 pub(super) enum PayloadTemplate {
     /// A JSON object of all cells, with these column names as keys.
     Row(Vec<String>),
@@ -23,9 +26,16 @@ impl PayloadTemplate {
             text.push_str(cell);
             Ok(())
         })?;
-        let is_json = sample.trim_start().starts_with(['{', '[', '"'])
-            && serde_json::from_str::<IgnoredAny>(&sample).is_ok();
-        Ok(if is_json { Self::Json(word) } else { Self::Text(word) })
+        let start: String = sample.chars().filter(|it| !it.is_whitespace()).take(3).collect();
+        match serde_json::from_str::<IgnoredAny>(&sample) {
+            Ok(_) if start.starts_with(['{', '[', '"']) => Ok(Self::Json(word)),
+            // A typing error must not turn off the escaping of cells.
+            Err(error) if JSON_STARTS.iter().any(|it| start.starts_with(it)) => Err(format!(
+                "--payload starts like JSON but is invalid ({}): correct the template",
+                error.to_string().split(" at line ").next().unwrap_or_default()
+            )),
+            Ok(_) | Err(_) => Ok(Self::Text(word)),
+        }
     }
 
     fn row(names: &[String]) -> Result<Self, String> {
@@ -109,5 +119,13 @@ mod tests {
         assert!(filled(template, ["a", r#"1,"admin":true"#]).unwrap_err().contains("in quotes"));
         assert_eq!(filled(None, ["\"a\"", "007"]).unwrap(), r#"{"to":"\"a\"","cents":"007"}"#);
         assert_eq!(filled(Some("{to}: {cents}"), ["\"a\"", "7"]).unwrap(), "\"a\": 7");
+    }
+
+    #[test]
+    fn malformed_json_is_not_filled_as_text() {
+        for template in [r#"{"to":"{to}""#, r#"{ "to": "{to}", }"#, r#"[{"to":"{to}"}"#] {
+            assert!(filled(Some(template), ["a", "1"]).unwrap_err().contains("starts like JSON"));
+        }
+        assert_eq!(filled(Some("[urgent] {to}"), ["a", "1"]).unwrap(), "[urgent] a");
     }
 }

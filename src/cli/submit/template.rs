@@ -100,7 +100,9 @@ impl Template {
     pub(in crate::cli) fn fill(&self, cells: &[&str]) -> Result<JobOptions, String> {
         let fill = |word: &Word| word.fill(cells);
         let key = |word| fill(word)?.parse().map_err(|why| format!("unique: {why}"));
-        let group = |word| fill(word)?.parse().map_err(|why| format!("group: {why}"));
+        // An empty `{name?}` gives a job without a group.
+        let group = self.group.as_ref().map(fill).transpose()?.filter(|it| !it.trim().is_empty());
+        let group = group.map(|name| name.parse().map_err(|why| format!("group: {why}")));
         let variable = |(name, word): &(String, Word)| {
             fill(word).map(|value| Variable { name: name.clone(), value: Some(value) })
         };
@@ -118,7 +120,7 @@ impl Template {
                     .collect::<Result<_, _>>()?,
             ),
             unique: self.unique.as_ref().map(key).transpose()?,
-            group: self.group.as_ref().map(group).transpose()?,
+            group: group.transpose()?,
             chdir: self.chdir.as_ref().map(fill).transpose()?,
             env: Some(self.env.iter().map(variable).collect::<Result<_, _>>()?),
             ..JobOptions::default()

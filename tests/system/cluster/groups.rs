@@ -24,6 +24,9 @@ fn ordered_group_waits_for_a_job_that_asked_to_be_retried_later() {
     let csv =
         ["submit", "--wait", "--csv", "-", "--group", "{who}", "--", "printenv", "RAFTQ_GROUP"];
     assert_eq!(cluster.raftq_in(&csv, b"who\nother\n").stdout, b"other\n");
+    let optional = ["submit", "--wait", "--csv", "-", "--group", "{who?}", "--", "sh", "-c"];
+    let optional = [&optional[..], &["echo ${RAFTQ_GROUP-none}"]].concat();
+    assert_eq!(cluster.raftq_in(&optional, b"who,n\n,1\nother,2\n").stdout, b"none\nother\n");
     let groups = http::get(cluster.addr(1), "/api/v1/queues/default/groups").json();
     assert_eq!((&groups["count"], &groups["groups"][0]["pending"]), (&json!(1), &json!(2)));
 
