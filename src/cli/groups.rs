@@ -16,6 +16,7 @@ use crate::format::queue_rules::per_group;
 use crate::jobs::groups::{GroupRuleChange, GroupRules};
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::QueueName;
+use crate::wire::message::{Reply, Request};
 
 /// Options of `queue groups`.
 #[derive(Clone, Debug, Args)]
@@ -87,6 +88,7 @@ pub(super) fn change(
     out: &mut Out,
 ) -> Outcome {
     let change = per_group(change, ordered).map_err(Failure::usage)?;
+    let ends_order = matches!(change, GroupRuleChange::Limit(_)) && is_ordered(queue, session)?;
     let answer = session.client().change_group_rules(queue.clone(), change);
     let changed =
         session.told(answer, Effect::Writes).map_err(|failure| again(failure, session))?;
@@ -104,8 +106,22 @@ pub(super) fn change(
         out.line(&format!("{queue}  {}  {pending} pending, {running} running", change.in_words()))?;
     }
     out.flush()?;
+    if ends_order {
+        narrate(&format!(
+            "raftq: the groups of queue '{queue}' are no longer ordered. To restore the order, set \
+             a limit with --per-group --ordered"
+        ));
+    }
     if !GroupRules::default().changed(change).is_empty() {
         warn_if_unused(queue, changed, session);
     }
     Ok(Exit::Ok)
+}
+
+fn is_ordered(queue: &QueueName, session: &Session) -> Result<bool, Failure> {
+    let read = Request::ListGroups { queues: vec![queue.clone()], limit: 0 };
+    let Some(Reply::Groups(queues)) = session.read_if_supported(read, None)? else {
+        return Ok(false);
+    };
+    Ok(queues.iter().any(|it| it.rules.ordered))
 }

@@ -35,7 +35,8 @@ pub(super) struct RulesBody {
     #[serde(deserialize_with = "present")]
     #[schemars(range(min = 1, max = LIMIT_MAX))]
     limit_per_group: Option<Option<u32>>,
-    /// Start each group's jobs strictly in order. Requires `limit_per_group`.
+    /// Start each group's jobs strictly in order. Requires `limit_per_group`, and ends when that
+    /// limit is removed.
     #[serde(deserialize_with = "present")]
     #[schemars(with = "bool")]
     ordered: Option<bool>,
@@ -48,6 +49,8 @@ pub(super) struct RulesBody {
 pub(super) struct Changes {
     pub(super) per_group: Vec<GroupRuleChange>,
     pub(super) queue: Vec<QueueChange>,
+    /// `ordered` was omitted, so a new limit per group keeps its current value.
+    pub(super) keeps_order: bool,
 }
 
 /// Distinguishes `null` from an omitted key.
@@ -123,7 +126,7 @@ impl RulesBody {
                  limit_per_group or rate_per_group",
             ));
         }
-        Ok(Changes { per_group, queue })
+        Ok(Changes { per_group, queue, keeps_order: self.ordered.is_none() })
     }
 }
 

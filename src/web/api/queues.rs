@@ -6,6 +6,7 @@ use serde::Serialize;
 use crate::format::json::{GroupRulesShape, GroupShape, QueueShape};
 use crate::format::number::Number;
 use crate::format::values;
+use crate::jobs::groups::GroupRuleChange;
 use crate::replica::reads::from_image::queue_view;
 use crate::types::QueueName;
 use crate::web::api::queue_rules::RulesBody;
@@ -107,7 +108,13 @@ pub(super) async fn patch(call: Call, body: RulesBody) -> Result<Json<ChangedSha
     let mut shape =
         ChangedShape { queue: queue.to_string(), pending: Number(0), running: Number(0) };
     // These go first, so that a cluster below their level rejects the request as a whole.
-    for change in changes.per_group {
+    for mut change in changes.per_group {
+        if let GroupRuleChange::Limit(Some(limit)) = change
+            && changes.keeps_order
+            && call.client().groups(queue.clone(), 0).await?.rules.ordered
+        {
+            change = GroupRuleChange::OrderedLimit(limit);
+        }
         let changed = call.client().change_group_rules(queue.clone(), change).await?;
         (shape.pending, shape.running) = (Number(changed.pending), Number(changed.running));
     }

@@ -35,4 +35,19 @@ fn ordered_group_waits_for_a_job_that_asked_to_be_retried_later() {
     assert_eq!(cluster.json(&["get", &second])["output"], "café 1");
     let failed = cluster.json(&["list", "--group", "café 1", "--status", "failed"]);
     assert_eq!((&failed["id"], &failed["attempt"]), (&json!(first), &json!(2)));
+
+    // A new limit does not end the order silently.
+    let patch = |rules| {
+        let answer = http::call(cluster.addr(1), "PATCH", "/api/v1/queues/default", &rules);
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        cluster.ok(&["queue", "list"])
+    };
+    assert!(patch(json!({"limit_per_group": 2, "ordered": false})).contains("(limit=2)"));
+    assert!(patch(json!({"limit_per_group": 3})).contains("(limit=3)"));
+    patch(json!({"limit_per_group": 1, "ordered": true}));
+    assert!(patch(json!({"limit_per_group": 2})).contains("(limit=2,ordered)"));
+    for was_ordered in [true, false] {
+        let said = cluster.raftq(&["queue", "limit", "default", "2", "--per-group"]).stderr;
+        assert_eq!(String::from_utf8_lossy(&said).contains("no longer ordered"), was_ordered);
+    }
 }
