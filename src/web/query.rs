@@ -12,6 +12,8 @@ const SHOWN_BYTES_MAX: usize = 80;
 #[derive(Clone, Debug, Default)]
 pub struct Query {
     left: Vec<(String, String)>,
+    /// The parameters that have an empty value.
+    empty: Vec<(String, String)>,
     /// The names that the handler has requested.
     known: Vec<&'static str>,
 }
@@ -21,7 +23,18 @@ impl Query {
     #[must_use]
     pub fn new(text: &[u8]) -> Self {
         let pairs = form_urlencoded::parse(text).into_owned();
-        Self { left: pairs.filter(|(_, value)| !value.is_empty()).collect(), known: Vec::new() }
+        let (empty, left) = pairs.partition(|(_, value)| value.is_empty());
+        Self { left, empty, known: Vec::new() }
+    }
+
+    /// Fails if one of these parameters has an empty value.
+    pub(super) fn reject_empty(&self, names: &[&str]) -> Result<(), Refusal> {
+        match self.empty.iter().find(|(name, _)| names.contains(&name.as_str())) {
+            Some((name, _)) => {
+                Err(Refusal::invalid(format!("{name} is empty: specify a value, or omit it")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Consumes a parameter. Fails if the parameter appears twice.

@@ -86,6 +86,9 @@ pub(super) struct PageShape {
 }
 
 pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
+    // An unset variable in `?group=$CUSTOMER` must not list the jobs of every customer. The other
+    // filters ignore an empty value, for compatibility.
+    call.query.reject_empty(&["group", "batch", "cron", "meta"])?;
     let filter = filter(&mut call.query)?;
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;

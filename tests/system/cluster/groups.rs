@@ -35,6 +35,7 @@ fn ordered_group_waits_for_a_job_that_asked_to_be_retried_later() {
     assert_eq!(cluster.json(&["get", &second])["output"], "café 1");
     let failed = cluster.json(&["list", "--group", "café 1", "--status", "failed"]);
     assert_eq!((&failed["id"], &failed["attempt"]), (&json!(first), &json!(2)));
+    assert_eq!(http::get(cluster.addr(1), "/api/v1/jobs?group=").status, 400);
 
     // A new limit does not end the order silently.
     let patch = |rules| {
