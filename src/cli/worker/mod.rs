@@ -297,6 +297,12 @@ pub(super) fn check(args: &WorkerArgs) -> Result<(), Failure> {
 fn work(args: &WorkerArgs, session: &Session) -> Outcome {
     check(args)?;
     warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
+    if std::env::var_os("RAFTQ_TOKEN").is_some_and(|token| !token.is_empty()) {
+        narrate(
+            "raftq: commands do not inherit RAFTQ_TOKEN. If they run raftq inputs, retry-after or \
+             progress, give the worker its token with RAFTQ_TOKEN_FILE instead",
+        );
+    }
     let cannot = |why: String| Failure::other(format!("the worker cannot start: {why}"));
     let _lock = args.data.as_deref().map(claim).transpose().map_err(cannot)?;
     let (first, second) = signals().map_err(cannot)?;
