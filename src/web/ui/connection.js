@@ -13,6 +13,9 @@ const IDLE_REFRESH_MS = 1500;
 /** The content counts as stale if reloads have not succeeded for this long. */
 const STALE_MS = 5000;
 
+/** A longer gap between two checks means that the browser was busy or suspended. */
+const STALL_MS = 2000;
+
 const CHECK_INTERVAL_MS = 250;
 const RECONNECT_MS = 2000;
 const PROBE_TIMEOUT_MS = 2000;
@@ -25,6 +28,7 @@ let connectedAt = -Infinity;
 let heardAt = performance.now();
 /** When the page last became visible or was resumed. Staleness is measured from no earlier. */
 let watchedSince = performance.now();
+let checkedAt = performance.now();
 let errors = 0;
 let index = '';
 let nodeWarning = find('#warning')?.textContent ?? '';
@@ -58,6 +62,9 @@ function disconnect() {
 function check() {
   if (document.hidden) return;
   const now = performance.now();
+  // A stalled page could not receive heartbeats, so their absence says nothing about the node.
+  if (now - checkedAt > STALL_MS) watchedSince = now;
+  checkedAt = now;
   const isSilent = errors > 1 || now - Math.max(heardAt, watchedSince) > SILENCE_MS;
   const isStale = isLive && !isPaused && now - Math.max(loaded.at, watchedSince) > STALE_MS;
   const asOf = `Data as of ${loaded.date.toLocaleTimeString('en-GB')}.`;

@@ -93,6 +93,9 @@ document.addEventListener('submit', async (event) => {
 });
 
 document.addEventListener('click', (event) => {
+  // An action can finish between the two clicks of a double click. The second click would then hit
+  // whatever has moved under the pointer, such as Resume or the next row's Retry.
+  if (event.detail > 1 && closest(event, 'form[method=post] button')) event.preventDefault();
   if (closest(event, 'dialog [data-close]')) {
     event.preventDefault();
     dialog.close();

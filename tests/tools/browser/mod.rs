@@ -24,6 +24,7 @@ pub(crate) fn tests() -> Vec<Test> {
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
             duplicate_key_is_reported_and_a_long_payload_is_copied_whole,
             pages_warn_without_a_quorum_and_on_a_frozen_node,
+            stalled_browser_does_not_blame_the_node_and_a_double_click_acts_once,
         }
     }
 }
@@ -233,4 +234,28 @@ fn pages_warn_without_a_quorum_and_on_a_frozen_node() {
     browser.until(&shows("#warning", "is not responding. Data as of"));
     cluster.signal(1, "CONT");
     browser.until(&shows("#warning", "No leader"));
+}
+
+fn stalled_browser_does_not_blame_the_node_and_a_double_click_acts_once() {
+    let browser = Browser::start();
+    let cluster = Cluster::start("web stall", 1, &[]);
+    cluster.ok(&["queue", "limit", "default", "1"]);
+    browser.open(&format!("http://{}/queues/default", cluster.addr(1)));
+    browser.until("document.querySelector('#warning').textContent === ''");
+    // The clock jumps as it does after a stall. The timer fires after the page's next check.
+    let stall = "
+        const [warning, now] = [document.querySelector('#warning'), performance.now.bind(performance)];
+        performance.now = () => now() + 60000;
+        return new Promise((resolve) => {
+            new MutationObserver(() => resolve(warning.textContent)).observe(warning, { childList: true });
+            setTimeout(() => resolve(''), 300);
+        });";
+    assert_eq!(browser.run(stall), "");
+
+    let clicks = "
+        const button = document.querySelector('[data-key^=pause] button');
+        const click = (detail) => new MouseEvent('click', { detail, bubbles: true, cancelable: true });
+        return [2, 1].map((detail) => button.dispatchEvent(click(detail)));";
+    assert_eq!(browser.run(clicks), json!([false, true]), "only a first click submits");
+    browser.until("document.querySelector('[data-key^=resume]')");
 }
