@@ -306,6 +306,7 @@ fn cron_is_failing_until_a_run_completes_and_shows_its_runs() {
     let (first, second) = (run(), run());
     assert_eq!(rows(addr, "/crons/tidy"), [&*second, &*first]);
     assert_eq!(rows(addr, "/jobs?cron=tidy"), [&*second, &*first]);
+    assert_eq!(rows(addr, "/jobs?text=tidy"), [&*second, &*first]);
     assert!(has(&format!("/jobs/{first}"), "../crons/tidy"));
     assert!(has("/crons/tidy", "The last 2 runs failed"));
     assert_eq!(post(addr, &format!("do=purge&id={second}")).status, 303);

@@ -75,7 +75,7 @@ pub(crate) struct JobFilter {
     pub(crate) base: Filter,
     pub(crate) state: Option<State>,
     pub(crate) terms: Terms,
-    /// Text in the command, the payload, the task name, the group or an error.
+    /// Text in the command, the payload, the task name, the group, the cron's name or an error.
     text: Option<Text>,
     /// See [`failure::cause`].
     cause: Option<String>,
@@ -161,6 +161,7 @@ fn contains(job: &Job, text: &Text) -> bool {
     let is_in = |other: &str| text.is_in_payload(other.as_bytes());
     task_name(job.options()).is_some_and(is_in)
         || job.group().is_some_and(|group| is_in(group.as_str()))
+        || job.options().cron.as_ref().is_some_and(|cron| is_in(cron.name.as_str()))
         || job.ending.as_ref().and_then(|ending| ending.error.as_deref()).is_some_and(is_in)
         || failure::summary(job).is_some_and(|summary| is_in(&summary))
         || job.whole().is_some_and(|body| match job.kind {

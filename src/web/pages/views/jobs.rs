@@ -157,7 +157,7 @@ fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
                     aria-label=[has_error.then_some(name)];
             }
             input .grow name="text" value=(terms.value("text")) aria-label="Text"
-                placeholder="Text in command, payload, task, group or error" autocomplete="off";
+                placeholder="Text in command, payload, task, group, cron or error" autocomplete="off";
             input name="queue" value=(terms.value("queue")) aria-label="Queue"
                 placeholder="Queue" autocomplete="off";
             details .menu open[has_error] {
