@@ -307,12 +307,13 @@ fn cron_is_failing_until_a_run_completes_and_shows_its_runs() {
     assert_eq!(rows(addr, "/crons/tidy"), [&*second, &*first]);
     assert_eq!(rows(addr, "/jobs?cron=tidy"), [&*second, &*first]);
     assert_eq!(rows(addr, "/jobs?text=tidy"), [&*second, &*first]);
-    assert!(has(&format!("/jobs/{first}"), "../crons/tidy"));
+    assert!(has(&format!("/jobs/{first}"), "../crons/tidy\""));
+    assert!(has(&format!("/jobs/{first}"), "../crons/tidy/edit"));
     assert!(has("/crons/tidy", "The last 2 runs failed"));
     assert_eq!(post(addr, &format!("do=purge&id={second}")).status, 303);
     assert!(has("/", "2 times in a row") && has("/crons", "Failing"));
     assert_eq!(post(addr, "do=edit-cron&cron=tidy&spec=@yearly&line=true").status, 303);
-    run();
+    assert!(!has(&format!("/jobs/{}", run()), "tidy/edit"));
     assert!(!has("/", "in a row") && !has("/crons", "Failing"));
 }
 

@@ -26,7 +26,7 @@ use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{count, meter, number, sentence, short};
 use crate::web::pages::widgets::job_table::duration_ms;
 use crate::web::pages::widgets::links::{
-    breadcrumb, to_batch, to_cron, to_group, to_job, to_queue, to_worker,
+    breadcrumb, cron_path, to_batch, to_cron, to_group, to_job, to_queue, to_worker,
 };
 use crate::web::pages::widgets::states::state_badge;
 use crate::web::pages::widgets::{body, options};
@@ -92,6 +92,7 @@ fn content(
         div .columns {
             div {
                 (error(frame, job))
+                (cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
                     p #progress .card .progress {
                         (meter(progress.percent.into(), 100, "Progress"))
@@ -160,6 +161,23 @@ fn error(frame: &Frame, job: &Job) -> Markup {
             div .title { h2 { (title) } span .dim { (frame.when(at)) } }
             p .summary { (summary) }
             @if !text.is_empty() && text.trim() != summary { pre tabindex="0" { (text) } }
+        }
+    }
+}
+
+/// Points from a cron's failed run to the cron, because neither a retry nor a copy changes it.
+fn cron_hint(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+    let Some(cron) = &job.options().cron else { return html! {} };
+    let is_editable = frame.allows(Right::Admin) && seen.machine.crons().get(&cron.name).is_some();
+    html! {
+        @if job.status == Status::Failed && is_editable {
+            p #cron-hint .notice {
+                "Retry runs this job unchanged. To change it, "
+                a href=(frame.link(&format!("{}/edit", cron_path(&cron.name)))) {
+                    "edit cron " (cron.name)
+                }
+                ", then click Run now."
+            }
         }
     }
 }
