@@ -234,6 +234,8 @@ fn jobs_are_found_by_state_error_relation_and_time() {
         assert_eq!(rows(addr, &page), expected, "{page}");
     }
     assert!(get(addr, "/failed").text().contains("Retry 2 jobs"));
+    // No worker serves the payload, and two jobs have failed.
+    assert!(get(addr, "/").text().contains("1 problem and 1 warning"));
     assert!(!get(addr, &format!("/jobs/{scheduled}")).text().contains("hunter2"));
     assert!(get(addr, &format!("/jobs/{scheduled}?env=show")).text().contains("hunter2"));
 

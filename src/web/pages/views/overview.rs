@@ -60,8 +60,12 @@ fn verdict(seen: &Seen<'_>, frame: &Frame, status: &ClusterStatus, findings: &[F
         (Some(Warning::Behind), ..) => ("bad", "This node is out of sync".into()),
         (None, 0, 0) => ("good", "Healthy".into()),
         (None, 0, _) => ("warn", count(warnings, "warning", "warnings")),
-        (None, ..) => {
+        (None, _, 0) => {
             ("bad", count(problems, "problem needs attention", "problems need attention"))
+        }
+        (None, ..) => {
+            let problems = count(problems, "problem", "problems");
+            ("bad", format!("{problems} and {}", count(warnings, "warning", "warnings")))
         }
     };
     let alive = status.nodes.iter().filter(|node| node.is_alive).count();
