@@ -160,7 +160,7 @@ fn failures(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
             (jobs(total)) " failed in the last hour"
             @if groups.len() > 1 && largest.count == 1 { ", each with a different error." } @else {
                 @if groups.len() > 1 { ", " (number(largest.count)) " of them" }
-                " in queue " (to_queue(frame, &largest.newest.queue)) " with "
+                " in queue " (to_queue(frame, &largest.newest.queue)) ": "
                 code .error { (failure::summary(largest.newest).unwrap_or_default()) }
             }
         }
@@ -182,7 +182,7 @@ fn crons(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
                     "Cron " (name()) " failed "
                     @if failing.count > 1 { (number(failing.count)) " times in a row, last " }
                     (frame.ago(failing.finished))
-                    @if let Some(error) = failing.error() { " with " code .error { (error) } }
+                    @if let Some(error) = failing.error() { ": " code .error { (error) } }
                     @else { "." }
                 }
                 @if let Some(job) = failing.job {
