@@ -234,6 +234,8 @@ fn jobs_are_found_by_state_error_relation_and_time() {
         assert_eq!(rows(addr, &page), expected, "{page}");
     }
     assert!(get(addr, "/failed").text().contains("Retry 2 jobs"));
+    // No worker serves the payload, and two jobs have failed.
+    assert!(get(addr, "/").text().contains("1 problem and 1 warning"));
     assert!(!get(addr, &format!("/jobs/{scheduled}")).text().contains("hunter2"));
     assert!(get(addr, &format!("/jobs/{scheduled}?env=show")).text().contains("hunter2"));
 
@@ -306,12 +308,14 @@ fn cron_is_failing_until_a_run_completes_and_shows_its_runs() {
     let (first, second) = (run(), run());
     assert_eq!(rows(addr, "/crons/tidy"), [&*second, &*first]);
     assert_eq!(rows(addr, "/jobs?cron=tidy"), [&*second, &*first]);
-    assert!(has(&format!("/jobs/{first}"), "../crons/tidy"));
+    assert_eq!(rows(addr, "/jobs?text=tidy"), [&*second, &*first]);
+    assert!(has(&format!("/jobs/{first}"), "../crons/tidy\""));
+    assert!(has(&format!("/jobs/{first}"), "../crons/tidy/edit"));
     assert!(has("/crons/tidy", "The last 2 runs failed"));
     assert_eq!(post(addr, &format!("do=purge&id={second}")).status, 303);
     assert!(has("/", "2 times in a row") && has("/crons", "Failing"));
     assert_eq!(post(addr, "do=edit-cron&cron=tidy&spec=@yearly&line=true").status, 303);
-    run();
+    assert!(!has(&format!("/jobs/{}", run()), "tidy/edit"));
     assert!(!has("/", "in a row") && !has("/crons", "Failing"));
 }
 
