@@ -112,7 +112,5 @@ pub fn error_and_note(job: &JobView) -> (Option<String>, Option<String>) {
 
 /// Returns the start time that the submit specified, if any.
 pub fn asked_until(job: &JobView) -> Option<Millis> {
-    let options = job.options.as_deref()?;
-    let delayed = options.delay_ms.map(|ms| Millis(job.created_ms.0.saturating_add(ms)));
-    options.at_ms.or(delayed).filter(|at| *at > job.created_ms)
+    job.options.as_deref()?.start_ms(job.created_ms).filter(|at| *at > job.created_ms)
 }

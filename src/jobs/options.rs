@@ -273,6 +273,12 @@ impl Options {
         self.cron.as_ref().map(|_| "the `cron` option is set by the cluster: omit it".into())
     }
 
+    /// Returns the start time that these options request for a job submitted at `created_ms`.
+    #[cfg(feature = "server")]
+    pub(crate) fn start_ms(&self, created_ms: Millis) -> Option<Millis> {
+        self.delay_ms.map(|ms| Millis(created_ms.0.saturating_add(ms))).or(self.at_ms)
+    }
+
     /// Returns how many bytes of output the job keeps.
     pub(crate) fn output_limit(&self) -> usize {
         output_limit(self.keep_output)

@@ -131,10 +131,8 @@ fn crons(machine: &Machine, page: &mut Page) {
 /// Returns when the job began to wait: at its submission, its requested start or the end of its
 /// last attempt, whichever is latest.
 fn waits_since_ms(job: &Job) -> u64 {
-    let options = job.options();
-    let due = job.created_ms.0.saturating_add(options.delay_ms.unwrap_or(0));
     let tried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|past| past.ended_ms);
-    options.at_ms.into_iter().chain(tried).map(|time| time.0).fold(due, u64::max)
+    job.requested_start_ms().into_iter().chain(tried).fold(job.created_ms, Ord::max).0
 }
 
 #[cfg(test)]

@@ -21,6 +21,13 @@ use crate::seeded_bugs;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Fence, JobId, Level, Millis};
 
+impl Job {
+    /// Returns the start time that the submit requested, if any.
+    pub(crate) fn requested_start_ms(&self) -> Option<Millis> {
+        self.options().start_ms(self.created_ms)
+    }
+}
+
 impl Machine {
     /// Submits an entry's jobs in order. Once a job does not fit, the later new jobs of its group
     /// are rejected too.
@@ -141,9 +148,7 @@ impl Machine {
 
     /// Builds a new job's `Extra`, converting its options to absolute times.
     fn extra_of(&self, options: &Arc<Options>, tie: Option<Prerequisites>) -> Extra {
-        let after = |ms: u64| Millis(self.now.0.saturating_add(ms));
-        let start = options.delay_ms.map(after).or(options.at_ms);
-        let held_ms = start.filter(|at| *at > self.now);
+        let held_ms = options.start_ms(self.now).filter(|at| *at > self.now);
         let begins = held_ms.unwrap_or(self.now).0;
         Extra {
             held_ms,

@@ -69,9 +69,7 @@ impl Job {
 
     /// Returns the earliest start time that the submit requested, unless `run-now` skipped it.
     pub(crate) fn start_ms(&self) -> Option<Millis> {
-        let options = self.options();
-        let delayed = options.delay_ms.map(|ms| Millis(self.created_ms.0.saturating_add(ms)));
-        delayed.or(options.at_ms).filter(|_| !self.constraints().skips_start_time)
+        self.requested_start_ms().filter(|_| !self.constraints().skips_start_time)
     }
 
     /// Returns whether this job finished before the prerequisite at `bit` had completed.
