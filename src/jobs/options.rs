@@ -38,8 +38,8 @@ pub const TAGS_MAX: usize = 16;
 /// grows.
 const OPTIONS_BYTES: usize = 168;
 
-/// Upper bound on the keys and numbers of encoded options.
-const ENCODED_BYTES: usize = 372;
+/// Upper bound on the encoded map's header and its `setup` key, with a margin.
+const MAP_BYTES: usize = 44;
 
 /// Declares `Options` from each option's name, type and default.
 macro_rules! options {
@@ -77,7 +77,10 @@ macro_rules! options {
 
             /// Returns an upper bound on the encoded size.
             pub(crate) fn encoded_bytes_max(&self) -> usize {
-                ENCODED_BYTES + self.setup_memory() $(+ self.$name.encoded_bytes())*
+                // A key has one byte of header.
+                const FIXED_BYTES: usize =
+                    MAP_BYTES $(+ 1 + stringify!($name).len() + <$type>::FIXED_BYTES)*;
+                FIXED_BYTES + self.setup_memory() $(+ self.$name.encoded_bytes())*
             }
         }
 
@@ -438,16 +441,22 @@ pub enum Shown<'a> {
     Codes(&'a BTreeSet<u8>),
 }
 
-/// The type of an option. The sizes count only the part of a value that varies in length.
+/// The type of an option. The methods count only the part of a value that varies in length.
 trait OptionValue {
+    /// Upper bound on the part of the encoded value that `encoded_bytes` does not count.
+    const FIXED_BYTES: usize;
+
     fn shown(&self) -> Shown<'_>;
     fn heap_bytes(&self) -> usize;
     fn encoded_bytes(&self) -> usize;
 }
 
 macro_rules! option_values {
-    ($($type:ty: $it:ident => $shown:expr $(, heap $heap:expr, encoded $encoded:expr)?;)*) => {
+    ($($type:ty: $it:ident => $shown:expr, fixed $fixed:literal
+        $(, heap $heap:expr, encoded $encoded:expr)?;)*) => {
         $(impl OptionValue for $type {
+            const FIXED_BYTES: usize = $fixed;
+
             fn shown(&self) -> Shown<'_> { let $it = self; $shown }
             fn heap_bytes(&self) -> usize { 0 $(+ { let $it = self; $heap })? }
             fn encoded_bytes(&self) -> usize { 0 $(+ { let $it = self; $encoded })? }
@@ -455,34 +464,37 @@ macro_rules! option_values {
     };
 }
 
-// A type of variable length must state both of its sizes.
+// A type of variable length must also state its `heap` and `encoded` sizes.
 option_values! {
-    bool: it => Shown::Flag(*it);
-    u8: it => Shown::Number(u64::from(*it));
-    u32: it => Shown::Number(u64::from(*it));
-    u64: it => Shown::Number(*it);
-    Millis: it => Shown::Number(it.0);
-    AfterFailed: it => Shown::Text(it.as_str());
-    UniqueUntil: it => Shown::Text(it.as_str());
-    JobId: it => Shown::Job(*it);
-    UniqueKey: it => Shown::Text(it.as_str()),
+    bool: it => Shown::Flag(*it), fixed 1;
+    u8: it => Shown::Number(u64::from(*it)), fixed 2;
+    u32: it => Shown::Number(u64::from(*it)), fixed 5;
+    u64: it => Shown::Number(*it), fixed 9;
+    Millis: it => Shown::Number(it.0), fixed 9;
+    AfterFailed: it => Shown::Text(it.as_str()), fixed 7;
+    UniqueUntil: it => Shown::Text(it.as_str()), fixed 9;
+    JobId: it => Shown::Job(*it), fixed 18;
+    UniqueKey: it => Shown::Text(it.as_str()), fixed 0,
         heap it.as_str().len() + 16, encoded it.as_str().len() + 3;
     // The heap size includes the job's entry in its group's index.
-    GroupName: it => Shown::Text(it.as_str()),
+    GroupName: it => Shown::Text(it.as_str()), fixed 0,
         heap it.as_str().len() + 64, encoded it.as_str().len() + 3;
-    Metadata: it => Shown::Variables(it.as_map()), heap it.memory(), encoded it.encoded_bytes_max();
+    Metadata: it => Shown::Variables(it.as_map()), fixed 0,
+        heap it.memory(), encoded it.encoded_bytes_max();
     // The heap size includes the job's entry in its cron's index.
-    Arc<CronOrigin>: it => Shown::Text(it.name.as_str()),
+    Arc<CronOrigin>: it => Shown::Text(it.name.as_str()), fixed 0,
         heap it.name.as_str().len() + 128, encoded it.name.as_str().len() + 64;
-    Arc<String>: it => Shown::Text(it), heap it.len() + 48, encoded it.len() + 16;
-    JobIds: it => Shown::Jobs(it),
+    Arc<String>: it => Shown::Text(it), fixed 0, heap it.len() + 48, encoded it.len() + 16;
+    JobIds: it => Shown::Jobs(it), fixed 3,
         heap it.memory(), encoded it.as_slice().len() * (size_of::<JobId>() + 2);
-    Tags: it => Shown::Tags(it),
+    Tags: it => Shown::Tags(it), fixed 3,
         heap it.memory(),
         encoded it.as_slice().iter().map(|tag| tag.as_str().len() + 2).sum::<usize>();
 }
 
 impl<T: OptionValue> OptionValue for Option<T> {
+    const FIXED_BYTES: usize = T::FIXED_BYTES;
+
     fn shown(&self) -> Shown<'_> {
         self.as_ref().map_or(Shown::Nothing, T::shown)
     }
@@ -648,7 +660,7 @@ mod tests {
         };
         assert_eq!(rmp_serde::from_slice::<Options>(&options.to_bytes()).unwrap(), options);
         let options = Options { setup: None, ..options };
-        assert!(options.to_bytes().len() <= options.encoded_bytes_max(), "raise ENCODED_BYTES");
+        assert!(options.to_bytes().len() <= options.encoded_bytes_max());
         let one = Options { retries: 1, ..Options::default() };
         assert_eq!(one.to_bytes(), b"\x81\xa7retries\x01");
     }
