@@ -312,7 +312,15 @@ impl JobOptions {
             stdin: self.stdin.or_else(|| defaults.stdin.clone()),
             hold: self.hold || defaults.hold,
             replace,
-            ..self
+            // These fields have no defaults. Naming them makes the compiler ask about a new field.
+            stdin_file: self.stdin_file,
+            stdin_base64: self.stdin_base64,
+            command: self.command,
+            payload: self.payload,
+            payload_base64: self.payload_base64,
+            queue: self.queue,
+            id: self.id,
+            wait: self.wait,
         }
     }
 
