@@ -254,7 +254,7 @@ const fn names() -> [Option<&'static str>; 256] {
 /// Returns whether this is a client's or worker's request, which gets exactly one response.
 #[must_use]
 pub fn is_request(kind: u8) -> bool {
-    matches!(kind, PING..=WATCH | REGISTER_WORKER..=NOTE_ATTEMPT | READ_INPUTS..=LIST_GROUPS)
+    (PING..PRE_VOTE).contains(&kind) && name(kind).is_some()
 }
 
 /// Returns whether this is a Raft message.
@@ -312,17 +312,9 @@ mod tests {
 
     #[test]
     fn replies_carry_their_requests_number() {
-        let shares_a_reply = [
-            BATCH_UPDATE_JOB_STATUS,
-            EXTEND_ATTEMPT,
-            RUN_NOW,
-            NOTE_ATTEMPT,
-            CHANGE_LIMITS,
-            CHANGE_GROUP_RULES,
-        ];
         for (kind, name) in ALL {
-            if is_request(kind) && !shares_a_reply.contains(&kind) {
-                assert!(is_reply(kind | REPLY_BIT), "{name}");
+            if is_reply(kind) && kind != REFUSED {
+                assert!(is_request(kind & !REPLY_BIT), "{name}");
             }
         }
     }
