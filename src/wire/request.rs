@@ -408,11 +408,11 @@ impl Request {
         }
     }
 
-    /// Returns the job ids in the request.
+    /// Returns the job ids in the request. A token's limit to some queues is checked against them.
     #[must_use]
     pub fn jobs(&self) -> Vec<JobId> {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no job ids")]
-        match self.plain() {
+        match self {
+            Self::By { request, .. } | Self::ReadAt { read: request, .. } => request.jobs(),
             Self::SubmitJob(job) => vec![job.id],
             Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) => {
                 jobs.iter().map(|job| job.id).collect()
@@ -438,7 +438,30 @@ impl Request {
                 updates.iter().map(|update| update.job).collect()
             }
             Self::ReleaseJobs(release) => release.jobs.iter().map(|(id, _)| *id).collect(),
-            _ => Vec::new(),
+            Self::Ping
+            | Self::RegisterWorker(_)
+            | Self::Heartbeat { .. }
+            | Self::Reserve { .. }
+            | Self::ListJobs(_)
+            | Self::ListWorkers
+            | Self::GetClusterStatus { .. }
+            | Self::ListLog { .. }
+            | Self::ChangeMembers(_)
+            | Self::HoldLevel { .. }
+            | Self::TransferLeadership { .. }
+            | Self::ListQueues(_)
+            | Self::ChangeQueue { .. }
+            | Self::ChangeGroupRules { .. }
+            | Self::ListGroups { .. }
+            | Self::GetLimits
+            | Self::ChangeLimits(_)
+            | Self::Watch(_)
+            | Self::ChangeWorker { .. }
+            | Self::AddCron(..)
+            | Self::ChangeCron { .. }
+            | Self::ListCrons(_)
+            | Self::ChangeKeys(_)
+            | Self::ListTokens => Vec::new(),
         }
     }
 }
