@@ -46,15 +46,11 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
             reports.len() == results.len()
         }
         (Request::ListGroups { queues, .. }, Reply::Groups(all)) => queues.len() == all.len(),
-        (Request::WaitJobs { ids, .. }, Reply::Waited(results)) => ids.len() == results.len(),
-        (Request::CancelJobs { ids }, Reply::Cancelled(results)) => ids.len() == results.len(),
-        (
-            Request::RetryJobs { ids }
-            | Request::RetryJobsIgnoringAfter { ids }
-            | Request::RunNow { ids },
-            Reply::Retried(results),
-        )
-        | (Request::PurgeJobs { ids }, Reply::Purged(results)) => ids.len() == results.len(),
+        (_, Reply::Waited(results)) => request.jobs().len() == results.len(),
+        (_, Reply::Cancelled(results)) => request.jobs().len() == results.len(),
+        (_, Reply::Retried(results) | Reply::Purged(results)) => {
+            request.jobs().len() == results.len()
+        }
         _ => true,
     }
 }
