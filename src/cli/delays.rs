@@ -2,17 +2,15 @@
 
 use clap::Args;
 
-use crate::cli::jobs::{ASKED_AT_ONCE_MAX, show_failed};
-use crate::cli::support::exit::{Exit, Failure, Outcome, worse};
-use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::jobs::change_pending;
+use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
 use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
-use crate::format::json::ChangedShape;
-use crate::jobs::job::Status;
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
+use crate::wire::message::Request;
 
 /// Options of `retry-after`.
 #[derive(Clone, Debug, Args)]
@@ -55,27 +53,5 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
 }
 
 pub(super) fn run_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {
-    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
-    let (mut exit, pending) = (Exit::Ok, Status::Pending.as_str());
-    for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
-        let results = session.run_now(chunk).map_err(|failure| {
-            let failure = Failure { exit: worse(exit, failure.exit), ..failure };
-            match ids.len() > chunk.len() {
-                true => failure.hint("Only the jobs printed above are known to be changed."),
-                false => failure,
-            }
-        })?;
-        for (&id, result) in chunk.iter().zip(results) {
-            match result {
-                Ok(()) if session.json() => out.json(&ChangedShape::new(id, pending))?,
-                Ok(()) => out.line(&format!("{id}  {pending}"))?,
-                Err(failure) => {
-                    show_failed(id, &failure, "not changed", session, out)?;
-                    exit = worse(exit, failure.exit);
-                }
-            }
-        }
-        out.flush()?;
-    }
-    Ok(exit)
+    change_pending(&args.ids, |ids| Request::RunNow { ids }, session, out)
 }

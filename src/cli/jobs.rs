@@ -22,7 +22,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
 use crate::types::{CronName, GroupName, JobId, Millis, QueueName, Tag, WorkerId};
-use crate::wire::message::{Filter, LIST_JOBS_MAX};
+use crate::wire::message::{Filter, LIST_JOBS_MAX, Request};
 
 /// Maximum number of jobs per cancel, retry or purge request.
 pub const ASKED_AT_ONCE_MAX: usize = 128;
@@ -423,6 +423,38 @@ pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
                 }
                 Err(failure) => {
                     show_failed(id, &failure, "not cancelled", session, out)?;
+                    exit = worse(exit, failure.exit);
+                }
+            }
+        }
+        out.flush()?;
+    }
+    Ok(exit)
+}
+
+/// Changes pending jobs, and prints one line per job. `request` builds the request for each chunk.
+pub(super) fn change_pending(
+    named: &[Named],
+    request: impl Fn(Vec<JobId>) -> Request,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let ids = job_ids::all(named, Purpose::Change, session)?;
+    let (mut exit, pending) = (Exit::Ok, Status::Pending.as_str());
+    for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
+        let results = session.change_jobs(request(chunk.to_vec())).map_err(|failure| {
+            let failure = Failure { exit: worse(exit, failure.exit), ..failure };
+            match ids.len() > chunk.len() {
+                true => failure.hint("Only the jobs printed above are known to be changed."),
+                false => failure,
+            }
+        })?;
+        for (&id, result) in chunk.iter().zip(results) {
+            match result {
+                Ok(()) if session.json() => out.json(&ChangedShape::new(id, pending))?,
+                Ok(()) => out.line(&format!("{id}  {pending}"))?,
+                Err(failure) => {
+                    show_failed(id, &failure, "not changed", session, out)?;
                     exit = worse(exit, failure.exit);
                 }
             }

@@ -417,11 +417,17 @@ impl Session {
         self.told(self.client.tokens(), Effect::Reads)
     }
 
-    pub(in crate::cli) fn run_now(
+    /// Sends a write whose response is [`Reply::Retried`], and returns each job's result, in order.
+    pub(in crate::cli) fn change_jobs(
         &self,
-        ids: &[JobId],
+        request: Request,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        self.each_written(self.client.run_now(ids))
+        let options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
+        let answer = self.client.call(request, options);
+        let Reply::Retried(results) = self.told(answer, Effect::Writes)? else {
+            return Err(Failure::other("a node sent an unexpected response"));
+        };
+        Ok(results.into_iter().map(|result| each(result, Effect::Writes)).collect())
     }
 
     /// Leaves a note on a running attempt. The request times out after `limit`, if that is set.
