@@ -778,10 +778,6 @@ fn generated_commands_reach_every_kind_of_answer() {
                 Outcome::Assigned(count) => vec![format!("assigned {}", *count > 1)],
                 Outcome::Released(count) => vec![format!("released {}", *count > 1)],
                 Outcome::Lost(count) => vec![format!("lost {count}")],
-                Outcome::LimitsSet
-                | Outcome::LimitsChanged(_)
-                | Outcome::Ticked
-                | Outcome::RanNow(_) => vec![],
                 Outcome::QueueChanged(outcome) => vec![format!("queue {outcome:?}")],
                 Outcome::Retried(outcomes) => {
                     outcomes.iter().map(|it| format!("retry {it:?}")).collect()
@@ -798,6 +794,7 @@ fn generated_commands_reach_every_kind_of_answer() {
                 Outcome::CronsFired(outcomes) => {
                     outcomes.iter().map(|it| format!("fire {it:?}")).collect()
                 }
+                _ => vec![],
             };
             let short =
                 |it: &String| it.split(['(', ' ', '{']).take(2).collect::<Vec<_>>().join(" ");
