@@ -87,8 +87,9 @@ fn file_name(text: &str) -> String {
 /// Converts a frame to the input format of the decoder targets: kind index, flags, body.
 fn decoder_input(frame: &[u8], family: fn(u8) -> bool) -> Option<Vec<u8>> {
     let (head, body) = frame.split_at_checked(HEADER_BYTES)?;
-    let mut known = kind::ALL.iter().map(|(kind, _)| *kind).filter(|kind| family(*kind));
-    let (number, flags) = match known.position(|kind| kind == head[4]) {
+    // A new kind shifts the index of every later one, so kinds after a gap are given by number.
+    let mut stable = (0..=u8::MAX).skip_while(|it| !family(*it)).take_while(|it| family(*it));
+    let (number, flags) = match stable.position(|kind| kind == head[4]) {
         Some(place) => (u8::try_from(place).unwrap(), head[5] & 0x01),
         None => (head[4], 0x80 | head[5] & 0x01),
     };
