@@ -1,34 +1,26 @@
 //! Authentication and authorization: every request in every role, revocation and expiry.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftq::jobs::access::{KeyChange, NewToken, QueuePattern, Right, Role, Secret};
-use raftq::jobs::command::{Command, Registration, Release, Stamped, StatusUpdate};
-use raftq::jobs::cron::{CronChange, NewCron, Placing};
+use raftq::jobs::command::{Command, Registration, Stamped};
 use raftq::jobs::dependencies::inputs::ReadInputs;
-use raftq::jobs::intake::{Intake, ProgressReport};
-use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
+use raftq::jobs::job::{Body, NewJob, Serves};
 use raftq::jobs::options::Tags;
-use raftq::jobs::output_layout::Layout;
-use raftq::jobs::queue_rules::QueueChange;
 use raftq::jobs::token_format;
 use raftq::net::auth::{Auth, Caller, Trust};
 use raftq::net::text::command::{VERBS, parse};
 use raftq::queue::machine::Machine;
 use raftq::queue::tokens::Keys;
-use raftq::types::{
-    CronName, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, WorkerId,
-};
+use raftq::types::{Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::hello::Hello;
 use raftq::wire::kind;
 use raftq::wire::message::{Code, Filter, Refusal, Reply, Request, Watch};
-use raftq::wire::output::ReadOutput;
 
 use crate::support::net_client::{Client, exchange, job};
 use crate::support::net_node::{Node, Plan};
-use raftq::jobs::groups::GroupRuleChange;
-use raftq::jobs::next_step::{AttemptNote, Note};
+use crate::support::samples::{Any, samples};
 
 /// The fixed time of the test nodes' clock.
 const NOW: Millis = Millis(1_700_000_000_000);
@@ -93,91 +85,25 @@ fn worker() -> WorkerId {
     WorkerId::new("w").unwrap()
 }
 
-fn cron() -> NewCron {
-    NewCron {
-        name: CronName::new("c").unwrap(),
-        spec: "@hourly".into(),
-        tz: "UTC".into(),
-        missed: raftq::jobs::cron::Missed::default(),
-        queue: QueueName::default(),
-        body: Body::Command(vec!["true".into()]),
-        options: None,
+/// Returns one request for each kind and for each right that the kind can need.
+fn requests() -> Vec<Request> {
+    let mut requests = BTreeMap::new();
+    for (_, _, sample) in samples() {
+        if let Any::Request(request) = sample {
+            let request = request.plain().clone();
+            requests.entry((request.kind(), request.call().needs)).or_insert(request);
+        }
     }
+    let without_fence = Request::ReadInputs(ReadInputs::new(JobId([1; 16]), None));
+    requests.into_values().chain([without_fence]).collect()
 }
 
-/// Returns one request of each kind that a client or a worker can send.
-fn requests() -> Vec<Request> {
-    let (id, incarnation, fence) = (JobId([1; 16]), Incarnation(1), Fence(4096));
-    let verdict = Verdict {
-        completed: true,
-        exit_code: None,
-        output: bytes::Bytes::new(),
-        output_cut: false,
-        error: None,
-        layout: Layout::NONE,
-    };
-    let update = StatusUpdate { job: id, fence, verdict };
-    let payload = NewJob { body: Body::Payload(bytes::Bytes::from_static(b"x")), ..job(1) };
-    vec![
-        Request::Ping,
-        Request::SubmitJob(payload.clone()),
-        Request::SubmitBatch(vec![payload]),
-        Request::GetJob { id },
-        Request::ListJobs(Box::default()),
-        Request::WaitJobs { ids: vec![id], wait_ms: 0 },
-        Request::CancelJobs { ids: vec![id] },
-        Request::ListWorkers,
-        Request::GetClusterStatus { local: true },
-        Request::ListLog { from: Index(1), limit: 1 },
-        Request::TransferLeadership { to: Some(NodeId(2)) },
-        Request::ListQueues(raftq::wire::message::QueueFilter::default()),
-        Request::ChangeQueue { queue: QueueName::default(), change: QueueChange::Pause },
-        Request::RetryJobs { ids: vec![id] },
-        Request::PurgeJobs { ids: vec![id] },
-        Request::Watch(Watch::default()),
-        Request::RegisterWorker(Registration {
-            worker: worker(),
-            incarnation,
-            slots: 1,
-            serves: Serves::Payloads(vec![QueueName::default()]),
-            tags: Tags::default(),
-            gave_up: None,
-        }),
-        Request::Heartbeat { worker: worker(), incarnation, draining: false, held: Vec::new() },
-        Request::Reserve { worker: worker(), incarnation, after: Fence(0), max: 1, wait_ms: 0 },
-        Request::UpdateJobStatus(update.clone()),
-        Request::BatchUpdateJobStatus(vec![update]),
-        Request::ReleaseJobs(Release {
-            worker: worker(),
-            incarnation,
-            jobs: Vec::new(),
-            leaving: false,
-        }),
-        Request::CloseBatch { id },
-        Request::AddCron(Box::new(cron()), Placing::default()),
-        Request::ChangeCron { name: cron().name, change: CronChange::Pause },
-        Request::ListCrons(raftq::wire::crons::CronFilter::default()),
-        Request::ChangeWorker { worker: worker(), intake: Intake::Quiet },
-        Request::ReportProgress(ProgressReport { job: id, fence, percent: 1, note: String::new() }),
-        Request::WhyJob { id },
-        Request::ReadOutput(ReadOutput { id, ..ReadOutput::default() }),
-        Request::HoldLevel { hold: true },
-        Request::ChangeMembers(raftq::wire::members::MemberChange::Remove(NodeId(2))),
-        Request::ChangeKeys(KeyChange::Required(false)),
-        Request::ListTokens,
-        Request::ExtendAttempt(raftq::jobs::intake::Extension::new(id, fence, 1)),
-        Request::GetLimits,
-        Request::ChangeLimits(raftq::jobs::limits::LimitsChange::default()),
-        Request::RunNow { ids: vec![id] },
-        Request::NoteAttempt(AttemptNote::new(id, fence, Note::Awaits(id))),
-        Request::ChangeGroupRules {
-            queue: QueueName::default(),
-            change: GroupRuleChange::Limit(None),
-        },
-        Request::ListGroups { queues: vec![QueueName::default()], limit: 1 },
-        Request::ReadInputs(ReadInputs::new(id, None)),
-        Request::ReadInputs(ReadInputs::new(id, Some(fence))),
-    ]
+/// Returns the requests in a row of the table of roles in `wire-spec.md`.
+fn specified(role: &str) -> BTreeSet<&'static str> {
+    let spec = include_str!("../../../wire-spec.md");
+    let (_, table) = spec.split_once("| role | allowed requests |").unwrap();
+    let row = table.lines().find(|row| row.starts_with(&format!("| {role} |"))).unwrap();
+    row.split(|c: char| c != '_' && !c.is_ascii_uppercase()).filter(|it| !it.is_empty()).collect()
 }
 
 /// Sends a request, and returns the error code if it is rejected immediately.
@@ -198,12 +124,12 @@ fn refused(client: &mut Client, request: &Request) -> Option<Code> {
 #[test]
 fn every_request_in_every_role_is_let_through_or_refused_as_its_row_says() {
     let mut ring = Ring::new();
-    let tokens = Role::ALL.map(|role| (role, ring.add(role, |_| {})));
+    let tokens = Role::ALL.map(|role| (role, ring.add(role, |new| new.commands = true)));
     let node = ring.start();
     let requests = requests();
     let kinds: BTreeSet<u8> = requests.iter().map(Request::kind).collect();
     let all = kind::ALL.iter().map(|(kind, _)| *kind).filter(|kind| kind::is_request(*kind));
-    assert!(all.eq(kinds), "a kind of request is missing here");
+    assert!(all.eq(kinds), "a kind of request has no sample");
     for (role, token) in &tokens {
         for request in &requests {
             let mut client = with(&node, token);
@@ -212,20 +138,16 @@ fn every_request_in_every_role_is_let_through_or_refused_as_its_row_says() {
             assert_eq!(is_denied, !role.has(needs), "{} as {}", request.name(), role.as_str());
         }
     }
-    // Pin the table itself, because any change to it changes permissions.
-    let needing = |right| {
-        let names = requests.iter().filter(|request| request.call().needs == right);
-        names.map(Request::name).collect::<Vec<_>>().join(" ")
-    };
-    assert_eq!(needing(Right::Any), "PING GET_CLUSTER_STATUS");
-    assert_eq!(
-        needing(Right::Submit),
-        "SUBMIT_JOB SUBMIT_BATCH CANCEL_JOBS RETRY_JOBS CLOSE_BATCH RUN_NOW"
-    );
-    assert_eq!(
-        needing(Right::Admin),
-        "TRANSFER_LEADERSHIP CHANGE_QUEUE PURGE_JOBS ADD_CRON CHANGE_CRON CHANGE_WORKER HOLD_LEVEL CHANGE_MEMBERS CHANGE_KEYS LIST_TOKENS CHANGE_LIMITS CHANGE_GROUP_RULES"
-    );
+    // Only an admin may send a request that the specification does not grant to another role.
+    for (right, role) in [
+        (Right::Any, "every role"),
+        (Right::Read, "`reader`"),
+        (Right::Submit, "`submitter`"),
+        (Right::Work, "`worker`"),
+    ] {
+        let needing = requests.iter().filter(|request| request.call().needs == right);
+        assert_eq!(needing.map(Request::name).collect::<BTreeSet<_>>(), specified(role), "{role}");
+    }
 }
 
 /// Submitting commands is a separate right, and a scoped token is valid only for its queues.
