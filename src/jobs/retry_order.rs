@@ -15,16 +15,7 @@ use crate::types::{JobId, Level};
 /// order, except that a job moves ahead of another job if it must be retried first.
 pub(crate) fn retry_order(jobs: &[(JobId, &Options)], level: Level) -> Vec<usize> {
     // Below this level, no retried job waits for a failed prerequisite.
-    ordered(jobs, level >= Level::ORDERING)
-}
-
-/// Like [`retry_order`], but only moves the prerequisites of jobs that would start too early.
-pub(crate) fn prerequisites_first(jobs: &[(JobId, &Options)]) -> Vec<usize> {
-    ordered(jobs, false)
-}
-
-fn ordered(jobs: &[(JobId, &Options)], moves_dependents: bool) -> Vec<usize> {
-    let predecessors = predecessors(jobs, moves_dependents);
+    let predecessors = predecessors(jobs, level >= Level::ORDERING);
     let mut is_seen = vec![false; jobs.len()];
     let mut order = Vec::with_capacity(jobs.len());
     // A depth-first search with its own stack, because a chain may be long.
@@ -93,7 +84,7 @@ mod tests {
 
     fn order(jobs: &[Options]) -> Vec<usize> {
         let jobs: Vec<_> = (0..).map(id).zip(jobs).collect();
-        prerequisites_first(&jobs)
+        retry_order(&jobs, Level::CORRECTIONS)
     }
 
     fn after(number: u8, policy: AfterFailed) -> Options {

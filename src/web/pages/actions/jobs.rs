@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use crate::jobs::job::Status;
 use crate::jobs::options::Options;
-use crate::jobs::retry_order::prerequisites_first;
+use crate::jobs::retry_order::retry_order;
 use crate::net::replica_queries;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -307,7 +307,10 @@ async fn in_retry_order(call: &Call, ids: &[JobId]) -> Result<Vec<JobId>, Refusa
     let ordered = move |machine: &Machine| {
         let options = |id| machine.job(id).map_or(Options::NONE, |job| job.options());
         let jobs: Vec<_> = ids.iter().map(|id| (*id, options(*id))).collect();
-        prerequisites_first(&jobs).into_iter().filter_map(|at| ids.get(at).copied()).collect()
+        retry_order(&jobs, machine.level())
+            .into_iter()
+            .filter_map(|at| ids.get(at).copied())
+            .collect()
     };
     replica_queries::queue(&call.ctx, Consistency::Linearizable, ordered).await
 }
