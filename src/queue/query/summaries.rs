@@ -12,6 +12,9 @@ use crate::types::{JobId, QueueName};
 /// set.
 const LINES_MAX: usize = 64;
 
+/// Number of busiest groups to examine per queue.
+const GROUPS_MAX: usize = 16;
+
 /// Maximum number of ids to examine for an abbreviated id.
 const FOUND_MAX: usize = 100_000;
 
@@ -23,7 +26,7 @@ impl Machine {
     }
 
     /// Returns the longest-waiting ready job in a queue. Of the groups, only those that are next in
-    /// turn are examined.
+    /// turn and the busiest ones are examined.
     #[must_use]
     pub fn first_waiting(&self, queue: &QueueName) -> Option<&Arc<Job>> {
         let lines = self.indexes.ready().lines_of(queue).take(LINES_MAX);
@@ -31,6 +34,10 @@ impl Machine {
             let grouped = line.groups().get_min().map(|(_, front)| &front.job);
             line.jobs().get_min().map(|(_, id)| id).into_iter().chain(grouped)
         });
+        // A group at its limit offers nothing to the ready lines, but its jobs are still waiting.
+        let groups = self.indexes.groups().busiest(queue).take(GROUPS_MAX);
+        let group_lines = groups.flat_map(|(_, group)| group.lines().iter()).take(LINES_MAX);
+        let firsts = firsts.chain(group_lines.filter_map(|line| Some(line.jobs.get_min()?.1)));
         firsts.filter_map(|id| self.jobs.get(id)).min_by_key(|job| job.created_ms)
     }
 

@@ -289,6 +289,15 @@ fn rate_change_delays_only_groups_that_have_just_started_a_job() {
 }
 
 #[test]
+fn job_of_a_full_group_counts_as_waiting() {
+    let mut rig = rig(9);
+    rig.set_rule(GroupRuleChange::Limit(Some(1)));
+    rig.submit_to(1, &["a", "a"]);
+    assert_eq!(rig.start(), [1]);
+    assert_eq!(rig.machine.first_waiting(&queue("q")).map(|job| job.id), Some(id(2)));
+}
+
+#[test]
 fn why_names_the_limit_on_tag_combinations() {
     let mut rig = rig(9);
     for number in 1..=32 {
