@@ -79,9 +79,10 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
     }
     let needed = request.call().needs;
     if !pass.role.has(needed) {
-        let (is, words) = (pass.role.as_str(), request.call().words);
+        let is = pass.role.as_str();
         let role = needed.role().map_or("any", Role::as_str);
-        let text = format!("{} has the role {is}, but `{words}` needs the role {role}", pass.name);
+        let text =
+            format!("{} has the role {is}, but this request needs the role {role}", pass.name);
         return Err(denied(text));
     }
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no queue")]
