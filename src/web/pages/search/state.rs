@@ -182,11 +182,10 @@ fn name_before(name: &QueueName) -> Option<QueueName> {
 /// this is the end of the previous attempt.
 pub(crate) fn ready_since(machine: &Machine, job: &Job) -> Millis {
     let options = job.options();
-    let delayed = options.delay_ms.map(|ms| Millis(job.created_ms.0.saturating_add(ms)));
     let retried = job.extra.as_ref().and_then(|extra| extra.past.back()).map(|it| it.ended_ms);
     let prerequisites = options.after.as_slice().iter().filter_map(|id| machine.job(*id));
     let unblocked = prerequisites.filter_map(|job| Some(job.ending.as_ref()?.finished_ms));
-    let times = [options.at_ms, delayed, retried].into_iter().flatten().chain(unblocked);
+    let times = [job.requested_start_ms(), retried].into_iter().flatten().chain(unblocked);
     times.fold(job.created_ms, Millis::max)
 }
 
