@@ -1,50 +1,26 @@
 //! A group's name as a map key that can usually be compared without following a pointer.
 
-use std::cmp::Ordering;
-
 use crate::types::GroupName;
 
 const PREFIX_BYTES: usize = 16;
 
-/// Sorts like the name. In a map of many groups, reading each name that a search passes would cost
-/// a cache miss.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Sorts like the name, which cannot contain a zero byte. In a map of many groups, reading each
+/// name that a search passes would cost a cache miss, and so would counting a reference to it when
+/// a node is copied.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct GroupKey {
-    /// The name's first bytes, padded with zeros.
-    prefix: [u8; PREFIX_BYTES],
-    name: GroupName,
+    /// The name's first bytes, padded with zeros, as a big-endian number.
+    prefix: u128,
+    /// The whole name, if it is longer than the prefix.
+    long_name: Option<GroupName>,
 }
 
 impl GroupKey {
     pub(super) fn new(name: &GroupName) -> Self {
         let mut prefix = [0; PREFIX_BYTES];
         prefix.iter_mut().zip(name.as_str().bytes()).for_each(|(to, byte)| *to = byte);
-        Self { prefix, name: name.clone() }
-    }
-
-    pub(super) fn name(&self) -> &GroupName {
-        &self.name
-    }
-}
-
-impl Ord for GroupKey {
-    #[inline]
-    fn cmp(&self, other: &Self) -> Ordering {
-        let prefix = |key: &Self| u128::from_be_bytes(key.prefix);
-        prefix(self).cmp(&prefix(other)).then_with(|| {
-            let (len, other_len) = (self.name.as_str().len(), other.name.as_str().len());
-            match len.max(other_len) <= PREFIX_BYTES {
-                true => len.cmp(&other_len),
-                false => self.name.cmp(&other.name),
-            }
-        })
-    }
-}
-
-impl PartialOrd for GroupKey {
-    #[inline]
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
+        let long_name = (name.as_str().len() > PREFIX_BYTES).then(|| name.clone());
+        Self { prefix: u128::from_be_bytes(prefix), long_name }
     }
 }
 
@@ -58,6 +34,7 @@ mod tests {
             ["0123456789abcde", "0123456789abcdef", "0123456789abcdefa", "0123456789abcdefb"];
         let names = long.iter().chain(&["0", "a", "a b", "ab", "b", "é", "0123456789abcdefaz"]);
         let names: Vec<_> = names.map(|name| GroupName::new(name).unwrap()).collect();
+        assert!(GroupName::new("a\0").is_err());
         for one in &names {
             for other in &names {
                 let order = GroupKey::new(one).cmp(&GroupKey::new(other));

@@ -18,12 +18,12 @@ use crate::jobs::groups::{GroupRules, GroupView};
 use crate::jobs::job::Status;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::group_key::GroupKey;
-use crate::queue::index::ready_lines::{Lane, Position, Turn};
-use crate::queue::index::sorted_map::Ordered;
+use crate::queue::index::group_lines::{GroupLine, GroupLines, Offer, PendingJob};
+use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::job::Job;
 use crate::queue::queues::Rules;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{GroupName, JobId, Millis, QueueName};
+use crate::types::{GroupName, Millis, QueueName};
 
 /// The accounting overhead of a group, excluding its name.
 pub(in crate::queue) const GROUP_BYTES: u64 = 1024;
@@ -105,14 +105,7 @@ pub(in crate::queue) fn fold_rules(rules: GroupRules, fold: &mut Fold) {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::queue) enum Member {
     Running,
-    Pending {
-        sequence: u64,
-        id: JobId,
-        /// The job's lane, unless the job is held.
-        lane: Option<Lane>,
-        /// Whether the job blocks later jobs if the group is ordered.
-        keeps_order: bool,
-    },
+    Pending(PendingJob),
 }
 
 impl Member {
@@ -121,12 +114,12 @@ impl Member {
         job.group()?;
         match job.status {
             Status::Running => Some(Self::Running),
-            Status::Pending => Some(Self::Pending {
+            Status::Pending => Some(Self::Pending(PendingJob {
                 sequence: job.sequence,
                 id: job.id,
                 lane: (!job.is_held()).then(|| job.lane()),
                 keeps_order: keeps_order(job),
-            }),
+            })),
             Status::Completed | Status::Failed | Status::Cancelled => None,
         }
     }
@@ -140,68 +133,30 @@ fn keeps_order(job: &Job) -> bool {
     !(awaits_batch || is_overtaken)
 }
 
-/// A pending job in its group's commit order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::queue) struct Queued {
-    pub(in crate::queue) id: JobId,
-    /// The job's lane, unless the job is held.
-    lane: Option<Arc<Lane>>,
-}
-
-/// A group's ready jobs in one lane.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::queue) struct GroupLine {
-    pub(in crate::queue) lane: Arc<Lane>,
-    pub(in crate::queue) turn: Turn,
-    /// By sequence number. Never empty.
-    pub(in crate::queue) jobs: Ordered<u64, JobId>,
-    /// See [`Lane::salt`].
-    salt: u128,
-}
-
-impl GroupLine {
-    pub(in crate::queue) fn offer(&self) -> Option<Offer> {
-        let (sequence, job) = self.jobs.get_min()?;
-        let position = Position { rank: self.lane.rank, turn: self.turn, sequence: *sequence };
-        Some(Offer { position, job: *job, lane: Arc::clone(&self.lane) })
-    }
-}
-
-/// A job that a group may start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::queue) struct Offer {
-    pub(in crate::queue) position: Position,
-    pub(in crate::queue) job: JobId,
-    pub(in crate::queue) lane: Arc<Lane>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Group {
+    name: GroupName,
     state: GroupState,
     pending: u64,
     running: u64,
     /// Cancelled or expired attempts that may still be running.
     stopping: u64,
-    /// The pending jobs that keep their order, by sequence number. The index is maintained under
-    /// any rules, so that switching order on takes constant time.
-    order: Ordered<u64, Queued>,
-    lines: Ordered<Arc<Lane>, GroupLine>,
-    /// The turns of `lines`, for the digest.
-    turns: Sum,
-    /// The hash of the group's name and `state`. It is odd, so that it can multiply `turns`.
+    lines: GroupLines,
+    /// The hash of the group's name and `state`. It is odd, so that it can multiply the turns.
     salt: u128,
 }
 
 impl Group {
+    fn new(name: &GroupName) -> Self {
+        let (name, state, lines) = (name.clone(), GroupState::default(), GroupLines::default());
+        Self { name, state, pending: 0, running: 0, stopping: 0, lines, salt: 0 }
+    }
+
     pub(in crate::queue) fn state(&self) -> GroupState {
         self.state
     }
 
-    pub(in crate::queue) fn order(&self) -> &Ordered<u64, Queued> {
-        &self.order
-    }
-
-    pub(in crate::queue) fn lines(&self) -> &Ordered<Arc<Lane>, GroupLine> {
+    pub(in crate::queue) fn lines(&self) -> &GroupLines {
         &self.lines
     }
 
@@ -224,13 +179,13 @@ impl Group {
 
     /// Returns whether a ready job may start now under the queue's current rules.
     pub(in crate::queue) fn admits(&self, job: &Job, rules: GroupRules, now: Millis) -> bool {
-        let is_first = || self.order.get_min().is_some_and(|(_, first)| first.id == job.id);
+        let is_first = || self.lines.order().get_min().is_some_and(|(_, first)| *first == job.id);
         self.room(rules, now) > 0 && (!rules.ordered || is_first())
     }
 
     /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
     pub(in crate::queue) fn considers(&self, lane: &Lane) -> bool {
-        self.lines.values().take(OFFERS_MAX).any(|line| *line.lane == *lane)
+        self.lines.iter().take(OFFERS_MAX).any(|line| line.lane == *lane)
     }
 
     pub(in crate::queue) fn view(&self, name: &GroupName) -> GroupView {
@@ -255,42 +210,22 @@ impl Group {
 
     /// Adds a job. `newcomer_turn` gives the turn for a lane in which the group has no jobs yet.
     pub(in crate::queue) fn add(&mut self, member: &Member, newcomer_turn: impl Fn(&Lane) -> Turn) {
-        let Member::Pending { sequence, id, lane, keeps_order } = member else {
-            self.running += 1;
-            return;
-        };
-        self.pending += 1;
-        let lane = lane.as_ref().map(|lane| {
-            if !self.lines.contains_key(lane) {
-                let (lane, turn, salt) = (Arc::new(lane.clone()), newcomer_turn(lane), lane.salt());
-                self.turns.add(turn.record(salt));
-                self.lines.insert(
-                    Arc::clone(&lane),
-                    GroupLine { lane, turn, jobs: Ordered::new(), salt },
-                );
+        match member {
+            Member::Running => self.running += 1,
+            Member::Pending(job) => {
+                self.pending += 1;
+                self.lines.add(job, newcomer_turn);
             }
-            let line = self.lines.get_mut(lane).expect("the line was just created");
-            line.jobs.insert(*sequence, *id);
-            Arc::clone(&line.lane)
-        });
-        if *keeps_order {
-            self.order.insert(*sequence, Queued { id: *id, lane });
         }
     }
 
     pub(in crate::queue) fn remove(&mut self, member: &Member) {
-        let Member::Pending { sequence, lane, .. } = member else {
-            self.running -= 1;
-            return;
-        };
-        self.pending -= 1;
-        self.order.remove(sequence);
-        let Some(lane) = lane else { return };
-        let line = self.lines.get_mut(lane).expect("a ready job's line exists");
-        line.jobs.remove(sequence).expect("a ready job is in its line");
-        if line.jobs.is_empty() {
-            self.turns.take(line.turn.record(line.salt));
-            self.lines.remove(lane);
+        match member {
+            Member::Running => self.running -= 1,
+            Member::Pending(job) => {
+                self.pending -= 1;
+                self.lines.remove(job);
+            }
         }
     }
 
@@ -304,9 +239,7 @@ impl Group {
 
     /// Does nothing if the group has no ready job in this lane.
     pub(in crate::queue) fn set_turn(&mut self, lane: &Lane, turn: Turn) {
-        let Some(line) = self.lines.get_mut(lane) else { return };
-        self.turns.take(std::mem::replace(&mut line.turn, turn).record(line.salt));
-        self.turns.add(turn.record(line.salt));
+        self.lines.set_turn(lane, turn);
     }
 
     pub(in crate::queue) fn change_stopping(&mut self, change: fn(u64) -> u64) {
@@ -339,12 +272,10 @@ impl Group {
         if is_full || self.state.wakes_ms().is_some() {
             return Vec::new();
         }
-        if !ordered {
-            return self.lines.values().take(OFFERS_MAX).filter_map(GroupLine::offer).collect();
+        match ordered {
+            true => self.lines.first_in_order().and_then(GroupLine::offer).into_iter().collect(),
+            false => self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::offer).collect(),
         }
-        // The oldest pending job is also the first in its line.
-        let lane = self.order.get_min().and_then(|(_, first)| first.lane.as_ref());
-        lane.and_then(|lane| self.lines.get(lane)?.offer()).into_iter().collect()
     }
 
     fn unfinished(&self) -> u64 {
@@ -364,7 +295,7 @@ impl Group {
         Summary {
             size: Some(Reverse(self.unfinished())),
             wakes_ms: self.state.wakes_ms(),
-            record: self.salt.wrapping_mul(self.turns.value().wrapping_add(1)),
+            record: self.salt.wrapping_mul(self.lines.turns().wrapping_add(1)),
         }
     }
 }
@@ -413,6 +344,8 @@ pub(in crate::queue) struct Groups {
     sweeps: OrdMap<QueueName, Option<GroupName>>,
     bytes: u64,
     sum: Sum,
+    /// See [`Groups::ignore_sizes`].
+    ignores_sizes: bool,
 }
 
 impl Groups {
@@ -425,7 +358,7 @@ impl Groups {
     /// Iterates by queue and name.
     pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = (&QueueName, &GroupName, &Group)> {
         self.queues.iter().flat_map(|(queue, index)| {
-            index.by_name.iter().map(move |(key, group)| (queue, key.name(), &**group))
+            index.by_name.values().map(move |group| (queue, &group.name, &**group))
         })
     }
 
@@ -439,11 +372,14 @@ impl Groups {
         queue: &QueueName,
     ) -> impl Iterator<Item = (&GroupName, &Group)> {
         self.queues.get(queue).into_iter().flat_map(|index| {
-            index
-                .by_size
-                .keys()
-                .filter_map(|(_, key)| Some((key.name(), &**index.by_name.get(key)?)))
+            let groups = index.by_size.keys().filter_map(|(_, key)| index.by_name.get(key));
+            groups.map(|group| (&group.name, &**group))
         })
+    }
+
+    /// Stops updating the order of [`Groups::busiest`], in a copy that is used only for scheduling.
+    pub(in crate::queue) fn ignore_sizes(&mut self) {
+        self.ignores_sizes = true;
     }
 
     pub(in crate::queue) fn next_timer(&self) -> Option<&(Millis, QueueName, GroupName)> {
@@ -479,7 +415,7 @@ impl Groups {
         let key = GroupKey::new(name);
         let group = Arc::make_mut(match index.by_name.get_mut(&key) {
             Some(group) => group,
-            None => index.by_name.entry(key.clone()).or_default(),
+            None => index.by_name.entry(key.clone()).or_insert(Arc::new(Group::new(name))),
         });
         let (before, state, offered) = (group.summary(), group.state, group.offers());
         change(group);
@@ -489,7 +425,9 @@ impl Groups {
         let after = group.summary();
         let offers = Offers { before: offered, after: group.offers() };
 
-        move_key(&mut index.by_size, before.size, after.size, |size| (size, key.clone()));
+        if !self.ignores_sizes {
+            move_key(&mut index.by_size, before.size, after.size, |size| (size, key.clone()));
+        }
         if after.size.is_none() {
             index.by_name.remove(&key);
         }
@@ -528,7 +466,7 @@ impl Groups {
         let rest = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let names: Vec<GroupName> = self.queues.get(&queue).map_or_else(Vec::new, |index| {
             let groups = index.by_name.range::<_, GroupKey>(rest);
-            groups.take(max).map(|(key, _)| key.name().clone()).collect()
+            groups.take(max).map(|(_, group)| group.name.clone()).collect()
         });
         match names.len() < max {
             true => self.end_sweep(&queue),

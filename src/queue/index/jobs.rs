@@ -251,8 +251,16 @@ impl Indexes {
 
     /// Updates the group of a job that has just entered the indexes. `before` describes the job
     /// before its change.
+    #[inline]
     pub(in crate::queue) fn move_member(&mut self, job: &Job, before: Option<Member>, now: Millis) {
-        let Some(name) = job.group() else { return };
+        if let Some(name) = job.group() {
+            self.move_in_group(job, name, before, now);
+        }
+    }
+
+    /// Not inlined, so that a job without a group does not pay for this function's stack frame.
+    #[inline(never)]
+    fn move_in_group(&mut self, job: &Job, name: &GroupName, before: Option<Member>, now: Millis) {
         let after = Member::of(job);
         if before == after {
             return;
@@ -262,8 +270,8 @@ impl Indexes {
             group.adopt(rules, now);
             before.iter().for_each(|member| group.remove(member));
             after.iter().for_each(|member| group.add(member, |lane| ready.newcomer_turn(lane)));
-            if let (Some(Member::Pending { lane: Some(lane), .. }), Some(Member::Running)) =
-                (&before, &after)
+            if let (Some(Member::Pending(job)), Some(Member::Running)) = (&before, &after)
+                && let Some(lane) = &job.lane
             {
                 group.count_start(lane, ready.next_turn(), now);
             }
@@ -306,6 +314,11 @@ impl Indexes {
     pub(in crate::queue) fn group_rules(&self, queue: &QueueName) -> GroupRules {
         let rules = self.queues.get(queue).and_then(|queue| queue.rules.as_ref());
         rules.map(|rules| rules.per_group).unwrap_or_default()
+    }
+
+    /// See [`Groups::ignore_sizes`].
+    pub(in crate::queue) fn ignore_group_sizes(&mut self) {
+        self.groups.ignore_sizes();
     }
 
     /// Starts or moves the sweep of a queue's groups. See [`Groups::set_sweep`].

@@ -4,6 +4,7 @@ pub mod crons;
 pub(super) mod cycles;
 pub mod dependencies;
 mod group_key;
+pub(super) mod group_lines;
 pub(crate) mod groups;
 pub mod jobs;
 pub mod purged_ids;

@@ -242,6 +242,15 @@ impl ReadyLines {
         sequence: u64,
         id: JobId,
     ) {
+        // A job behind the first one changes neither the line's position nor its turns.
+        if queue.counts.waiting() > 1
+            && let Some(line) = self.lines.get_mut(lane)
+            && line.front.is_some_and(|front| front.sequence < sequence)
+            && !line.jobs.is_empty()
+        {
+            line.jobs.insert(sequence, id);
+            return;
+        }
         self.change(lane, queue, Missing::Create, |line| {
             if line.jobs.is_empty() {
                 line.ungrouped_turn = line.turn.for_newcomer();

@@ -28,12 +28,11 @@ impl Machine {
 
     /// Counts the earlier pending jobs of an ordered group, and says what the first one waits for.
     pub(super) fn group_order(&self, job: &Job) -> Option<Reason> {
-        let order = self.group_of(job)?.order();
+        let order = self.group_of(job)?.lines().order();
         if !self.indexes.group_rules(&job.queue).ordered {
             return None;
         }
-        let first =
-            self.jobs.get(&order.get_min()?.1.id).filter(|it| it.sequence < job.sequence)?;
+        let first = self.jobs.get(order.get_min()?.1).filter(|it| it.sequence < job.sequence)?;
         let (ahead, is_all) = order.count_below(&job.sequence, AHEAD_LEAVES_MAX);
         let waits = match first.held_ms() {
             Some(at) if first.run.is_some() => format!(", which is retried at {}", utc(at)),
@@ -61,7 +60,7 @@ impl Machine {
             "has ready jobs with {} combinations of priority and tags. Only the first \
              {OFFERS_MAX} are considered, and this job's is not among them. Start workers for the \
              other jobs, or cancel them.",
-            group.lines().len()
+            group.lines().count()
         );
         about_group(GROUP_TAG_LIMIT, job, &text)
     }

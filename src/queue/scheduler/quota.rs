@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::jobs::groups::GroupRules;
-use crate::queue::index::groups::{Group, Queued};
+use crate::queue::index::groups::Group;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::proposed::Proposed;
-use crate::types::{GroupName, QueueName};
+use crate::types::{GroupName, JobId, QueueName};
 
 /// After a rule change, a line may list blocked groups until the sweep reaches them. A round skips
 /// at most this many such groups per queue, and leaves the queue's other groups to later rounds.
@@ -37,12 +37,12 @@ struct GroupQuota<'a> {
 struct Order<'a> {
     /// The sequence number of the only job that may start.
     first: Option<u64>,
-    rest: Iter<'a, u64, Queued>,
+    rest: Iter<'a, u64, JobId>,
 }
 
 impl Order<'_> {
     fn advance(&mut self, proposed: &Proposed) {
-        let next = self.rest.find(|(_, queued)| proposed.number_of(queued.id).is_none());
+        let next = self.rest.find(|(_, id)| proposed.number_of(**id).is_none());
         self.first = next.map(|(sequence, _)| *sequence);
     }
 }
@@ -80,7 +80,7 @@ impl<'a> Quota<'a> {
         let group = self.machine.indexes.groups().get(self.queue, name)?;
         let room = group.room(self.rules, self.machine.now()).saturating_sub(proposed);
         let mut order =
-            self.rules.ordered.then(|| Order { first: None, rest: group.order().iter() });
+            self.rules.ordered.then(|| Order { first: None, rest: group.lines().order().iter() });
         order.iter_mut().for_each(|order| order.advance(self.proposed));
         self.groups.insert(name, GroupQuota { group, room, order });
         Some(group)

@@ -54,7 +54,7 @@ impl Machine {
         let of_queues = of_queues
             .map(|(lane, line)| TurnRecord::new(lane, None, line.turn(), line.ungrouped_turn()));
         let of_groups = self.indexes.groups().iter().flat_map(|(_, name, group)| {
-            let lines = group.lines().values();
+            let lines = group.lines().iter();
             lines.map(move |line| {
                 TurnRecord::new(&line.lane, Some(name), line.turn, Turn::default())
             })

@@ -1,0 +1,272 @@
+//! The pending jobs of one group, by lane and in commit order.
+
+use std::sync::LazyLock;
+
+use crate::queue::digest::Sum;
+use crate::queue::index::ready_lines::{Lane, Position, Turn};
+use crate::queue::index::sorted_map::Ordered;
+use crate::types::JobId;
+
+/// Jobs by sequence number.
+pub(in crate::queue) type Jobs = Ordered<u64, JobId>;
+
+/// A group's ready jobs in one lane.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct GroupLine {
+    pub(in crate::queue) lane: Lane,
+    pub(in crate::queue) turn: Turn,
+    /// Never empty.
+    pub(in crate::queue) jobs: Jobs,
+    /// See [`Lane::salt`].
+    salt: u128,
+}
+
+impl GroupLine {
+    fn new(lane: &Lane, turn: Turn) -> Self {
+        Self { lane: lane.clone(), turn, jobs: Ordered::new(), salt: lane.salt() }
+    }
+
+    pub(in crate::queue) fn offer(&self) -> Option<Offer> {
+        let (sequence, job) = self.jobs.get_min()?;
+        let position = Position { rank: self.lane.rank, turn: self.turn, sequence: *sequence };
+        Some(Offer { position, job: *job, lane: self.lane.clone() })
+    }
+
+    fn first(&self) -> Option<u64> {
+        self.jobs.get_min().map(|(sequence, _)| *sequence)
+    }
+
+    fn record(&self) -> u128 {
+        self.turn.record(self.salt)
+    }
+}
+
+/// A job that a group may start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct Offer {
+    pub(in crate::queue) position: Position,
+    pub(in crate::queue) job: JobId,
+    pub(in crate::queue) lane: Lane,
+}
+
+/// What a group needs to know about one of its pending jobs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct PendingJob {
+    pub(super) sequence: u64,
+    pub(super) id: JobId,
+    /// The job's lane, unless the job is held.
+    pub(super) lane: Option<Lane>,
+    /// Whether the job blocks later jobs if the group is ordered. Every ready job does.
+    pub(super) keeps_order: bool,
+}
+
+/// The pending jobs of one group.
+///
+/// In most groups, all pending jobs are ready and in one lane. That line is then stored inline and
+/// also serves as the commit order. With many groups, most of the time goes to cache misses and to
+/// copying shared nodes, and both grow with the number of allocations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) enum GroupLines {
+    #[default]
+    Empty,
+    Single(GroupLine),
+    /// Used only if the other forms do not suffice, so that equal contents compare equal.
+    Mixed(Box<Mixed>),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct Mixed {
+    /// The jobs that keep their order. The index is maintained under any rules, so that switching
+    /// order on takes constant time.
+    order: Jobs,
+    lines: Ordered<Lane, GroupLine>,
+    /// The lane of each line, by the sequence number of its first job.
+    fronts: Ordered<u64, Lane>,
+    turns: Sum,
+}
+
+impl GroupLines {
+    pub(in crate::queue) fn get(&self, lane: &Lane) -> Option<&GroupLine> {
+        match self {
+            Self::Empty => None,
+            Self::Single(line) => Some(line).filter(|line| line.lane == *lane),
+            Self::Mixed(mixed) => mixed.lines.get(lane),
+        }
+    }
+
+    /// Iterates over the lines, the most urgent first.
+    pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = &GroupLine> {
+        let (single, mixed) = match self {
+            Self::Empty => (None, None),
+            Self::Single(line) => (Some(line), None),
+            Self::Mixed(mixed) => (None, Some(mixed.lines.values())),
+        };
+        single.into_iter().chain(mixed.into_iter().flatten())
+    }
+
+    pub(in crate::queue) fn count(&self) -> usize {
+        match self {
+            Self::Empty => 0,
+            Self::Single(_) => 1,
+            Self::Mixed(mixed) => mixed.lines.len(),
+        }
+    }
+
+    /// Returns the jobs that keep their order.
+    pub(in crate::queue) fn order(&self) -> &Jobs {
+        static NONE: LazyLock<Jobs> = LazyLock::new(Ordered::new);
+        match self {
+            Self::Empty => &NONE,
+            Self::Single(line) => &line.jobs,
+            Self::Mixed(mixed) => &mixed.order,
+        }
+    }
+
+    /// Returns the line of the first job in [`Self::order`], unless that job is held.
+    pub(super) fn first_in_order(&self) -> Option<&GroupLine> {
+        match self {
+            Self::Empty => None,
+            Self::Single(line) => Some(line),
+            Self::Mixed(mixed) => mixed.lines.get(mixed.fronts.get(mixed.order.get_min()?.0)?),
+        }
+    }
+
+    /// Returns the contribution of the turns to the digest.
+    pub(super) fn turns(&self) -> u128 {
+        match self {
+            Self::Empty => 0,
+            Self::Single(line) => line.record(),
+            Self::Mixed(mixed) => mixed.turns.value(),
+        }
+    }
+
+    /// Adds a job. `newcomer_turn` gives the turn for a lane in which the group has no jobs yet.
+    pub(super) fn add(&mut self, job: &PendingJob, newcomer_turn: impl Fn(&Lane) -> Turn) {
+        assert!(job.keeps_order || job.lane.is_none(), "a ready job keeps its order");
+        if !job.keeps_order {
+            return;
+        }
+        if let (Self::Empty, Some(lane)) = (&*self, &job.lane) {
+            *self = Self::Single(GroupLine::new(lane, newcomer_turn(lane)));
+        }
+        match self {
+            Self::Single(line) if job.lane.as_ref() == Some(&line.lane) => {
+                line.jobs.insert(job.sequence, job.id);
+            }
+            Self::Mixed(mixed) => mixed.add(job, newcomer_turn),
+            Self::Empty | Self::Single(_) => {
+                let mut mixed = Mixed::default();
+                if let Self::Single(line) = std::mem::take(self) {
+                    mixed.order = line.jobs.clone();
+                    mixed.put(line);
+                }
+                mixed.add(job, newcomer_turn);
+                *self = Self::Mixed(Box::new(mixed));
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, job: &PendingJob) {
+        match self {
+            _ if !job.keeps_order => {}
+            Self::Empty => unreachable!("a pending job is in its group"),
+            Self::Single(line) => {
+                line.jobs.remove(&job.sequence).expect("a ready job is in its line");
+                if line.jobs.is_empty() {
+                    *self = Self::Empty;
+                }
+            }
+            Self::Mixed(mixed) => {
+                mixed.remove(job);
+                match mixed.lines.get_min() {
+                    Some((_, line)) if line.jobs.len() == mixed.order.len() => {
+                        *self = Self::Single(line.clone());
+                    }
+                    None if mixed.order.is_empty() => *self = Self::Empty,
+                    Some(_) | None => {}
+                }
+            }
+        }
+    }
+
+    /// Does nothing if the group has no ready job in this lane.
+    pub(super) fn set_turn(&mut self, lane: &Lane, turn: Turn) {
+        match self {
+            Self::Single(line) if line.lane == *lane => line.turn = turn,
+            Self::Empty | Self::Single(_) => {}
+            Self::Mixed(mixed) => {
+                if let Some(line) = mixed.take(lane) {
+                    mixed.put(GroupLine { turn, ..line });
+                }
+            }
+        }
+    }
+}
+
+impl Mixed {
+    fn add(&mut self, job: &PendingJob, newcomer_turn: impl Fn(&Lane) -> Turn) {
+        self.order.insert(job.sequence, job.id);
+        let Some(lane) = &job.lane else { return };
+        let mut line = self.take(lane).unwrap_or_else(|| GroupLine::new(lane, newcomer_turn(lane)));
+        line.jobs.insert(job.sequence, job.id);
+        self.put(line);
+    }
+
+    fn remove(&mut self, job: &PendingJob) {
+        self.order.remove(&job.sequence).expect("a pending job is in its group");
+        let Some(lane) = &job.lane else { return };
+        let mut line = self.take(lane).expect("a ready job's line exists");
+        line.jobs.remove(&job.sequence).expect("a ready job is in its line");
+        self.put(line);
+    }
+
+    /// Removes a line, so that it can be changed.
+    fn take(&mut self, lane: &Lane) -> Option<GroupLine> {
+        let line = self.lines.remove(lane)?;
+        self.fronts.remove(&line.first().expect("no line is empty"));
+        self.turns.take(line.record());
+        Some(line)
+    }
+
+    /// Inserts a line, unless it is empty.
+    fn put(&mut self, line: GroupLine) {
+        let Some(first) = line.first() else { return };
+        self.fronts.insert(first, line.lane.clone());
+        self.turns.add(line.record());
+        self.lines.insert(line.lane.clone(), line);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::QueueName;
+
+    /// Job `n` is held if `n % 3` is 2, and otherwise ready at the rank `n % 3`.
+    fn job(number: u8) -> PendingJob {
+        let lane = (number % 3 < 2).then(|| Lane::first_at(QueueName::default(), number % 3));
+        PendingJob { sequence: number.into(), id: JobId([number; 16]), lane, keeps_order: true }
+    }
+
+    fn lines_of(numbers: impl Iterator<Item = u8>) -> GroupLines {
+        let mut lines = GroupLines::default();
+        numbers.for_each(|number| lines.add(&job(number), |_| Turn::default()));
+        lines
+    }
+
+    #[test]
+    fn removing_jobs_gives_the_same_lines_as_never_adding_them() {
+        for set in 0..64 {
+            let is_kept = |number: &u8| set >> number & 1 == 1;
+            let mut lines = lines_of((0..6).rev());
+            (0..6).filter(|it| !is_kept(it)).for_each(|number| lines.remove(&job(number)));
+            assert_eq!(lines, lines_of((0..6).filter(is_kept)), "{set:b}");
+
+            let order = lines.order().iter().map(|(sequence, _)| *sequence);
+            assert!(order.eq((0..6).filter(is_kept).map(u64::from)), "{set:b}");
+            let first = (0..6).find(is_kept).map(job).filter(|job| job.lane.is_some());
+            let offer = lines.first_in_order().and_then(GroupLine::offer);
+            assert_eq!(offer.map(|offer| offer.job), first.map(|job| job.id), "{set:b}");
+        }
+    }
+}
