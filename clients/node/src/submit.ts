@@ -61,9 +61,6 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
   if (job.unique !== undefined || [from].flat().some(isKeyed)) {
     throw new TypeError(`${call}: a job in a chain or fan-in cannot be \`unique\`: use \`id\``);
   }
-  if (Array.isArray(from) && from.length === 0) {
-    return { task: task.name, job: { ...job, payload: '[]' } };
-  }
   job.meta.task_input = Array.isArray(from) ? 'results' : 'result';
   return { task: task.name, job, from };
 }
@@ -91,7 +88,7 @@ class Plan {
     }
     const job: NewJob = { ...template, id: template.id ?? newJobId() };
     if (template.id === undefined) this.generated.add(job.id);
-    if (after) job.after = after;
+    if (after && after.length > 0) job.after = after;
     if (batch !== undefined) job.batch = batch;
     if (isBatch) {
       this.requests.push({ kind: 'open', jobs: [job] });

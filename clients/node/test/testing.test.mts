@@ -16,6 +16,15 @@ for (const [name, declare] of Object.entries(CASES)) {
   });
 }
 
+test('an empty fan-in has the format of any other', async () => {
+  const app = new App();
+  const echo = app.task('echo', (value: unknown) => value);
+  const queue = app.testing();
+  await echo.map([]).pipe(echo).submit();
+  const [job] = queue.jobs;
+  assert.deepEqual([job?.argument, job?.meta.task_input], [null, 'results']);
+});
+
 test('the test queue has its own clock, and runs jobs only when asked', async () => {
   const app = new App();
   const order: string[] = [];

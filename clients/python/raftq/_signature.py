@@ -83,6 +83,8 @@ class Signature:
             values = json.loads(payload.decode("utf-8-sig") or "{}")
         except (ValueError, RecursionError) as error:
             raise Mismatch(f"not JSON: {error}").at("payload") from None
+        if values is None:  # Node.js and Rust submit a job without arguments as `null`.
+            return {}
         if not isinstance(values, dict):
             raise Mismatch("expected a JSON object of the arguments by name").at("payload")
         for name in values:

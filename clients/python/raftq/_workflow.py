@@ -97,10 +97,7 @@ def gather(*steps: Step[S]) -> Parallel[S]:
 def _follow(source: Step[Any] | Parallel[Any], task: Any, args: Any, kwargs: Any) -> Step[Any]:
     if not hasattr(task, "_step"):
         raise TypeError(f"invalid task {task!r}: expected a function decorated with @app.task")
-    is_empty = isinstance(source, Parallel) and not source._steps
-    step: Step[Any] = (
-        task.prepare([], *args, **kwargs) if is_empty else task._step(args, kwargs, source)
-    )
+    step: Step[Any] = task._step(args, kwargs, source)
     return step
 
 

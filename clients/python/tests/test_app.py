@@ -138,6 +138,11 @@ class Running(Case):
         self.assertEqual(raftq.gather(slow, add.prepare(0)).then(collect).submit().result(), [3, 1])
         self.assertEqual(add.map([1, 2]).submit().result(), [2, 3])
 
+    def test_an_empty_fan_in_has_the_format_of_any_other(self):
+        self.add.map([]).then(self.collect).submit()
+        (job,) = self.jobs.submitted
+        self.assertEqual((job.arguments, job.meta["task_input"]), ({}, "results"))
+
     def test_a_cancelled_step_fails_the_next(self):
         last = self.add.prepare(1).then(self.add).submit()
         first = self.jobs.submitted[0].handle

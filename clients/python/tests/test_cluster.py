@@ -42,6 +42,12 @@ def check_square(number):
 
 
 class Submitting(unittest.TestCase):
+    def test_an_empty_fan_in_from_python_or_node_js(self):
+        self.assertEqual(result(tasks.negate.map([]).then(tasks.collect).submit()), [])
+        flags = ["--queue=tasks", "--meta=task=collect", "--meta=task_input=results"]
+        job_id = cluster.cli("submit", *flags, "--payload=null").strip()
+        self.assertEqual(result(tasks.collect.job(job_id)), [])
+
     def test_threads_coroutines_and_forked_children_get_their_own_results(self):
         async def negate(number):
             return await (await tasks.negate.asubmit(number)).aresult(DEADLINE_S)
