@@ -7,6 +7,7 @@ import type { Assignment } from '../attempt.js';
 import { type RequestOptions, Transport, isTemporary } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 import { Attempts } from './attempts.js';
+import { newLeaseClock } from './lease-clock.js';
 import type { Settings, ToProtocol, ToRunner } from './messages.js';
 import { Reporter } from './reporter.js';
 
@@ -43,6 +44,7 @@ const WARNING_INTERVAL_MS = 60_000;
 /** One registration of the worker. */
 interface Lease {
   incarnation: number | string;
+  /** A time of the lease clock. */
   expires: number;
   /** The wall-clock time of the last acknowledgement. */
   renewedAt: number;
@@ -60,6 +62,7 @@ export class Protocol {
   readonly #transport: Transport;
   readonly #reporter: Reporter;
   readonly #attempts: Attempts;
+  readonly #leaseNow = newLeaseClock();
   #lease: Lease | undefined;
   #heartbeatDue = 0;
   #isHeartbeatPending = false;
@@ -144,6 +147,10 @@ export class Protocol {
     while (!isDone() && performance.now() < deadline) await sleep(TICK_MS);
   }
 
+  #isExpired(lease: Lease): boolean {
+    return this.#leaseNow() >= lease.expires;
+  }
+
   #isBlocked(): boolean {
     return performance.now() - this.#lastPulse > BLOCKED_MS;
   }
@@ -169,7 +176,7 @@ export class Protocol {
   #tick(): void {
     const now = performance.now();
     const lease = this.#lease;
-    if (lease && now >= lease.expires) this.#lose(lease, 'no leader acknowledged a heartbeat');
+    if (lease && this.#isExpired(lease)) this.#lose(lease, 'no leader acknowledged a heartbeat');
     if (lease && !lease.isOver && now >= this.#heartbeatDue) void this.#heartbeat(lease);
     if (now >= (this.#graceEnd ?? Infinity)) {
       this.#attempts.abortAll('shutdown', 'the worker is shutting down');
@@ -193,7 +200,7 @@ export class Protocol {
     const body = { queues, slots, tags, gave_up: this.#lease?.incarnation };
     let deniedSince: number | undefined;
     while (!this.#stopping.signal.aborted) {
-      const sent = performance.now();
+      const sent = this.#leaseNow();
       type Registered = Pick<Lease, 'incarnation'>;
       const response = await this.#call<Registered>('register', body, { timeoutMs: LEAVE_MS });
       if (!(response instanceof RaftqError)) {
@@ -229,8 +236,8 @@ export class Protocol {
   }
 
   async #heartbeat(lease: Lease): Promise<void> {
-    const sent = performance.now();
-    this.#heartbeatDue = sent + HEARTBEAT_MS;
+    const sent = this.#leaseNow();
+    this.#heartbeatDue = performance.now() + HEARTBEAT_MS;
     // A frozen node accepts requests, but never responds. The earlier heartbeat stays in flight, in
     // case the node is only slow.
     if (this.#isHeartbeatPending) this.#transport.rotate();
@@ -259,9 +266,9 @@ export class Protocol {
     if (error.code === 'INVALID_ARGUMENT') return this.#stop(0, error);
     this.#lose(lease, error.message);
     // The leader does not end a lease early, unless another process has registered the name. The
-    // older process exits, or the two would keep taking each other's jobs. Only the wall clock
-    // counts the time for which the host was suspended.
-    const isEarly = performance.now() < lease.expires && Date.now() < lease.renewedAt + LEASE_MS;
+    // older process exits, or the two would keep taking each other's jobs. The pause of a virtual
+    // machine may show only on the wall clock.
+    const isEarly = !this.#isExpired(lease) && Date.now() < lease.renewedAt + LEASE_MS;
     if (error.code === 'FAILED_PRECONDITION' && isEarly && this.#settings.isNamed) {
       const message = `a newer worker is also named ${this.#settings.name}: use distinct names`;
       this.#stop(0, new RaftqError('ALREADY_EXISTS', message));
@@ -279,8 +286,8 @@ export class Protocol {
       const options = { waitMs: RESERVE_WAIT_MS, timeoutMs: LEASE_MS };
       type Reserved = { jobs: Assignment[]; intake: string };
       const response = await this.#call<Reserved>('reserve', body, options);
-      // A process that was frozen must not start jobs.
-      if (performance.now() >= lease.expires) this.#tick();
+      // A process that was frozen or suspended must not start jobs.
+      if (this.#isExpired(lease)) this.#tick();
       if (isOver()) return;
       if (response instanceof RaftqError) {
         this.#rejected(lease, response);
