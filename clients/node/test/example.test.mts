@@ -63,6 +63,8 @@ test('the shop limits each customer, obeys a 429, and survives a leader kill', a
     const { customer, address } = (await json(request)) as { customer: string; address: string };
     if (active.has(customer)) seen.overlaps++;
     active.add(customer);
+    // A worker that loses its lease in a stall aborts the request, and the job runs again.
+    response.on('close', () => response.writableEnded || active.delete(customer));
     // Ann's first parcel stays in flight until Bob's has arrived, so customers must be concurrent.
     if (address === 'b1') seen.isKilled = (await leader?.stop('SIGKILL')) === 'SIGKILL';
     if (address === 'a1') await until('the kill', () => seen.isKilled);

@@ -46,10 +46,16 @@ test('an error says whether the submit may have taken effect', async (t) => {
   await assert.rejects(denied.task.submit(1), { code: 'PERMISSION_DENIED', unknown: false });
   assert.equal(denied.requests.length, 1);
 
-  const lost = await setUp(t, [drop], { requestTimeout: '1s' });
   const id = 'ab'.repeat(16);
   const expected = { code: 'UNAVAILABLE', unknown: true, jobIds: [id] };
-  await assert.rejects(lost.task.submit(1, { id }), expected);
+  const lost = await setUp(t, [drop], { requestTimeout: 200 });
+  // After a stall, a submit can time out before it is sent.
+  let submitting;
+  do {
+    submitting = lost.task.submit(1, { id });
+    await assert.rejects(submitting, { code: 'UNAVAILABLE' });
+  } while (lost.requests.length === 0);
+  await assert.rejects(submitting, expected);
 });
 
 test('a large submit that fails midway cancels its earlier jobs', async (t) => {

@@ -1,10 +1,12 @@
 // Starts nodes and workers for tests, and keeps the user's own cluster and credentials out of them.
 
 import { type ChildProcess, execFile, spawn } from 'node:child_process';
+import { randomInt } from 'node:crypto';
+import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { type RequestListener, createServer } from 'node:http';
-import type { AddressInfo } from 'node:net';
+import { type AddressInfo, connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -14,6 +16,9 @@ import { promisify } from 'node:util';
 import type { Logger } from 'raftq';
 
 const DEADLINE_MS = 60_000;
+
+/** Below the kernel's ephemeral range, from which any connection could take a node's port. */
+const PORTS = [32_000, 32_768] as const;
 
 export const directory = mkdtempSync(join(tmpdir(), 'raftq-node-'));
 export const path = (relative: string) => fileURLToPath(new URL(relative, import.meta.url));
@@ -38,12 +43,14 @@ for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => process.exi
 
 /** Polls until `probe` returns a truthy value, and returns that value. */
 export async function until<T>(what: string, probe: () => T | Promise<T>): Promise<NonNullable<T>> {
-  for (const deadline = Date.now() + DEADLINE_MS; Date.now() < deadline;) {
+  for (const deadline = performance.now() + DEADLINE_MS; ;) {
+    // The last probe starts after the deadline, in case this process was stalled.
+    const isLate = performance.now() >= deadline;
     const value = await probe();
     if (value) return value;
+    if (isLate) throw new Error(`timed out waiting for ${what}`);
     await sleep(25);
   }
-  throw new Error(`timed out waiting for ${what}`);
 }
 
 export class Process {
@@ -105,10 +112,24 @@ export async function serve(listener?: RequestListener) {
   return { port, address: `127.0.0.1:${port}`, close };
 }
 
-export async function freePorts(count: number): Promise<number[]> {
-  const servers = await Promise.all(Array.from({ length: count }, () => serve()));
-  await Promise.all(servers.map((server) => server.close()));
-  return servers.map((server) => server.port);
+/** A UDP socket with the same number keeps other tests off the port until this process exits. */
+async function reserve(port: number): Promise<boolean> {
+  const lock = createSocket('udp4').unref();
+  const probe = connect(port, '127.0.0.1');
+  const [locked, connected] = await Promise.allSettled([
+    once(lock.bind(port, '127.0.0.1'), 'listening'), once(probe, 'connect'),
+  ]);
+  probe.destroy();
+  const isFree = locked.status === 'fulfilled' && connected.status === 'rejected';
+  if (!isFree) lock.close();
+  return isFree;
+}
+
+export function freePorts(count: number): Promise<number[]> {
+  return Promise.all(Array.from({ length: count }, () => until('a free port', async () => {
+    const port = randomInt(...PORTS);
+    return (await reserve(port)) ? port : null;
+  })));
 }
 
 export class Cluster {
