@@ -44,7 +44,7 @@
 //!         println!("job {}, fence {}", context.id(), context.fence());
 //!         if address.is_empty() { Err("no address") } else { Ok("sent") }
 //!     })
-//!     .run_until(shutdown)
+//!     .run(shutdown)
 //!     .await?;
 //! # Ok(())
 //! # }

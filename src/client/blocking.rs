@@ -565,6 +565,8 @@ pub fn run_worker_or<T>(
 
 /// Runs a worker on this thread until `shutdown` completes. See [`Worker::run_until`].
 ///
+/// Check [`StopReport::reason`]: a worker that the cluster rejects also returns `Ok`.
+///
 /// # Errors
 /// Same as the async version.
 pub fn run_worker(worker: Worker, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {

@@ -93,6 +93,14 @@ impl Client {
         self.add_new_cron(cron.into_new()?).await
     }
 
+    /// Adds a cron, or replaces the cron of the same name. Use this method in a deploy.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn set_cron(&self, cron: Cron) -> Result<CronAdded, Error> {
+        self.place_cron(cron.into_new()?, Placing { replace: true, source: None }).await
+    }
+
     /// Like [`Self::add_cron`], but takes the wire form.
     ///
     /// # Errors
@@ -170,6 +178,14 @@ impl blocking::Client {
     /// Same as the async version.
     pub fn add_cron(&self, cron: Cron) -> Result<CronAdded, Error> {
         task::block_on(self.as_async().add_cron(cron))
+    }
+
+    /// See [`Client::set_cron`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn set_cron(&self, cron: Cron) -> Result<CronAdded, Error> {
+        task::block_on(self.as_async().set_cron(cron))
     }
 
     /// See [`Client::add_new_cron`].

@@ -1,4 +1,4 @@
-//! A handler's view of its attempt: identity, progress, timeout extension and cancellation.
+//! A handler's view of its attempt: identity, progress, log, timeout extension and cancellation.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -10,10 +10,11 @@ use futures::future::{FutureExt, Shared};
 use crate::client::clock;
 use crate::client::inputs::{InputReader, InputSource};
 use crate::client::moment::Moment;
+use crate::client::worker::job_log::JobLog;
 use crate::jobs::command_setup::JobDetails;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
-use crate::jobs::job::{Assignment, Status};
+use crate::jobs::job::{Assignment, Status, Verdict};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::output_limit;
 use crate::types::{Fence, GroupName, JobId, QueueName};
@@ -87,6 +88,7 @@ struct SharedState {
     lease: Lease,
     /// Pending updates, and the channel that wakes the worker. One queued wakeup is enough.
     said: Mutex<(PendingUpdates, mpsc::Sender<()>)>,
+    log: Mutex<JobLog>,
 }
 
 impl SharedState {
@@ -97,6 +99,10 @@ impl SharedState {
 
     fn said(&self) -> MutexGuard<'_, (PendingUpdates, mpsc::Sender<()>)> {
         self.said.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn log(&self) -> MutexGuard<'_, JobLog> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn say(&self, change: impl FnOnce(&mut PendingUpdates)) {
@@ -172,7 +178,8 @@ impl Context {
         wake: mpsc::Sender<()>,
     ) -> (Self, ContextHandle) {
         let said = Mutex::new((PendingUpdates::default(), wake));
-        let ties = Arc::new(SharedState { abandoned: AtomicU8::new(0), lease, said });
+        let log = Mutex::default();
+        let ties = Arc::new(SharedState { abandoned: AtomicU8::new(0), lease, said, log });
         let (sender, over) = oneshot::channel();
         let hold = ContextHandle { ties: Arc::clone(&ties), _over: sender };
         let context = Self {
@@ -274,6 +281,24 @@ impl Context {
     pub fn progress(&self, percent: u8, note: impl AsRef<str>) {
         let note = cut(note.as_ref(), NOTE_BYTES_MAX).to_owned();
         self.ties.say(|said| said.progress = Some((percent.min(PERCENT_MAX), note)));
+    }
+
+    /// Adds a line to the job's log, which `raftq logs` shows once the handler has returned or
+    /// panicked. The log keeps its last 16 KiB. An abandoned attempt stores no log.
+    ///
+    /// A completed job keeps its log only if it has [`Job::keep_output`](crate::Job::keep_output),
+    /// as every job of `Job::json` does.
+    pub fn log(&self, line: impl AsRef<str>) {
+        let line = line.as_ref();
+        self.ties.log().push_line(line);
+    }
+
+    /// Moves the log into the attempt's verdict.
+    pub(super) fn add_log_to(&self, verdict: &mut Verdict) {
+        // An old cluster would merge the log into the result. `keep_output` proves level 7.
+        if !verdict.completed || self.details.keep_output.is_some() {
+            std::mem::take(&mut *self.ties.log()).add_to(verdict, self.result_bytes_max());
+        }
     }
 
     /// Extends the attempt's timeout by `more`. Has no effect if the job has no timeout or has

@@ -83,7 +83,12 @@ pub(crate) fn run(
         (Some(handler), Body::Payload(payload)) => {
             // Defer the call, so that all of the handler runs on the application's runtime.
             let handler = Arc::clone(handler);
-            return async move { handler(context, payload).await }.boxed();
+            return async move {
+                let (mut verdict, next) = handler(context.clone(), payload).await;
+                context.add_log_to(&mut verdict);
+                (verdict, next)
+            }
+            .boxed();
         }
         (Some(_), Body::Command(_)) => "this worker cannot run commands".to_owned(),
         (None, _) => format!("this worker has no handler for the queue {}", assignment.queue),
@@ -197,6 +202,16 @@ mod tests {
         let wrong = of_blocking(|_, _| Err::<Bytes, _>("é".repeat(ERROR_BYTES_MAX)));
         let error = handle(wrong, Body::Payload(Bytes::new())).error.unwrap();
         assert_eq!(error.len(), ERROR_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_log_is_not_added_to_a_result_that_an_old_cluster_may_store() {
+        let handler = of_blocking(|job: Context, payload: Bytes| {
+            job.log("hello");
+            if payload.is_empty() { Err("empty") } else { Ok(payload) }
+        });
+        assert_eq!(handle(Arc::clone(&handler), Body::Payload("x".into())).output, "x");
+        assert_eq!(handle(handler, Body::Payload(Bytes::new())).output, "hello\n");
     }
 
     #[test]

@@ -161,6 +161,11 @@ where
 
 async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Result<A, Failure> {
     let text = match context.meta().get(TASK_INPUT) {
+        // Python submits a call without arguments as `{}`, which `()` does not match.
+        None if payload == "{}" => match decode::<A>(b"null") {
+            Ok(nothing) if size_of::<A>() == 0 => return Ok(nothing),
+            Ok(_) | Err(_) => payload,
+        },
         None => payload,
         Some(FAN_IN | CHAIN) if !matches!(payload.trim_ascii(), b"" | b"{}" | b"null") => {
             return Err(Failure::final_(
@@ -261,6 +266,7 @@ mod tests {
     fn the_argument_is_the_payload_the_previous_result_or_the_list_of_results() {
         assert_eq!(run(task("sum", "[1, 2]"), &["7"]), Ok("3".into()));
         assert_eq!(run(task("nothing", "null"), &[]), Ok("null".into()));
+        assert_eq!(run(task("nothing", "{}"), &[]), Ok("null".into()));
         assert_eq!(run(task("inputs", "null"), &["2", "1"]), Ok("[2,1]".into()));
         assert_eq!(run(Job::chain("q", new_id()).task("sum"), &["[4,5]"]), Ok("9".into()));
         assert_eq!(run(Job::fan_in("q").task("sum"), &["4", "6\n"]), Ok("10".into()));
@@ -276,6 +282,7 @@ mod tests {
             (task("sum", "[]").meta(TASK_INPUT, "all"), &[], "expected result or results"),
             (task("sum", "[1]").meta(TASK_INPUT, CHAIN), &["[2]"], "has extra arguments"),
             (task("text", "1025").keep_output(1024), &[], "the result has 1025 bytes"),
+            (task("nothing", r#"{"a":1}"#), &[], "expected unit"),
             (Job::payload("q", "[]"), &[], "the job names no task"),
         ] {
             let (next, error) = run(job, inputs).unwrap_err();

@@ -4,6 +4,7 @@ pub mod context;
 mod executor;
 pub(crate) mod failure;
 pub mod handler;
+mod job_log;
 #[cfg(feature = "json")]
 mod json;
 mod returns;
@@ -30,7 +31,7 @@ use crate::client::worker::executor::{Attempt, Spawner};
 use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
-    Ask, Order, Profile, Runs, Source, StopReport, Timing, WorkerProtocol,
+    Ask, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
 };
 use crate::jobs::job::{Assignment, Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
@@ -47,7 +48,7 @@ pub const GRACE: Duration = Duration::from_secs(10);
 /// lease includes time spent suspended, but timers do not.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A worker that runs a Rust handler for each job. Configure it, then call [`Worker::run_until`].
+/// A worker that runs a Rust handler for each job. Configure it, then call [`Worker::run`].
 ///
 /// The worker keeps running through leader changes and node restarts. It resends each report until
 /// the cluster acknowledges the report. If no heartbeat is acknowledged for 3 s, the cluster
@@ -146,7 +147,7 @@ impl Worker {
     /// pass `|attempt| drop(tokio::spawn(attempt))`. The task must keep running when `spawn`
     /// returns.
     ///
-    /// By default, the future of [`Worker::run_until`] polls the handlers itself, so they can use
+    /// By default, the future of [`Worker::run`] polls the handlers itself, so they can use
     /// the runtime that awaits it. If that runtime is async-std, each attempt is spawned there.
     #[must_use]
     pub fn spawn_with(
@@ -229,20 +230,35 @@ impl Worker {
             .map_err(|error| Error::Invalid(format!("invalid worker name {name:?}: {error}")))
     }
 
-    /// Runs the worker until `shutdown` completes, then stops gracefully.
+    /// Runs the worker until `shutdown` completes, then stops gracefully. The worker also stops
+    /// when it becomes idle after `raftq worker drain NAME`.
     ///
     /// A stopping worker accepts no new jobs. After the grace period, unfinished jobs are requeued.
     /// Their interrupted attempts do not count as failures.
     ///
-    /// The worker also stops in two other cases (see
-    /// [`StopReason`](crate::client::worker_protocol::StopReason)):
-    /// - The worker becomes idle after `raftq worker drain NAME`.
-    /// - A newer worker registers with the same name.
-    ///
     /// Dropping this future drops the handlers. The cluster considers the worker lost after 3 s.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a bad configuration: no queue, no slots, or two handlers for a queue.
+    /// - [`Error::Invalid`] for a bad configuration (no queue, no slots, or two handlers for a
+    ///   queue), or if a newer worker registers with the same name.
+    /// - The cluster's error if it rejects the worker, for example because of its token.
+    pub async fn run(self, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
+        let name = self.name.clone().unwrap_or_default();
+        let report = self.run_until(shutdown).await?;
+        match report.reason {
+            StopReason::Asked | StopReason::Drained => Ok(report),
+            StopReason::Refused(error) => Err(error),
+            StopReason::Superseded => Err(Error::Invalid(format!(
+                "a newer worker has replaced worker {name:?}: give each worker its own name"
+            ))),
+        }
+    }
+
+    /// Like [`Worker::run`], but **also returns `Ok` if the cluster rejects the worker** or a newer
+    /// worker replaces it. The caller must check [`StopReport::reason`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a bad configuration.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
         let worker = self.check()?;
         let profile = Profile {

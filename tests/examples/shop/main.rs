@@ -14,7 +14,7 @@ mod web;
 
 use std::process::ExitCode;
 
-use raftq::admin::{GroupRuleChange, Placing};
+use raftq::admin::GroupRuleChange;
 use raftq::{Client, Cron, Job, QueueName, Worker};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -49,8 +49,8 @@ pub(crate) async fn run(command: &str) -> ExitCode {
 
 async fn apply(client: &Client) -> Result<(), Error> {
     client.change_group_rules(QueueName::new("shop")?, GroupRuleChange::Limit(Some(1))).await?;
-    let cron = Cron::new("report", "0 6 * * *", Job::json("shop", &())?.task("report"));
-    client.place_cron(cron.into_new()?, Placing { replace: true, source: None }).await?;
+    let report = Job::json("shop", &())?.task("report");
+    client.set_cron(Cron::new("report", "0 6 * * *", report).zone("Europe/Berlin")).await?;
     Ok(())
 }
 
@@ -62,7 +62,7 @@ async fn work(client: &Client) -> Result<(), Error> {
         .task("shop", "charge", charge)
         .task("shop", "total", total)
         .task("shop", "report", report)
-        .run_until(async { terminate.recv().await.unwrap_or_default() })
+        .run(async { terminate.recv().await.unwrap_or_default() })
         .await?;
     Ok(())
 }

@@ -25,6 +25,7 @@ pub(super) struct Invoice {
 }
 
 pub(super) async fn charge(job: Context, cents: u64) -> Result<Receipt, Failure> {
+    job.log(format!("charging {cents} cents"));
     let response = gateway::charge(job.id(), cents).await;
     match response.status {
         200 => Ok(Receipt { payment: job.id().to_string(), cents }),

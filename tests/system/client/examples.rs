@@ -91,6 +91,7 @@ fn the_examples_run_with_restricted_tokens() {
     let (worker, _web) =
         (start("worker", &worker_token), start(&format!("web {address}"), &web_token));
     assert!(start("apply", &web_token).finish(false).contains("PERMISSION_DENIED"));
+    assert!(start("worker", &web_token).finish(false).contains("PERMISSION_DENIED"));
     let misconfigured = Example::start(&cluster, "worker", &[("RAFTQ_ADDRS", "http://a:1")]);
     assert!(misconfigured.finish(false).contains("RAFTQ_ADDRS: invalid address"));
 
@@ -107,6 +108,7 @@ fn the_examples_run_with_restricted_tokens() {
     let first = cluster.json(&["get", receipts[0]["payment"].as_str().unwrap()]);
     assert_eq!(first["group"], "ada");
     assert!(first["timeline"].to_string().contains("too many requests"), "{first}");
+    assert!(first["output"].as_str().unwrap().starts_with("charging 300 cents\n"), "{first}");
     assert_eq!(checkout(&[999_999]).status, 402);
 
     let report = cluster.ok(&["cron", "trigger", "report"]);
