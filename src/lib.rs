@@ -65,7 +65,7 @@
 //!
 //! The default features build the whole server, which needs Linux. An application needs only
 //! `default-features = false, features = ["json", "tls"]`. The feature `json` adds serde payloads
-//! and results (`Job::json`, `Worker::json`, `Client::wait_json`) to the feature `client`.
+//! and results (`Task`, `Job::json`, `Client::submit_fan_in`) to the feature `client`.
 //! `docs/rust.md` shows a complete application.
 //!
 //! Modules that are hidden from this documentation are internal to the server. `docs/design.md`
@@ -169,7 +169,7 @@ pub use crate::{
 
 #[cfg(feature = "json")]
 #[doc(inline)]
-pub use crate::client::json::ResultError;
+pub use crate::client::{fan_in::SubmittedFanIn, json::ResultError, task::Task};
 
 /// The types for managing a cluster, its queues, its workers and its tokens with a [`Client`].
 pub mod admin {

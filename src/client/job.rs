@@ -19,13 +19,13 @@ use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 /// idempotent, even across processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    id: Option<JobId>,
+    pub(super) id: Option<JobId>,
     queue: Option<String>,
     group: Option<String>,
     /// The task's name. It prefixes the unique key, so that tasks do not share keys.
     pub(super) task: Option<String>,
     body: Body,
-    options: Options,
+    pub(super) options: Options,
 }
 
 impl Job {

@@ -68,8 +68,8 @@ impl Job {
         Self::encoded(queue, "{}").meta(TASK_INPUT, CHAIN).after([previous])
     }
 
-    /// Creates a job whose JSON handler receives a list of results. Use [`Job::after`] to name the
-    /// jobs in order, or [`Job::hold`] to collect the results of a batch of any size.
+    /// Creates a job whose JSON handler receives a list of results. Submit the job with
+    /// [`Client::submit_fan_in`], or name existing jobs in order with [`Job::after`].
     #[must_use]
     pub fn fan_in(queue: impl Into<String>) -> Self {
         Self::encoded(queue, "{}").meta(TASK_INPUT, FAN_IN)

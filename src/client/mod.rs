@@ -17,6 +17,8 @@ pub(crate) mod credentials;
 pub mod crons;
 pub mod discovery;
 pub mod error;
+#[cfg(feature = "json")]
+pub(crate) mod fan_in;
 mod groups;
 pub mod http;
 pub mod inputs;
@@ -27,6 +29,8 @@ pub mod moment;
 pub mod output;
 pub(crate) mod poll_interval;
 pub mod reads;
+#[cfg(feature = "json")]
+pub(crate) mod task;
 pub(crate) mod wait;
 pub mod watch;
 pub mod worker;

@@ -6,7 +6,7 @@ use raftq::Client;
 use tokio::task::JoinSet;
 
 use super::Error;
-use super::tasks::{Invoice, Order, Receipt, checkout};
+use super::tasks::{CHARGE, Invoice, Order, Receipt, TOTAL, checkout};
 
 const CONCURRENT_ORDERS_MAX: usize = 100;
 const CUSTOMERS: u64 = 50;
@@ -35,12 +35,11 @@ async fn check(client: Client, number: u64) -> Result<(), Error> {
     let items = (1..JOBS_PER_ORDER).map(|item| (number * JOBS_PER_ORDER + item) % 100_000);
     let order =
         Order { customer: format!("customer-{}", number % CUSTOMERS), items: items.collect() };
-    let (jobs, charges, invoice) = checkout(&order)?;
-    client.submit_atomic(jobs).await?;
-    let invoice: Invoice = client.wait_json(invoice, WAIT_MAX).await?;
+    let submitted = checkout(&client, &order).await?;
+    let invoice = TOTAL.wait(&client, submitted.id, WAIT_MAX).await?;
     let mut expected = Invoice { cents: order.items.iter().sum(), receipts: Vec::new() };
-    for (id, cents) in charges.into_iter().zip(order.items) {
-        let receipt: Receipt = client.wait_json(id, WAIT_MAX).await?;
+    for (id, cents) in submitted.jobs.into_iter().zip(order.items) {
+        let receipt = CHARGE.wait(&client, id, WAIT_MAX).await?;
         if receipt != (Receipt { payment: id.to_string(), cents }) {
             return Err(format!("job {id} charged {cents} cents, but returned {receipt:?}").into());
         }

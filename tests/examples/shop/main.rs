@@ -15,10 +15,10 @@ mod web;
 use std::process::ExitCode;
 
 use raftq::admin::GroupRuleChange;
-use raftq::{Client, Cron, Job, QueueName, Worker};
+use raftq::{Client, Cron, QueueName, Worker};
 use tokio::signal::unix::{SignalKind, signal};
 
-use tasks::{charge, report, total};
+use tasks::{CHARGE, REPORT, TOTAL, charge, report, total};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(command: &str) -> ExitCode {
 
 async fn apply(client: &Client) -> Result<(), Error> {
     client.change_group_rules(QueueName::new("shop")?, GroupRuleChange::Limit(Some(1))).await?;
-    let report = Job::json("shop", &())?.task("report");
+    let report = REPORT.job(&())?;
     client.set_cron(Cron::new("report", "0 6 * * *", report).zone("Europe/Berlin")).await?;
     Ok(())
 }
@@ -59,9 +59,9 @@ async fn work(client: &Client) -> Result<(), Error> {
     Worker::new(client)
         .slots(32)
         .spawn_with(|attempt| drop(tokio::spawn(attempt)))
-        .task("shop", "charge", charge)
-        .task("shop", "total", total)
-        .task("shop", "report", report)
+        .register(CHARGE, charge)
+        .register(TOTAL, total)
+        .register(REPORT, report)
         .run(async { terminate.recv().await.unwrap_or_default() })
         .await?;
     Ok(())

@@ -1,6 +1,6 @@
 //! The shop's tasks, and the jobs of one checkout.
 
-use raftq::{Context, Failure, Job, JobId};
+use raftq::{Client, Context, Failure, SubmittedFanIn, Task};
 use serde::{Deserialize, Serialize};
 
 use super::{Error, gateway};
@@ -24,6 +24,9 @@ pub(super) struct Invoice {
     pub(super) receipts: Vec<Receipt>,
 }
 
+pub(super) const CHARGE: Task<u64, Receipt> =
+    Task::new("charge").queue("shop").defaults(|job| job.retries(5));
+
 pub(super) async fn charge(job: Context, cents: u64) -> Result<Receipt, Failure> {
     job.log(format!("charging {cents} cents"));
     let response = gateway::charge(job.id(), cents).await;
@@ -35,27 +38,24 @@ pub(super) async fn charge(job: Context, cents: u64) -> Result<Receipt, Failure>
     }
 }
 
+pub(super) const TOTAL: Task<Vec<Receipt>, Invoice> =
+    Task::new("total").queue("shop").defaults(|job| job.retries(2));
+
 pub(super) async fn total(_: Context, receipts: Vec<Receipt>) -> Result<Invoice, Failure> {
     Ok(Invoice { cents: receipts.iter().map(|receipt| receipt.cents).sum(), receipts })
 }
+
+pub(super) const REPORT: Task<(), ()> = Task::new("report").queue("shop");
 
 pub(super) async fn report(job: Context, (): ()) -> Result<(), Failure> {
     eprintln!("daily report, job {}", job.id());
     Ok(())
 }
 
-/// Returns one charge per item and then the fan-in, with their ids. The ids make it safe to submit
-/// the jobs again.
-pub(super) fn checkout(order: &Order) -> Result<(Vec<Job>, Vec<JobId>, JobId), Error> {
-    let (mut jobs, mut charges, invoice) = (Vec::new(), Vec::new(), raftq::new_id());
-    for cents in &order.items {
-        let id = raftq::new_id();
-        jobs.push(Job::json("shop", cents)?.task("charge").id(id));
-        charges.push(id);
-    }
-    jobs.push(Job::fan_in("shop").task("total").after(charges.clone()).id(invoice));
-    let jobs = jobs.into_iter().map(|job| job.group(&order.customer).retries(5));
-    Ok((jobs.collect(), charges, invoice))
+/// Submits one charge per item, and the job that adds up their receipts.
+pub(super) async fn checkout(client: &Client, order: &Order) -> Result<SubmittedFanIn, Error> {
+    let charges = CHARGE.jobs(&order.items)?.into_iter().map(|job| job.group(&order.customer));
+    Ok(client.submit_fan_in(charges, TOTAL.fan_in().group(&order.customer)).await?)
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_declined_card_is_not_retried() -> Result<(), raftq::Error> {
-        let attempt = TestAttempt::new(Job::payload("shop", "").group("ada"))?;
+        let attempt = TestAttempt::new(CHARGE.job(&999_999)?.group("ada"))?;
         assert_eq!(charge(attempt.context(), 999_999).await, Err(Failure::final_("card declined")));
         Ok(())
     }

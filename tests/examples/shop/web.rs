@@ -8,14 +8,13 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Error;
-use super::tasks::{Invoice, Order, checkout};
+use super::tasks::{Order, TOTAL, checkout};
 
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
 
 async fn post_checkout(client: &Client, order: Order) -> Result<(u16, Value), Error> {
-    let (jobs, _, invoice) = checkout(&order)?;
-    client.submit_atomic(jobs).await?;
-    match client.wait_json::<Invoice>(invoice, Some(Duration::from_secs(20))).await {
+    let invoice = checkout(client, &order).await?;
+    match TOTAL.wait(client, invoice.id, Some(Duration::from_secs(20))).await {
         Ok(invoice) => Ok((200, json!(invoice))),
         Err(ResultError::Unfinished(job)) => Ok((202, json!({ "job": job.id.to_string() }))),
         Err(ResultError::Failed(job)) => Ok((402, json!({ "error": job.error }))),

@@ -2,4 +2,5 @@
 
 mod calls;
 mod examples;
+mod fan_in;
 mod worker;
