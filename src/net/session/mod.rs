@@ -38,6 +38,7 @@ use crate::net::session::cost::{jobs_in, memory_of_answer, wait};
 use crate::net::session::direct_responses::Direct;
 use crate::net::session::in_flight::IN_FLIGHT_MAX;
 use crate::net::shared::{Ctx, Hold, ticks_in};
+use crate::replica::reads::from_image;
 use crate::replica::reads::point_in_time::Image;
 use crate::replica::view::{Answer, View};
 use crate::types::Ticks;
@@ -633,10 +634,17 @@ impl Session {
         };
         let reply = self.reply_to(number);
         let ctx = Arc::clone(&self.ctx);
-        let read = if self.is_old_cli { old_clients::answer_old_cli } else { Image::answer };
+        let (pass, is_old_cli) = (Arc::clone(&self.pass), self.is_old_cli);
         task::spawn(async move {
             let working = ctx.images.of(&request).work(place).await;
-            let answer = spawn_blocking(move || read(*image, &request)).await;
+            let read = move || {
+                let machine = image.machine();
+                match is_old_cli {
+                    true => old_clients::answer_old_cli(&machine, &request, &pass),
+                    false => from_image::answer_for(&machine, &request, Some(&*pass)),
+                }
+            };
+            let answer = spawn_blocking(read).await;
             drop(working);
             reply.answer(answer.into());
         });

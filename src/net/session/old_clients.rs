@@ -9,10 +9,11 @@
 
 use std::sync::Arc;
 
+use crate::jobs::access::Pass;
 use crate::jobs::command_setup::ENV_COUNT_MAX_LEVEL_6;
 use crate::jobs::options::Options;
-use crate::replica::reads::from_image::waited_in_one_response;
-use crate::replica::reads::point_in_time::Image;
+use crate::queue::machine::Machine;
+use crate::replica::reads::from_image::{answer_for, waited_in_one_response};
 use crate::wire::message::{Reply, Request};
 
 /// The agent strings of those clients. Newer clients append their level.
@@ -34,11 +35,11 @@ pub(super) fn is_old_cli(agent: &str) -> bool {
 }
 
 /// Responds to a request of an old command line from an image.
-pub(super) fn answer_old_cli(image: Image, request: &Request) -> Reply {
+pub(super) fn answer_old_cli(machine: &Machine, request: &Request, pass: &Pass) -> Reply {
     if let Request::WaitJobs { ids, .. } = request {
-        return waited_in_one_response(&image.machine(), ids);
+        return waited_in_one_response(machine, ids, pass);
     }
-    image.answer(request)
+    answer_for(machine, request, Some(pass))
 }
 
 /// Returns whether an old client would reject this response.

@@ -2,12 +2,14 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
+use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::codec;
 use crate::queue::index::workers::Worker;
+use crate::queue::job::Job;
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::{Filter as JobFilter, Search};
@@ -35,6 +37,12 @@ const LIST_JOBS_DEFAULT: usize = 100;
 /// Responds to a request that needs only an image.
 #[must_use]
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
+    answer_for(machine, request, None)
+}
+
+/// Like [`answer`], but a wait treats the jobs outside the queues of `pass` as unknown. The caller
+/// must still filter other responses.
+pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other request uses an image")]
     match request {
         Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
@@ -72,12 +80,12 @@ pub fn answer(machine: &Machine, request: &Request) -> Reply {
                 Some(_) | None => Reply::Reserved(assignments),
             }
         }
-        Request::WaitJobs { ids, .. } => waited(machine, ids),
+        Request::WaitJobs { ids, .. } => waited_for(machine, ids, pass),
         Request::WhyJob { id } => match machine.why(*id) {
             Some(explanation) => Reply::Explained(Box::new(explanation)),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
-        Request::ReadAt { read, .. } => read_at(machine, answer(machine, read)),
+        Request::ReadAt { read, .. } => read_at(machine, answer_for(machine, read, pass)),
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
 }
@@ -137,9 +145,26 @@ pub fn read_at(machine: &Machine, reply: Reply) -> Reply {
 /// Responds to a wait with the current state of its jobs.
 #[must_use]
 pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
+    waited_for(machine, ids, None)
+}
+
+/// Looks up an awaited job. A hidden job must be rejected before its output is counted or read,
+/// because the resulting errors would reveal its state.
+fn visible_job<'a>(
+    machine: &'a Machine,
+    id: JobId,
+    pass: Option<&Pass>,
+) -> Result<&'a Job, Refusal> {
+    match machine.job(id) {
+        Some(job) if pass.is_none_or(|pass| pass.is_for(&job.queue)) => Ok(job),
+        Some(_) | None => Err(no_such_job(machine, id)),
+    }
+}
+
+fn waited_for(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
     let mut bytes_left = WAITED_BYTES_MAX;
     let job = |id: &JobId| {
-        let job = machine.job(*id).ok_or_else(|| no_such_job(machine, *id))?;
+        let job = visible_job(machine, *id, pass)?;
         // Omit the bodies, because a thousand bodies would not fit in a frame.
         let view = job.view(false);
         if !job.status.is_final() {
@@ -153,8 +178,8 @@ pub fn waited(machine: &Machine, ids: &[JobId]) -> Reply {
 
 /// Like [`waited`], for a client that cannot request a job again. If a large output does not fit,
 /// a notice replaces it, and the job is marked as truncated.
-pub(crate) fn waited_in_one_response(machine: &Machine, ids: &[JobId]) -> Reply {
-    let job = |id: &JobId| machine.job(*id).ok_or_else(|| no_such_job(machine, *id));
+pub(crate) fn waited_in_one_response(machine: &Machine, ids: &[JobId], pass: &Pass) -> Reply {
+    let job = |id: &JobId| visible_job(machine, *id, Some(pass));
     let large_output = |id: &JobId| {
         let job = machine.job(*id).filter(|it| it.status.is_final() && it.stored_output_len() > 0);
         job.and_then(|job| job.kept_output())

@@ -54,6 +54,24 @@ fn job_of_another_queue_is_read_like_an_unknown_job() {
     }
 }
 
+#[test]
+fn large_output_of_a_hidden_job_does_not_affect_a_wait() {
+    let cluster = Cluster::start("hidden outputs", 1, &[]);
+    let token = add_token(&cluster, "mail", &["--role", "reader", "--queue", "mail"]);
+    let client = Client::builder().seeds([cluster.addr(1)]).token(token).build().unwrap();
+    let [hidden, own] = ["payroll", "mail"].map(|queue| {
+        let submit = ["submit", "--queue", queue, "--keep-output", "1MiB", "--"];
+        let id = cluster.ok(&[&submit[..], &["head", "-c", "1048576", "/dev/zero"]].concat());
+        cluster.ok(&["wait", id.trim()]);
+        id.trim().parse::<JobId>().unwrap()
+    });
+    let request = Request::WaitJobs { ids: vec![hidden, hidden, hidden, hidden, own], wait_ms: 0 };
+    let Ok(Reply::Waited(mut jobs)) = call(&client, request) else { panic!("the wait failed") };
+    assert_eq!(jobs.pop().unwrap().unwrap().output.len(), 1 << 20);
+    let messages: Vec<_> = jobs.into_iter().map(|job| job.unwrap_err().message).collect();
+    assert_eq!(messages, vec![format!("no job {hidden}"); 4]);
+}
+
 /// Rule S11. The clients present tokens, although the user of this process would need none.
 #[test]
 fn worker_reports_only_the_jobs_that_it_was_given() {
