@@ -114,7 +114,7 @@ fn queues(machine: &Machine, now: Millis, page: &mut Page) {
     rows.truncate(QUEUES_MAX);
     let pending = rows.iter().map(|(_, count, name)| (name, *count));
     page.gauges("queue_pending", "Pending jobs of this queue.", "queue", pending);
-    let help = "How long the next job in this queue has waited, excluding its delay.";
+    let help = "How long the oldest ready job in this queue has waited, excluding its delay.";
     let waits = rows.iter().map(|(seconds, _, name)| (name, *seconds));
     page.gauges("queue_wait_seconds", help, "queue", waits);
 }

@@ -25,20 +25,26 @@ impl Machine {
         [self.dead_dropped, self.crons_fired]
     }
 
-    /// Returns the longest-waiting ready job in a queue. Of the groups, only those that are next in
-    /// turn and the busiest ones are examined.
-    #[must_use]
-    pub fn first_waiting(&self, queue: &QueueName) -> Option<&Arc<Job>> {
+    /// Returns the oldest job at the front of a queue's ready lines. Of the groups, only those that
+    /// are next in turn are examined.
+    pub(crate) fn first_ready(&self, queue: &QueueName) -> Option<&Arc<Job>> {
         let lines = self.indexes.ready().lines_of(queue).take(LINES_MAX);
         let firsts = lines.flat_map(|(_, line)| {
             let grouped = line.groups().get_min().map(|(_, front)| &front.job);
             line.jobs().get_min().map(|(_, id)| id).into_iter().chain(grouped)
         });
+        firsts.filter_map(|id| self.jobs.get(id)).min_by_key(|job| job.created_ms)
+    }
+
+    /// Returns the longest-waiting ready job in a queue. Of the groups, only those that are next in
+    /// turn and the busiest ones are examined.
+    #[must_use]
+    pub fn first_waiting(&self, queue: &QueueName) -> Option<&Arc<Job>> {
         // A group at its limit offers nothing to the ready lines, but its jobs are still waiting.
         let groups = self.indexes.groups().busiest(queue).take(GROUPS_MAX);
         let group_lines = groups.flat_map(|(_, group)| group.lines().iter()).take(LINES_MAX);
-        let firsts = firsts.chain(group_lines.filter_map(|line| Some(line.jobs.get_min()?.1)));
-        firsts.filter_map(|id| self.jobs.get(id)).min_by_key(|job| job.created_ms)
+        let firsts = group_lines.filter_map(|line| self.jobs.get(line.jobs.get_min()?.1));
+        self.first_ready(queue).into_iter().chain(firsts).min_by_key(|job| job.created_ms)
     }
 
     /// Returns a queue's rules for groups, and up to `limit` of its busiest groups. `limit` is

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 
 use crate::jobs::reason::Reason;
-use crate::types::{Millis, QueueName};
+use crate::types::{JobId, Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::search::{Failing, failure};
 use crate::web::pages::views::wait_reasons;
@@ -131,8 +131,14 @@ pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
 
 /// Reports a queue whose first job cannot run on any live worker.
 pub(super) fn stuck(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Option<Finding> {
-    let first = seen.machine.first_waiting(queue)?;
-    let why = seen.machine.why(first.id)?;
+    // An older job that waits for its group must not hide a ready job that is stuck.
+    let oldest = seen.machine.first_waiting(queue)?.id;
+    let ready = seen.machine.first_ready(queue).map(|job| job.id).filter(|id| *id != oldest);
+    ready.into_iter().chain([oldest]).find_map(|id| stuck_job(seen, frame, queue, id))
+}
+
+fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Option<Finding> {
+    let why = seen.machine.why(id)?;
     let reason = why.reasons.iter().find(|reason| {
         matches!(
             reason,
@@ -144,7 +150,7 @@ pub(super) fn stuck(seen: &Seen<'_>, frame: &Frame, queue: &QueueName) -> Option
             "The next job in queue " (to_queue(frame, queue)) " cannot start. "
             (wait_reasons::sentence(frame, &why, reason))
         }
-        a .button .small href=(job_url(frame, first.id)) { "View job" }
+        a .button .small href=(job_url(frame, id)) { "View job" }
     }))
 }
 
