@@ -189,13 +189,16 @@ impl Machine {
                 (at, id, self.retry_one(id, ignores_after, &mut searches_left, &mut orphans))
             })
             .collect();
-        // These jobs fail last, so that the dependents that were retried with them fail too.
-        for (id, prerequisite) in orphans {
-            let reason = format!(
-                "prerequisite {prerequisite} was purged and is not known to have completed; to run \
-                 this job anyway: raftq dead retry --ignore-after {id}"
-            );
-            self.end(id, End::decided(Status::Failed, &reason), events);
+        if !orphans.is_empty() {
+            // These jobs fail last, so that the dependents that were retried with them fail too.
+            self.fail_orphans(std::mem::take(&mut orphans), events);
+            // That released their unique keys, so the jobs that needed a key get one more try.
+            for (_, id, outcome) in &mut outcomes {
+                if matches!(outcome, RetryOutcome::Taken(_)) {
+                    *outcome = self.retry_one(*id, ignores_after, &mut searches_left, &mut orphans);
+                }
+            }
+            self.fail_orphans(orphans, events);
         }
         for (_, id, outcome) in &outcomes {
             if self.level < Level::ORDERING && *outcome == RetryOutcome::Retried {
@@ -204,6 +207,17 @@ impl Machine {
         }
         outcomes.sort_unstable_by_key(|(at, ..)| *at);
         outcomes.into_iter().map(|(.., outcome)| outcome).collect()
+    }
+
+    /// Fails retried jobs, each of which is paired with its purged prerequisite.
+    fn fail_orphans(&mut self, orphans: Vec<(JobId, JobId)>, events: &mut Vec<Event>) {
+        for (id, prerequisite) in orphans {
+            let reason = format!(
+                "prerequisite {prerequisite} was purged and is not known to have completed; to run \
+                 this job anyway: raftq dead retry --ignore-after {id}"
+            );
+            self.end(id, End::decided(Status::Failed, &reason), events);
+        }
     }
 
     /// Requeues a job at its old position, with a fresh set of attempts. If a prerequisite was

@@ -190,6 +190,19 @@ fn purging_the_prerequisite_fails_the_job_however_long_ago_that_was() {
 }
 
 #[test]
+fn retried_job_with_a_purged_prerequisite_leaves_its_key_to_the_next_job() {
+    let mut rig = rig([command(1)]);
+    run(&mut rig, 1, false);
+    rig.submit(job(2, Options { unique: unique().unique, ..after(1, AfterFailed::Fail) }));
+    assert_eq!(rig.submit(job(3, unique())), SubmitOutcome::Created);
+    run(&mut rig, 3, false);
+    rig.apply(Command::PurgeJob(vec![id(1)]));
+    let outcome = rig.apply(Command::RetryJob(vec![id(2), id(3)]));
+    assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 2]));
+    assert_eq!((status(&rig, 2), status(&rig, 3)), (Status::Failed, Status::Pending));
+}
+
+#[test]
 fn purged_prerequisite_that_had_completed_does_not_block_a_retry() {
     let mut rig = rig([command(1), job(2, after(1, AfterFailed::Fail))]);
     run(&mut rig, 1, true);
