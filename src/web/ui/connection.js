@@ -29,6 +29,8 @@ let heardAt = performance.now();
 /** When the page last became visible or was resumed. Staleness is measured from no earlier. */
 let watchedSince = performance.now();
 let checkedAt = performance.now();
+/** Whether the last check found the node silent or the content stale. */
+let wasStale = false;
 let errors = 0;
 let index = '';
 let nodeWarning = find('#warning')?.textContent ?? '';
@@ -63,10 +65,12 @@ function check() {
   if (document.hidden) return;
   const now = performance.now();
   // A stalled page could not receive heartbeats, so their absence says nothing about the node.
-  if (now - checkedAt > STALL_MS) watchedSince = now;
+  // Nor does a stall disprove an earlier warning.
+  if (now - checkedAt > STALL_MS && !wasStale) watchedSince = now;
   checkedAt = now;
   const isSilent = errors > 1 || now - Math.max(heardAt, watchedSince) > SILENCE_MS;
   const isStale = isLive && !isPaused && now - Math.max(loaded.at, watchedSince) > STALE_MS;
+  wasStale = isSilent || isStale;
   const asOf = `Data as of ${loaded.date.toLocaleTimeString('en-GB')}.`;
   let warning = nodeWarning;
   if (isSilent) warning = `${location.host} is not responding. ${asOf}`;
