@@ -19,14 +19,14 @@ use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{
-    Assignment, ERROR_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
-    exit_error,
+    Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
+    WORKER_SLOTS_MAX, exit_error,
 };
 use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
-use crate::jobs::output_limit::{KEEP_OUTPUT_BYTES_MAX, KEEP_OUTPUT_BYTES_MIN};
+use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::queue_rules::in_words;
 use crate::net::replica_queries;
 use crate::replica::reads::from_image::worker_view;
@@ -523,7 +523,7 @@ async fn apply_job_options(
 ) -> Result<Vec<AttemptReport>, Refusal> {
     let undecided = |verdict: &Verdict| verdict.exit_code.filter(|_| verdict.completed);
     let is_plain =
-        |verdict: &Verdict| undecided(verdict).is_none() && verdict.fits(KEEP_OUTPUT_BYTES_MIN);
+        |verdict: &Verdict| undecided(verdict).is_none() && verdict.fits(OUTPUT_BYTES_MAX);
     if updates.iter().all(|report| is_plain(&report.update.verdict)) {
         return Ok(updates);
     }

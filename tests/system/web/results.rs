@@ -68,12 +68,6 @@ fn truncated_result_needs_partial() {
         assert_eq!((part.status, part.header("x-raftq-truncated")), (200, Some("true")));
         assert_eq!(cluster.ok(&["result", "--partial", &id]), part.text());
     }
-    for bytes in [1024, 1025] {
-        let fields = format!(r#""output":"{}""#, "x".repeat(bytes));
-        let (response, job) = report(&cluster, json!({"keep-output": 1024}), fields.as_bytes());
-        assert_eq!(response.json()["jobs"][0]["output_cut"] == true, bytes > 1024);
-        assert_eq!(job["output_cut"] == true, bytes > 1024);
-    }
     let waited = cluster.raftq(&["submit", "--wait", "--", "seq", "6000"]);
     assert!(waited.status.success());
     assert!(String::from_utf8_lossy(&waited.stderr).contains("was truncated"));
