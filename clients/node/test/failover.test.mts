@@ -7,7 +7,7 @@ import { type TestContext, test } from 'node:test';
 
 import { App, type AppOptions, RaftqError, ResultTimeout } from 'raftq';
 
-import { serve } from './support.mjs';
+import { serve, until } from './support.mjs';
 
 type Behaviour = (response: ServerResponse, url: string, body: string) => unknown;
 
@@ -47,15 +47,15 @@ test('an error says whether the submit may have taken effect', async (t) => {
   assert.equal(denied.requests.length, 1);
 
   const id = 'ab'.repeat(16);
-  const expected = { code: 'UNAVAILABLE', unknown: true, jobIds: [id] };
   const lost = await setUp(t, [drop], { requestTimeout: 200 });
   // After a stall, a submit can time out before it is sent.
-  let submitting;
-  do {
-    submitting = lost.task.submit(1, { id });
-    await assert.rejects(submitting, { code: 'UNAVAILABLE' });
-  } while (lost.requests.length === 0);
-  await assert.rejects(submitting, expected);
+  const error = await until('a submit with an unknown outcome', async () => {
+    const failure = await lost.task.submit(1, { id }).catch((it: unknown) => it);
+    assert.ok(failure instanceof RaftqError);
+    assert.equal(failure.code, 'UNAVAILABLE');
+    return failure.unknown ? failure : undefined;
+  });
+  assert.deepEqual(error.jobIds, [id]);
 });
 
 test('a large submit that fails midway cancels its earlier jobs', async (t) => {
