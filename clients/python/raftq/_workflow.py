@@ -128,6 +128,11 @@ class _Request:
             job["meta"] = {**job["meta"], "task_input": "result" if is_chain else "results"}
             if len(inputs) <= AFTER_MAX:
                 job["after"] = [self._jobs[self._add(each, None)]["job_id"] for each in inputs]
+            elif "job_id" in step._job and any("job_id" not in each._job for each in inputs):
+                raise ValueError(
+                    f"invalid job_id: repeating a fan-in of more than {AFTER_MAX} jobs would "
+                    "duplicate them; give every job a job_id, or remove it from the last step"
+                )
             else:
                 job["hold"], job["after_failed"], members = True, "fail", inputs
         position = len(self._jobs)

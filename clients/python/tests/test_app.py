@@ -138,6 +138,14 @@ class Running(Case):
         self.assertEqual(raftq.gather(slow, add.prepare(0)).then(collect).submit().result(), [3, 1])
         self.assertEqual(add.map([1, 2]).submit().result(), [2, 3])
 
+    def test_a_large_fan_in_with_an_id_needs_ids_for_its_jobs(self):
+        collect = self.collect.options(job_id="f" * 32)
+        steps = [self.add.options(job_id=f"{n + 1:032x}").prepare(n, 0) for n in range(65)]
+        mixed = raftq.gather(*steps[1:], self.add.prepare(0)).then(collect)
+        self.assertRaisesRegex(ValueError, "give every job a job_id", mixed.submit)
+        self.assertEqual(len(self.jobs.submitted), 0)
+        self.assertEqual(raftq.gather(*steps).then(collect).submit().result(), list(range(65)))
+
     def test_an_empty_fan_in_has_the_format_of_any_other(self):
         self.add.map([]).then(self.collect).submit()
         (job,) = self.jobs.submitted
