@@ -186,14 +186,16 @@ impl<'a> Backlog<'a> {
             }
             line.worker.is_some() && line.key().is_some()
         });
-        match self.lines.as_slice() {
-            [line] => line.key(),
-            _ => self.key_of_next_start(),
+        match self.lines.len() > 1 && quota.may_run_out() {
+            true => self.key_of_next_start(),
+            // The line with this key gets a start in this round, possibly after older jobs.
+            false => self.lines.iter().filter_map(OpenLine::key).min(),
         }
     }
 
-    /// Returns the best key among the lines that the next start moves to the back. Any other line
-    /// keeps its turn, so the queue could use that turn again and again to pass other queues.
+    /// Returns the best key among the lines that the next start moves to the back. If the queue then
+    /// reaches its limit, any other line keeps its turn, and the queue could use that turn again
+    /// and again to pass other queues.
     fn key_of_next_start(&self) -> Option<Key> {
         let next = self.lines.get(self.next_line()?.0)?;
         let worker = self.machine.worker(next.worker.as_ref()?)?;

@@ -157,6 +157,31 @@ fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
 }
 
 #[test]
+fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
+    let tags = |name| Tags::new([Tag::new(name).unwrap()]);
+    let needs = |name| Options { tags: tags(name), ..Options::default() };
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::GROUPS);
+    for name in ["x", "y"] {
+        rig.register(Registration {
+            tags: tags(name),
+            ..registration(name, 1, 1, Serves::Commands)
+        });
+    }
+    for number in 1..=5 {
+        rig.submit(NewJob { queue: queue("other"), ..with(number, "", needs("x")) });
+        rig.submit(with(10 + number, "", needs("y")));
+    }
+    let mut started = rig.start();
+    rig.submit(with(21, "", needs("x")));
+    for _ in 0..2 {
+        started.iter().for_each(|number| rig.finish(*number, true));
+        started = rig.start();
+    }
+    assert_eq!(started, [13, 21]);
+}
+
+#[test]
 fn limit_applies_to_each_group_and_not_to_ungrouped_jobs() {
     let mut rig = rig(9);
     rig.set_rule(GroupRuleChange::Limit(Some(1)));
