@@ -188,12 +188,18 @@ impl Machine {
             self.change(pair.job, |job| {
                 job.status = Status::Running;
                 job.run = Some(Arc::new(run));
-                if job.extra.is_some() {
-                    job.with_extra(|extra| {
-                        extra.expires_ms = None;
-                        extra.progress = None;
-                        extra.output = None;
-                    });
+                if let Some(extra) = &job.extra {
+                    // A change would copy the fields if an image shares them.
+                    if extra.expires_ms.is_some()
+                        || extra.progress.is_some()
+                        || extra.output.is_some()
+                    {
+                        job.with_extra(|extra| {
+                            extra.expires_ms = None;
+                            extra.progress = None;
+                            extra.output = None;
+                        });
+                    }
                     if deadline_ms.is_some() || releases_key {
                         job.with_constraints(|it| {
                             (it.deadline_ms, it.has_released_key) = (deadline_ms, releases_key);
