@@ -87,7 +87,7 @@ pub(crate) const ROWS: [Row; 39] = [
     ("UpdateJobStatus", "one job of a flooded group, among groups at their limit", in_flood, 54),
     ("ChangeGroupRules", "raise a limit that blocks all groups", unblocked_groups, 2_300),
     ("ChangeGroupRules", "set a limit that blocks all groups", blocked_groups, 2_300),
-    ("ReportAttempts", "each report holds another group", held_groups, 2_300),
+    ("ReportAttempts", "each report holds another group", held_groups, 2_400),
     ("RunNow", "delayed jobs of different groups", hurried, 31_000),
 ];
 

@@ -39,7 +39,7 @@ fn ordered_group_waits_for_a_job_that_asked_to_be_retried_later() {
 
     // A new limit does not end the order silently.
     let patch = |rules| {
-        let answer = http::call(cluster.addr(1), "PATCH", "/api/v1/queues/default", &rules);
+        let answer = http::call(cluster.addr(1), "PATCH", "queues/default", &rules);
         assert_eq!(answer.status, 200, "{}", answer.text());
         cluster.ok(&["queue", "list"])
     };
