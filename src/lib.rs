@@ -177,7 +177,7 @@ pub mod admin {
     pub use crate::{
         jobs::access::{KeyChange, Role, TokenView},
         jobs::command::Limits,
-        jobs::cron::Placing,
+        jobs::cron::{CronChange, Placing},
         jobs::groups::{GroupRuleChange, GroupRules, GroupView, QueueGroups},
         jobs::intake::Intake,
         jobs::limits::LimitsChange,

@@ -16,6 +16,7 @@ use crate::client::json::ResultError;
 use crate::client::worker::Worker;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
+use crate::client::worker::panic_trace;
 use crate::types::JobId;
 
 /// The default queue of tasks, as in the Python and Node.js packages.
@@ -152,6 +153,7 @@ impl Worker {
         F: Future<Output = Result<R, Failure>> + Send,
         R: Serialize,
     {
+        panic_trace::install_hook();
         self.task(task.queue, task.name, handler)
     }
 
@@ -163,6 +165,7 @@ impl Worker {
         A: DeserializeOwned,
         R: Serialize,
     {
+        panic_trace::install_hook();
         self.task_blocking(task.queue, task.name, handler)
     }
 }

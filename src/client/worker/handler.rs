@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
+use crate::client::worker::panic_trace;
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
@@ -36,6 +37,7 @@ where
 {
     Arc::new(move |context: Context, payload| {
         let limit = context.result_bytes_max();
+        let log = context.clone();
         // The handler itself may panic before it returns its future.
         match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
             Ok(future) => AssertUnwindSafe(future)
@@ -43,10 +45,12 @@ where
                 .map(move |result| match result {
                     Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
                     Ok(Err(error)) => verdict(Err(error.into_failure())),
-                    Err(panic) => verdict(Err(panicked(panic.as_ref()))),
+                    Err(panic) => verdict(Err(panicked(panic.as_ref(), &log))),
                 })
                 .boxed(),
-            Err(panic) => futures::future::ready(verdict(Err(panicked(panic.as_ref())))).boxed(),
+            Err(panic) => {
+                futures::future::ready(verdict(Err(panicked(panic.as_ref(), &log)))).boxed()
+            }
         }
     })
 }
@@ -63,11 +67,11 @@ where
         let handler = Arc::clone(&handler);
         task::spawn_blocking(move || {
             // The attempt counts as running until the last clone of its context is dropped.
-            let _running = context.clone();
+            let running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),
                 Ok(Err(error)) => verdict(Err(error.into_failure())),
-                Err(panic) => verdict(Err(panicked(panic.as_ref()))),
+                Err(panic) => verdict(Err(panicked(panic.as_ref(), &running))),
             }
         })
         .boxed()
@@ -124,11 +128,15 @@ fn verdict(handled: Result<Bytes, Failure>) -> Ended {
     (Verdict { completed, exit_code: None, output, output_cut: false, error, layout }, next)
 }
 
-fn panicked(panic: &(dyn Any + Send)) -> Failure {
+/// Logs where the handler panicked, if that is known, and returns the attempt's failure.
+fn panicked(panic: &(dyn Any + Send), context: &Context) -> Failure {
     let text = panic
         .downcast_ref::<&str>()
         .map(|text| (*text).to_owned())
         .or_else(|| panic.downcast_ref::<String>().cloned());
+    if let Some(trace) = panic_trace::take(text.as_deref().unwrap_or_default()) {
+        context.log(trace);
+    }
     Failure::new(format!("the handler panicked: {}", text.as_deref().unwrap_or("no message")))
 }
 

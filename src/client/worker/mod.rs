@@ -7,6 +7,7 @@ pub mod handler;
 mod job_log;
 #[cfg(feature = "json")]
 mod json;
+pub(super) mod panic_trace;
 mod returns;
 pub(crate) mod test_attempt;
 

@@ -27,6 +27,24 @@ fn start(name: &str) -> (Cluster, Client) {
 }
 
 #[tokio::test]
+async fn the_log_of_a_task_shows_where_it_panicked() {
+    let (_cluster, client) = start("rust-panic");
+    let worker = Worker::new(&client)
+        .register(DOUBLE, async |_, n| panic!("cannot double {n}"))
+        .register_blocking(COLLECT, |_, _| panic!("cannot collect"));
+    tokio::spawn(worker.run(std::future::pending()));
+
+    for job in [DOUBLE.job(&1).unwrap().retries(0), COLLECT.job(&Vec::new()).unwrap()] {
+        let id = client.submit(job).await.unwrap().id;
+        let result = DOUBLE.wait(&client, id, WAIT_MAX).await;
+        assert!(matches!(result, Err(ResultError::Failed(_))), "{result:?}");
+        let log = client.get(id).await.unwrap().stderr();
+        let log = String::from_utf8_lossy(&log);
+        assert!(log.contains(&format!("panicked at {}:", file!())), "{log}");
+    }
+}
+
+#[tokio::test]
 async fn a_callback_receives_all_results_in_order_or_does_not_run() {
     let (_cluster, client) = start("rust-fan-in");
     let worker = Worker::new(&client)
