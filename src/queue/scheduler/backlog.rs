@@ -193,9 +193,9 @@ impl<'a> Backlog<'a> {
         }
     }
 
-    /// Returns the best key among the lines that the next start moves to the back. If the queue then
-    /// reaches its limit, any other line keeps its turn, and the queue could use that turn again
-    /// and again to pass other queues.
+    /// Returns the best key among the lines that the next start moves to the back. If the queue
+    /// then reaches its limit, any other line keeps its turn, and the queue could use that turn
+    /// again and again to pass other queues.
     fn key_of_next_start(&self) -> Option<Key> {
         let next = self.lines.get(self.next_line()?.0)?;
         let worker = self.machine.worker(next.worker.as_ref()?)?;
