@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::harness::{one_heavy_test, scratch, until};
 use crate::support::http;
+use crate::support::ports::free_range;
 
 /// Headless Chromium and its ChromeDriver. Both are stopped on drop.
 pub(crate) struct Browser {
@@ -28,14 +29,18 @@ impl Browser {
         let mut command = Command::new("chromedriver");
         // In another zone, the first page would reload itself.
         command.env("TZ", "UTC");
-        let started = command.arg("--port=0").env("TMPDIR", &dir).stdout(Stdio::piped()).spawn();
-        let mut driver = started.expect("chromedriver starts");
-        let lines = BufReader::new(driver.stdout.take().unwrap()).lines();
-        let port = lines.map_while(Result::ok).find_map(|line| {
-            let (_, port) = line.split_once("started successfully on port ")?;
-            Some(port.trim_end_matches('.').to_owned())
-        });
-        let addr = format!("127.0.0.1:{}", port.expect("its port"));
+        // With port 0, ChromeDriver picks a free IPv6 port, and exits if IPv4 uses that number.
+        let port = free_range(1);
+        command.arg(format!("--port={port}")).env("TMPDIR", &dir).stdout(Stdio::piped());
+        let mut driver = command.spawn().expect("chromedriver starts");
+        let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let mut output = Vec::new();
+        while !output.last().is_some_and(|line: &String| line.contains("started successfully")) {
+            let line = lines.next().unwrap_or_else(|| panic!("chromedriver exited: {output:?}"));
+            output.push(line);
+        }
+        drop(lines);
+        let addr = format!("127.0.0.1:{port}");
         let mut args =
             vec!["--headless=new", "--window-size=1280,900", "--disable-gpu", "--disable-quic"];
         args.extend([
