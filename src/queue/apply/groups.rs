@@ -58,6 +58,22 @@ impl Machine {
         self.indexes.groups().get(&job.queue, job.group()?)
     }
 
+    /// Returns the accounted size of all groups.
+    pub(crate) fn group_bytes(&self) -> u64 {
+        self.indexes.groups().bytes()
+    }
+
+    /// Lets a new job share its options with the first pending job of its group, if they are equal.
+    /// They often are, and they take as much memory as the rest of a small job.
+    pub(super) fn share_extra(&self, job: &mut Job) {
+        let first = self.group_of(job).and_then(|group| group.lines().order().get_min());
+        if let Some(first) = first.and_then(|(_, id)| self.jobs.get(id))
+            && first.extra == job.extra
+        {
+            job.extra.clone_from(&first.extra);
+        }
+    }
+
     /// Returns whether a ready job's group lets the job start now.
     pub(in crate::queue) fn group_admits(&self, job: &Job) -> bool {
         let rules = || self.indexes.group_rules(&job.queue);

@@ -119,7 +119,7 @@ impl Machine {
         }
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        let job = Job {
+        let mut job = Job {
             id: new.id,
             queue: self.indexes.shared(&new.queue),
             body,
@@ -133,6 +133,9 @@ impl Machine {
             ending: None,
             extra: options.map(|options| Arc::new(self.extra_of(options, tie))),
         };
+        if job.group().is_some() {
+            self.share_extra(&mut job);
+        }
         self.lock_for_a_time(&job);
         self.note_submitted(&job);
         self.insert(job);

@@ -226,13 +226,16 @@ fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(pairs: &[(K, V)], key: &Q) -> Result<u
 fn put<T>(list: &mut Vec<T>, at: usize, element: T) -> Option<Vec<T>> {
     if list.len() < WIDTH {
         if list.len() == list.capacity() {
-            list.reserve_exact((list.len().max(2) * 2).min(WIDTH) - list.len());
+            // Slow growth saves memory in small maps, and in nodes that were copied.
+            list.reserve_exact((list.len() / 2).max(2).min(WIDTH - list.len()));
         }
         list.insert(at, element);
         return None;
     }
     if at == list.len() {
-        return Some(vec![element]);
+        let mut right = Vec::with_capacity(WIDTH);
+        right.push(element);
+        return Some(right);
     }
     let mut right = list.split_off(WIDTH / 2);
     match at.checked_sub(WIDTH / 2) {

@@ -16,6 +16,13 @@ use crate::wire::message::{Reply, Request};
 /// every node.
 const IMAGES: u64 = 32;
 
+/// The number of images kept if there are many groups. Groups take turns, so nearly every group
+/// changes between two images, and each image then holds its own copy of all groups.
+const IMAGES_MIN: u64 = 8;
+
+/// Bytes of log and changes between two images, per byte of groups.
+const STEP_PER_GROUP_BYTE: u64 = 4;
+
 /// How far back point-in-time reads can go, as a multiple of the change history. Images can cover
 /// more because they share unchanged data.
 const BEYOND_CHANGES: u64 = 8;
@@ -73,7 +80,9 @@ impl Past {
         machine: &Machine,
     ) -> Option<Machine> {
         self.bytes += bytes as u64 + changes as u64 * CHANGE_BYTES;
-        let step = (self.bytes_max / IMAGES).max(STEP_BYTES_MIN);
+        let step = machine.group_bytes().saturating_mul(STEP_PER_GROUP_BYTE);
+        let step = step.clamp(self.bytes_max / IMAGES, self.bytes_max / IMAGES_MIN);
+        let step = step.max(STEP_BYTES_MIN);
         if self.marks.back().is_some_and(|last| self.bytes - last.at_bytes < step) {
             return None;
         }

@@ -314,6 +314,16 @@ fn rate_change_delays_only_groups_that_have_just_started_a_job() {
 }
 
 #[test]
+fn jobs_of_a_group_share_only_equal_options() {
+    let mut rig = rig(1);
+    rig.submit_to(1, &["a", "a"]);
+    rig.submit(with(3, "a", Options { retries: 2, ..Options::default() }));
+    let options = |number| rig.machine.job(id(number)).unwrap().options();
+    assert!(std::ptr::eq(options(1), options(2)));
+    assert_eq!([1, 2, 3].map(|number| options(number).retries), [0, 0, 2]);
+}
+
+#[test]
 fn job_of_a_full_group_counts_as_waiting() {
     let mut rig = rig(9);
     rig.set_rule(GroupRuleChange::Limit(Some(1)));
