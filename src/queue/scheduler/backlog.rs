@@ -7,12 +7,16 @@ use crate::jobs::command::Pair;
 use crate::jobs::options::Tags;
 use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn, Work};
 use crate::queue::index::sorted_map::{Iter, Ordered};
+use crate::queue::index::workers::Place;
 use crate::queue::job::Kind;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::proposed::{Proposed, Start};
 use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::Workers;
 use crate::types::{GroupName, JobId, Level, WorkerId};
+
+/// Maximum number of free workers that a limited queue examines per round, to count its free slots.
+const WORKERS_COUNTED_MAX: usize = 64;
 
 /// A turn that reflects proposals, which sort after all applied assignments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +33,8 @@ pub(super) struct Backlog<'a> {
     machine: &'a Machine,
     proposed: &'a Proposed,
     lines: Vec<OpenLine<'a>>,
+    /// See [`Backlog::may_run_out`]. It is computed when first needed.
+    may_run_out: Option<bool>,
 }
 
 struct OpenLine<'a> {
@@ -160,7 +166,8 @@ impl<'a> Backlog<'a> {
                 groups: BTreeMap::new(),
             })
         };
-        let mut backlog = Self { machine, proposed, lines: lines.filter_map(open).collect() };
+        let mut backlog =
+            Self { machine, proposed, lines: lines.filter_map(open).collect(), may_run_out: None };
         if let Some(lane) = backlog.lines.first().map(|line| line.lane) {
             for (start, number) in proposed.starts(&lane.queue) {
                 backlog.take_turn(start, *number);
@@ -186,11 +193,28 @@ impl<'a> Backlog<'a> {
             }
             line.worker.is_some() && line.key().is_some()
         });
-        match self.lines.len() > 1 && quota.may_run_out() {
+        match self.lines.len() > 1 && self.may_run_out(quota) {
             true => self.key_of_next_start(),
             // The line with this key gets a start in this round, possibly after older jobs.
             false => self.lines.iter().filter_map(OpenLine::key).min(),
         }
+    }
+
+    /// Returns whether the queue's limit or rate may stop it while its workers have free slots.
+    fn may_run_out(&mut self, quota: &Quota<'a>) -> bool {
+        let Some(room) = quota.room() else { return false };
+        let registry = &self.machine.registry;
+        let serves_a_line = |place: &&Place| {
+            let worker = registry.get(&place.worker);
+            worker.is_some_and(|it| self.lines.iter().any(|line| it.takes(&line.lane.class)))
+        };
+        let may_run_out = self.may_run_out.unwrap_or_else(|| {
+            let mut free = registry.free();
+            let suitable = free.by_ref().take(WORKERS_COUNTED_MAX).filter(serves_a_line);
+            let slots = suitable.map(|it| u64::from(it.load.slots.saturating_sub(it.load.running)));
+            slots.sum::<u64>() > room || free.next().is_some()
+        });
+        *self.may_run_out.insert(may_run_out)
     }
 
     /// Returns the best key among the lines that the next start moves to the back. If the queue

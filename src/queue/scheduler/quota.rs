@@ -19,7 +19,7 @@ pub(super) struct Quota<'a> {
     proposed: &'a Proposed,
     queue: &'a QueueName,
     room: u64,
-    may_run_out: bool,
+    is_limited: bool,
     rules: GroupRules,
     /// The groups that this round has examined.
     groups: BTreeMap<&'a GroupName, GroupQuota<'a>>,
@@ -58,18 +58,17 @@ impl<'a> Quota<'a> {
             }
             None => (u64::MAX, GroupRules::default()),
         };
-        let may_run_out = room != u64::MAX && room < machine.counts().slots_live;
-        let groups = BTreeMap::new();
-        Self { machine, proposed, queue, room, may_run_out, rules, groups, outdated: 0 }
+        let (is_limited, groups) = (room != u64::MAX, BTreeMap::new());
+        Self { machine, proposed, queue, room, is_limited, rules, groups, outdated: 0 }
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
         self.room == 0
     }
 
-    /// Returns whether the queue's limit or rate may stop it while slots are still free.
-    pub(super) fn may_run_out(&self) -> bool {
-        self.may_run_out
+    /// Returns how many more jobs the queue's limit and rate allow, if it has either.
+    pub(super) fn room(&self) -> Option<u64> {
+        self.is_limited.then_some(self.room)
     }
 
     pub(super) fn may_examine_groups(&self) -> bool {

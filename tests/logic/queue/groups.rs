@@ -168,6 +168,9 @@ fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
             ..registration(name, 1, 1, Serves::Commands)
         });
     }
+    // The limit is below the number of free slots, but the queue cannot use that many.
+    rig.register_commands("unrelated", 32);
+    rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(10))));
     for number in 1..=5 {
         rig.submit(NewJob { queue: queue("other"), ..with(number, "", needs("x")) });
         rig.submit(with(10 + number, "", needs("y")));
