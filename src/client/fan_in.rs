@@ -12,7 +12,7 @@ use crate::client::json::TASK;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed};
 use crate::jobs::job::NewJob;
 use crate::types::JobId;
-use crate::wire::message::{ATOMIC_JOBS_MAX, Refusal};
+use crate::wire::message::{ATOMIC_JOBS_MAX, Code, Refusal};
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
 /// Maximum size of the jobs in one request. The remainder is for the request's own fields.
@@ -142,7 +142,7 @@ impl Plan {
             rest = later;
         }
         if self.is_batch {
-            client.close_batch(self.ids.id).await?;
+            unless_purged(client.close_batch(self.ids.id).await)?;
         }
         Ok(())
     }
@@ -184,9 +184,18 @@ fn part_len(jobs: &[NewJob]) -> usize {
     totals.take_while(|bytes| *bytes <= PART_BYTES_MAX).count().max(1)
 }
 
+/// Returns `None` if a job that the cluster has accepted is gone: it finished and was purged.
+fn unless_purged<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.refusal().is_some_and(|it| it.code == Code::NotFound) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// The cluster ignores metadata when it compares jobs, so it cannot tell their tasks apart.
 async fn check_same_task(client: &Client, job: &NewJob) -> Result<(), Error> {
-    let (id, existing) = (job.id, client.get(job.id).await?);
+    let id = job.id;
+    let Some(existing) = unless_purged(client.get(id).await)? else { return Ok(()) };
     let [ours, theirs] = [&job.options, &existing.options]
         .map(|options| options.as_ref().and_then(|options| options.meta.get(TASK)));
     if ours == theirs {

@@ -70,7 +70,8 @@ class Cluster:
         if len(jobs) == 1:
             job_id = self.client.submit(**jobs[0])
             if job_id in given_ids:
-                check_same_task(jobs[0], self.get(job_id))
+                with _unless_purged():
+                    check_same_task(jobs[0], self.get(job_id))
             return [job_id]
         accepted: list[bytes] = []
         part: list[Map] = []
@@ -80,10 +81,12 @@ class Cluster:
                 accepted += [job["job_id"] for job in part]
                 for job, result in zip(part, results):
                     if job["job_id"] in given_ids and not result["created"]:
-                        check_same_task(job, self.get(job["job_id"]))
+                        with _unless_purged():
+                            check_same_task(job, self.get(job["job_id"]))
             for job in jobs:
                 if job.get("hold"):
-                    self.client.close_batch(job["job_id"])
+                    with _unless_purged():
+                        self.client.close_batch(job["job_id"])
         except BaseException as error:
             if not isinstance(error, (RaftqError, ValueError)) or getattr(error, "unknown", False):
                 accepted += [job["job_id"] for job in part]
@@ -144,6 +147,16 @@ def _checked(result: Result) -> Map:
     if isinstance(result, RaftqError):
         raise result
     return result
+
+
+@contextlib.contextmanager
+def _unless_purged() -> Iterator[None]:
+    """Ignores that an accepted job is gone: it has finished and was purged."""
+    try:
+        yield
+    except RaftqError as error:
+        if error.name != "NOT_FOUND":
+            raise
 
 
 def _parts(jobs: list[Map]) -> Iterator[list[Map]]:
