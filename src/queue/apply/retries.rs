@@ -196,9 +196,9 @@ impl Machine {
             for (_, id, outcome) in &mut outcomes {
                 if matches!(outcome, RetryOutcome::Taken(_)) {
                     *outcome = self.retry_one(*id, ignores_after, &mut searches_left, &mut orphans);
+                    self.fail_orphans(std::mem::take(&mut orphans), events);
                 }
             }
-            self.fail_orphans(orphans, events);
         }
         for (_, id, outcome) in &outcomes {
             if self.level < Level::ORDERING && *outcome == RetryOutcome::Retried {
