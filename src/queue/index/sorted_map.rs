@@ -233,9 +233,7 @@ fn put<T>(list: &mut Vec<T>, at: usize, element: T) -> Option<Vec<T>> {
         return None;
     }
     if at == list.len() {
-        let mut right = Vec::with_capacity(WIDTH);
-        right.push(element);
-        return Some(right);
+        return Some(vec![element]);
     }
     let mut right = list.split_off(WIDTH / 2);
     match at.checked_sub(WIDTH / 2) {

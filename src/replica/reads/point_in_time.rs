@@ -50,6 +50,8 @@ pub(in crate::replica) struct Past {
     marks: VecDeque<Mark>,
     /// Total bytes of log and changes so far.
     bytes: u64,
+    /// Bytes of log since the last image.
+    log_bytes: u64,
     bytes_max: u64,
 }
 
@@ -57,7 +59,7 @@ impl Past {
     pub(in crate::replica) fn new(machine: &Machine, history_bytes_max: u64) -> Self {
         let mark = Mark { machine: machine.clone(), at_bytes: 0 };
         let bytes_max = history_bytes_max.saturating_mul(BEYOND_CHANGES);
-        Self { marks: VecDeque::from([mark]), bytes: 0, bytes_max }
+        Self { marks: VecDeque::from([mark]), bytes: 0, log_bytes: 0, bytes_max }
     }
 
     /// Returns the first index that can be read.
@@ -80,12 +82,16 @@ impl Past {
         machine: &Machine,
     ) -> Option<Machine> {
         self.bytes += bytes as u64 + changes as u64 * CHANGE_BYTES;
-        let step = machine.group_bytes().saturating_mul(STEP_PER_GROUP_BYTE);
-        let step = step.clamp(self.bytes_max / IMAGES, self.bytes_max / IMAGES_MIN);
-        let step = step.max(STEP_BYTES_MIN);
-        if self.marks.back().is_some_and(|last| self.bytes - last.at_bytes < step) {
+        self.log_bytes += bytes as u64;
+        let usual = (self.bytes_max / IMAGES).max(STEP_BYTES_MIN);
+        let for_groups = machine.group_bytes().saturating_mul(STEP_PER_GROUP_BYTE);
+        let step = for_groups.min(self.bytes_max / IMAGES_MIN).max(usual);
+        // A read holds the entries since its image in memory, so groups do not raise their limit.
+        let is_early = |last: &Mark| self.bytes - last.at_bytes < step && self.log_bytes < usual;
+        if self.marks.back().is_some_and(is_early) {
             return None;
         }
+        self.log_bytes = 0;
         self.marks.push_back(Mark { machine: machine.clone(), at_bytes: self.bytes });
         // Drop the first image once the second image is old enough to cover the required history.
         let is_past = |mark: &Mark| self.bytes - mark.at_bytes >= self.bytes_max;
