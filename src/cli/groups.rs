@@ -3,10 +3,10 @@
 use clap::Args;
 use serde::Serialize;
 
-use crate::cli::queues::{again, warn_if_unused};
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::queue_advice::{again, warn_if_unused};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::display::or_nothing;

@@ -14,6 +14,7 @@ use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
+use crate::cli::support::queue_advice::{again, warn_if_unused};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
@@ -276,17 +277,6 @@ fn change(queue: &QueueName, change: QueueChange, session: &Session, out: &mut O
     Ok(Exit::Ok)
 }
 
-/// Adds advice to a change whose outcome is unknown.
-pub(super) fn again(failure: Failure, session: &Session) -> Failure {
-    if failure.exit != Exit::Unknown {
-        return failure;
-    }
-    let message = format!("it is unknown whether the queue was changed: {}", failure.message);
-    Failure::new(Exit::Unknown, message)
-        .hint("It is safe to repeat the command.")
-        .hint(format!("Or check: {} queue list", session.program()))
-}
-
 fn show_change(
     queue: &QueueName,
     change: QueueChange,
@@ -340,21 +330,6 @@ fn warn_unknown(queue: &QueueName, change: QueueChange, changed: QueueChanged, s
     };
     if makes_rule {
         warn_if_unused(queue, changed, session);
-    }
-}
-
-pub(super) fn warn_if_unused(queue: &QueueName, changed: QueueChanged, session: &Session) {
-    if changed.pending > 0 || changed.running > 0 {
-        return;
-    }
-    let Ok(queues) = session.queues() else { return };
-    let has_ended = |it: &QueueView| it.completed > 0 || it.failed > 0 || it.cancelled > 0;
-    if !queues.iter().any(|it| it.name == *queue && has_ended(it)) {
-        narrate(&format!(
-            "raftq: queue '{queue}' has no jobs; the rule applies to future jobs. To check the \
-             name: {} queue list",
-            session.program()
-        ));
     }
 }
 

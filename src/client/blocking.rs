@@ -6,11 +6,15 @@ use std::time::Duration;
 use async_std::task;
 use bytes::Bytes;
 use futures::future::{Either, select};
+#[cfg(feature = "json")]
+use serde::de::DeserializeOwned;
 
 use crate::client::client;
 use crate::client::error::Error;
 use crate::client::inputs::InputReader;
 use crate::client::job::Job;
+#[cfg(feature = "json")]
+use crate::client::json::ResultError;
 use crate::client::output::{self, Heard};
 use crate::client::reads::Page;
 use crate::client::watch;
@@ -463,6 +467,19 @@ impl Client {
     #[must_use]
     pub fn watch(&self, from: watch::From) -> Watcher {
         Watcher { inner: self.inner.watch(from) }
+    }
+
+    /// See [`client::Client::wait_json`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    #[cfg(feature = "json")]
+    pub fn wait_json<T: DeserializeOwned>(
+        &self,
+        id: JobId,
+        limit: Option<Duration>,
+    ) -> Result<T, ResultError> {
+        task::block_on(self.inner.wait_json(id, limit))
     }
 
     /// See [`client::Client::output`].

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use async_std::task;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::blocking;
 use crate::client::client::{Client, misplaced};
 use crate::client::error::{Error, Story};
 use crate::client::job::Job;
@@ -137,20 +135,6 @@ impl Client {
             Error::Refused { refusal: refusal.into(), story: story.into() }
         })?;
         job.json()
-    }
-}
-
-impl blocking::Client {
-    /// See [`Client::wait_json`].
-    ///
-    /// # Errors
-    /// Same as the async version.
-    pub fn wait_json<T: DeserializeOwned>(
-        &self,
-        id: JobId,
-        limit: Option<Duration>,
-    ) -> Result<T, ResultError> {
-        task::block_on(self.as_async().wait_json(id, limit))
     }
 }
 

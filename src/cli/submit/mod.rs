@@ -11,6 +11,7 @@ mod payload_template;
 mod shell_lines;
 mod template;
 pub mod unique_conflicts;
+mod word;
 
 pub use crate::compat::cli_submit::*;
 use std::collections::BTreeSet;

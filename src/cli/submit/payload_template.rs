@@ -3,7 +3,7 @@
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::cli::submit::template::Word;
+use crate::cli::submit::word::Word;
 
 /// A template that starts with one of these is meant to be JSON.
 const JSON_STARTS: [&str; 3] = ["{\"", "[\"", "[{\""];

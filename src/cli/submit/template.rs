@@ -1,13 +1,10 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
 use crate::cli::submit::payload_template::PayloadTemplate;
-use crate::format::display::plain;
+use crate::cli::submit::word::{Word, columns};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
 use crate::format::variable::Variable;
-
-/// Maximum columns listed in an error.
-const NAMED_MAX: usize = 20;
 
 /// The parts of a job that may contain placeholders.
 pub(in crate::cli) struct Template {
@@ -126,125 +123,6 @@ impl Template {
             ..JobOptions::default()
         })
     }
-}
-
-pub(super) struct Word(Vec<Piece>);
-
-enum Piece {
-    Text(String),
-    Cell { at: usize, name: String, may_be_empty: bool },
-}
-
-impl Word {
-    /// Parses the placeholders in a word. Only a name in braces is a placeholder, so `{}`,
-    /// `${HOME}` and `{print $1}` are unchanged. `{{word}}` becomes `{word}`.
-    pub(super) fn new(text: &str, names: &[String]) -> Result<Self, String> {
-        let (mut pieces, mut rest) = (Vec::new(), text);
-        while let Some((head, behind)) = rest.split_once('}') {
-            rest = behind;
-            let as_it_is = Piece::Text(format!("{head}}}"));
-            let Some((before, inner)) =
-                head.rsplit_once('{').filter(|(before, _)| !before.ends_with('$'))
-            else {
-                pieces.push(as_it_is);
-                continue;
-            };
-            let optional =
-                inner.strip_suffix('?').filter(|_| !names.iter().any(|name| name == inner));
-            let name = optional.unwrap_or(inner);
-            let is_doubled = before.ends_with('{') && behind.starts_with('}');
-            let is_name = name.starts_with(char::is_alphanumeric)
-                && !name.contains("..")
-                && name.chars().all(|c| c.is_alphanumeric() || " _-.()/".contains(c));
-            match column(name, names)? {
-                Some(_) if is_doubled => {
-                    return Err(format!("write {{{name}}} with single braces"));
-                }
-                Some(at) => pieces.extend([
-                    Piece::Text(before.into()),
-                    Piece::Cell { at, name: name.into(), may_be_empty: optional.is_some() },
-                ]),
-                None if !is_name => pieces.push(as_it_is),
-                None if is_doubled => pieces.push(Piece::Text(format!("{before}{inner}"))),
-                None => {
-                    return Err(format!(
-                        "there is no column {{{name}}}\n{}\n\
-                         If the header is on line N: tail -n +N FILE | raftq submit --csv - ...\n\
-                         If the braces are meant for the command, write {{{{{name}}}}}.",
-                        columns(names)
-                    ));
-                }
-            }
-        }
-        pieces.push(Piece::Text(rest.into()));
-        Ok(Self(pieces))
-    }
-
-    pub(super) fn column(&self) -> Option<&str> {
-        self.0.iter().find_map(|piece| match piece {
-            Piece::Cell { name, .. } => Some(name.as_str()),
-            Piece::Text(_) => None,
-        })
-    }
-
-    fn fill(&self, cells: &[&str]) -> Result<String, String> {
-        self.fill_with(cells, |word, _, cell| {
-            word.push_str(cell);
-            Ok(())
-        })
-    }
-
-    /// Fills the placeholders. `append` receives the text so far, the column's name and the cell.
-    pub(super) fn fill_with(
-        &self,
-        cells: &[&str],
-        mut append: impl FnMut(&mut String, &str, &str) -> Result<(), String>,
-    ) -> Result<String, String> {
-        let mut word = String::new();
-        for piece in &self.0 {
-            match piece {
-                Piece::Text(text) => word.push_str(text),
-                Piece::Cell { at, name, may_be_empty } => {
-                    let cell = cells.get(*at).copied().unwrap_or_default();
-                    // An empty cell is dangerous in `rm -r /srv/{name}`.
-                    if cell.trim().is_empty() && !may_be_empty {
-                        return Err(format!(
-                            "the cell of {{{name}}} is empty: fill it in, or write '{{{name}?}}' \
-                             to allow that"
-                        ));
-                    }
-                    append(&mut word, name, cell)?;
-                }
-            }
-        }
-        Ok(word)
-    }
-}
-
-/// Finds a column by name. If there is no exact match, the search ignores case and treats `_` and
-/// `-` as spaces.
-fn column(name: &str, names: &[String]) -> Result<Option<usize>, String> {
-    let loose = |text: &str| {
-        text.trim().to_lowercase().replace(|c: char| c.is_whitespace() || c == '-', "_")
-    };
-    let is_exact = names.iter().any(|it| it == name);
-    let fits =
-        |it: &str| !it.is_empty() && if is_exact { it == name } else { loose(it) == loose(name) };
-    let mut found = names.iter().enumerate().filter(|(_, it)| fits(it)).map(|(at, _)| at);
-    match (found.next(), found.next()) {
-        (Some(_), Some(_)) => Err(format!("two columns are called {name}: rename one")),
-        (first, _) => Ok(first),
-    }
-}
-
-fn columns(names: &[String]) -> String {
-    let named: Vec<String> = names
-        .iter()
-        .filter(|name| !name.is_empty())
-        .take(NAMED_MAX)
-        .map(|name| format!("{{{:.60}}}", plain(name)))
-        .collect();
-    format!("The header has these columns: {}", named.join(" "))
 }
 
 /// Finds a well-known program in `words` that would run the following word as code.

@@ -14,6 +14,7 @@ pub(in crate::cli) mod own_attempt;
 pub(super) mod owned_files;
 pub(super) mod partial_grammar;
 pub mod progress_line;
+pub(super) mod queue_advice;
 pub mod read_options;
 pub(super) mod result_collector;
 pub mod screen;
