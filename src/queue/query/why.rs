@@ -8,13 +8,9 @@ use crate::queue::index::ready_lines::{Class, Lane, Work};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::why_slots::Shortage;
+use crate::queue::query::why_slots::{AHEAD_LEAVES_MAX, Shortage};
 use crate::queue::queues::Queue;
 use crate::types::{JobId, Tag};
-
-/// Limits the tree leaves read when counting the jobs ahead. The limit covers over 100,000 jobs.
-/// For a longer line, the count is reported as a lower bound.
-pub(super) const AHEAD_LEAVES_MAX: usize = 4096;
 
 impl Machine {
     /// Explains a job's state. The result omits what only the leader knows, such as a missed

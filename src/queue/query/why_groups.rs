@@ -11,8 +11,7 @@ use crate::jobs::reason::{
 use crate::queue::index::groups::OFFERS_MAX;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::why::AHEAD_LEAVES_MAX;
-use crate::queue::query::why_slots::NAMED_MAX;
+use crate::queue::query::why_slots::{AHEAD_LEAVES_MAX, NAMED_MAX};
 use crate::types::Millis;
 
 impl Machine {

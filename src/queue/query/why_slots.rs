@@ -7,11 +7,14 @@ use crate::queue::index::ready_lines::{Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::why::AHEAD_LEAVES_MAX;
 use crate::types::Level;
 
 /// Maximum number of jobs that one reason names.
 pub(super) const NAMED_MAX: usize = 3;
+
+/// Limits the tree leaves read when counting the jobs ahead. The limit covers over 100,000 jobs.
+/// For a longer line, the count is reported as a lower bound.
+pub(super) const AHEAD_LEAVES_MAX: usize = 4096;
 
 /// Maximum number of running jobs to examine.
 const RUNNING_MAX: usize = 16_384;

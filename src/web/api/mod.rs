@@ -17,5 +17,6 @@ mod parameters;
 mod queue_rules;
 mod queues;
 mod responses;
+mod route;
 pub(crate) mod routes;
 mod workers;

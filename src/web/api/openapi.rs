@@ -1,19 +1,12 @@
 //! Generates the OpenAPI description from the route table and the handlers' types.
 
-use std::sync::OnceLock;
-
-use bytes::Bytes;
-use hyper::StatusCode;
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
 use crate::web::api::operation::{Operation, Schemas, header};
 use crate::web::api::parameters;
-use crate::web::api::responses::Description;
-use crate::web::api::routes::{ROUTES, Route};
-use crate::web::request::Call;
-use crate::web::response::{self, RefusalShape};
-use crate::wire::message::Refusal;
+use crate::web::api::route::Route;
+use crate::web::response::RefusalShape;
 
 /// Groups of operations. A route's tag is the start of its path, or else [`CLUSTER_TAG`].
 const TAGS: [(&str, &str); 7] = [
@@ -28,18 +21,11 @@ const TAGS: [(&str, &str); 7] = [
 
 const CLUSTER_TAG: &str = "cluster";
 
-pub(super) async fn get(call: Call) -> Result<Description, Refusal> {
-    static TEXT: OnceLock<Result<Bytes, String>> = OnceLock::new();
-    call.query.end()?;
-    let text = TEXT.get_or_init(|| describe().map(|all| all.to_string().into()));
-    let text = text.clone().map_err(Refusal::internal)?;
-    Ok(Description(response::bytes(StatusCode::OK, response::JSON, text)))
-}
-
-fn describe() -> Result<Value, String> {
+/// Returns the OpenAPI document that describes `routes`.
+pub(super) fn describe(routes: &[Route]) -> Result<Value, String> {
     let mut schemas = Schemas::new();
     let mut paths = Map::new();
-    for route in ROUTES {
+    for route in routes {
         let path = paths.entry(format!("/{}", route.path)).or_insert_with(|| json!({}));
         if let Value::Object(methods) = path {
             methods.insert(route.method.to_lowercase(), operation(route, &mut schemas)?);
@@ -106,55 +92,4 @@ fn refusal(schemas: &mut Schemas) -> Value {
         },
         "content": { "application/json": { "schema": schema } },
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    /// The schema names of the releases. Generated clients use them as type names.
-    const RELEASED: &str = "Number Refusal Empty NewJob NewJobs Submitted Job Jobs Why Progress \
-        Ids Retry Results Rate Queues QueueRules QueueChanged Workers Intake WorkerChanged \
-        Register Registered Reserve Reserved Heartbeat Beaten Report Reported Release Released \
-        Crons NewCron CronAdded Paused Trigger CronChanged Events Cluster Transfer Transferred \
-        Log Rates";
-
-    #[test]
-    fn names_are_stable_and_unique() {
-        let all = describe().unwrap();
-        let schemas = all["components"]["schemas"].as_object().unwrap();
-        for name in RELEASED.split(' ') {
-            assert!(schemas.contains_key(name), "the schema {name} is missing");
-        }
-        for name in schemas.keys() {
-            // schemars appends a number if two types have the same name.
-            let is_numbered = name.ends_with(|c: char| c.is_ascii_digit());
-            let is_internal = name.contains("Shape") || name.contains("Body");
-            assert!(!is_numbered && !is_internal, "name {name} with #[schemars(rename)]");
-        }
-        let ids: BTreeSet<_> = ROUTES.iter().map(|route| route.id).collect();
-        assert_eq!(ids.len(), ROUTES.len(), "two routes have the same operation id");
-    }
-
-    #[test]
-    fn responses_allow_new_keys() {
-        let all = describe().unwrap();
-        let paths = all["paths"].as_object().unwrap().values();
-        let operations = paths.flat_map(|methods| methods.as_object().unwrap().values());
-        let mut unchecked: Vec<&Value> = operations.map(|it| &it["responses"]).collect();
-        let mut seen = BTreeSet::new();
-        while let Some(schema) = unchecked.pop() {
-            let text = schema.to_string();
-            assert!(!text.contains(r#"Properties":false"#), "{text}");
-            for rest in text.split(r##""$ref":"#"##).skip(1) {
-                let path = rest.split('"').next().unwrap();
-                if seen.insert(path.to_owned()) {
-                    unchecked.push(all.pointer(path).unwrap());
-                }
-            }
-        }
-        assert!(seen.contains("/components/schemas/Job"));
-    }
 }

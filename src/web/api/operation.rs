@@ -7,10 +7,16 @@ use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::format::schema::{OmitNull, Portable};
-use crate::web::api::parameters::Parameter;
 
 /// Returns a type's schema, or a reference to it.
 pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+
+/// A parameter in the path, the query or a header.
+pub(super) struct Parameter {
+    pub(super) name: &'static str,
+    pub(super) about: &'static str,
+    pub(super) schema: SchemaFn,
+}
 
 /// The named schemas. Requests and responses have separate generators, because serde's attributes
 /// make different keys optional in each direction.

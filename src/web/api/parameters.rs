@@ -8,13 +8,7 @@ use crate::jobs::job::Status;
 use crate::jobs::queue_rules::in_words;
 use crate::replica::rates::Step;
 use crate::types::{CronName, Fence, GroupName, JobId, QueueName, Tag, WorkerId};
-use crate::web::api::operation::SchemaFn;
-
-pub(super) struct Parameter {
-    pub(super) name: &'static str,
-    pub(super) about: &'static str,
-    pub(super) schema: SchemaFn,
-}
+use crate::web::api::operation::Parameter;
 
 const fn typed<T: JsonSchema>(name: &'static str, about: &'static str) -> Parameter {
     Parameter { name, about, schema: SchemaGenerator::subschema_for::<T> }

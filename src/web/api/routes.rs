@@ -1,61 +1,23 @@
 //! The route table of `/api/v1/`, used for dispatch and for the OpenAPI description.
 
-use futures::future::BoxFuture;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
 use hyper::StatusCode;
 use percent_encoding::percent_decode_str;
 
-use crate::jobs::access::Pass;
 use crate::net::http::messages::Response;
-use crate::types::JobId;
 use crate::web::api::handler::Handler;
-use crate::web::api::operation::Operation;
-use crate::web::api::parameters::{self, Parameter};
+use crate::web::api::responses::Description;
+use crate::web::api::route::{Route, Sees};
 use crate::web::api::{
-    backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, queues, workers,
+    backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, parameters, queues,
+    workers,
 };
 use crate::web::request::Call;
 use crate::web::response;
 use crate::web::site::not_allowed;
-use crate::wire::message::{Refusal, Request};
-use crate::wire::rights;
-
-pub(super) struct Route {
-    pub(super) method: &'static str,
-    /// Braces mark path parameters.
-    pub(super) path: &'static str,
-    /// The operation id, from which generated clients take their method names.
-    pub(super) id: &'static str,
-    sees: Sees,
-    /// The query parameters, except for those that the handler's return type implies.
-    pub(super) query: &'static [Parameter],
-    pub(super) about: &'static str,
-    /// Adds the request body and the responses.
-    pub(super) describe: fn(&mut Operation<'_>),
-    run: fn(Call) -> BoxFuture<'static, Result<Response, Refusal>>,
-}
-
-/// The data that a route's response reveals. This data determines who may call the route.
-#[derive(Clone, Copy)]
-enum Sees {
-    /// No job data.
-    Any,
-    /// Jobs of particular queues. The handler checks access as soon as it knows the queue.
-    Queue,
-    /// All queues.
-    All,
-    /// The results of forwarded requests, each of which is authorized separately.
-    Asked,
-}
-
-impl Sees {
-    fn check(self, pass: &Pass) -> Result<(), Refusal> {
-        match self {
-            Self::Any | Self::Asked => Ok(()),
-            Self::Queue => rights::check(pass, &Request::GetJob { id: JobId::default() }),
-            Self::All => rights::check(pass, &Request::ListWorkers),
-        }
-    }
-}
+use crate::wire::message::Refusal;
 
 macro_rules! routes {
     ($($method:ident $path:literal $([$($query:ident),*])? => $handler:path, $sees:ident,
@@ -165,9 +127,21 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getRates", "Get recent job counts per time step, for all queues or for one queue.";
     GET "backup" => backup::get, Asked,
         "getBackup", "Download a backup, as `raftq backup save` does. Requires the admin role.";
-    GET "openapi.json" => openapi::get, Any,
+    GET "openapi.json" => get_openapi, Any,
         "getOpenapi", "Get this description.";
 };
+
+async fn get_openapi(call: Call) -> Result<Description, Refusal> {
+    call.query.end()?;
+    let text = openapi_text().map_err(Refusal::internal)?;
+    Ok(Description(response::bytes(StatusCode::OK, response::JSON, text)))
+}
+
+/// Returns the description of [`ROUTES`] as JSON. The first call generates it.
+fn openapi_text() -> Result<Bytes, String> {
+    static TEXT: OnceLock<Result<Bytes, String>> = OnceLock::new();
+    TEXT.get_or_init(|| openapi::describe(ROUTES).map(|all| all.to_string().into())).clone()
+}
 
 /// Matches a path against a route, and returns the decoded path parameters.
 fn matches(route: &str, path: &str) -> Option<Vec<String>> {
@@ -220,7 +194,55 @@ pub(in crate::web) async fn answer(mut call: Call, path: &str) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::Value;
+
     use super::*;
+
+    /// The schema names of the releases. Generated clients use them as type names.
+    const RELEASED: &str = "Number Refusal Empty NewJob NewJobs Submitted Job Jobs Why Progress \
+        Ids Retry Results Rate Queues QueueRules QueueChanged Workers Intake WorkerChanged \
+        Register Registered Reserve Reserved Heartbeat Beaten Report Reported Release Released \
+        Crons NewCron CronAdded Paused Trigger CronChanged Events Cluster Transfer Transferred \
+        Log Rates";
+
+    #[test]
+    fn names_are_stable_and_unique() {
+        let all = openapi::describe(ROUTES).unwrap();
+        let schemas = all["components"]["schemas"].as_object().unwrap();
+        for name in RELEASED.split(' ') {
+            assert!(schemas.contains_key(name), "the schema {name} is missing");
+        }
+        for name in schemas.keys() {
+            // schemars appends a number if two types have the same name.
+            let is_numbered = name.ends_with(|c: char| c.is_ascii_digit());
+            let is_internal = name.contains("Shape") || name.contains("Body");
+            assert!(!is_numbered && !is_internal, "name {name} with #[schemars(rename)]");
+        }
+        let ids: BTreeSet<_> = ROUTES.iter().map(|route| route.id).collect();
+        assert_eq!(ids.len(), ROUTES.len(), "two routes have the same operation id");
+    }
+
+    #[test]
+    fn responses_allow_new_keys() {
+        let all = openapi::describe(ROUTES).unwrap();
+        let paths = all["paths"].as_object().unwrap().values();
+        let operations = paths.flat_map(|methods| methods.as_object().unwrap().values());
+        let mut unchecked: Vec<&Value> = operations.map(|it| &it["responses"]).collect();
+        let mut seen = BTreeSet::new();
+        while let Some(schema) = unchecked.pop() {
+            let text = schema.to_string();
+            assert!(!text.contains(r#"Properties":false"#), "{text}");
+            for rest in text.split(r##""$ref":"#"##).skip(1) {
+                let path = rest.split('"').next().unwrap();
+                if seen.insert(path.to_owned()) {
+                    unchecked.push(all.pointer(path).unwrap());
+                }
+            }
+        }
+        assert!(seen.contains("/components/schemas/Job"));
+    }
 
     #[test]
     fn paths_find_their_rows() {
