@@ -12,7 +12,7 @@ use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
-use crate::jobs::job::{NewJob, Serves, Status, Verdict};
+use crate::jobs::job::{NewJob, Serves, Status};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport};
 use crate::jobs::options::Tags;
@@ -21,6 +21,8 @@ use crate::msgpack::unpack::List;
 use crate::types::{
     CronName, Fence, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId,
 };
+
+pub use crate::jobs::job::StatusUpdate;
 
 /// A command with the leader's timestamp, which is the state machine's only clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -379,14 +381,6 @@ pub struct Registration {
     /// attempt. Otherwise the registered incarnation is assumed to have died, and each of its jobs
     /// loses an attempt.
     pub gave_up: Option<Incarnation>,
-}
-
-/// The result of one attempt.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatusUpdate {
-    pub job: JobId,
-    pub fence: Fence,
-    pub verdict: Verdict,
 }
 
 /// Jobs that a worker returns to the queue.

@@ -9,7 +9,7 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::cron::CronOrigin;
+use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::metadata::Metadata;
 use crate::types::GroupName;
 

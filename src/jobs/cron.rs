@@ -11,6 +11,9 @@ use crate::jobs::options::{Options, known};
 use crate::jobs::status::Status;
 use crate::types::{CronName, JobId, Level, Millis, QueueName};
 
+pub use crate::jobs::cron_origin::CronOrigin;
+pub use crate::jobs::options::ON_FAILURE_BYTES_MAX;
+
 pub const CRONS_MAX: usize = 10_000;
 
 /// Maximum length of a time zone name.
@@ -28,36 +31,6 @@ pub const LEFT_OUT_MAX: u32 = 1000;
 
 /// Maximum length of a cron's `last_error`.
 pub const CRON_ERROR_BYTES_MAX: usize = 256;
-
-/// Maximum length of a cron's `on_failure` command.
-pub const ON_FAILURE_BYTES_MAX: usize = 4096;
-
-/// Returns an error message if a failure command is invalid.
-pub(crate) fn on_failure_fault(command: &str) -> Option<String> {
-    let is_valid = !command.trim().is_empty()
-        && command.len() <= ON_FAILURE_BYTES_MAX
-        && !command.contains('\0');
-    (!is_valid).then(|| {
-        format!(
-            "on-failure: the command must have 1 to {ON_FAILURE_BYTES_MAX} bytes and no zero byte"
-        )
-    })
-}
-
-/// The cron that submitted a job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct CronOrigin {
-    /// The cron's name.
-    #[cfg_attr(feature = "server", schemars(rename = "cron"))]
-    pub name: CronName,
-    /// The scheduled time. For a triggered job, this is the time of the trigger.
-    pub slot_ms: Millis,
-    /// Set if the job is the cron's `on_failure` command: the job that failed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failed_job: Option<JobId>,
-}
 
 /// How the most recently finished job of a cron ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@ pub mod change;
 pub mod command;
 pub mod command_setup;
 pub mod cron;
+mod cron_origin;
 pub mod cron_spec;
 pub mod dependencies;
 pub mod duration;

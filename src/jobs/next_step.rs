@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::command::StatusUpdate;
+use crate::jobs::job::StatusUpdate;
 use crate::jobs::queue_rules::in_words;
 use crate::types::{Fence, JobId};
 

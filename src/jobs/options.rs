@@ -9,7 +9,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::command_setup::{ENV_COUNT_MAX_LEVEL_6, Setup, known_setup};
-use crate::jobs::cron::{CronOrigin, on_failure_fault};
+use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::{keep_output_fault, output_limit};
@@ -32,6 +32,21 @@ pub const BACKOFF_MAX_MS_DEFAULT: u64 = 600_000;
 
 /// Maximum number of tags per job or worker.
 pub const TAGS_MAX: usize = 16;
+
+/// Maximum length of a cron's `on_failure` command.
+pub const ON_FAILURE_BYTES_MAX: usize = 4096;
+
+/// Returns an error message if a failure command is invalid.
+pub(crate) fn on_failure_fault(command: &str) -> Option<String> {
+    let is_valid = !command.trim().is_empty()
+        && command.len() <= ON_FAILURE_BYTES_MAX
+        && !command.contains('\0');
+    (!is_valid).then(|| {
+        format!(
+            "on-failure: the command must have 1 to {ON_FAILURE_BYTES_MAX} bytes and no zero byte"
+        )
+    })
+}
 
 /// The fixed accounting overhead of options. All nodes must enforce the memory limit identically.
 /// This value is therefore a constant rather than `size_of`, and must not change when the type

@@ -23,11 +23,7 @@ use crate::storage::snapshot::{SnapshotError, Snapshots};
 use crate::storage::threads::{Event, Opened, open_on};
 use crate::types::NodeId;
 
-/// The prefix of the directories that hold damaged files.
-pub const ASIDE: &str = "damaged-";
-
-/// Files with these prefixes are moved: all log segments and snapshots, including incomplete files.
-const MOVED: [&str; 4] = ["log-", "log.tmp-", "snap-", "snap."];
+pub use crate::storage::recover::{ASIDE, resume};
 
 /// The damage that was found, and where the files were moved.
 #[derive(Debug)]
@@ -139,25 +135,4 @@ pub fn begin_anew<D: Disk>(
     let identity = identity::mark(disk, identity, Mark::SettingAside(number))?;
     let identity = resume(disk, identity)?;
     Ok((identity, Some(SetAside { damage, into: format!("{ASIDE}{number}") })))
-}
-
-/// Resumes an interrupted move. Move all log and snapshot files, because no new files exist yet.
-pub fn resume<D: Disk>(disk: &D, identity: Identity) -> Result<Identity, OpenError> {
-    let Mark::SettingAside(number) = identity.mark else { return Ok(identity) };
-    let into = format!("{ASIDE}{number}");
-    move_aside(disk, &into).map_err(OpenError::io(into))?;
-    identity::mark(disk, identity, Mark::Healing)
-}
-
-/// Durably moves the log and snapshots into a subdirectory.
-pub(super) fn move_aside<D: Disk>(disk: &D, into: &str) -> io::Result<()> {
-    disk.make_dir(into)?;
-    disk.sync_dir()?;
-    for name in disk.list()? {
-        if MOVED.iter().any(|prefix| name.starts_with(prefix)) {
-            disk.rename(&name, &format!("{into}/{name}"))?;
-        }
-    }
-    disk.sync_inner(into)?;
-    disk.sync_dir()
 }

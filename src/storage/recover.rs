@@ -1,6 +1,7 @@
 //! Recovers the log at startup. Recovery either returns all synced data or fails.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use crate::storage::format::{
     Found, HEADER_BYTES, Item, Place, Record, RecordBuilder, Unreadable, items_to, read_next,
     search,
 };
-use crate::storage::identity::{self, Identity};
+use crate::storage::identity::{self, Identity, Mark};
 use crate::storage::log::blocks::Blocks;
 use crate::storage::log::payloads::{Large, Payloads, Shelves, is_large};
 use crate::storage::log::{
@@ -23,6 +24,12 @@ use crate::storage::log::{
 };
 use crate::storage::payload_files::Segment;
 use crate::types::{Index, Term};
+
+/// The prefix of the directories that hold damaged files.
+pub const ASIDE: &str = "damaged-";
+
+/// Files with these prefixes are moved: all log segments and snapshots, including incomplete files.
+const MOVED: [&str; 4] = ["log-", "log.tmp-", "snap-", "snap."];
 
 /// Maximum entries passed to Raft at startup: one full window.
 const TAIL_ENTRIES_MAX: u64 = 1000;
@@ -469,4 +476,26 @@ fn tail<D: Disk>(log: &Log<D>, blocks: &Blocks) -> Result<Vec<Entry>, OpenError>
         .count();
     let skipped = entries.len() - fitting.max(1);
     Ok(entries.into_iter().skip(skipped).collect())
+}
+
+/// Resumes an interrupted move of damaged files. Moves all log and snapshot files, because no new
+/// files exist yet.
+pub fn resume<D: Disk>(disk: &D, identity: Identity) -> Result<Identity, OpenError> {
+    let Mark::SettingAside(number) = identity.mark else { return Ok(identity) };
+    let into = format!("{ASIDE}{number}");
+    move_aside(disk, &into).map_err(OpenError::io(into))?;
+    identity::mark(disk, identity, Mark::Healing)
+}
+
+/// Durably moves the log and snapshots into a subdirectory.
+pub(super) fn move_aside<D: Disk>(disk: &D, into: &str) -> io::Result<()> {
+    disk.make_dir(into)?;
+    disk.sync_dir()?;
+    for name in disk.list()? {
+        if MOVED.iter().any(|prefix| name.starts_with(prefix)) {
+            disk.rename(&name, &format!("{into}/{name}"))?;
+        }
+    }
+    disk.sync_inner(into)?;
+    disk.sync_dir()
 }

@@ -16,12 +16,11 @@ use crate::raft::message::{Entry, HardState, SnapshotMeta};
 use crate::storage::damage::{Damage, DataFile};
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, Hears};
 use crate::storage::error::OpenError;
-use crate::storage::healing;
 use crate::storage::identity::{self, Identity, Keeper, Mark};
 use crate::storage::log::next_segment::Background;
 use crate::storage::log::scrub::LogScrubber;
 use crate::storage::log::{Gone, Log, Options, Shared, lock, read_entries_in};
-use crate::storage::recover::{Recovery, open_log};
+use crate::storage::recover::{Recovery, open_log, resume};
 use crate::storage::snapshot::{SnapshotError, Snapshots, Source};
 use crate::types::{DirId, Index, NodeId, Term};
 
@@ -229,7 +228,7 @@ pub fn open_on<D: Disk>(
     options: &Options,
     events: Sender<Event>,
 ) -> Result<Opened<D>, OpenError> {
-    let identity = healing::resume(&disk, identity)?;
+    let identity = resume(&disk, identity)?;
     let snapshots = Snapshots::open(&disk).map_err(|error| {
         let path = "a snapshot".into();
         if let SnapshotError::Io(error) = error {

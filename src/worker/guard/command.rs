@@ -1,14 +1,11 @@
 //! Runs one command from start to verdict, on its own thread in the guard.
 
-use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, pidfd_open, test_kill_process_group};
+use rustix::process::{Pid, test_kill_process_group};
 
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_error};
@@ -17,17 +14,14 @@ use crate::jobs::output_limit::output_limit;
 use crate::jobs::queue_rules::in_words;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::frame_writer::FrameWriter;
+use crate::worker::guard::command_output::{EVENTS_MAX, End, Output, Way};
 use crate::worker::guard::launch::{LaunchError, Launcher, cut_text};
 use crate::worker::guard::leftover_processes::{Ended, end_leftovers};
-use crate::worker::guard::output_buffers::{Outputs, Sink};
 use crate::worker::guard::output_excerpt::{Excerpt, Kept};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
-use crate::worker::guard::wakeups::WakeupSender;
-use crate::worker::guard::{EVENTS_MAX, TICK};
+use crate::worker::guard::wakeups::TICK;
 use crate::worker::guard_protocol::{Event, Start};
-use crate::worker::proc;
 use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT, was_asked_to_end};
 
 /// Maximum time spent reading output after a command exits. The limit is needed because an escaped
@@ -36,34 +30,6 @@ const DRAIN: Duration = Duration::from_millis(100);
 
 /// Interval between orphan scans during a drain.
 const DRAIN_STEP: Duration = Duration::from_millis(5);
-
-/// Polling interval for a process's exit when no pidfd is available.
-const END_STEP: Duration = Duration::from_millis(20);
-
-/// The channels that carry a command's output and events to the node.
-pub(in crate::worker) struct Way {
-    pub(super) sink: Sink,
-    pub(in crate::worker) outputs: Outputs,
-    pub(super) events: FrameWriter,
-    pub(super) bell: WakeupSender,
-}
-
-impl Way {
-    /// Sends an event, or drops it if the queue is full.
-    fn offer(&self, event: &Event) {
-        if !self.events.offer(event, EVENTS_MAX).unwrap_or(false) {
-            log::debug!("dropping an output response: the pipe to the node is full");
-        }
-    }
-
-    /// Sends an event, blocking if necessary. If the node is not reading, reports are delayed, but
-    /// commands are still killed on time.
-    fn tell(&self, event: &Event) {
-        if self.events.send(event, EVENTS_MAX).is_err() {
-            log::debug!("the pipe to the node is closed");
-        }
-    }
-}
 
 /// Runs a command that is already in the table, and reports its start and exit.
 pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, way: &Way) {
@@ -200,89 +166,6 @@ fn drain(fence: Fence, group: Pid, output: &mut Output<'_>, table: &Shared, left
         } else if orphans > 0 {
             std::thread::sleep(DRAIN_STEP);
         }
-    }
-}
-
-/// A pollable handle that reports a process's exit. No other thread may reap the process.
-pub(in crate::worker) struct End {
-    process: Pid,
-    /// The pidfd. Without a pidfd, the guard polls the process instead.
-    descriptor: Option<OwnedFd>,
-}
-
-impl End {
-    pub(in crate::worker) fn of(process: Pid) -> Self {
-        Self { process, descriptor: pidfd_open(process, PidfdFlags::empty()).ok() }
-    }
-
-    fn has_come(&self) -> bool {
-        proc::has_exited(self.process)
-    }
-}
-
-pub(in crate::worker) struct Output<'a> {
-    pipes: Pipes,
-    excerpt: Excerpt,
-    way: &'a Way,
-}
-
-impl Output<'_> {
-    /// Reads until a process exits, whether or not the pipe is closed.
-    fn read_until(&mut self, end: &End) {
-        while !self.step(Some(end), None) {}
-    }
-
-    /// Waits for output or the process's exit, then reads once. Returns whether the process has
-    /// exited.
-    pub(in crate::worker) fn step(
-        &mut self,
-        end: Option<&End>,
-        patience: Option<Duration>,
-    ) -> bool {
-        let descriptor = end.and_then(|end| end.descriptor.as_ref());
-        let unwatched = end.filter(|end| end.descriptor.is_none());
-        let limits = [patience, unwatched.map(|_| END_STEP)];
-        let patience = limits.into_iter().flatten().min();
-        let watched = descriptor.map(AsFd::as_fd).into_iter().chain(self.pipes.descriptors());
-        let mut fds: Vec<_> =
-            watched.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
-        let patience = patience.and_then(|span| Timespec::try_from(span).ok());
-        match poll(&mut fds, patience.as_ref()) {
-            Ok(_) => {}
-            Err(Errno::INTR) => return false,
-            // The host is probably out of memory. Do not kill the command for that.
-            Err(error) => {
-                log::debug!("cannot poll a command: {error}");
-                std::thread::sleep(END_STEP);
-                return end.is_none_or(End::has_come);
-            }
-        }
-        let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
-        let ended = descriptor.is_some() && ready.next() == Some(true);
-        let readable = ready.any(|is_ready| is_ready);
-        if readable {
-            self.read();
-        }
-        ended || unwatched.is_some_and(End::has_come)
-    }
-
-    /// Returns whether a pipe is readable or closed.
-    fn has_more(&self) -> bool {
-        let mut fds: Vec<_> = self
-            .pipes
-            .descriptors()
-            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
-            .collect();
-        poll(&mut fds, Some(&Timespec::default())).is_ok_and(|count| count > 0)
-    }
-
-    /// Reads once from the pipes.
-    fn read(&mut self) {
-        self.pipes.read(|stream, bytes| {
-            self.excerpt.push(stream, bytes);
-            // Never block the command. If a response is dropped, the node retries.
-            self.way.sink.push(bytes).iter().for_each(|seen| self.way.offer(seen));
-        });
     }
 }
 

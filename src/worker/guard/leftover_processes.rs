@@ -7,7 +7,7 @@ use rustix::process::Pid;
 
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::guard::command::{End, Output};
+use crate::worker::guard::command_output::{End, Output};
 use crate::worker::guard::process_table::{Shared, Urgency};
 use crate::worker::proc;
 

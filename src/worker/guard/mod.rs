@@ -1,6 +1,7 @@
 //! The guard: the process that starts a node's commands, and kills them when the lease is lost.
 
 mod command;
+mod command_output;
 pub mod environment;
 mod launch;
 pub mod leftover_processes;
@@ -32,13 +33,13 @@ use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::frame_writer::FrameWriter;
-use crate::worker::guard::command::Way;
+use crate::worker::guard::command_output::{EVENTS_MAX, Way};
 use crate::worker::guard::environment::Surroundings;
 use crate::worker::guard::launch::Launcher;
 use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::thread_pool::ThreadPool;
-use crate::worker::guard::wakeups::{WakeupReceiver, WakeupSender, hang};
+use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, hang};
 use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start};
 use crate::worker::huge_pages;
 use crate::worker::proc;
@@ -51,16 +52,9 @@ pub const TIMEOUT_GRACE: Duration = Duration::from_secs(5);
 
 const NAME: &CStr = c"raftq";
 
-/// Capacity of the event queue. When the queue is full, command threads block. The main loop never
-/// blocks on this queue.
-const EVENTS_MAX: usize = 256;
-
 /// Maximum number of command threads. A node that exceeds this number is ignoring its slot limit.
 /// The guard then kills all commands and exits.
 const THREADS_MAX: usize = 2 * WORKER_SLOTS_MAX as usize;
-
-/// How often the guard scans for ownerless orphans. An idle guard does not scan.
-const TICK: Duration = Duration::from_secs(1);
 
 /// Interval between clock checks while commands are running. The timeout of `poll` does not advance
 /// while the host is suspended. After a resume, commands can outlive their lease by up to this

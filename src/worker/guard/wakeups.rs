@@ -11,6 +11,9 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::worker::clock::Moment;
 
+/// How often the guard scans for ownerless orphans. An idle guard does not scan.
+pub(super) const TICK: Duration = Duration::from_secs(1);
+
 /// After a signal kills a command, the guard waits this long to receive the same signal. Processes
 /// are signalled one by one. The node must learn about the signal before the command's exit.
 const SIGNAL_TIMEOUT: Duration = Duration::from_millis(250);

@@ -1,0 +1,131 @@
+//! Reads a command's output while waiting for its exit, and forwards the output to the node.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+
+use crate::worker::frame_writer::FrameWriter;
+use crate::worker::guard::output_buffers::{Outputs, Sink};
+use crate::worker::guard::output_excerpt::Excerpt;
+use crate::worker::guard::pipes::Pipes;
+use crate::worker::guard::wakeups::WakeupSender;
+use crate::worker::guard_protocol::Event;
+use crate::worker::proc;
+
+/// Capacity of the event queue. When the queue is full, command threads block. The main loop never
+/// blocks on this queue.
+pub(super) const EVENTS_MAX: usize = 256;
+
+/// Polling interval for a process's exit when no pidfd is available.
+const END_STEP: Duration = Duration::from_millis(20);
+
+/// The channels that carry a command's output and events to the node.
+pub(in crate::worker) struct Way {
+    pub(super) sink: Sink,
+    pub(in crate::worker) outputs: Outputs,
+    pub(super) events: FrameWriter,
+    pub(super) bell: WakeupSender,
+}
+
+impl Way {
+    /// Sends an event, or drops it if the queue is full.
+    fn offer(&self, event: &Event) {
+        if !self.events.offer(event, EVENTS_MAX).unwrap_or(false) {
+            log::debug!("dropping an output response: the pipe to the node is full");
+        }
+    }
+
+    /// Sends an event, blocking if necessary. If the node is not reading, reports are delayed, but
+    /// commands are still killed on time.
+    pub(super) fn tell(&self, event: &Event) {
+        if self.events.send(event, EVENTS_MAX).is_err() {
+            log::debug!("the pipe to the node is closed");
+        }
+    }
+}
+
+/// A pollable handle that reports a process's exit. No other thread may reap the process.
+pub(in crate::worker) struct End {
+    process: Pid,
+    /// The pidfd. Without a pidfd, the guard polls the process instead.
+    descriptor: Option<OwnedFd>,
+}
+
+impl End {
+    pub(in crate::worker) fn of(process: Pid) -> Self {
+        Self { process, descriptor: pidfd_open(process, PidfdFlags::empty()).ok() }
+    }
+
+    fn has_come(&self) -> bool {
+        proc::has_exited(self.process)
+    }
+}
+
+pub(in crate::worker) struct Output<'a> {
+    pub(super) pipes: Pipes,
+    pub(super) excerpt: Excerpt,
+    pub(super) way: &'a Way,
+}
+
+impl Output<'_> {
+    /// Reads until a process exits, whether or not the pipe is closed.
+    pub(super) fn read_until(&mut self, end: &End) {
+        while !self.step(Some(end), None) {}
+    }
+
+    /// Waits for output or the process's exit, then reads once. Returns whether the process has
+    /// exited.
+    pub(in crate::worker) fn step(
+        &mut self,
+        end: Option<&End>,
+        patience: Option<Duration>,
+    ) -> bool {
+        let descriptor = end.and_then(|end| end.descriptor.as_ref());
+        let unwatched = end.filter(|end| end.descriptor.is_none());
+        let limits = [patience, unwatched.map(|_| END_STEP)];
+        let patience = limits.into_iter().flatten().min();
+        let watched = descriptor.map(AsFd::as_fd).into_iter().chain(self.pipes.descriptors());
+        let mut fds: Vec<_> =
+            watched.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)).collect();
+        let patience = patience.and_then(|span| Timespec::try_from(span).ok());
+        match poll(&mut fds, patience.as_ref()) {
+            Ok(_) => {}
+            Err(Errno::INTR) => return false,
+            // The host is probably out of memory. Do not kill the command for that.
+            Err(error) => {
+                log::debug!("cannot poll a command: {error}");
+                std::thread::sleep(END_STEP);
+                return end.is_none_or(End::has_come);
+            }
+        }
+        let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
+        let ended = descriptor.is_some() && ready.next() == Some(true);
+        let readable = ready.any(|is_ready| is_ready);
+        if readable {
+            self.read();
+        }
+        ended || unwatched.is_some_and(End::has_come)
+    }
+
+    /// Returns whether a pipe is readable or closed.
+    pub(super) fn has_more(&self) -> bool {
+        let mut fds: Vec<_> = self
+            .pipes
+            .descriptors()
+            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
+            .collect();
+        poll(&mut fds, Some(&Timespec::default())).is_ok_and(|count| count > 0)
+    }
+
+    /// Reads once from the pipes.
+    pub(super) fn read(&mut self) {
+        self.pipes.read(|stream, bytes| {
+            self.excerpt.push(stream, bytes);
+            // Never block the command. If a response is dropped, the node retries.
+            self.way.sink.push(bytes).iter().for_each(|seen| self.way.offer(seen));
+        });
+    }
+}
