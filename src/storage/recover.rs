@@ -447,8 +447,8 @@ impl ScanState {
     }
 }
 
-pub(super) fn whole<F: DiskFile>(file: &F) -> std::io::Result<Vec<u8>> {
-    let length = usize::try_from(file.size()?).map_err(std::io::Error::other)?;
+pub(super) fn whole<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
+    let length = usize::try_from(file.size()?).map_err(io::Error::other)?;
     read_up_to(file, 0, length)
 }
 
