@@ -95,7 +95,6 @@ impl Machine {
         reasons
     }
 
-    /// Prefer a prerequisite that needs a retry. The second choice is a running prerequisite.
     /// Prefer to report a prerequisite that needs a retry, and otherwise a prerequisite that is
     /// running.
     fn prerequisites(&self, job: &Job) -> Option<Reason> {
