@@ -1,11 +1,12 @@
 //! A blocking client, for programs that do not use async.
 
 use std::future::Future;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use async_std::task;
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::{Either, FutureExt, select};
 #[cfg(feature = "json")]
 use serde::de::DeserializeOwned;
 
@@ -130,7 +131,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn submit(&self, job: impl Into<Job>) -> Result<Submitted, Error> {
-        task::block_on(self.inner.submit(job))
+        block_on(self.inner.submit(job))
     }
 
     /// See [`client::Client::submit_batch`].
@@ -141,7 +142,7 @@ impl Client {
         &self,
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
-        task::block_on(self.inner.submit_batch(jobs))
+        block_on(self.inner.submit_batch(jobs))
     }
 
     /// Submits one part of a longer batch. All parts share `rejected`.
@@ -151,7 +152,7 @@ impl Client {
         jobs: impl IntoIterator<Item = J>,
         rejected: &mut crate::jobs::groups::RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
-        task::block_on(self.inner.submit_batch_part(jobs, rejected))
+        block_on(self.inner.submit_batch_part(jobs, rejected))
     }
 
     /// See [`client::Client::submit_atomic`].
@@ -162,7 +163,7 @@ impl Client {
         &self,
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<Submitted>, Error> {
-        task::block_on(self.inner.submit_atomic(jobs))
+        block_on(self.inner.submit_atomic(jobs))
     }
 
     /// See [`client::Client::get`].
@@ -170,7 +171,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn get(&self, id: JobId) -> Result<JobView, Error> {
-        task::block_on(self.inner.get(id))
+        block_on(self.inner.get(id))
     }
 
     /// See [`client::Client::list`].
@@ -178,7 +179,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn list(&self, filter: Filter) -> Result<(Vec<JobView>, bool), Error> {
-        task::block_on(self.inner.list(filter))
+        block_on(self.inner.list(filter))
     }
 
     /// See [`client::Client::page`].
@@ -186,7 +187,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn page(&self, filter: Filter) -> Result<Page, Error> {
-        task::block_on(self.inner.page(filter))
+        block_on(self.inner.page(filter))
     }
 
     /// See [`client::Client::why`].
@@ -194,7 +195,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn why(&self, id: JobId) -> Result<Explanation, Error> {
-        task::block_on(self.inner.why(id))
+        block_on(self.inner.why(id))
     }
 
     /// See [`client::Client::read`].
@@ -207,7 +208,7 @@ impl Client {
         consistency: Consistency,
         options: client::CallOptions,
     ) -> Result<(Reply, Index), Error> {
-        task::block_on(self.inner.read(read, consistency, options))
+        block_on(self.inner.read(read, consistency, options))
     }
 
     /// See [`client::Client::wait`].
@@ -219,7 +220,7 @@ impl Client {
         ids: &[JobId],
         limit: Option<Duration>,
     ) -> Result<Vec<Result<JobView, Refusal>>, Error> {
-        task::block_on(self.inner.wait(ids, limit))
+        block_on(self.inner.wait(ids, limit))
     }
 
     /// See [`client::Client::cancel`].
@@ -227,7 +228,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn cancel(&self, ids: &[JobId]) -> Result<Vec<Result<Status, Refusal>>, Error> {
-        task::block_on(self.inner.cancel(ids))
+        block_on(self.inner.cancel(ids))
     }
 
     /// See [`client::Client::retry`].
@@ -235,7 +236,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        task::block_on(self.inner.retry(ids))
+        block_on(self.inner.retry(ids))
     }
 
     /// See [`client::Client::retry_ignoring_after`].
@@ -243,7 +244,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn retry_ignoring_after(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        task::block_on(self.inner.retry_ignoring_after(ids))
+        block_on(self.inner.retry_ignoring_after(ids))
     }
 
     /// See [`client::Client::run_now`].
@@ -251,7 +252,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn run_now(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        task::block_on(self.inner.run_now(ids))
+        block_on(self.inner.run_now(ids))
     }
 
     /// See [`client::Client::purge`].
@@ -259,7 +260,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn purge(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        task::block_on(self.inner.purge(ids))
+        block_on(self.inner.purge(ids))
     }
 
     /// See [`client::Client::change_queue`].
@@ -271,7 +272,7 @@ impl Client {
         queue: QueueName,
         change: QueueChange,
     ) -> Result<QueueChanged, Error> {
-        task::block_on(self.inner.change_queue(queue, change))
+        block_on(self.inner.change_queue(queue, change))
     }
 
     /// See [`client::Client::change_group_rules`].
@@ -283,7 +284,7 @@ impl Client {
         queue: QueueName,
         change: GroupRuleChange,
     ) -> Result<QueueChanged, Error> {
-        task::block_on(self.inner.change_group_rules(queue, change))
+        block_on(self.inner.change_group_rules(queue, change))
     }
 
     /// See [`client::Client::groups`].
@@ -291,7 +292,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn groups(&self, queue: QueueName, limit: u32) -> Result<QueueGroups, Error> {
-        task::block_on(self.inner.groups(queue, limit))
+        block_on(self.inner.groups(queue, limit))
     }
 
     /// See [`client::Client::change_worker`].
@@ -299,7 +300,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn change_worker(&self, worker: WorkerId, intake: Intake) -> Result<u32, Error> {
-        task::block_on(self.inner.change_worker(worker, intake))
+        block_on(self.inner.change_worker(worker, intake))
     }
 
     /// See [`client::Client::close_batch`].
@@ -307,7 +308,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn close_batch(&self, callback: JobId) -> Result<Members, Error> {
-        task::block_on(self.inner.close_batch(callback))
+        block_on(self.inner.close_batch(callback))
     }
 
     /// See [`client::Client::cancel_batch`].
@@ -315,7 +316,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn cancel_batch(&self, callback: JobId) -> Result<u64, Error> {
-        task::block_on(self.inner.cancel_batch(callback))
+        block_on(self.inner.cancel_batch(callback))
     }
 
     /// Blocks on [`client::Client::cancel_members`].
@@ -326,7 +327,7 @@ impl Client {
         queue: Option<QueueName>,
         with_callback: bool,
     ) -> Result<u64, Error> {
-        task::block_on(self.inner.cancel_members(callback, queue, with_callback))
+        block_on(self.inner.cancel_members(callback, queue, with_callback))
     }
 
     /// See [`client::Client::inputs`]. The reader has blocking methods.
@@ -340,7 +341,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn report_progress(&self, report: ProgressReport) -> Result<(), Error> {
-        task::block_on(self.inner.report_progress(report))
+        block_on(self.inner.report_progress(report))
     }
 
     /// See [`client::Client::result`].
@@ -348,7 +349,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn result(&self, id: JobId) -> Result<Bytes, Error> {
-        task::block_on(self.inner.result(id))
+        block_on(self.inner.result(id))
     }
 
     /// See [`client::Client::partial_result`].
@@ -356,7 +357,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn partial_result(&self, id: JobId) -> Result<Bytes, Error> {
-        task::block_on(self.inner.partial_result(id))
+        block_on(self.inner.partial_result(id))
     }
 
     /// See [`client::Client::queues`].
@@ -364,7 +365,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn queues(&self) -> Result<Vec<QueueView>, Error> {
-        task::block_on(self.inner.queues())
+        block_on(self.inner.queues())
     }
 
     /// See [`client::Client::workers`].
@@ -372,7 +373,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn workers(&self) -> Result<Vec<WorkerView>, Error> {
-        task::block_on(self.inner.workers())
+        block_on(self.inner.workers())
     }
 
     /// See [`client::Client::cluster_status`].
@@ -380,7 +381,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn cluster_status(&self) -> Result<ClusterStatus, Error> {
-        task::block_on(self.inner.cluster_status())
+        block_on(self.inner.cluster_status())
     }
 
     /// See [`client::Client::log`].
@@ -388,7 +389,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn log(&self, from: Index, limit: u32) -> Result<Vec<LogLine>, Error> {
-        task::block_on(self.inner.log(from, limit))
+        block_on(self.inner.log(from, limit))
     }
 
     /// See [`client::Client::log_of`].
@@ -396,7 +397,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn log_of(&self, addr: &str, from: Index, limit: u32) -> Result<Vec<LogLine>, Error> {
-        task::block_on(self.inner.log_of(addr, from, limit))
+        block_on(self.inner.log_of(addr, from, limit))
     }
 
     /// See [`client::Client::transfer`].
@@ -404,7 +405,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, Error> {
-        task::block_on(self.inner.transfer(to))
+        block_on(self.inner.transfer(to))
     }
 
     /// See [`client::Client::change_members`].
@@ -412,7 +413,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub fn change_members(&self, change: MemberChange) -> Result<MembersChanged, Error> {
-        task::block_on(self.inner.change_members(change))
+        block_on(self.inner.change_members(change))
     }
 
     /// See [`client::Client::hold_level`].
@@ -420,7 +421,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn hold_level(&self, hold: bool) -> Result<(), Error> {
-        task::block_on(self.inner.hold_level(hold))
+        block_on(self.inner.hold_level(hold))
     }
 
     /// See [`client::Client::limits`].
@@ -428,7 +429,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn limits(&self) -> Result<Limits, Error> {
-        task::block_on(self.inner.limits())
+        block_on(self.inner.limits())
     }
 
     /// See [`client::Client::change_limits`].
@@ -436,7 +437,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn change_limits(&self, change: LimitsChange) -> Result<Limits, Error> {
-        task::block_on(self.inner.change_limits(change))
+        block_on(self.inner.change_limits(change))
     }
 
     /// See [`client::Client::change_keys`].
@@ -444,7 +445,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn change_keys(&self, change: KeyChange) -> Result<(), Error> {
-        task::block_on(self.inner.change_keys(change))
+        block_on(self.inner.change_keys(change))
     }
 
     /// See [`client::Client::tokens`].
@@ -452,7 +453,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn tokens(&self) -> Result<(bool, Vec<TokenView>), Error> {
-        task::block_on(self.inner.tokens())
+        block_on(self.inner.tokens())
     }
 
     /// See [`client::Client::call`].
@@ -460,7 +461,7 @@ impl Client {
     /// # Errors
     /// Same as the async version.
     pub fn call(&self, request: Request, options: client::CallOptions) -> Result<Reply, Error> {
-        task::block_on(self.inner.call(request, options))
+        block_on(self.inner.call(request, options))
     }
 
     /// See [`client::Client::watch`].
@@ -479,7 +480,7 @@ impl Client {
         id: JobId,
         limit: Option<Duration>,
     ) -> Result<T, ResultError> {
-        task::block_on(self.inner.wait_json(id, limit))
+        block_on(self.inner.wait_json(id, limit))
     }
 
     /// See [`client::Client::output`].
@@ -490,7 +491,7 @@ impl Client {
 
     /// See [`client::Client::close`].
     pub fn close(&self) {
-        task::block_on(self.inner.close());
+        block_on(self.inner.close());
     }
 }
 
@@ -536,7 +537,7 @@ impl Watcher {
     /// Same as the async version.
     #[expect(clippy::should_implement_trait, reason = "the stream continues even after an error")]
     pub fn next(&mut self) -> Result<Vec<Event>, Error> {
-        task::block_on(self.inner.next())
+        block_on(self.inner.next())
     }
 }
 
@@ -559,7 +560,7 @@ impl OutputReader {
     /// Same as the async version.
     #[expect(clippy::should_implement_trait, reason = "errors are not final")]
     pub fn next(&mut self) -> Result<Option<Heard>, Error> {
-        task::block_on(self.inner.next())
+        block_on(self.inner.next())
     }
 }
 
@@ -574,7 +575,7 @@ pub fn run_worker_or<T>(
     at_once: impl Future<Output = T>,
 ) -> Result<Result<StopReport, Error>, T> {
     let working = Box::pin(worker.run_until(shutdown));
-    match task::block_on(select(working, Box::pin(at_once))) {
+    match block_on(select(working, Box::pin(at_once))) {
         Either::Left((ended, _)) => Ok(ended),
         Either::Right((why, _)) => Err(why),
     }
@@ -587,5 +588,16 @@ pub fn run_worker_or<T>(
 /// # Errors
 /// Same as the async version.
 pub fn run_worker(worker: Worker, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
-    task::block_on(worker.run_until(shutdown))
+    block_on(worker.run_until(shutdown))
+}
+
+/// Runs a future on the calling thread. The future's type is erased, so that the executor is
+/// compiled once and not for every method.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut output = None;
+    {
+        let erased: Pin<&mut dyn Future<Output = ()>> = pin!(future.map(|it| output = Some(it)));
+        task::block_on(erased);
+    }
+    output.expect("the future has completed")
 }

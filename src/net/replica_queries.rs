@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_std::channel;
 use async_std::future::timeout;
 use async_std::task::spawn_blocking;
+use futures::channel::oneshot;
 
 use crate::net::inbox::{Ask, NotTaken, ReplyTo};
 use crate::net::permits::Images;
@@ -70,17 +71,26 @@ async fn working<T: Send + 'static>(
     images: &Images,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
+    let (sender, result) = oneshot::channel();
+    // The caller may have been cancelled, in which case nothing receives the result.
+    run_with_permit(images, Box::new(move || drop(sender.send(work())))).await?;
+    result.await.map_err(|oneshot::Canceled| Refusal::internal("a read ended without a result"))
+}
+
+/// The part of [`working`] that is not generic. Each instance of `spawn_blocking` compiles to about
+/// 17 KB, and there are dozens of callers.
+async fn run_with_permit(images: &Images, work: Box<dyn FnOnce() + Send>) -> Result<(), Refusal> {
     let Some(place) = images.queue() else {
         return Err(admission::full("too many reads are waiting on this node"));
     };
     let working = images.work(place).await;
     // The blocking task owns the permit, because the caller may be cancelled.
     let done = spawn_blocking(move || {
-        let done = work();
+        work();
         drop(working);
-        done
     });
-    Ok(done.await)
+    done.await;
+    Ok(())
 }
 
 async fn answer(
