@@ -8,9 +8,14 @@ use std::sync::{Arc, Condvar, Mutex, Weak};
 /// Set in the child process that [`process`] starts.
 const IS_CHILD: &str = "RAFTQ_TEST_CHILD";
 
-/// The number of halves of the machine that no test uses.
-static FREE_HALVES: Mutex<u8> = Mutex::new(2);
-static RELEASED: Condvar = Condvar::new();
+static USAGE: Mutex<Usage> = Mutex::new(Usage { free_halves: 2, waiting_groups: 0 });
+static CHANGED: Condvar = Condvar::new();
+
+struct Usage {
+    free_halves: u8,
+    /// While a [`Group`] waits, no other test starts.
+    waiting_groups: u8,
+}
 
 /// Halves of the machine, which are released on drop.
 pub(crate) struct Share(u8);
@@ -18,16 +23,26 @@ pub(crate) struct Share(u8);
 impl Share {
     /// Takes all its halves at once, so that no half is idle while a test waits for the other.
     fn take(halves: u8) -> Self {
-        let free = FREE_HALVES.lock().unwrap();
-        *RELEASED.wait_while(free, |free| *free < halves).unwrap() -= halves;
+        let must_wait = |usage: &mut Usage| usage.free_halves < halves || usage.waiting_groups > 0;
+        CHANGED.wait_while(USAGE.lock().unwrap(), must_wait).unwrap().free_halves -= halves;
         Self(halves)
+    }
+
+    /// Takes the whole machine, ahead of the tests that wait in [`Self::take`].
+    fn take_first() -> Self {
+        let mut usage = USAGE.lock().unwrap();
+        usage.waiting_groups += 1;
+        usage = CHANGED.wait_while(usage, |usage| usage.free_halves < 2).unwrap();
+        usage.waiting_groups -= 1;
+        usage.free_halves = 0;
+        Self(2)
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        *FREE_HALVES.lock().unwrap() += self.0;
-        RELEASED.notify_all();
+        USAGE.lock().unwrap().free_halves += self.0;
+        CHANGED.notify_all();
     }
 }
 
@@ -43,6 +58,9 @@ pub(crate) fn half() -> Share {
 }
 
 /// Tests that may run together, but not beside any other test.
+///
+/// A group goes first, so that other tests remain to run while its tests release the machine and
+/// wait.
 pub(crate) struct Group(Mutex<Weak<Share>>);
 
 impl Group {
@@ -53,7 +71,7 @@ impl Group {
     /// Like [`machine`], but shares the machine with the other tests of the group.
     pub(crate) fn machine(&self) -> Arc<Share> {
         let mut current = self.0.lock().unwrap();
-        let share = current.upgrade().unwrap_or_else(|| Arc::new(machine()));
+        let share = current.upgrade().unwrap_or_else(|| Arc::new(Share::take_first()));
         *current = Arc::downgrade(&share);
         share
     }

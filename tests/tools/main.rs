@@ -53,5 +53,7 @@ fn main() -> ExitCode {
         users::tests(),
     ];
     let trials = tests.into_iter().flatten().map(|test| test.into_trial(are_tools_required));
-    libtest_mimic::run(&args, trials.collect()).exit_code()
+    let conclusion = libtest_mimic::run(&args, trials.collect());
+    browser::stop();
+    conclusion.exit_code()
 }

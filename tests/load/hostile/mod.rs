@@ -272,7 +272,9 @@ fn harm_nobody(is_encrypted: bool) {
         let peak: Vec<Holds> = cluster.ids().iter().map(|id| holds(cluster.pid(*id))).collect();
         let pid = cluster.pid(leader);
         let descriptors_max = before[leader - 1].descriptors + GROWTH_DESCRIPTORS;
-        until("closed connections", || (holds(pid).descriptors <= descriptors_max).then_some(()));
+        let is_closed = || (holds(pid).descriptors <= descriptors_max).then_some(());
+        let until_closed = || until("closed connections", is_closed);
+        until_closed();
         machine.elected_nobody(term() == term_before);
         // The allocator returns memory only after several seconds. Other tests may run meanwhile.
         drop(reserved);
@@ -283,20 +285,22 @@ fn harm_nobody(is_encrypted: bool) {
             until_given_back(cluster.pid(id), before, idle);
             println!("node {id}: {:?} after", holds(cluster.pid(id)));
         }
-        let _reserved = size.reserve_machine();
-        let term_before = term();
         // New connections must reuse the memory of the earlier ones, even if the allocator kept it.
         let [first, again] = [(); 2].map(|()| {
+            let reserved = size.reserve_machine();
+            let term_before = term();
             let idle = attacks::idlers(ways.at(leader), size.idle);
             let held = holds(pid);
             println!("node {leader}: {held:?} with {} idle connections again", idle.len());
             drop(idle);
+            until_closed();
+            machine.elected_nobody(term() == term_before);
+            drop(reserved);
             until_given_back(pid, &before[leader - 1], size.idle);
             held
         });
         let more_kb = AGAIN_KB + AGAIN_IDLE_KB * u64::try_from(size.idle).unwrap();
         assert!(again.resident_kb < first.resident_kb + more_kb, "{first:?}, then {again:?}");
-        machine.elected_nobody(term() == term_before);
         println!("{attacked}");
     });
     good.report();

@@ -1,9 +1,10 @@
 //! Controls a real browser through the W3C WebDriver protocol.
 
 use std::io::{BufRead, BufReader};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::MutexGuard;
+use std::sync::{Mutex, MutexGuard};
 
 use serde_json::{Value, json};
 
@@ -11,19 +12,64 @@ use crate::support::harness::{one_heavy_test, scratch, until};
 use crate::support::http;
 use crate::support::ports::free_range;
 
-/// Headless Chromium and its ChromeDriver. Both are stopped on drop.
+/// The session between two tests. Starting Chromium takes longer than most tests do.
+static IDLE: Mutex<Option<Session>> = Mutex::new(None);
+
+/// One test's exclusive use of the browser.
 pub(crate) struct Browser {
-    driver: Child,
-    dir: PathBuf,
-    addr: String,
-    session: String,
+    /// `None` only during `drop`.
+    session: Option<Session>,
     _turn: MutexGuard<'static, ()>,
 }
 
 impl Browser {
-    /// Starts ChromeDriver and opens a session.
+    /// Returns a browser with a blank page, no cookies and an empty console.
     pub(crate) fn start() -> Self {
         let turn = one_heavy_test();
+        let idle = IDLE.lock().unwrap().take();
+        let session = idle.unwrap_or_else(Session::start);
+        let clear = json!({"cmd": "Network.clearBrowserCookies", "params": {}});
+        session.ask("POST", "goog/cdp/execute", &clear);
+        session.complaints();
+        Self { session: Some(session), _turn: turn }
+    }
+}
+
+impl Deref for Browser {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        self.session.as_ref().unwrap()
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        // After a failure the session's state is unknown, so the next test starts a new one.
+        if let Some(session) = self.session.take().filter(|_| !std::thread::panicking()) {
+            // The page would keep polling ports that other tests may reuse.
+            session.open("about:blank");
+            *IDLE.lock().unwrap() = Some(session);
+        }
+    }
+}
+
+/// Stops the browser after the last test.
+pub(crate) fn stop() {
+    drop(IDLE.lock().unwrap().take());
+}
+
+/// Headless Chromium and its ChromeDriver. Both are stopped on drop.
+pub(crate) struct Session {
+    driver: Child,
+    dir: PathBuf,
+    addr: String,
+    id: String,
+}
+
+impl Session {
+    /// Starts ChromeDriver and opens a session.
+    fn start() -> Self {
         // Chromium leaves temporary files behind.
         let dir = scratch("web");
         let mut command = Command::new("chromedriver");
@@ -59,16 +105,16 @@ impl Browser {
             "goog:chromeOptions": {"args": args}, "goog:loggingPrefs": {"browser": "ALL"}
         }}});
         // Construct the value now, so that a panic below still stops the driver.
-        let mut browser = Self { driver, dir, addr, session: String::new(), _turn: turn };
+        let mut browser = Self { driver, dir, addr, id: String::new() };
         let answer =
             http::request(&browser.addr, "POST", "/session", &[], &wanted.to_string()).json();
         let session = answer["value"]["sessionId"].as_str().unwrap_or_else(|| panic!("{answer}"));
-        browser.session = session.to_owned();
+        browser.id = session.to_owned();
         browser
     }
 
     fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
-        let path = format!("/session/{}/{path}", self.session);
+        let path = format!("/session/{}/{path}", self.id);
         let body = if method == "GET" { String::new() } else { body.to_string() };
         let answer = http::request(&self.addr, method, &path, &[], &body);
         let value = answer.json()["value"].clone();
@@ -134,9 +180,9 @@ impl Browser {
     }
 }
 
-impl Drop for Browser {
+impl Drop for Session {
     fn drop(&mut self) {
-        let path = format!("/session/{}", self.session);
+        let path = format!("/session/{}", self.id);
         let ended =
             std::panic::catch_unwind(|| http::request(&self.addr, "DELETE", &path, &[], ""));
         if ended.is_err() || self.driver.kill().is_err() || self.driver.wait().is_err() {

@@ -5,6 +5,7 @@ mod driver;
 use serde_json::{Value, json};
 
 use self::driver::Browser;
+pub(crate) use self::driver::stop;
 
 use crate::needs::{BROWSER, Test, tests};
 use crate::support::harness::{Cluster, until};
