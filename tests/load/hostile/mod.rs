@@ -285,20 +285,25 @@ fn harm_nobody(is_encrypted: bool) {
             until_given_back(cluster.pid(id), before, idle);
             println!("node {id}: {:?} after", holds(cluster.pid(id)));
         }
-        // New connections must reuse the memory of the earlier ones, even if the allocator kept it.
-        let [first, again] = [(); 2].map(|()| {
-            let reserved = size.reserve_machine();
-            let term_before = term();
+        let reserved = size.reserve_machine();
+        // The tests that ran in the meantime must not excuse an election.
+        let machine = Machine::watched();
+        let term_before = term();
+        let with_idle_connections = || {
             let idle = attacks::idlers(ways.at(leader), size.idle);
             let held = holds(pid);
             println!("node {leader}: {held:?} with {} idle connections again", idle.len());
             drop(idle);
             until_closed();
-            machine.elected_nobody(term() == term_before);
-            drop(reserved);
-            until_given_back(pid, &before[leader - 1], size.idle);
             held
-        });
+        };
+        // New connections must reuse the memory of the earlier ones, even if the allocator kept it.
+        let first = with_idle_connections();
+        until_given_back(pid, &before[leader - 1], size.idle);
+        let again = with_idle_connections();
+        machine.elected_nobody(term() == term_before);
+        drop(reserved);
+        until_given_back(pid, &before[leader - 1], size.idle);
         let more_kb = AGAIN_KB + AGAIN_IDLE_KB * u64::try_from(size.idle).unwrap();
         assert!(again.resident_kb < first.resident_kb + more_kb, "{first:?}, then {again:?}");
         println!("{attacked}");

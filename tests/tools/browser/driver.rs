@@ -47,7 +47,7 @@ impl Drop for Browser {
     fn drop(&mut self) {
         // After a failure the session's state is unknown, so the next test starts a new one.
         if let Some(session) = self.session.take().filter(|_| !std::thread::panicking()) {
-            // The page would keep polling ports that other tests may reuse.
+            // Stop the page's polling, which would fill the console with errors.
             session.open("about:blank");
             *IDLE.lock().unwrap() = Some(session);
         }
