@@ -5,7 +5,7 @@
 //! process mark identifies them instead.
 
 use std::env;
-use std::ffi::{CString, OsStr, c_uint};
+use std::ffi::{CString, OsStr, c_int, c_uint};
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::os::fd::AsFd;
@@ -21,7 +21,9 @@ use crate::worker::guard::environment::{Environment, Surroundings};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_mark::Mark;
 use crate::worker::guard::process_table::Shared;
-use crate::worker::guard::spawn::{OOM_FILE, Plan, Spawned, Step, inherited_descriptors, spawn};
+use crate::worker::guard::spawn::{
+    OOM_FILE, Plan, Spawned, Step, inherited_descriptors, signals_to_reset, spawn,
+};
 use crate::worker::guard::spawn_errors::{Place, explain};
 use crate::worker::guard_protocol::Start;
 use crate::worker::huge_pages;
@@ -63,11 +65,13 @@ pub(super) struct Launcher {
     /// The guard's number, for the process mark.
     guard: u64,
     inherited: Vec<c_uint>,
+    signals: Vec<c_int>,
     /// `None` if the inherited score is high enough already.
     oom_score: Option<String>,
 }
 
 impl Launcher {
+    /// The guard must have installed all its signal handlers before this call.
     pub(super) fn new(around: Surroundings) -> io::Result<Self> {
         let score = fs::read_to_string(OsStr::from_bytes(OOM_FILE.to_bytes())).unwrap_or_default();
         let is_lower = score.trim().parse::<i32>().is_ok_and(|score| score < OOM_SCORE);
@@ -75,6 +79,7 @@ impl Launcher {
             around,
             guard: proc::own_number(),
             inherited: inherited_descriptors()?,
+            signals: signals_to_reset(),
             oom_score: is_lower.then(|| OOM_SCORE.to_string()),
         })
     }
@@ -166,6 +171,7 @@ impl Launcher {
             dir: &dir,
             stdio: [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()],
             inherited: &self.inherited,
+            signals: &self.signals,
             limits: &limits,
             oom_score: self.oom_score.as_deref(),
             user: user.as_ref(),

@@ -59,6 +59,8 @@ pub(super) struct Plan<'a> {
     pub(super) stdio: [BorrowedFd<'a>; 3],
     /// The result of [`inherited_descriptors`].
     pub(super) inherited: &'a [c_uint],
+    /// The result of [`signals_to_reset`].
+    pub(super) signals: &'a [c_int],
     /// A limit that cannot be set is skipped.
     pub(super) limits: &'a [(Resource, Rlimit)],
     /// The new `oom_score_adj` in decimal. A failure to set it is ignored.
@@ -161,6 +163,26 @@ pub(super) fn inherited_descriptors() -> io::Result<Vec<c_uint>> {
     Ok(inherited)
 }
 
+/// Returns the signals that a child resets to their default actions: those that have a handler, and
+/// `SIGPIPE`, which Rust ignores only for the guard's own use. Other ignored signals stay ignored,
+/// as after any `exec`. The process must not install a handler after this call.
+pub(super) fn signals_to_reset() -> Vec<c_int> {
+    let has_handler = |signal| {
+        // SAFETY: Zeros are a valid `sigaction` and mean `SIG_DFL`. The call writes only to
+        // `action`. For an invalid signal, the call fails and leaves `action` unchanged.
+        let action = unsafe {
+            let mut action: libc::sigaction = mem::zeroed();
+            libc::sigaction(signal, ptr::null(), &raw mut action);
+            action
+        };
+        !matches!(action.sa_sigaction, libc::SIG_DFL | libc::SIG_IGN)
+    };
+    // For `SIGABRT`, musl and glibc 2.41 take a lock in the guard's memory, and a killed child
+    // would never release it. The guard has no handler for that signal.
+    let signals = (1..=libc::SIGRTMAX()).filter(|signal| *signal != libc::SIGABRT);
+    signals.filter(|signal| *signal == libc::SIGPIPE || has_handler(*signal)).collect()
+}
+
 /// Starts a process in a new process group, and blocks until it has executed its program or exited.
 /// The process gets `SIGKILL` when the calling thread exits.
 ///
@@ -177,9 +199,9 @@ pub(super) fn spawn(plan: &Plan<'_>, slot: &PidSlot) -> io::Result<Spawned> {
     let flags = memory | libc::CLONE_VFORK | libc::CLONE_PARENT_SETTID | libc::SIGCHLD;
     let mut stack = MaybeUninit::<Stack>::uninit();
     let top = stack.as_mut_ptr().wrapping_add(1).cast();
-    let (guard, last_signal) = (getpid(), libc::SIGRTMAX());
+    let guard = getpid();
     let mask = block_signals();
-    let child = Child { plan, argv: &argv, env: &env, report, guard, mask, last_signal };
+    let child = Child { plan, argv: &argv, env: &env, report, guard, mask };
     let argument = ptr::from_ref(&child).cast_mut().cast();
     // SAFETY: `CLONE_VFORK` suspends this thread until the child has executed a program or exited.
     // `stack`, `child` and everything that `child` borrows therefore outlive the child's use of
@@ -206,7 +228,6 @@ struct Child<'a> {
     guard: Pid,
     /// The signal mask from before all signals were blocked.
     mask: libc::sigset_t,
-    last_signal: c_int,
 }
 
 /// The child's entry point. After a return, `clone` exits the child without running exit handlers.
@@ -277,22 +298,11 @@ impl Child<'_> {
         }
     }
 
-    /// Resets every handled signal to its default action. Ignored signals stay ignored, as after
-    /// any `exec`. The exception is `SIGPIPE`, which Rust ignores only for the guard's own use.
     fn reset_signal_handlers(&self) {
-        // For `SIGABRT`, musl and glibc 2.41 take a lock in the guard's memory, and a killed child
-        // would never release it. The guard has no handler for that signal.
-        for signal in (1..=self.last_signal).filter(|signal| *signal != libc::SIGABRT) {
+        for signal in self.plan.signals {
             // SAFETY: Zeros are a valid `sigaction` and mean `SIG_DFL`. The child has its own table
-            // of handlers. For an invalid signal, the query fails and leaves `action` unchanged.
-            unsafe {
-                let mut action: libc::sigaction = mem::zeroed();
-                libc::sigaction(signal, ptr::null(), &raw mut action);
-                let is_handled = !matches!(action.sa_sigaction, libc::SIG_DFL | libc::SIG_IGN);
-                if is_handled || signal == libc::SIGPIPE {
-                    libc::sigaction(signal, &mem::zeroed(), ptr::null_mut());
-                }
-            }
+            // of handlers.
+            unsafe { libc::sigaction(*signal, &mem::zeroed(), ptr::null_mut()) };
         }
     }
 
@@ -383,6 +393,7 @@ mod tests {
             dir,
             stdio: [null.as_fd(); 3],
             inherited: &[],
+            signals: &signals_to_reset(),
             limits: &[],
             oom_score: None,
             user: None,
