@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_std::channel::{self, Receiver, Sender};
 use async_std::task::{self, JoinHandle};
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Fuse, FusedFuture};
 use rustix::process::{getpid, set_child_subreaper};
 
 use crate::client::clock;
@@ -224,6 +224,7 @@ struct Driver {
 impl Driver {
     /// Runs until the worker stops. Returns `None` if it was dropped.
     async fn run(mut self, messages: Receiver<Message>, shown: Arc<Shown>) -> Option<StopReport> {
+        let (mut timer, mut timer_at) = (pin!(Fuse::terminated()), Moment::NEVER);
         loop {
             // Drain the inbox before deciding, so that the process catches up after a freeze.
             let waiting = std::iter::from_fn(|| messages.try_recv().ok());
@@ -238,9 +239,17 @@ impl Driver {
                 }
                 return Some(report);
             }
-            let wake_at = self.supervisor.wake_at().min(Moment::now().after(SLEEP_MAX));
-            if let Some(message) = clock::within(wake_at, messages.recv()).await {
-                self.hear(message.ok()?);
+            let now = Moment::now();
+            let wake_at = self.supervisor.wake_at().min(now.after(SLEEP_MAX));
+            // Setting a timer wakes the reactor's thread, so keep a timer that fires early enough.
+            // After a suspend, a timer can be overdue without being about to fire.
+            if timer.is_terminated() || timer_at <= now || wake_at < timer_at {
+                timer.set(clock::sleep_until(wake_at).fuse());
+                timer_at = wake_at;
+            }
+            futures::select_biased! {
+                message = messages.recv().fuse() => self.hear(message.ok()?),
+                () = timer => {}
             }
         }
     }
