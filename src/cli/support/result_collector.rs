@@ -21,6 +21,11 @@ const HELD_BYTES_MAX: usize = 1 << 30;
 /// Longest time that one request waits at the node.
 const LONG_POLL: Duration = Duration::from_secs(6);
 
+/// A request may wait at the node for at least this long per job. The response describes every
+/// unfinished job again, so frequent requests take CPU from the jobs. The node still responds as
+/// soon as all the jobs of the request have finished.
+const WAIT_PER_JOB: Duration = Duration::from_micros(250);
+
 /// Minimum interval between requests that fail.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -190,7 +195,12 @@ fn wait_time(poll: &Poll, deadline: Deadline) -> Duration {
     if poll.has_unseen {
         return Duration::ZERO;
     }
+    let wait = match poll.wait {
+        Some(wait) if poll.is_sweep => wait,
+        Some(wait) => wait.max(WAIT_PER_JOB * u32::try_from(poll.ids.len()).unwrap_or(0)),
+        None => LONG_POLL,
+    };
     // Wait for only a third of the remaining time, so that the response arrives in time even after
     // a leader change.
-    deadline.left_at_most(poll.wait.unwrap_or(LONG_POLL) * 3) / 3
+    deadline.left_at_most(wait * 3) / 3
 }
