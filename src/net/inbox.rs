@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 use async_std::channel;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
@@ -255,6 +256,8 @@ pub enum Calls {
 struct Notifier {
     ring: Sender<()>,
     calls: Arc<AtomicU8>,
+    /// For a Raft thread that does not block on the channels themselves.
+    waker: Arc<OnceLock<Waker>>,
 }
 
 impl Notifier {
@@ -262,7 +265,8 @@ impl Notifier {
     fn tell(&self, lane: Lane, waiting: usize) {
         let calls = self.calls.load(Ordering::SeqCst);
         let is_to_ring = match lane {
-            Lane::Reads => false,
+            // The Raft thread checks this lane itself, so `rung` needs no message.
+            Lane::Reads => return self.wake(),
             Lane::Reports if calls == Calls::Reports as u8 => true,
             Lane::Controls | Lane::Proposals if calls == Calls::Reports as u8 => false,
             Lane::Reports | Lane::Controls | Lane::Proposals => {
@@ -277,6 +281,13 @@ impl Notifier {
     fn ring(&self) {
         if self.ring.try_send(()).is_err() {
             log::trace!("a wakeup of the Raft thread is already pending");
+        }
+        self.wake();
+    }
+
+    fn wake(&self) {
+        if let Some(waker) = self.waker.get() {
+            waker.wake_by_ref();
         }
     }
 }
@@ -359,6 +370,11 @@ impl Outlets {
         }
     }
 
+    /// Sets a waker, which is called after `rung` or an urgent lane has received a message.
+    pub(crate) fn set_waker(&self, waker: Waker) {
+        self.bell.waker.get_or_init(|| waker);
+    }
+
     /// Wakes the Raft thread for work that is not queued in a lane.
     pub fn ring(&self) {
         self.bell.ring();
@@ -374,7 +390,8 @@ pub fn lanes() -> (Inbox, Outlets) {
     let (peers, peers_out) = bounded(PEER_MESSAGES_MAX);
     let (events, events_out) = bounded(PEER_MESSAGES_MAX);
     let (ring, rung) = bounded(1);
-    let bell = Notifier { ring, calls: Arc::new(AtomicU8::new(Calls::All as u8)) };
+    let calls = Arc::new(AtomicU8::new(Calls::All as u8));
+    let bell = Notifier { ring, calls, waker: Arc::default() };
     (
         Inbox {
             proposals,
@@ -461,13 +478,13 @@ impl Inbox {
             Some(runner) => runner.peer(event),
             None => Some(event),
         };
-        left.is_none_or(|event| self.peers.try_send(event).is_ok())
+        left.is_none_or(|event| self.send_urgent(&self.peers, event))
     }
 
     /// Enqueues a peer's message. Returns `false` and drops the message if the lane is full.
     #[must_use]
     pub fn peer_message(&self, from: NodeId, dir: DirId, message: PeerMessage) -> bool {
-        self.peers.try_send(PeerEvent::Message { from, dir, message }).is_ok()
+        self.send_urgent(&self.peers, PeerEvent::Message { from, dir, message })
     }
 
     /// Enqueues an event that must not be lost, and returns whether there was room. Links produce
@@ -475,7 +492,13 @@ impl Inbox {
     /// dropped, and the link produces it again after a timeout.
     #[must_use]
     pub fn peer_event(&self, event: PeerEvent) -> bool {
-        self.events.try_send(event).is_ok()
+        self.send_urgent(&self.events, event)
+    }
+
+    fn send_urgent(&self, lane: &Sender<PeerEvent>, event: PeerEvent) -> bool {
+        let is_sent = lane.try_send(event).is_ok();
+        self.bell.wake();
+        is_sent
     }
 
     /// Counts one more pending proposal. Returns `None` if [`PROPOSALS_MAX`] proposals are already

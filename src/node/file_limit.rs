@@ -19,9 +19,9 @@ const FILES_MAX: usize = 65_536;
 /// The node assumes this many inherited descriptors if it cannot count them.
 const INHERITED_FILES: usize = 3;
 
-/// Descriptors for the executor, the event loops, signals, the listeners, and the data directory
-/// with its lock.
-const PROCESS_FILES: usize = 17;
+/// Descriptors for the executor, the event loops, the Raft thread's wakeup, signals, the listeners,
+/// and the data directory with its lock.
+const PROCESS_FILES: usize = 18;
 
 /// Descriptors for the guard. They cover its two pipes, a restart, and reading `/proc` after its
 /// death.

@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -165,7 +166,7 @@ pub struct Storage<D: Disk = Directory> {
     log: Sender<LogTask>,
     reads: Sender<Read>,
     images: Sender<SnapshotTask>,
-    events: Sender<Event>,
+    events: Events,
     snapshots: Snapshots<D>,
     catalogue: Shared<D::File>,
     stats: Arc<Stats>,
@@ -240,8 +241,9 @@ pub fn open_on<D: Disk>(
     let (ready, recovered) = Recovered::of(identity, recovery);
     let stats = Arc::new(Stats::default());
     stats.log_bytes.store(ready.log.used_bytes(), Ordering::Relaxed);
+    let events = Events { channel: events, waker: Arc::default() };
     let failures = events.clone();
-    let hears: Arc<Hears> = Arc::new(move |what| tell(&failures, Event::Failed { what }));
+    let hears: Arc<Hears> = Arc::new(move |what| failures.send(Event::Failed { what }));
     let alarm = Alarm::to(&hears);
     lock(&ready.log.shared()).alarm = alarm.clone();
     let keeper = Keeper::new(disk.clone(), identity);
@@ -282,12 +284,12 @@ struct ThreadGuard {
     /// Alarms hold only weak references to this callback, so an open file cannot keep the channel
     /// open.
     _hears: Arc<Hears>,
-    events: Sender<Event>,
+    events: Events,
 }
 
 impl ThreadGuard {
     fn tell(&self, event: Event) {
-        tell(&self.events, event);
+        self.events.send(event);
     }
 }
 
@@ -338,10 +340,33 @@ fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>>
     })
 }
 
-/// Sends an event to the Raft thread, unless that thread has exited.
-fn tell(events: &Sender<Event>, event: Event) {
-    if events.send(event).is_err() {
-        log::debug!("the Raft thread has exited");
+/// The channel to the Raft thread.
+#[derive(Clone, Debug)]
+struct Events {
+    channel: Sender<Event>,
+    waker: Arc<OnceLock<Waker>>,
+}
+
+impl Events {
+    /// Sends an event, unless the Raft thread has exited.
+    fn send(&self, event: Event) {
+        if self.channel.send(event).is_err() {
+            log::debug!("the Raft thread has exited");
+        }
+        self.wake();
+    }
+
+    /// Sends an event without blocking, and returns whether there was room.
+    fn try_send(&self, event: Event) -> bool {
+        let is_sent = self.channel.try_send(event).is_ok();
+        self.wake();
+        is_sent
+    }
+
+    fn wake(&self) {
+        if let Some(waker) = self.waker.get() {
+            waker.wake_by_ref();
+        }
     }
 }
 
@@ -369,6 +394,11 @@ impl<D: Disk> Storage<D> {
         }
     }
 
+    /// Sets a waker, which is called after each event is sent.
+    pub(crate) fn set_waker(&self, waker: Waker) {
+        self.events.waker.get_or_init(|| waker);
+    }
+
     /// Reads old entries, then sends [`Event::LogRead`].
     pub fn read_log(&self, read: ReadLog) {
         self.read_entries(read, false);
@@ -380,7 +410,7 @@ impl<D: Disk> Storage<D> {
         let sent = self.reads.try_send(Read { read, is_optional });
         if let Err(TrySendError::Full(Read { read, .. })) = sent {
             let event = Event::LogRead { token: read.token, result: Ok(Vec::new()) };
-            if self.events.try_send(event).is_err() {
+            if !self.events.try_send(event) {
                 log::warn!("a log read was dropped, because the queues are full");
             }
         }
@@ -444,7 +474,7 @@ impl<D: Disk> Storage<D> {
     }
 
     fn fail(&self, what: String) {
-        if self.events.try_send(Event::Failed { what }).is_err() {
+        if !self.events.try_send(Event::Failed { what }) {
             log::error!("could not report a disk failure to the Raft thread");
         }
     }

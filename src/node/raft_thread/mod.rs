@@ -3,16 +3,18 @@
 //! If nothing urgent is queued, any thread that delivers an input runs the turn inline.
 
 mod scheduling;
+mod wakeup;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 use std::time::Duration;
 
 use async_std::channel;
-use crossbeam_channel::{Receiver, Select, Sender, TryRecvError, bounded};
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 
 use crate::clock;
 use crate::jobs::job::NewJob;
@@ -37,9 +39,11 @@ use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::{Notice, View};
 use crate::storage::healing::ASIDE;
 use crate::storage::threads::{Event, Storage};
-use crate::types::{Incarnation, Index, NodeId, TICK_MS, Term, Ticks, WorkerId};
+use crate::types::{Incarnation, Index, NodeId, TICK_MS, Term, WorkerId};
 use crate::wire::calls::Lane;
 use crate::wire::message::Request;
+
+pub(super) use wakeup::Wakeup;
 
 const PEER_MESSAGES_PER_TURN: usize = 128;
 
@@ -77,6 +81,7 @@ pub(super) struct RaftThread {
     pub(super) net: Arc<Net>,
     pub(super) shared: Arc<Shared>,
     pub(super) control: Receiver<Control>,
+    pub(super) wakeup: Arc<Wakeup>,
     pub(super) looks: Receiver<ResourceSample>,
     /// The channel to the built-in worker.
     pub(super) notices: Option<channel::Sender<Notice>>,
@@ -119,7 +124,11 @@ impl RaftThread {
             storage: self.storage_events.clone(),
             outlets: self.outlets.clone(),
             control: self.control.clone(),
+            wakeup: Arc::clone(&self.wakeup),
         };
+        let waker = Waker::from(Arc::clone(&self.wakeup));
+        self.storage.set_waker(waker.clone());
+        self.outlets.set_waker(waker);
         let state = LoopState {
             metrics: Arc::clone(&self.shared.metrics),
             inputs: Vec::new(),
@@ -368,28 +377,32 @@ struct Receivers {
     storage: Receiver<Event>,
     outlets: Outlets,
     control: Receiver<Control>,
+    /// Every sender on these channels must use it after sending.
+    wakeup: Arc<Wakeup>,
 }
 
 impl Receivers {
+    fn has_input(&self) -> bool {
+        !(self.storage.is_empty()
+            && self.control.is_empty()
+            && self.outlets.rung.is_empty()
+            && self.outlets.have_nothing_urgent())
+    }
+
     /// Runs turns, and leaves the state in the slot while idle.
     fn serve(&self, slot: &TurnSlot<Runner>, mut runner: Box<Runner>) -> Result<(), Stop> {
-        let Self { storage, outlets, control } = self;
-        let mut lanes = Select::new();
-        lanes.recv(storage);
-        lanes.recv(&outlets.events);
-        lanes.recv(&outlets.peers);
-        lanes.recv(&outlets.reads);
-        lanes.recv(&outlets.rung);
-        lanes.recv(control);
+        // From here on, the timer always matches the alarm.
+        self.wakeup.set_timer(clock::until(runner.state.alarm.at()));
         let mut worked = clock::thread_cpu();
         loop {
             runner.listen();
-            let wake_at = runner.plan_wakeup();
+            runner.plan_wakeup();
             slot.put_back(runner);
-            let _which = lanes.ready_timeout(clock::until(wake_at));
+            self.wakeup.sleep(|| self.has_input());
             runner = slot.take().map_err(|Panicked| "a turn panicked".to_owned())?;
             // A hung disk can delay queued changes only until the next tick.
-            let is_called = outlets.rung.try_iter().count() > 0 || clock::ticks() >= wake_at;
+            let is_due = clock::ticks() >= runner.state.alarm.at();
+            let is_called = self.outlets.rung.try_iter().count() > 0 || is_due;
             if runner.work(&mut worked, is_called)?.is_break() {
                 return Ok(());
             }
@@ -404,8 +417,12 @@ impl Runner {
     }
 
     /// Decides how long the Raft thread sleeps if no input arrives.
-    fn plan_wakeup(&mut self) -> Ticks {
-        self.state.alarm.set(clock::ticks(), self.thread.replica.wake_at())
+    fn plan_wakeup(&mut self) {
+        let former = self.state.alarm.at();
+        let at = self.state.alarm.set(clock::ticks(), self.thread.replica.wake_at());
+        if at != former {
+            self.thread.wakeup.set_timer(clock::until(at));
+        }
     }
 
     /// Drains the channels and runs turns. Breaks on `Control::Quit`.
@@ -459,6 +476,11 @@ impl Runner {
         let is_late = state.alarm.advance(|| thread.replica.wake_at());
         if has_work || is_late || state.failed.is_some() {
             thread.outlets.ring();
+        } else if thread.looks.is_empty()
+            && let Some(at) = state.alarm.postpone(|| thread.replica.wake_at())
+        {
+            // A resource sample wakes no thread, so the timer stays while one is waiting.
+            thread.wakeup.set_timer(clock::until(at));
         }
         self.listen();
     }

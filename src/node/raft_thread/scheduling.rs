@@ -14,6 +14,10 @@ const INLINE_UNCOMMITTED_MAX: u64 = 64;
 /// this long. Otherwise a client with one request in flight would cause a wakeup per request.
 const BUSY_TICKS: u64 = 20;
 
+/// Inline turns postpone the Raft thread's wakeup to at most this long after it went to sleep. Only
+/// that thread follows repairs and notices that the storage threads have exited.
+const SLEEP_TICKS_MAX: u64 = 50;
+
 /// When the sleeping Raft thread will wake on its own.
 #[derive(Debug, Default)]
 pub(super) struct Alarm {
@@ -21,6 +25,8 @@ pub(super) struct Alarm {
     /// The thread wakes on the next tick, so no turn can need an earlier wakeup.
     is_next_tick: bool,
     busy_until: Ticks,
+    /// When the thread went to sleep.
+    set_at: Ticks,
 }
 
 impl Alarm {
@@ -29,7 +35,23 @@ impl Alarm {
         let next_tick = Ticks(now.0 + 1);
         self.at = if now < self.busy_until { wanted.min(next_tick) } else { wanted };
         self.is_next_tick = self.at <= next_tick;
+        self.set_at = now;
         self.at
+    }
+
+    pub(super) fn at(&self) -> Ticks {
+        self.at
+    }
+
+    /// Moves the alarm if an inline turn has made it unnecessary, and returns the new time.
+    pub(super) fn postpone(&mut self, wanted: impl FnOnce() -> Ticks) -> Option<Ticks> {
+        let latest = Ticks(self.set_at.0 + SLEEP_TICKS_MAX);
+        let wanted = (!self.is_next_tick).then(wanted)?.min(latest);
+        if wanted <= self.at {
+            return None;
+        }
+        self.at = wanted;
+        Some(wanted)
     }
 
     /// Returns whether the thread must be woken, because an inline turn has made work due earlier.
@@ -137,6 +159,19 @@ mod tests {
         assert!(!alarm.advance(|| Ticks(102)), "the thread is already awake");
         assert_eq!(alarm.set(Ticks(101), Ticks(105)), Ticks(102));
         assert_eq!(alarm.set(Ticks(102 + BUSY_TICKS), Ticks(200)), Ticks(200));
+    }
+
+    #[test]
+    fn inline_turns_postpone_the_alarm_up_to_the_longest_sleep() {
+        let mut alarm = Alarm::default();
+        alarm.set(Ticks(100), Ticks(107));
+        assert_eq!(alarm.postpone(|| Ticks(107)), None);
+        assert_eq!(alarm.postpone(|| Ticks(112)), Some(Ticks(112)));
+        assert_eq!(alarm.postpone(|| Ticks(1000)), Some(Ticks(100 + SLEEP_TICKS_MAX)));
+        assert_eq!(alarm.postpone(|| Ticks(1000)), None);
+        assert_eq!(alarm.at(), Ticks(100 + SLEEP_TICKS_MAX));
+        alarm.set(Ticks(200), Ticks(201));
+        assert_eq!(alarm.postpone(|| Ticks(207)), None, "a busy thread keeps ticking");
     }
 
     #[test]
