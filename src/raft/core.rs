@@ -304,6 +304,12 @@ impl Raft {
         self.is_writing() && self.uncommitted_entries() > 0
     }
 
+    /// Returns whether this node leads and one of its proposals is not committed yet.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_uncommitted_proposals(&self) -> bool {
+        self.uncommitted_entries() > 0
+    }
+
     /// Returns whether a disk batch is outstanding.
     #[must_use]
     pub fn is_writing(&self) -> bool {

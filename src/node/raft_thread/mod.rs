@@ -160,7 +160,13 @@ impl RaftThread {
     }
 
     fn calls(&self) -> Calls {
-        scheduling::wake_for(self.replica.takes_proposals(), self.replica.raft().has_company())
+        let is_batching = self.replica.raft().has_company() || self.awaits_commit();
+        scheduling::wake_for(self.replica.takes_proposals(), is_batching)
+    }
+
+    fn awaits_commit(&self) -> bool {
+        let has_uncommitted = self.replica.raft().has_uncommitted_proposals();
+        scheduling::awaits_commit(has_uncommitted, self.shared.inbox.proposals_pending())
     }
 
     /// Drains the channels in priority order, each up to its limit. The turn includes
@@ -428,8 +434,8 @@ impl Runner {
     /// Drains the channels and runs turns. Breaks on `Control::Quit`.
     fn work(&mut self, worked: &mut Duration, is_called: bool) -> Result<ControlFlow<()>, Stop> {
         let Self { thread, state } = self;
-        let has_written = !thread.storage_events.is_empty();
-        thread.drain(state, scheduling::drains_changes(is_called || has_written, thread.calls()));
+        let is_due = is_called || !thread.storage_events.is_empty() && !thread.awaits_commit();
+        thread.drain(state, scheduling::drains_changes(is_due, thread.calls()));
         if let Some(what) = state.failed.take() {
             return Err(what);
         }
@@ -454,7 +460,8 @@ impl Runner {
         let mut worked = clock::thread_cpu();
         add_input(state);
         thread.shared.metrics.turns_visited.raise();
-        if scheduling::drains_changes(trigger == Trigger::Disk, thread.calls()) {
+        let is_due = trigger == Trigger::Disk && !thread.awaits_commit();
+        if scheduling::drains_changes(is_due, thread.calls()) {
             thread.drain_changes(state);
         }
         let mut has_work = thread.turn(state, &mut worked);
