@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
+use crate::raft::config::WINDOW_APPLIED_BYTES_MAX;
 use crate::raft::core::Raft;
 use crate::raft::effects::ReadLog;
 use crate::raft::fingerprint::hash_entries;
@@ -111,12 +112,10 @@ impl Raft {
     pub(super) fn trim_window(&mut self) {
         let fed_from_disk = self.applied_index.next() < self.log.window_first();
         let overfull = self.log.window_bytes() > self.config.window_bytes_max;
-        let droppable = if fed_from_disk || overfull {
-            self.applicable()
-        } else {
-            self.applicable().min(self.applied_index)
-        };
+        let applied = self.applicable().min(self.applied_index);
+        let droppable = if fed_from_disk || overfull { self.applicable() } else { applied };
         self.log.trim(droppable, self.config.window_entries_max, self.config.window_bytes_max);
+        self.log.trim(applied, self.config.window_entries_max, WINDOW_APPLIED_BYTES_MAX);
         if self.applied_index < self.applicable() && self.next_to_apply().is_none() {
             self.read_to_apply(self.applicable());
         }

@@ -76,8 +76,12 @@ pub const APPEND_BYTES_MAX: usize = 1 << 20;
 /// At most this many entries stay in memory after they are committed, applied and locally durable.
 pub const WINDOW_ENTRIES_MAX: usize = 1000;
 
-/// When the entry bodies in memory exceed this size, the bodies of applied entries are evicted.
+/// When the entry bodies in memory exceed this size, committed and durable entries are evicted.
 pub const WINDOW_BYTES_MAX: usize = 64 << 20;
+
+/// Applied entries are already evicted when the bodies in memory exceed this size. Only a lagging
+/// follower needs them, and it can be served from the log on disk.
+pub(super) const WINDOW_APPLIED_BYTES_MAX: usize = 8 << 20;
 
 /// A leader with this many uncommitted entries rejects proposals.
 pub const UNCOMMITTED_ENTRIES_MAX: usize = 65_536;

@@ -425,6 +425,25 @@ fn window_keeps_its_weight_when_applying_falls_behind() {
     assert_eq!(world.node(1).machine.len(), 40);
 }
 
+#[test]
+fn large_applied_entries_are_evicted_and_reach_a_lagging_follower_from_disk() {
+    let mut world = World::new(3);
+    world.elect(1);
+    world.settle();
+    world.crash(3, false);
+    for _ in 0..3 {
+        world.propose(1, &"x".repeat(3 << 20)).unwrap();
+        world.settle();
+    }
+    assert!(world.status(1).window_bytes <= 8 << 20, "{:?}", world.status(1));
+    world.start(3);
+    for _ in 0..3 {
+        world.tick(1, 5);
+        world.settle();
+    }
+    assert!(world.node(3).machine == world.node(1).machine, "the follower did not catch up");
+}
+
 /// The log is compacted between a read request and its result.
 #[test]
 fn log_read_of_a_released_entry_leads_to_a_snapshot() {
