@@ -28,6 +28,7 @@ use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker};
 use crate::queue::job;
 use crate::queue::job::{End, Job};
+use crate::queue::memo::Memo;
 use crate::queue::queues::{Queue, Rules};
 use crate::queue::tokens::Keys;
 use crate::types::{Index, JobId, Level, Millis, QueueName, WorkerId};
@@ -59,6 +60,9 @@ pub struct Machine {
     pub(in crate::queue) next_ending: u64,
     /// Failed jobs that were purged by a limit, not by a user.
     pub(in crate::queue) dead_dropped: u64,
+    /// The finish-order position and finish time of the oldest completed or cancelled job, as of
+    /// the last entry.
+    pub(in crate::queue) oldest_finished: Memo<Option<(u64, Millis)>>,
     pub(in crate::queue) jobs: Ordered<JobId, Arc<Job>>,
     pub(in crate::queue) indexes: Indexes,
     pub(in crate::queue) registry: Registry,
@@ -163,6 +167,7 @@ impl Machine {
             next_sequence: 1,
             next_ending: 1,
             dead_dropped: 0,
+            oldest_finished: Memo::default(),
             jobs: Ordered::new(),
             indexes: Indexes::default(),
             registry: Registry::default(),
@@ -517,7 +522,7 @@ impl Machine {
 
     #[must_use]
     pub fn rules(&self, queue: &QueueName) -> Option<&Rules> {
-        self.indexes.queues().get(queue).and_then(|queue| queue.rules.as_deref())
+        self.indexes.ruled_queue(queue)?.rules.as_deref()
     }
 
     #[must_use]

@@ -14,6 +14,7 @@ pub mod job;
 pub mod job_extra;
 pub mod kept_output;
 pub mod machine;
+mod memo;
 pub mod payload_store;
 pub mod query;
 pub mod queues;

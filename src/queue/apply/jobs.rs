@@ -227,7 +227,7 @@ impl Machine {
             && worker.incarnation == pair.incarnation
             && worker.is_free()
             && worker.takes(&class)
-            && self.indexes.queues().get(&job.queue).is_none_or(|it| it.room(self.now) > 0)
+            && self.indexes.ruled_queue(&job.queue).is_none_or(|it| it.room(self.now) > 0)
             && self.group_admits(job);
         fits.then(|| Run {
             worker: worker.id.clone(),

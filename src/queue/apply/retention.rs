@@ -9,6 +9,7 @@ use crate::queue::index::purged_ids::Forgotten;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
+use crate::queue::memo::Memo;
 use crate::queue::queues::{QueueCounts, Retaining};
 use crate::types::{JobId, Level, Millis, QueueName};
 
@@ -59,6 +60,9 @@ impl Machine {
             }
         }
         self.retain_by_rules(most);
+        let oldest = self.indexes.finished().get_min();
+        let oldest = oldest.and_then(|(order, id)| Some((*order, self.finished_ms(*order, *id)?)));
+        self.oldest_finished = Memo(oldest);
         for _ in 0..most {
             if !self.uniques.drop_expired(self.now) {
                 break;
@@ -100,14 +104,15 @@ impl Machine {
             let memory_bytes = if is_exact { memory_bytes } else { bytes };
             bytes > bytes_max || memory_bytes > limits.ended_memory_bytes_max()
         };
-        if let Some((_, id)) = indexes.finished().get_min()
+        let is_too_old = |at: Millis| self.now.since(at) > limits.finished_age_ms_max;
+        if let Some((order, id)) = indexes.finished().get_min()
             && (indexes.finished().len() as u64 > limits.finished_count_max
                 || is_too_much(
                     indexes.finished_bytes(),
                     indexes.finished_memory_bytes(),
                     limits.finished_bytes_max,
                 )
-                || self.ended_before(*id, limits.finished_age_ms_max))
+                || self.finished_ms(*order, *id).is_some_and(is_too_old))
         {
             return Some((*id, false));
         }
@@ -116,6 +121,15 @@ impl Machine {
             is_too_much(indexes.dead_bytes(), indexes.dead_memory_bytes(), limits.dead_bytes_max)
                 || self.ended_before(*id, limits.dead_age_ms_max);
         is_beyond.then_some((*id, true))
+    }
+
+    /// Returns when the job at this position in finish order finished. The replica asks about the
+    /// oldest job several times per entry. A position is never reused, so the memo cannot be wrong.
+    fn finished_ms(&self, order: u64, id: JobId) -> Option<Millis> {
+        match self.oldest_finished {
+            Memo(Some((oldest, at))) if oldest == order => Some(at),
+            Memo(_) => Some(self.jobs.get(&id)?.ending.as_ref()?.finished_ms),
+        }
     }
 
     /// Selects the oldest finished jobs to purge. After the purge, failed jobs use at most `dead`

@@ -316,6 +316,14 @@ impl Indexes {
         rules.map(|rules| rules.per_group).unwrap_or_default()
     }
 
+    /// Returns a queue if it has rules. This needs no lookup while no queue has any.
+    pub(in crate::queue) fn ruled_queue(&self, name: &QueueName) -> Option<&Queue> {
+        if self.ruled == 0 {
+            return None;
+        }
+        self.queues.get(name).filter(|queue| queue.rules.is_some())
+    }
+
     /// See [`Groups::ignore_sizes`].
     pub(in crate::queue) fn ignore_group_sizes(&mut self) {
         self.groups.ignore_sizes();

@@ -115,7 +115,7 @@ impl<K: Ord + Clone, V: Clone> Ordered<K, V> {
 
     /// Returns the previous value, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        match Arc::make_mut(&mut self.root).insert(key, value) {
+        match Arc::make_mut(&mut self.root).insert(key, value, true) {
             Inserted::Replaced(former) => return Some(former),
             Inserted::Added => {}
             Inserted::Split(key, node) => {
@@ -222,8 +222,9 @@ fn find<K: Borrow<Q>, Q: Ord + ?Sized, V>(pairs: &[(K, V)], key: &Q) -> Result<u
     pairs.binary_search_by(|(other, _)| other.borrow().cmp(key))
 }
 
-/// Inserts an element. If the list was full, returns the right part of the split.
-fn put<T>(list: &mut Vec<T>, at: usize, element: T) -> Option<Vec<T>> {
+/// Inserts an element. If the list was full, returns the right part of the split. `is_last`
+/// means that the list is the tree's last node at its depth.
+fn put<T>(list: &mut Vec<T>, at: usize, element: T, is_last: bool) -> Option<Vec<T>> {
     if list.len() < WIDTH {
         if list.len() == list.capacity() {
             // Slow growth saves memory in small maps, and in nodes that were copied.
@@ -233,7 +234,10 @@ fn put<T>(list: &mut Vec<T>, at: usize, element: T) -> Option<Vec<T>> {
         return None;
     }
     if at == list.len() {
-        return Some(vec![element]);
+        // Ascending keys will fill the last node. Any other node may never get a second element.
+        let mut right = Vec::with_capacity(if is_last { WIDTH } else { 1 });
+        right.push(element);
+        return Some(right);
     }
     let mut right = list.split_off(WIDTH / 2);
     match at.checked_sub(WIDTH / 2) {
@@ -279,21 +283,23 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         }
     }
 
-    fn insert(&mut self, key: K, value: V) -> Inserted<K, V> {
+    /// `is_last` means that this node is the last at its depth.
+    fn insert(&mut self, key: K, value: V, is_last: bool) -> Inserted<K, V> {
         match self {
             Self::Leaf(pairs) => match find(pairs, &key) {
                 Ok(at) => {
                     let (_, there) = pairs.get_mut(at).expect("it was found there");
                     Inserted::Replaced(std::mem::replace(there, value))
                 }
-                Err(at) => Inserted::of(put(pairs, at, (key, value)).map(Self::Leaf)),
+                Err(at) => Inserted::of(put(pairs, at, (key, value), is_last).map(Self::Leaf)),
             },
             Self::Branch(children) => {
                 let at = child_of(children, &key);
+                let is_last_child = is_last && at + 1 == children.len();
                 let (_, child) = children.get_mut(at).expect("a branch has a child");
-                match Arc::make_mut(child).insert(key, value) {
+                match Arc::make_mut(child).insert(key, value, is_last_child) {
                     Inserted::Split(key, node) => {
-                        let right = put(children, at + 1, (key, Arc::new(node)));
+                        let right = put(children, at + 1, (key, Arc::new(node)), is_last);
                         Inserted::of(right.map(Self::Branch))
                     }
                     done @ (Inserted::Replaced(_) | Inserted::Added) => done,
