@@ -56,6 +56,9 @@ const OPTIONS_BYTES: usize = 168;
 /// Upper bound on the encoded map's header and its `setup` key, with a margin.
 const MAP_BYTES: usize = 44;
 
+/// A buffer of this size holds most encoded options without growing.
+const USUAL_ENCODED_BYTES: usize = 64;
+
 /// Declares `Options` from each option's name, type and default.
 macro_rules! options {
     ($($(#[$doc:meta])* $name:ident: $type:ty = $none:expr,)*) => {
@@ -325,7 +328,9 @@ impl Options {
         if self == Self::NONE {
             return Vec::new();
         }
-        rmp_serde::to_vec(self).expect("options can always be encoded as MessagePack")
+        let mut bytes = Vec::with_capacity(USUAL_ENCODED_BYTES);
+        rmp_serde::encode::write(&mut bytes, self).expect("options can always be encoded");
+        bytes
     }
 
     /// Returns the part of `memory` that the setup accounts for.

@@ -1,7 +1,7 @@
 //! The fields that most jobs do not need: options, timers and past attempts.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
@@ -159,6 +159,34 @@ impl Extra {
     /// Hashes the fields that the job's content hash does not cover.
     #[must_use]
     pub fn record(&self) -> Content {
+        static OF_NOTHING: LazyLock<Content> = LazyLock::new(|| Extra::default().hash());
+        if self.has_nothing_to_hash() { *OF_NOTHING } else { self.hash() }
+    }
+
+    /// Returns whether the only field is options without annotations, which is the usual case.
+    fn has_nothing_to_hash(&self) -> bool {
+        let Self {
+            options,
+            held_ms: None,
+            expires_ms: None,
+            forgiven: 0,
+            past,
+            put_off: 0,
+            progress: None,
+            waits: 0,
+            members: None,
+            interrupted: 0,
+            constraints: None,
+            output: None,
+            retained_for: None,
+        } = self
+        else {
+            return false;
+        };
+        past.is_empty() && !options.as_ref().is_some_and(|options| options.has_annotations())
+    }
+
+    fn hash(&self) -> Content {
         let Self {
             options,
             held_ms,
