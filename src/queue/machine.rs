@@ -227,7 +227,6 @@ impl Machine {
     ) -> Self {
         let (mut predicted, mut events) = (self.clone(), Vec::new());
         predicted.now = self.now.max(now);
-        predicted.indexes.ignore_group_sizes();
         predicted.fire(&mut events);
         for report in reports {
             predicted.report(report, NextStep::Usual, &mut events);

@@ -9,23 +9,18 @@ const PREFIX_BYTES: usize = 16;
 /// a node is copied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct GroupKey {
-    /// The name's first bytes, padded with zeros, as big-endian numbers.
-    prefix: (u64, u64),
+    /// The name's first bytes, padded with zeros, as a big-endian number.
+    prefix: u128,
     /// The whole name, if it is longer than the prefix.
     long_name: Option<GroupName>,
 }
 
 impl GroupKey {
     pub(super) fn new(name: &GroupName) -> Self {
-        let mut prefix = [[0; PREFIX_BYTES / 2]; 2];
-        prefix
-            .as_flattened_mut()
-            .iter_mut()
-            .zip(name.as_str().bytes())
-            .for_each(|(to, byte)| *to = byte);
+        let mut prefix = [0; PREFIX_BYTES];
+        prefix.iter_mut().zip(name.as_str().as_bytes()).for_each(|(to, byte)| *to = *byte);
         let long_name = (name.as_str().len() > PREFIX_BYTES).then(|| name.clone());
-        let [high, low] = prefix;
-        Self { prefix: (u64::from_be_bytes(high), u64::from_be_bytes(low)), long_name }
+        Self { prefix: u128::from_be_bytes(prefix), long_name }
     }
 }
 

@@ -1,35 +1,47 @@
 //! The pending jobs of one group, by lane and in commit order.
 
-use std::sync::LazyLock;
+use std::sync::Arc;
 
 use crate::queue::digest::Sum;
+use crate::queue::index::group_jobs::Jobs;
 use crate::queue::index::ready_lines::{Lane, Position, Turn};
 use crate::queue::index::sorted_map::Ordered;
 use crate::types::JobId;
 
-/// Jobs by sequence number.
-pub(in crate::queue) type Jobs = Ordered<u64, JobId>;
-
-/// A group's ready jobs in one lane.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::queue) struct GroupLine {
-    pub(in crate::queue) lane: Lane,
-    pub(in crate::queue) turn: Turn,
-    /// Never empty.
-    pub(in crate::queue) jobs: Jobs,
+/// A lane and its hash. The lines of many groups share one.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct SaltedLane {
+    lane: Lane,
     /// See [`Lane::salt`].
     salt: u128,
 }
 
+/// A group's ready jobs in one lane.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::queue) struct GroupLine {
+    lane: Arc<SaltedLane>,
+    pub(in crate::queue) turn: Turn,
+    /// Never empty.
+    pub(in crate::queue) jobs: Jobs,
+}
+
 impl GroupLine {
-    fn new(lane: &Lane, turn: Turn) -> Self {
-        Self { lane: lane.clone(), turn, jobs: Ordered::new(), salt: lane.salt() }
+    /// Creates a line that has no job yet. `latest` is the lane of the line that was created last,
+    /// and is shared if it is equal.
+    pub(super) fn new(lane: &Lane, turn: Turn, latest: &mut Option<Arc<SaltedLane>>) -> Self {
+        latest.take_if(|latest| latest.lane != *lane);
+        let salted = || Arc::new(SaltedLane { lane: lane.clone(), salt: lane.salt() });
+        Self { lane: Arc::clone(latest.get_or_insert_with(salted)), turn, jobs: Jobs::Empty }
+    }
+
+    pub(in crate::queue) fn lane(&self) -> &Lane {
+        &self.lane.lane
     }
 
     pub(in crate::queue) fn offer(&self) -> Option<Offer> {
         let (sequence, job) = self.jobs.get_min()?;
-        let position = Position { rank: self.lane.rank, turn: self.turn, sequence: *sequence };
-        Some(Offer { position, job: *job, lane: self.lane.clone() })
+        let position = Position { rank: self.lane().rank, turn: self.turn, sequence: *sequence };
+        Some(Offer { position, job: *job, lane: Arc::clone(&self.lane) })
     }
 
     fn first(&self) -> Option<u64> {
@@ -37,7 +49,7 @@ impl GroupLine {
     }
 
     fn record(&self) -> u128 {
-        self.turn.record(self.salt)
+        self.turn.record(self.lane.salt)
     }
 }
 
@@ -46,7 +58,13 @@ impl GroupLine {
 pub(in crate::queue) struct Offer {
     pub(in crate::queue) position: Position,
     pub(in crate::queue) job: JobId,
-    pub(in crate::queue) lane: Lane,
+    lane: Arc<SaltedLane>,
+}
+
+impl Offer {
+    pub(super) fn lane(&self) -> &Lane {
+        &self.lane.lane
+    }
 }
 
 /// What a group needs to know about one of its pending jobs.
@@ -89,7 +107,7 @@ impl GroupLines {
     pub(in crate::queue) fn get(&self, lane: &Lane) -> Option<&GroupLine> {
         match self {
             Self::Empty => None,
-            Self::Single(line) => Some(line).filter(|line| line.lane == *lane),
+            Self::Single(line) => Some(line).filter(|line| line.lane() == lane),
             Self::Mixed(mixed) => mixed.lines.get(lane),
         }
     }
@@ -114,7 +132,7 @@ impl GroupLines {
 
     /// Returns the jobs that keep their order.
     pub(in crate::queue) fn order(&self) -> &Jobs {
-        static NONE: LazyLock<Jobs> = LazyLock::new(Ordered::new);
+        static NONE: Jobs = Jobs::Empty;
         match self {
             Self::Empty => &NONE,
             Self::Single(line) => &line.jobs,
@@ -140,27 +158,28 @@ impl GroupLines {
         }
     }
 
-    /// Adds a job. `newcomer_turn` gives the turn for a lane in which the group has no jobs yet.
-    pub(super) fn add(&mut self, job: &PendingJob, newcomer_turn: impl Fn(&Lane) -> Turn) {
+    /// Adds a job. `new_line` creates the line for a lane in which the group has no jobs yet.
+    pub(super) fn add(&mut self, job: &PendingJob, new_line: impl FnOnce(&Lane) -> GroupLine) {
         assert!(job.keeps_order || job.lane.is_none(), "a ready job keeps its order");
         if !job.keeps_order {
             return;
         }
-        if let (Self::Empty, Some(lane)) = (&*self, &job.lane) {
-            *self = Self::Single(GroupLine::new(lane, newcomer_turn(lane)));
-        }
-        match self {
-            Self::Single(line) if job.lane.as_ref() == Some(&line.lane) => {
+        match (&mut *self, &job.lane) {
+            (Self::Empty, Some(lane)) => {
+                let jobs = Jobs::One((job.sequence, job.id));
+                *self = Self::Single(GroupLine { jobs, ..new_line(lane) });
+            }
+            (Self::Single(line), Some(lane)) if line.lane() == lane => {
                 line.jobs.insert(job.sequence, job.id);
             }
-            Self::Mixed(mixed) => mixed.add(job, newcomer_turn),
-            Self::Empty | Self::Single(_) => {
+            (Self::Mixed(mixed), _) => mixed.add(job, new_line),
+            (Self::Empty | Self::Single(_), _) => {
                 let mut mixed = Mixed::default();
                 if let Self::Single(line) = std::mem::take(self) {
                     mixed.order = line.jobs.clone();
                     mixed.put(line);
                 }
-                mixed.add(job, newcomer_turn);
+                mixed.add(job, new_line);
                 *self = Self::Mixed(Box::new(mixed));
             }
         }
@@ -192,7 +211,7 @@ impl GroupLines {
     /// Does nothing if the group has no ready job in this lane.
     pub(super) fn set_turn(&mut self, lane: &Lane, turn: Turn) {
         match self {
-            Self::Single(line) if line.lane == *lane => line.turn = turn,
+            Self::Single(line) if line.lane() == lane => line.turn = turn,
             Self::Empty | Self::Single(_) => {}
             Self::Mixed(mixed) => {
                 if let Some(line) = mixed.take(lane) {
@@ -204,10 +223,10 @@ impl GroupLines {
 }
 
 impl Mixed {
-    fn add(&mut self, job: &PendingJob, newcomer_turn: impl Fn(&Lane) -> Turn) {
+    fn add(&mut self, job: &PendingJob, new_line: impl FnOnce(&Lane) -> GroupLine) {
         self.order.insert(job.sequence, job.id);
         let Some(lane) = &job.lane else { return };
-        let mut line = self.take(lane).unwrap_or_else(|| GroupLine::new(lane, newcomer_turn(lane)));
+        let mut line = self.take(lane).unwrap_or_else(|| new_line(lane));
         line.jobs.insert(job.sequence, job.id);
         self.put(line);
     }
@@ -231,9 +250,9 @@ impl Mixed {
     /// Inserts a line, unless it is empty.
     fn put(&mut self, line: GroupLine) {
         let Some(first) = line.first() else { return };
-        self.fronts.insert(first, line.lane.clone());
+        self.fronts.insert(first, line.lane().clone());
         self.turns.add(line.record());
-        self.lines.insert(line.lane.clone(), line);
+        self.lines.insert(line.lane().clone(), line);
     }
 }
 
@@ -250,7 +269,8 @@ mod tests {
 
     fn lines_of(numbers: impl Iterator<Item = u8>) -> GroupLines {
         let mut lines = GroupLines::default();
-        numbers.for_each(|number| lines.add(&job(number), |_| Turn::default()));
+        let new_line = |lane: &Lane| GroupLine::new(lane, Turn::default(), &mut None);
+        numbers.for_each(|number| lines.add(&job(number), new_line));
         lines
     }
 

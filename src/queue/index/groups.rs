@@ -7,10 +7,6 @@
 //! group therefore records the rules that its offers reflect, and a *sweep* updates a few groups
 //! per entry. Assignments are always checked against the queue's current rules.
 
-use std::cmp::Reverse;
-use std::ops::Bound;
-use std::sync::Arc;
-
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +15,7 @@ use crate::jobs::job::Status;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::group_key::GroupKey;
 use crate::queue::index::group_lines::{GroupLine, GroupLines, Offer, PendingJob};
+use crate::queue::index::group_tree::GroupTree;
 use crate::queue::index::ready_lines::{Lane, Turn};
 use crate::queue::job::Job;
 use crate::queue::queues::Rules;
@@ -87,6 +84,31 @@ impl GroupState {
     }
 }
 
+/// A [`GroupState`] that is small unless the group has a rate or a hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum PackedState {
+    Untimed { limit: Option<u32>, ordered: bool },
+    Timed(Box<GroupState>),
+}
+
+impl PackedState {
+    fn new(state: GroupState) -> Self {
+        let GroupRules { limit, ordered, .. } = state.rules;
+        let untimed = Self::Untimed { limit, ordered };
+        if untimed.unpack() == state { untimed } else { Self::Timed(Box::new(state)) }
+    }
+
+    fn unpack(&self) -> GroupState {
+        match self {
+            &Self::Untimed { limit, ordered } => {
+                let rules = GroupRules { limit, ordered, rate: None };
+                GroupState { rules, ..GroupState::default() }
+            }
+            Self::Timed(state) => **state,
+        }
+    }
+}
+
 /// Returns whether changes could have produced these rules.
 pub(in crate::queue) fn are_valid(rules: GroupRules) -> bool {
     use crate::jobs::groups::GroupRuleChange::{Limit, Rate};
@@ -133,27 +155,33 @@ fn keeps_order(job: &Job) -> bool {
     !(awaits_batch || is_overtaken)
 }
 
+/// One group. Groups take turns, so each image ends up with its own copy of nearly every group.
+/// The size of this type therefore matters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::queue) struct Group {
     name: GroupName,
-    state: GroupState,
+    state: PackedState,
     pending: u64,
-    running: u64,
+    running: u32,
     /// Cancelled or expired attempts that may still be running.
-    stopping: u64,
+    stopping: u32,
     lines: GroupLines,
-    /// The hash of the group's name and `state`. It is odd, so that it can multiply the turns.
-    salt: u128,
 }
 
 impl Group {
     fn new(name: &GroupName) -> Self {
-        let (name, state, lines) = (name.clone(), GroupState::default(), GroupLines::default());
-        Self { name, state, pending: 0, running: 0, stopping: 0, lines, salt: 0 }
+        let (state, lines) = (PackedState::new(GroupState::default()), GroupLines::default());
+        Self { name: name.clone(), state, pending: 0, running: 0, stopping: 0, lines }
     }
 
     pub(in crate::queue) fn state(&self) -> GroupState {
-        self.state
+        self.state.unpack()
+    }
+
+    pub(in crate::queue) fn set_state(&mut self, state: GroupState) {
+        if state != self.state() {
+            self.state = PackedState::new(state);
+        }
     }
 
     pub(in crate::queue) fn lines(&self) -> &GroupLines {
@@ -161,19 +189,21 @@ impl Group {
     }
 
     pub(in crate::queue) fn stopping(&self) -> u64 {
-        self.stopping
+        self.stopping.into()
     }
 
     /// Returns how many attempts count toward the group's limit.
     pub(in crate::queue) fn active(&self) -> u64 {
-        self.running + if is_planted(Bug::GroupSlotFreedEarly) { 0 } else { self.stopping }
+        let stopping = if is_planted(Bug::GroupSlotFreedEarly) { 0 } else { self.stopping() };
+        u64::from(self.running) + stopping
     }
 
     /// Returns how many more jobs may start now under the queue's current rules.
     pub(in crate::queue) fn room(&self, rules: GroupRules, now: Millis) -> u64 {
-        match self.state.held_until_ms {
+        let state = self.state();
+        match state.held_until_ms {
             Some(_) => 0,
-            None => self.state.under(rules, now).limiter().room(self.active(), now),
+            None => state.under(rules, now).limiter().room(self.active(), now),
         }
     }
 
@@ -185,36 +215,36 @@ impl Group {
 
     /// Returns whether a lane is among the lanes that the group offers if it is not ordered.
     pub(in crate::queue) fn considers(&self, lane: &Lane) -> bool {
-        self.lines.iter().take(OFFERS_MAX).any(|line| line.lane == *lane)
+        self.lines.iter().take(OFFERS_MAX).any(|line| line.lane() == lane)
     }
 
     pub(in crate::queue) fn view(&self, name: &GroupName) -> GroupView {
         GroupView {
             name: name.clone(),
             pending: self.pending,
-            running: self.running + self.stopping,
-            held_until_ms: self.state.held_until_ms,
-            next_start_ms: self.state.next_start_ms(),
+            running: u64::from(self.running) + self.stopping(),
+            held_until_ms: self.state().held_until_ms,
+            next_start_ms: self.state().next_start_ms(),
         }
     }
 
     /// Brings the group under the queue's current rules.
     pub(in crate::queue) fn adopt(&mut self, rules: GroupRules, now: Millis) {
-        let is_new = self.is_unused();
-        self.state = self.state.under(rules, now);
-        if is_new && rules.rate.is_some() {
+        let mut state = self.state().under(rules, now);
+        if rules.rate.is_some() && self.is_unused() {
             // The group may have been dropped a moment ago, so it gets no credit for idle time.
-            self.state.next_start_us = now.0.saturating_mul(1000);
+            state.next_start_us = now.0.saturating_mul(1000);
         }
+        self.set_state(state);
     }
 
-    /// Adds a job. `newcomer_turn` gives the turn for a lane in which the group has no jobs yet.
-    pub(in crate::queue) fn add(&mut self, member: &Member, newcomer_turn: impl Fn(&Lane) -> Turn) {
+    /// Adds a job. `new_line` creates the line for a lane in which the group has no jobs yet.
+    pub(super) fn add(&mut self, member: &Member, new_line: impl FnOnce(&Lane) -> GroupLine) {
         match member {
             Member::Running => self.running += 1,
             Member::Pending(job) => {
                 self.pending += 1;
-                self.lines.add(job, newcomer_turn);
+                self.lines.add(job, new_line);
             }
         }
     }
@@ -231,7 +261,7 @@ impl Group {
 
     /// Counts a start against the rate limit, and moves the job's line to the back.
     pub(in crate::queue) fn count_start(&mut self, lane: &Lane, turn: Turn, now: Millis) {
-        self.state = self.state.with_limiter(|limiter| limiter.started(now));
+        self.set_state(self.state().with_limiter(|limiter| limiter.started(now)));
         if !is_planted(Bug::GroupKeepsTurn) {
             self.set_turn(lane, turn);
         }
@@ -243,72 +273,70 @@ impl Group {
     }
 
     pub(in crate::queue) fn change_stopping(&mut self, change: fn(u64) -> u64) {
-        self.stopping = change(self.stopping);
+        self.stopping = change(self.stopping()).try_into().expect("the attempts fit in memory");
     }
 
     /// Blocks the group until at least this time.
     pub(in crate::queue) fn hold(&mut self, until: Millis) {
-        self.state.held_until_ms = self.state.held_until_ms.max(Some(until));
+        let state = self.state();
+        self.set_state(GroupState { held_until_ms: state.held_until_ms.max(Some(until)), ..state });
     }
 
     pub(in crate::queue) fn end_hold(&mut self) {
-        self.state.held_until_ms = None;
+        self.set_state(GroupState { held_until_ms: None, ..self.state() });
     }
 
     /// Ends the hold and the rate interval if they have elapsed.
     pub(in crate::queue) fn wake(&mut self, now: Millis) {
-        self.state.rests = self.state.next_start_ms().is_some_and(|at| at > now);
-        self.state.held_until_ms = self.state.held_until_ms.filter(|at| *at > now);
+        let mut state = self.state();
+        state.rests = state.next_start_ms().is_some_and(|at| at > now);
+        state.held_until_ms = state.held_until_ms.filter(|at| *at > now);
+        self.set_state(state);
     }
 
-    /// Sets the state from an image.
-    pub(in crate::queue) fn restore(&mut self, state: GroupState) {
-        self.state = state;
-    }
-
-    fn offers(&self) -> Vec<Offer> {
-        let GroupRules { limit, ordered, .. } = self.state.rules;
-        let is_full = limit.is_some_and(|limit| self.active() >= u64::from(limit));
-        if is_full || self.state.wakes_ms().is_some() {
-            return Vec::new();
-        }
-        match ordered {
-            true => self.lines.first_in_order().and_then(GroupLine::offer).into_iter().collect(),
-            false => self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::offer).collect(),
+    fn offers(&self) -> Offered {
+        let state = self.state();
+        let is_full = state.rules.limit.is_some_and(|limit| self.active() >= u64::from(limit));
+        if is_full || state.wakes_ms().is_some() {
+            Offered::Few(None)
+        } else if state.rules.ordered || !matches!(self.lines, GroupLines::Mixed(_)) {
+            Offered::Few(self.lines.first_in_order().and_then(GroupLine::offer))
+        } else {
+            Offered::Many(self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::offer).collect())
         }
     }
 
     fn unfinished(&self) -> u64 {
-        self.pending + self.running
+        self.pending + u64::from(self.running)
     }
 
     fn is_unused(&self) -> bool {
-        let rests = self.state.rests && !is_planted(Bug::GroupRateForgotten);
-        self.unfinished() + self.stopping == 0 && !rests && self.state.held_until_ms.is_none()
+        let state = self.state();
+        let rests = state.rests && !is_planted(Bug::GroupRateForgotten);
+        self.unfinished() + self.stopping() == 0 && !rests && state.held_until_ms.is_none()
     }
 
-    /// Returns the values that the indexes of [`Groups`] depend on.
     fn summary(&self) -> Summary {
         if self.is_unused() {
             return Summary::default();
         }
-        Summary {
-            size: Some(Reverse(self.unfinished())),
-            wakes_ms: self.state.wakes_ms(),
-            record: self.salt.wrapping_mul(self.lines.turns().wrapping_add(1)),
-        }
+        let factor = self.lines.turns().wrapping_add(1);
+        Summary { size: Some(self.unfinished()), state: self.state(), factor }
     }
 }
 
-/// The default describes an unused group.
+/// The values of a group that the indexes of [`Groups`] depend on. The default describes an unused
+/// group.
 #[derive(Clone, Copy, Default)]
 struct Summary {
-    size: Option<Reverse<u64>>,
-    wakes_ms: Option<Millis>,
-    /// The contribution to the digest.
-    record: u128,
+    /// The number of unfinished jobs.
+    size: Option<u64>,
+    state: GroupState,
+    /// The group's contribution to the digest is its [`salt`] times this factor.
+    factor: u128,
 }
 
+/// Hashes a group's name and state. The hash is odd, so that it can multiply the turns.
 fn salt(queue: &QueueName, name: &GroupName, state: GroupState) -> u128 {
     let GroupState { rules, next_start_us, rests, held_until_ms } = state;
     let mut fold = Fold::new(b'g');
@@ -318,52 +346,57 @@ fn salt(queue: &QueueName, name: &GroupName, state: GroupState) -> u128 {
     fold.u64(held_until_ms.map_or(0, |at| at.0.saturating_add(1))).finish() | 1
 }
 
-/// The groups of one queue. The scheduler visits groups in no particular key order, so these maps
-/// have narrow nodes, which are cheap to copy.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct QueueIndex {
-    by_name: OrdMap<GroupKey, Arc<Group>>,
-    /// By descending number of unfinished jobs.
-    by_size: OrdMap<(Reverse<u64>, GroupKey), ()>,
+/// The jobs that a group offers.
+pub(super) enum Offered {
+    /// The usual case, which needs no allocation.
+    Few(Option<Offer>),
+    Many(Vec<Offer>),
+}
+
+impl Offered {
+    pub(super) fn as_slice(&self) -> &[Offer] {
+        match self {
+            Self::Few(offer) => offer.as_slice(),
+            Self::Many(offers) => offers,
+        }
+    }
 }
 
 /// A group's offers before and after a change.
-pub(in crate::queue) struct Offers {
-    pub(in crate::queue) before: Vec<Offer>,
-    pub(in crate::queue) after: Vec<Offer>,
+pub(super) struct Offers {
+    pub(super) before: Offered,
+    pub(super) after: Offered,
 }
 
 /// All groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Groups {
-    /// No entry is empty.
-    queues: OrdMap<QueueName, QueueIndex>,
+    /// No entry is empty. A group's size is its number of unfinished jobs.
+    queues: OrdMap<QueueName, GroupTree<Group>>,
     /// The end of each hold or rate interval.
     timers: OrdMap<(Millis, QueueName, GroupName), ()>,
     /// The queues that are being swept, each with the last group that was updated.
     sweeps: OrdMap<QueueName, Option<GroupName>>,
     bytes: u64,
     sum: Sum,
-    /// See [`Groups::ignore_sizes`].
-    ignores_sizes: bool,
 }
 
 impl Groups {
     pub(in crate::queue) fn get(&self, queue: &QueueName, name: &GroupName) -> Option<&Group> {
         #[cfg(test)]
         crate::queue::step_counter::count();
-        self.queues.get(queue)?.by_name.get(&GroupKey::new(name)).map(|group| &**group)
+        self.queues.get(queue)?.get(&GroupKey::new(name))
     }
 
     /// Iterates by queue and name.
     pub(in crate::queue) fn iter(&self) -> impl Iterator<Item = (&QueueName, &GroupName, &Group)> {
-        self.queues.iter().flat_map(|(queue, index)| {
-            index.by_name.values().map(move |group| (queue, &group.name, &**group))
+        self.queues.iter().flat_map(|(queue, groups)| {
+            groups.above(None).map(move |group| (queue, &group.name, group))
         })
     }
 
     pub(in crate::queue) fn count(&self, queue: &QueueName) -> u64 {
-        self.queues.get(queue).map_or(0, |index| index.by_name.len() as u64)
+        self.queues.get(queue).map_or(0, |groups| groups.len() as u64)
     }
 
     /// Iterates over a queue's groups by descending number of unfinished jobs.
@@ -371,15 +404,8 @@ impl Groups {
         &self,
         queue: &QueueName,
     ) -> impl Iterator<Item = (&GroupName, &Group)> {
-        self.queues.get(queue).into_iter().flat_map(|index| {
-            let groups = index.by_size.keys().filter_map(|(_, key)| index.by_name.get(key));
-            groups.map(|group| (&group.name, &**group))
-        })
-    }
-
-    /// Stops updating the order of [`Groups::busiest`], in a copy that is used only for scheduling.
-    pub(in crate::queue) fn ignore_sizes(&mut self) {
-        self.ignores_sizes = true;
+        let groups = self.queues.get(queue).into_iter().flat_map(GroupTree::largest_first);
+        groups.map(|group| (&group.name, group))
     }
 
     pub(in crate::queue) fn next_timer(&self) -> Option<&(Millis, QueueName, GroupName)> {
@@ -400,7 +426,7 @@ impl Groups {
     }
 
     /// Changes a group, creating or dropping it as needed. The caller updates the ready lines.
-    pub(in crate::queue) fn change(
+    pub(super) fn change(
         &mut self,
         queue: &QueueName,
         name: &GroupName,
@@ -408,36 +434,35 @@ impl Groups {
     ) -> Offers {
         #[cfg(test)]
         crate::queue::step_counter::count();
-        let index = match self.queues.get_mut(queue) {
-            Some(index) => index,
+        let groups = match self.queues.get_mut(queue) {
+            Some(groups) => groups,
             None => self.queues.entry(queue.clone()).or_default(),
         };
-        let key = GroupKey::new(name);
-        let group = Arc::make_mut(match index.by_name.get_mut(&key) {
-            Some(group) => group,
-            None => index.by_name.entry(key.clone()).or_insert(Arc::new(Group::new(name))),
-        });
-        let (before, state, offered) = (group.summary(), group.state, group.offers());
-        change(group);
-        if before.size.is_none() || group.state != state {
-            group.salt = salt(queue, name, group.state);
-        }
-        let after = group.summary();
-        let offers = Offers { before: offered, after: group.offers() };
-
-        if !self.ignores_sizes {
-            move_key(&mut index.by_size, before.size, after.size, |size| (size, key.clone()));
-        }
-        if after.size.is_none() {
-            index.by_name.remove(&key);
-        }
-        if index.by_name.is_empty() {
+        let (mut before, mut after) = (Summary::default(), Summary::default());
+        let mut offers = Offers { before: Offered::Few(None), after: Offered::Few(None) };
+        let observed_change = |group: &mut Group| {
+            (before, offers.before) = (group.summary(), group.offers());
+            change(group);
+            (after, offers.after) = (group.summary(), group.offers());
+            after.size
+        };
+        groups.change(&GroupKey::new(name), || Group::new(name), observed_change);
+        if groups.is_empty() {
             self.queues.remove(queue);
         }
         let timer = |at| (at, queue.clone(), name.clone());
-        move_key(&mut self.timers, before.wakes_ms, after.wakes_ms, timer);
-        self.sum.take(before.record);
-        self.sum.add(after.record);
+        move_key(&mut self.timers, before.state.wakes_ms(), after.state.wakes_ms(), timer);
+        // Most changes keep the state, and then need at most one hash.
+        let record = |state, factor: u128| match factor {
+            0 => 0,
+            _ => salt(queue, name, state).wrapping_mul(factor),
+        };
+        if before.state == after.state {
+            self.sum.add(record(after.state, after.factor.wrapping_sub(before.factor)));
+        } else {
+            self.sum.take(record(before.state, before.factor));
+            self.sum.add(record(after.state, after.factor));
+        }
         let bytes = |it: Summary| it.size.map_or(0, |_| GROUP_BYTES + name.as_str().len() as u64);
         self.bytes = self.bytes + bytes(after) - bytes(before);
         offers
@@ -463,10 +488,8 @@ impl Groups {
     ) -> Option<(QueueName, Vec<GroupName>)> {
         let (queue, last) = self.sweeps.get_min()?.clone();
         let last = last.as_ref().map(GroupKey::new);
-        let rest = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let names: Vec<GroupName> = self.queues.get(&queue).map_or_else(Vec::new, |index| {
-            let groups = index.by_name.range::<_, GroupKey>(rest);
-            groups.take(max).map(|(_, group)| group.name.clone()).collect()
+        let names: Vec<GroupName> = self.queues.get(&queue).map_or_else(Vec::new, |groups| {
+            groups.above(last.as_ref()).take(max).map(|group| group.name.clone()).collect()
         });
         match names.len() < max {
             true => self.end_sweep(&queue),
@@ -496,5 +519,16 @@ fn move_key<T: PartialEq, K: Ord + Clone>(
     }
     if let Some(from) = from {
         set.remove(&key(from));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_fits_in_two_cache_lines() {
+        // With the two `Arc` counters, this is a 128-byte chunk.
+        assert!(size_of::<Group>() <= 112, "{}", size_of::<Group>());
     }
 }

@@ -1,16 +1,20 @@
 //! The job indexes: ready lines, groups, timers, finish order, counts, sizes and the hash sum.
 
+use std::sync::Arc;
+
 use imbl::OrdMap;
 
 use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
 use crate::jobs::options::Tags;
 use crate::queue::digest::Sum;
+use crate::queue::index::group_lines::{GroupLine, SaltedLane};
 use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
 use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, ReadyLines, Turn};
 use crate::queue::index::results::Results;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
+use crate::queue::memo::Memo;
 use crate::queue::queues::{Queue, QueueCounts, RULES_BYTES, Rules};
 use crate::types::{GroupName, JobId, Millis, QueueName};
 
@@ -55,6 +59,8 @@ pub struct Ended {
 pub struct Indexes {
     ready: ReadyLines,
     groups: Groups,
+    /// See [`GroupLine::new`].
+    latest_lane: Memo<Option<Arc<SaltedLane>>>,
     timers: Ordered<(Millis, Timer), ()>,
     deadlines: Ordered<(Millis, JobId), ()>,
     finished: Ordered<u64, JobId>,
@@ -266,10 +272,14 @@ impl Indexes {
             return;
         }
         let (rules, ready) = (self.group_rules(&job.queue), &self.ready);
+        let Memo(latest_lane) = &mut self.latest_lane;
+        let new_line = |lane: &Lane| GroupLine::new(lane, ready.newcomer_turn(lane), latest_lane);
         let offers = self.groups.change(&job.queue, name, |group| {
             group.adopt(rules, now);
             before.iter().for_each(|member| group.remove(member));
-            after.iter().for_each(|member| group.add(member, |lane| ready.newcomer_turn(lane)));
+            if let Some(member) = &after {
+                group.add(member, new_line);
+            }
             if let (Some(Member::Pending(job)), Some(Member::Running)) = (&before, &after)
                 && let Some(lane) = &job.lane
             {
@@ -297,23 +307,24 @@ impl Indexes {
 
     /// Adds the new offers first, so that a line keeps its turn if its only offer is replaced.
     fn move_offers(&mut self, name: &QueueName, group: &GroupName, offers: &Offers) {
-        let Offers { before, after } = offers;
+        let (before, after) = (offers.before.as_slice(), offers.after.as_slice());
         if before == after {
             return;
         }
         let queue = self.queues.get_mut(name).expect("the queue of a group with jobs is indexed");
         for offer in after.iter().filter(|offer| !before.contains(offer)) {
             let front = GroupFront { group: group.clone(), job: offer.job };
-            self.ready.add_group(&offer.lane, queue, offer.position, front);
+            self.ready.add_group(offer.lane(), queue, offer.position, front);
         }
         for offer in before.iter().filter(|offer| !after.contains(offer)) {
-            self.ready.remove_group(&offer.lane, queue, offer.position);
+            self.ready.remove_group(offer.lane(), queue, offer.position);
         }
     }
 
     pub(in crate::queue) fn group_rules(&self, queue: &QueueName) -> GroupRules {
-        let rules = self.queues.get(queue).and_then(|queue| queue.rules.as_ref());
-        rules.map(|rules| rules.per_group).unwrap_or_default()
+        self.ruled_queue(queue)
+            .and_then(|it| Some(it.rules.as_ref()?.per_group))
+            .unwrap_or_default()
     }
 
     /// Returns a queue if it has rules. This needs no lookup while no queue has any.
@@ -322,11 +333,6 @@ impl Indexes {
             return None;
         }
         self.queues.get(name).filter(|queue| queue.rules.is_some())
-    }
-
-    /// See [`Groups::ignore_sizes`].
-    pub(in crate::queue) fn ignore_group_sizes(&mut self) {
-        self.groups.ignore_sizes();
     }
 
     /// Starts or moves the sweep of a queue's groups. See [`Groups::set_sweep`].
@@ -357,7 +363,7 @@ impl Indexes {
         name: &GroupName,
         state: GroupState,
     ) {
-        let offers = self.groups.change(queue, name, |group| group.restore(state));
+        let offers = self.groups.change(queue, name, |group| group.set_state(state));
         self.move_offers(queue, name, &offers);
     }
 

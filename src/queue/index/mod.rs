@@ -3,8 +3,10 @@
 pub mod crons;
 pub(super) mod cycles;
 pub mod dependencies;
+pub(super) mod group_jobs;
 mod group_key;
 pub(super) mod group_lines;
+mod group_tree;
 pub(crate) mod groups;
 pub mod jobs;
 pub mod purged_ids;

@@ -382,6 +382,11 @@ pub struct Iter<'a, K, V> {
 }
 
 impl<'a, K: Ord + Clone, V: Clone> Iter<'a, K, V> {
+    /// Iterates over sorted pairs that are stored outside a map.
+    pub(super) fn over(pairs: &'a [(K, V)]) -> Self {
+        Self { above: Vec::new(), leaf: pairs.iter() }
+    }
+
     /// Descends to a node's first key. If `after` is set, finds the first key above `after`.
     fn descend<Q: Ord + ?Sized>(&mut self, mut node: &'a Node<K, V>, after: Option<&Q>)
     where

@@ -48,7 +48,7 @@ impl Machine {
     }
 
     /// Returns a queue's rules for groups, and up to `limit` of its busiest groups. `limit` is
-    /// capped at [`LIST_GROUPS_MAX`]. Each group that is returned costs one lookup.
+    /// capped at [`LIST_GROUPS_MAX`]. Each returned group costs about one lookup.
     #[must_use]
     pub fn groups(&self, queue: &QueueName, limit: usize) -> QueueGroups {
         let groups = self.indexes.groups();

@@ -169,15 +169,17 @@ impl Machine {
             return None;
         }
         let own = job.lane();
-        let jobs_at = |rank| {
-            let lane = Lane { rank, ..own.clone() };
-            match group {
-                Some(group) => group.lines().get(&lane).map(|line| &line.jobs),
-                None => self.indexes.lines().get(&lane).map(|line| line.jobs()),
-            }
+        let lane_at = |rank| Lane { rank, ..own.clone() };
+        let count = |lane: Lane| match group {
+            Some(group) => group.lines().get(&lane).map(|line| line.jobs.len() as u64),
+            None => self.indexes.lines().get(&lane).map(|line| line.jobs().len() as u64),
         };
-        let higher = (0..own.rank).filter_map(jobs_at).map(|jobs| jobs.len() as u64).sum();
-        let (ahead, is_all) = jobs_at(own.rank)?.count_below(&job.sequence, AHEAD_LEAVES_MAX);
+        let higher = (0..own.rank).map(lane_at).filter_map(count).sum();
+        let (sequence, leaves_max) = (&job.sequence, AHEAD_LEAVES_MAX);
+        let (ahead, is_all) = match group {
+            Some(group) => group.lines().get(&own)?.jobs.count_below(sequence, leaves_max),
+            None => self.indexes.lines().get(&own)?.jobs().count_below(sequence, leaves_max),
+        };
         let (priority, is_more) = (job.options().priority, !is_all);
         (ahead + higher > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
     }

@@ -6,7 +6,7 @@ use std::iter::Peekable;
 use crate::jobs::command::Pair;
 use crate::jobs::options::Tags;
 use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn, Work};
-use crate::queue::index::sorted_map::{Iter, Ordered};
+use crate::queue::index::sorted_map::Iter;
 use crate::queue::index::workers::Place;
 use crate::queue::job::Kind;
 use crate::queue::machine::Machine;
@@ -57,8 +57,8 @@ struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    fn new(turn: Turn, jobs: &'a Ordered<u64, JobId>) -> Self {
-        Self { turn: Recency::Applied(turn), first: None, rest: jobs.iter() }
+    fn new(turn: Turn, jobs: Iter<'a, u64, JobId>) -> Self {
+        Self { turn: Recency::Applied(turn), first: None, rest: jobs }
     }
 
     /// Moves to the next unproposed job. Returns the number of the latest proposal skipped.
@@ -118,7 +118,7 @@ impl<'a> OpenLine<'a> {
         let Some(line) = quota.examine(name).and_then(|it| it.lines().get(self.lane)) else {
             return;
         };
-        let mut cursor = Cursor::new(line.turn, &line.jobs);
+        let mut cursor = Cursor::new(line.turn, line.jobs.iter());
         if let Some(number) = cursor.advance(proposed) {
             cursor.turn = Recency::Proposed(number);
         }
@@ -154,7 +154,7 @@ impl<'a> Backlog<'a> {
     ) -> Self {
         let open = |(lane, line): (&'a Lane, &'a Line)| {
             let pool = workers.pool_of(&lane.class)?;
-            let mut ungrouped = Cursor::new(line.ungrouped_turn(), line.jobs());
+            let mut ungrouped = Cursor::new(line.ungrouped_turn(), line.jobs().iter());
             ungrouped.advance(proposed);
             Some(OpenLine {
                 lane,

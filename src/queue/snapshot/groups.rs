@@ -56,7 +56,7 @@ impl Machine {
         let of_groups = self.indexes.groups().iter().flat_map(|(_, name, group)| {
             let lines = group.lines().iter();
             lines.map(move |line| {
-                TurnRecord::new(&line.lane, Some(name), line.turn, Turn::default())
+                TurnRecord::new(line.lane(), Some(name), line.turn, Turn::default())
             })
         });
         of_queues.chain(of_groups).filter(|it| it.turn.max(it.ungrouped_turn) > Turn::default())
