@@ -50,8 +50,8 @@ const CONNECTIONS_MIN: usize = 16;
 /// limit.
 const GUARD_OWN_FILES: usize = 16;
 
-/// The guard's descriptors per command: the output pipe and the process.
-const COMMAND_FILES: usize = 2;
+/// The guard's descriptors per command: the two output pipes and the process.
+const COMMAND_FILES: usize = 3;
 
 static FOUND: OnceLock<u64> = OnceLock::new();
 
@@ -165,7 +165,7 @@ mod tests {
             "what is advised is enough"
         );
         let (_, warnings) = share_out(1024, 33, 600).unwrap();
-        assert!(warnings.len() == 2 && warnings[1].contains("504 commands"), "{warnings:?}");
+        assert!(warnings.len() == 2 && warnings[1].contains("336 commands"), "{warnings:?}");
     }
 
     #[test]
