@@ -79,8 +79,8 @@ pub const WINDOW_ENTRIES_MAX: usize = 1000;
 /// When the entry bodies in memory exceed this size, committed and durable entries are evicted.
 pub const WINDOW_BYTES_MAX: usize = 64 << 20;
 
-/// Applied entries are already evicted when the bodies in memory exceed this size. Only a lagging
-/// follower needs them, and it can be served from the log on disk.
+/// Applied entries are already evicted when the bodies in memory exceed this size. Lagging
+/// followers and point-in-time reads then get them from the log on disk.
 pub(super) const WINDOW_APPLIED_BYTES_MAX: usize = 8 << 20;
 
 /// A leader with this many uncommitted entries rejects proposals.

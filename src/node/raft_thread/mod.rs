@@ -165,8 +165,8 @@ impl RaftThread {
     }
 
     fn awaits_commit(&self) -> bool {
-        let has_uncommitted = self.replica.raft().has_uncommitted_proposals();
-        scheduling::awaits_commit(has_uncommitted, self.shared.inbox.proposals_pending())
+        let awaits_followers = self.replica.raft().awaits_followers();
+        scheduling::awaits_commit(awaits_followers, self.shared.inbox.proposals_pending())
     }
 
     /// Drains the channels in priority order, each up to its limit. The turn includes

@@ -19,7 +19,7 @@ const BUSY_PROPOSALS_MIN: usize = 16;
 const BUSY_TICKS: u64 = 20;
 
 /// Inline turns postpone the Raft thread's wakeup to at most this long after it went to sleep. Only
-/// that thread follows repairs and notices that the storage threads have exited.
+/// that thread follows repairs.
 const SLEEP_TICKS_MAX: u64 = 50;
 
 /// When the sleeping Raft thread will wake on its own.
@@ -95,10 +95,10 @@ pub(super) enum FollowUp {
     DrainAndTurn,
 }
 
-/// Returns whether changes keep accumulating after the leader's own sync. The followers are still
-/// writing then, so a new entry would only split the clients into smaller groups.
-pub(super) fn awaits_commit(has_uncommitted: bool, proposals_pending: usize) -> bool {
-    has_uncommitted && proposals_pending >= BUSY_PROPOSALS_MIN
+/// Returns whether changes keep accumulating after the leader's own sync. While the followers are
+/// still writing, a new entry would only split the clients into smaller groups.
+pub(super) fn awaits_commit(awaits_followers: bool, proposals_pending: usize) -> bool {
+    awaits_followers && proposals_pending >= BUSY_PROPOSALS_MIN
 }
 
 /// Returns which changes wake the Raft thread. `is_batching` means that a write or a commit is in

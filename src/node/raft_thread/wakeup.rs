@@ -88,10 +88,11 @@ mod tests {
     /// Fails instead of hanging if `work` sleeps forever.
     fn finishes(work: impl FnOnce(Arc<Wakeup>) + Send + 'static) {
         let (done, finished) = mpsc::channel();
-        std::thread::spawn(move || {
+        let run = move || {
             work(Arc::new(Wakeup::new().unwrap()));
             done.send(()).unwrap();
-        });
+        };
+        std::thread::Builder::new().spawn(run).unwrap();
         finished.recv_timeout(Duration::from_secs(30)).expect("the sleep did not end");
     }
 
