@@ -98,7 +98,7 @@ fn idle(addr: &str) -> TcpStream {
 
 #[test]
 fn node_full_of_idle_clients_writes_its_log_runs_its_jobs_and_says_that_it_is_full() {
-    let node = Node::start("full of clients", "200", &["--snapshot-at", "128KiB"]);
+    let node = Node::start("full of clients", "201", &["--snapshot-at", "128KiB"]);
     let client = node.client();
     let mut held = Vec::new();
     let refused = loop {
@@ -127,7 +127,7 @@ fn node_full_of_idle_clients_writes_its_log_runs_its_jobs_and_says_that_it_is_fu
     let warnings: Vec<&str> = log.lines().filter(|line| line.contains("WARN")).collect();
     assert!(log.matches("LimitNOFILE=").count() == 1 && !log.contains("cannot accept"), "{log}");
     let told = warnings.iter().find_map(|line| {
-        let (_, rest) = line.split_once("only 200 files, so this node accepts ")?;
+        let (_, rest) = line.split_once("only 201 files, so this node accepts ")?;
         rest.split(' ').next()?.parse::<usize>().ok()
     });
     // The test's client and the worker use two more connections.
