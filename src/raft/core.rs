@@ -304,13 +304,6 @@ impl Raft {
         self.is_writing() && self.uncommitted_entries() > 0
     }
 
-    /// Returns whether this node leads, and its own sync is not enough to commit its proposals.
-    #[cfg(feature = "server")]
-    pub(crate) fn awaits_followers(&self) -> bool {
-        let last = self.log.last_index().0;
-        self.uncommitted_entries() > 0 && self.quorum_of(last, |peer| peer.match_index.0) < last
-    }
-
     /// Returns whether a disk batch is outstanding.
     #[must_use]
     pub fn is_writing(&self) -> bool {

@@ -160,13 +160,7 @@ impl RaftThread {
     }
 
     fn calls(&self) -> Calls {
-        let is_batching = self.replica.raft().has_company() || self.awaits_commit();
-        scheduling::wake_for(self.replica.takes_proposals(), is_batching)
-    }
-
-    fn awaits_commit(&self) -> bool {
-        let awaits_followers = self.replica.raft().awaits_followers();
-        scheduling::awaits_commit(awaits_followers, self.shared.inbox.proposals_pending())
+        scheduling::wake_for(self.replica.takes_proposals(), self.replica.raft().has_company())
     }
 
     /// Drains the channels in priority order, each up to its limit. The turn includes
@@ -434,8 +428,8 @@ impl Runner {
     /// Drains the channels and runs turns. Breaks on `Control::Quit`.
     fn work(&mut self, worked: &mut Duration, is_called: bool) -> Result<ControlFlow<()>, Stop> {
         let Self { thread, state } = self;
-        let is_due = is_called || !thread.storage_events.is_empty() && !thread.awaits_commit();
-        thread.drain(state, scheduling::drains_changes(is_due, thread.calls()));
+        let has_written = !thread.storage_events.is_empty();
+        thread.drain(state, scheduling::drains_changes(is_called || has_written, thread.calls()));
         if let Some(what) = state.failed.take() {
             return Err(what);
         }
@@ -460,8 +454,7 @@ impl Runner {
         let mut worked = clock::thread_cpu();
         add_input(state);
         thread.shared.metrics.turns_visited.raise();
-        let is_due = trigger == Trigger::Disk && !thread.awaits_commit();
-        if scheduling::drains_changes(is_due, thread.calls()) {
+        if scheduling::drains_changes(trigger == Trigger::Disk, thread.calls()) {
             thread.drain_changes(state);
         }
         let mut has_work = thread.turn(state, &mut worked);

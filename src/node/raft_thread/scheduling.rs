@@ -2,17 +2,13 @@
 //!
 //! An idle node responds fastest with *inline* turns: the thread that delivers an input also runs
 //! the turn. A busy node is fastest if changes (submits, reports, cancels) accumulate while the
-//! disk is writing. After the sync, the next turn puts those changes into one entry. With many
-//! pending proposals, changes accumulate until the commit instead.
+//! disk is writing. After the sync, the next turn puts those changes into one entry.
 
 use crate::net::inbox::Calls;
 use crate::types::Ticks;
 
 /// Above this many uncommitted entries, batching inputs is cheaper than running a turn for each.
 const INLINE_UNCOMMITTED_MAX: u64 = 64;
-
-/// From this many pending proposals, fewer syncs matter more than starting the next write early.
-const BUSY_PROPOSALS_MIN: usize = 16;
 
 /// After an inline turn has had to wake the Raft thread early, the thread wakes on every tick for
 /// this long. Otherwise a client with one request in flight would cause a wakeup per request.
@@ -95,12 +91,6 @@ pub(super) enum FollowUp {
     DrainAndTurn,
 }
 
-/// Returns whether changes keep accumulating after the leader's own sync. While the followers are
-/// still writing, a new entry would only split the clients into smaller groups.
-pub(super) fn awaits_commit(awaits_followers: bool, proposals_pending: usize) -> bool {
-    awaits_followers && proposals_pending >= BUSY_PROPOSALS_MIN
-}
-
 /// Returns which changes wake the Raft thread. `is_batching` means that a write or a commit is in
 /// progress. The end of that write or commit will start a turn anyway.
 pub(super) fn wake_for(has_room: bool, is_batching: bool) -> Calls {
@@ -118,8 +108,8 @@ pub(super) fn may_run_inline(trigger: Trigger, calls: Calls, backlog: Backlog) -
         && (trigger != Trigger::Change || is_alone)
 }
 
-/// Returns whether a turn includes the queued changes. `is_due` is true after a tick, once
-/// enough changes have accumulated, or after a finished write unless [`awaits_commit`] holds.
+/// Returns whether a turn includes the queued changes. `is_due` is true after a finished write,
+/// after a tick, or once enough changes have accumulated.
 pub(super) fn drains_changes(is_due: bool, calls: Calls) -> bool {
     is_due || calls != Calls::Many
 }
@@ -207,13 +197,6 @@ mod tests {
         assert!(drains_changes(true, wake_for(true, true)));
         // Reports make room, so they are taken even if the log is full.
         assert!(drains_changes(false, wake_for(false, true)));
-    }
-
-    #[test]
-    fn only_a_busy_leader_waits_for_its_commit() {
-        assert!(awaits_commit(true, BUSY_PROPOSALS_MIN));
-        assert!(!awaits_commit(true, BUSY_PROPOSALS_MIN - 1));
-        assert!(!awaits_commit(false, BUSY_PROPOSALS_MIN), "no commit would start a turn");
     }
 
     #[test]
