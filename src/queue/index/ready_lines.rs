@@ -303,12 +303,15 @@ impl ReadyLines {
                 line.ungrouped_turn = turn;
             }
         };
-        if queue.tagged_lines > 0 {
-            for lane in self.lanes_for(lane, queue, &worker_tags()) {
-                self.change(&lane, queue, Missing::Skip, move_back);
-            }
-        } else if queue.counts.waiting() > 0 {
-            self.change(lane, queue, Missing::Skip, move_back);
+        if queue.counts.waiting() == 0 {
+            return;
+        }
+        // The started job has left its line, so `tagged_lines` may no longer count that line.
+        if queue.tagged_lines == 0 && lane.class.tags.is_empty() {
+            return self.change(lane, queue, Missing::Skip, move_back);
+        }
+        for lane in self.lanes_for(lane, queue, &worker_tags()) {
+            self.change(&lane, queue, Missing::Skip, move_back);
         }
     }
 

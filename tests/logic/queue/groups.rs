@@ -135,6 +135,21 @@ fn queues_take_turns_only_from_level_7() {
     }
 }
 
+#[test]
+fn start_of_the_only_tagged_job_uses_the_turn_of_its_queue() {
+    let tags = Tags::new([Tag::new("x").unwrap()]);
+    for group in ["", "g"] {
+        let mut rig = Rig::new();
+        raise(&mut rig, Level::GROUPS);
+        let worker = registration("w", 1, 1, Serves::Commands);
+        rig.register(Registration { tags: tags.clone(), ..worker });
+        rig.submit(with(1, group, Options { tags: tags.clone(), ..Options::default() }));
+        rig.submit(member(2, "q", ""));
+        rig.submit(member(11, "other", ""));
+        assert_eq!(rig.drain(3), [1, 11, 2]);
+    }
+}
+
 /// The queue's limit keeps its last job waiting beside an idle worker, so that line keeps its turn.
 #[test]
 fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
