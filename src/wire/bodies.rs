@@ -1,4 +1,6 @@
 //! Encodes, decodes and validates the bodies of requests (`wire-spec.md` §11, §12).
+//!
+//! Only the `custom` requests of `wire/request.rs` have code here. That file derives the others.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::KeyChange;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
-use crate::jobs::cron::{CronChange, NewCron};
-use crate::jobs::groups::{GroupRuleChange, LIST_GROUPS_MAX};
-use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
+use crate::jobs::cron::NewCron;
+use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
@@ -18,19 +19,18 @@ use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
-use crate::jobs::queue_rules::QueueChange;
 use crate::msgpack::unpack::list;
-use crate::types::{CronName, Fence, Incarnation, Index, JobId, NodeId, QueueName, WorkerId};
+use crate::types::{Fence, Incarnation, JobId, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
-use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
+use crate::wire::error::{WireError, check_count, check_fault, check_header, kind_name};
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
 use crate::wire::members::ChangeMembersBody;
 use crate::wire::output::ReadOutput;
 use crate::wire::refusal::cut;
 use crate::wire::request::{
     ATOMIC_JOBS_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, HELD_MAX,
-    LIST_JOBS_MAX, LIST_LOG_MAX, LIST_QUEUES_MAX, QueueFilter, RELEASE_JOBS_MAX, RESERVE_JOBS_MAX,
-    Request, WAIT_JOBS_MAX, WAIT_MS_MAX, Watch,
+    LIST_JOBS_MAX, LIST_QUEUES_MAX, QueueFilter, RELEASE_JOBS_MAX, Request, WAIT_JOBS_MAX,
+    WAIT_MS_MAX, Watch,
 };
 use crate::wire::{batch_decoding, fast_path, kind, named, reads, rights};
 
@@ -56,10 +56,14 @@ impl Request {
     }
 
     fn write(&self, out: &mut BytesMut) {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "other encodings are derived")]
         match self {
             Self::Ping | Self::ListWorkers | Self::ListTokens | Self::GetLimits => {}
             Self::ChangeLimits(limits) => named::append(&LimitsBody { limits: *limits }, out),
             Self::ExtendAttempt(extension) => named::append(extension, out),
+            Self::RetryJobs { ids } => {
+                named::append(&RetryBody { ids: ids.clone(), ignore_after: false }, out)
+            }
             Self::RetryJobsIgnoringAfter { ids } => {
                 named::append(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
             }
@@ -92,43 +96,9 @@ impl Request {
             }
             Self::NoteAttempt(note) => named::append(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
-            Self::Reserve { worker, incarnation, after, max, wait_ms } => {
-                let body = ReserveBody {
-                    worker: worker.clone(),
-                    incarnation: *incarnation,
-                    after: *after,
-                    max: *max,
-                    wait_ms: *wait_ms,
-                };
-                named::append(&body, out);
-            }
-            Self::GetJob { id } | Self::WhyJob { id } | Self::CloseBatch { id } => {
-                named::append(&IdBody { id: *id }, out)
-            }
             Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
             Self::ListJobs(filter) => named::append(filter, out),
-            Self::WaitJobs { ids, wait_ms } => {
-                named::append(&WaitBody { ids: ids.clone(), wait_ms: *wait_ms }, out);
-            }
-            Self::CancelJobs { ids }
-            | Self::RetryJobs { ids }
-            | Self::PurgeJobs { ids }
-            | Self::RunNow { ids } => {
-                named::append(&IdsBody { ids: ids.clone() }, out);
-            }
             Self::ListQueues(filter) => named::append(filter, out),
-            Self::ChangeQueue { queue, change } => {
-                named::append(&ChangeBody { queue: queue.clone(), change: *change }, out);
-            }
-            Self::ChangeGroupRules { queue, change } => {
-                named::append(&ChangeBody { queue: queue.clone(), change: *change }, out);
-            }
-            Self::ListGroups { queues, limit } => {
-                named::append(&ListGroupsBody { queues: queues.clone(), limit: *limit }, out);
-            }
-            Self::ChangeWorker { worker, intake } => {
-                named::append(&IntakeBody { worker: worker.clone(), intake: *intake }, out);
-            }
             Self::ReportProgress(report) => {
                 let ProgressReport { job, fence, percent, note } = report.clone();
                 let percent = u32::from(percent);
@@ -136,15 +106,7 @@ impl Request {
             }
             Self::AddCron(cron, placing) if placing.is_plain() => named::append(&**cron, out),
             Self::AddCron(cron, placing) => named::append(&PlacedCron { cron, placing }, out),
-            Self::ChangeCron { name, change } => {
-                named::append(&ChangeCronBody { name: name.clone(), change: *change }, out);
-            }
             Self::ListCrons(filter) => named::append(filter, out),
-            Self::GetClusterStatus { local } => named::append(&StatusBody { local: *local }, out),
-            Self::ListLog { from, limit } => {
-                named::append(&ListLogBody { from: *from, limit: *limit }, out);
-            }
-            Self::TransferLeadership { to } => named::append(&TransferBody { to: *to }, out),
             Self::ChangeMembers(change) => named::append(&ChangeMembersBody::from(change), out),
             Self::HoldLevel { hold } => named::append(&HoldBody { hold: *hold }, out),
             Self::ChangeKeys(change) => named::append(&KeysBody { change: change.clone() }, out),
@@ -152,6 +114,7 @@ impl Request {
             Self::Watch(watch) => named::append(watch, out),
             Self::ReadOutput(asked) => named::append(asked, out),
             Self::ReadInputs(asked) => named::append(asked, out),
+            _ => self.write_derived(out),
         }
     }
 
@@ -179,38 +142,16 @@ impl Request {
             kind::PING => named::decode(name, body).map(|Nothing {}| Self::Ping),
             kind::SUBMIT_JOB => submit(name, body),
             kind::SUBMIT_BATCH => submit_batch(name, body),
-            kind::GET_JOB => named::decode(name, body).map(|IdBody { id }| Self::GetJob { id }),
-            kind::WHY_JOB => named::decode(name, body).map(|IdBody { id }| Self::WhyJob { id }),
-            kind::CLOSE_BATCH => {
-                named::decode(name, body).map(|IdBody { id }| Self::CloseBatch { id })
-            }
             kind::LIST_JOBS => list_jobs(name, body),
-            kind::WAIT_JOBS => wait_jobs(name, body),
-            kind::CANCEL_JOBS => ids(name, body).map(|ids| Self::CancelJobs { ids }),
             kind::RETRY_JOBS => retry_jobs(name, body),
             kind::EXTEND_ATTEMPT => named::decode(name, body).map(Self::ExtendAttempt),
             kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
             kind::CHANGE_LIMITS => change_limits(name, body),
-            kind::PURGE_JOBS => ids(name, body).map(|ids| Self::PurgeJobs { ids }),
             kind::LIST_QUEUES => list_queues(name, body),
-            kind::CHANGE_QUEUE => change_queue(name, body),
-            kind::CHANGE_GROUP_RULES => change_group_rules(name, body),
-            kind::LIST_GROUPS => list_groups(name, body),
-            kind::RUN_NOW => ids(name, body).map(|ids| Self::RunNow { ids }),
             kind::NOTE_ATTEMPT => note_attempt(name, body),
             kind::ADD_CRON => add_cron(name, body),
-            kind::CHANGE_CRON => change_cron(name, body),
             kind::LIST_CRONS => list_crons(name, body),
             kind::LIST_WORKERS => named::decode(name, body).map(|Nothing {}| Self::ListWorkers),
-            kind::GET_CLUSTER_STATUS => named::decode(name, body)
-                .map(|StatusBody { local }| Self::GetClusterStatus { local }),
-            kind::LIST_LOG => {
-                let ListLogBody { from, limit } = named::decode(name, body)?;
-                Ok(Self::ListLog { from, limit: limit.min(LIST_LOG_MAX) })
-            }
-            kind::TRANSFER_LEADERSHIP => {
-                named::decode(name, body).map(|TransferBody { to }| Self::TransferLeadership { to })
-            }
             kind::CHANGE_MEMBERS => ChangeMembersBody::read(name, body).map(Self::ChangeMembers),
             kind::HOLD_LEVEL => {
                 named::decode(name, body).map(|HoldBody { hold }| Self::HoldLevel { hold })
@@ -225,7 +166,6 @@ impl Request {
                 let held = held.into_iter().map(|Held { job, fence }| (job, fence)).collect();
                 Ok(Self::Heartbeat { worker, incarnation, draining, held })
             }
-            kind::RESERVE => reserve(name, body),
             kind::UPDATE_JOB_STATUS => {
                 let update: UpdateBody = named::decode(name, body)?;
                 Ok(match update.checked(name)? {
@@ -244,10 +184,8 @@ impl Request {
                 check_count(name, "jobs", release.jobs.len(), RELEASE_JOBS_MAX)?;
                 Ok(Self::ReleaseJobs(release.into()))
             }
-            kind::CHANGE_WORKER => named::decode(name, body)
-                .map(|IntakeBody { worker, intake }| Self::ChangeWorker { worker, intake }),
             kind::REPORT_PROGRESS => progress(name, body),
-            _ => Err(not("a request", frame)),
+            _ => Self::read_derived(name, frame),
         }
     }
 }
@@ -291,12 +229,6 @@ fn list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(Request::ListJobs(Box::new(Filter { limit, ..filter })))
 }
 
-fn ids(name: &'static str, body: &[u8]) -> Result<Vec<JobId>, WireError> {
-    let IdsBody { ids } = named::decode(name, body)?;
-    check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
-    Ok(ids)
-}
-
 fn retry_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let RetryBody { ids, ignore_after } = named::decode(name, body)?;
     check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
@@ -320,25 +252,6 @@ fn list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(Request::ListQueues(QueueFilter { limit, ..filter }))
 }
 
-fn change_queue(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let ChangeBody::<QueueChange> { queue, change } = named::decode(name, body)?;
-    check_fault(name, change.fault())?;
-    Ok(Request::ChangeQueue { queue, change })
-}
-
-fn change_group_rules(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let ChangeBody::<GroupRuleChange> { queue, change } = named::decode(name, body)?;
-    check_fault(name, change.fault())?;
-    Ok(Request::ChangeGroupRules { queue, change })
-}
-
-fn list_groups(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let ListGroupsBody { queues, limit } = named::decode(name, body)?;
-    check_count(name, "queues", queues.len(), LIST_QUEUES_MAX)?;
-    let limit_max = u32::try_from(LIST_GROUPS_MAX / queues.len().max(1)).unwrap_or(u32::MAX);
-    Ok(Request::ListGroups { queues, limit: limit.min(limit_max) })
-}
-
 fn note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let NoteBody { job, fence, awaits, is_final, retry_after_ms, hold_group } =
         named::decode(name, body)?;
@@ -359,19 +272,6 @@ fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
         return Err(WireError::Invalid { name, reason });
     }
     Ok(Request::Watch(Watch { wait_ms: watch.wait_ms.min(WAIT_MS_MAX), ..watch }))
-}
-
-fn wait_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let WaitBody { ids, wait_ms } = named::decode(name, body)?;
-    check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
-    Ok(Request::WaitJobs { ids, wait_ms: wait_ms.min(WAIT_MS_MAX) })
-}
-
-fn reserve(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let ReserveBody { worker, incarnation, after, max, wait_ms } = named::decode(name, body)?;
-    let max_max = u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX);
-    let (max, wait_ms) = (max.min(max_max), wait_ms.min(WAIT_MS_MAX));
-    Ok(Request::Reserve { worker, incarnation, after, max, wait_ms })
 }
 
 fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
@@ -426,12 +326,6 @@ struct HeartbeatBody {
 }
 
 #[derive(Serialize, Deserialize)]
-struct IntakeBody {
-    worker: WorkerId,
-    intake: Intake,
-}
-
-#[derive(Serialize, Deserialize)]
 struct ProgressBody {
     job: JobId,
     fence: Fence,
@@ -458,17 +352,6 @@ impl From<&Registration> for RegisterBody {
             registration.clone();
         Self { worker, incarnation, slots, serves, tags, gave_up }
     }
-}
-
-#[derive(Serialize, Deserialize)]
-struct ReserveBody {
-    worker: WorkerId,
-    incarnation: Incarnation,
-    #[serde(default)]
-    after: Fence,
-    max: u32,
-    #[serde(default)]
-    wait_ms: u64,
 }
 
 /// The report of an attempt's result. The body has no nested maps, so a report can be as short as
@@ -568,13 +451,6 @@ impl From<&AttemptNote> for NoteBody {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ListGroupsBody {
-    queues: Vec<QueueName>,
-    #[serde(default)]
-    limit: u32,
-}
-
-#[derive(Serialize, Deserialize)]
 struct UpdatesBody {
     #[serde(deserialize_with = "list")]
     updates: Vec<UpdateBody>,
@@ -619,59 +495,16 @@ impl From<ReleaseBody> for Release {
 }
 
 #[derive(Serialize, Deserialize)]
-struct IdBody {
-    id: JobId,
-}
-
-#[derive(Serialize, Deserialize)]
-struct IdsBody {
-    #[serde(deserialize_with = "list")]
-    ids: Vec<JobId>,
-}
-
-#[derive(Serialize, Deserialize)]
 struct RetryBody {
     #[serde(deserialize_with = "list")]
     ids: Vec<JobId>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     ignore_after: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 struct LimitsBody {
     limits: LimitsChange,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ChangeBody<C> {
-    queue: QueueName,
-    change: C,
-}
-
-#[derive(Serialize, Deserialize)]
-struct WaitBody {
-    #[serde(deserialize_with = "list")]
-    ids: Vec<JobId>,
-    #[serde(default)]
-    wait_ms: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-struct StatusBody {
-    #[serde(default)]
-    local: bool,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ListLogBody {
-    #[serde(default)]
-    from: Index,
-    #[serde(default = "list_log_limit")]
-    limit: u32,
-}
-
-fn list_log_limit() -> u32 {
-    LIST_LOG_MAX
 }
 
 #[derive(Serialize, Deserialize)]
@@ -692,27 +525,10 @@ pub(super) struct HoldBody {
     pub(super) hold: bool,
 }
 
-#[derive(Serialize, Deserialize)]
-struct TransferBody {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    to: Option<NodeId>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ChangeCronBody {
-    name: CronName,
-    change: CronChange,
-}
-
 fn add_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let cron: NewCron = named::decode(name, body)?;
     check_fault(name, cron.fault())?;
     Ok(Request::AddCron(Box::new(cron), named::decode(name, body)?))
-}
-
-fn change_cron(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let ChangeCronBody { name, change } = named::decode(name, body)?;
-    Ok(Request::ChangeCron { name, change })
 }
 
 fn list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
@@ -729,9 +545,4 @@ fn read_output(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
         return Err(WireError::Invalid { name, reason });
     }
     Ok(Request::ReadOutput(ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked }))
-}
-
-/// Rejects a request that failed validation.
-fn check_fault(name: &'static str, fault: Option<String>) -> Result<(), WireError> {
-    fault.map_or(Ok(()), |reason| Err(WireError::Invalid { name, reason }))
 }

@@ -94,6 +94,11 @@ pub(crate) fn check_count(
     if count <= max { Ok(()) } else { Err(WireError::TooMany { name, what, count, max }) }
 }
 
+/// Rejects a request that failed validation.
+pub(super) fn check_fault(name: &'static str, fault: Option<String>) -> Result<(), WireError> {
+    fault.map_or(Ok(()), |reason| Err(WireError::Invalid { name, reason }))
+}
+
 /// Returns the name of a frame's kind, or an error if the kind is not of the `wanted` family.
 pub(super) fn kind_name(
     frame: &Frame,

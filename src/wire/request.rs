@@ -1,5 +1,6 @@
 //! The requests of clients and workers, with their limits and properties (`wire-spec.md` §11, §12).
 
+use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange, Right};
@@ -7,13 +8,14 @@ use crate::jobs::change::Position;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::inputs::ReadInputs;
-use crate::jobs::groups::GroupRuleChange;
+use crate::jobs::groups::{GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::queue_rules::QueueChange;
+use crate::msgpack::unpack::list;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
     WorkerId,
@@ -21,9 +23,11 @@ use crate::types::{
 use crate::wire::calls::{AnsweredBy, BEGINS, CHANGES, Call, Lane, ONCE, SIGNED, row};
 use crate::wire::consistency::Consistency;
 use crate::wire::crons::CronFilter;
-use crate::wire::kind;
+use crate::wire::error::{WireError, check_count, check_fault, not};
+use crate::wire::frame::Frame;
 use crate::wire::members::MemberChange;
 use crate::wire::output::ReadOutput;
+use crate::wire::{kind, named};
 
 /// Maximum jobs in a `SubmitBatch`. The batch becomes one log entry, and applying an entry blocks
 /// the node. This limit keeps that pause short.
@@ -65,184 +69,259 @@ pub const LIST_LOG_MAX: u32 = 1000;
 /// Maximum jobs in a `ReleaseJobs`. A worker cannot have more slots than this.
 pub const RELEASE_JOBS_MAX: usize = WORKER_SLOTS_MAX as usize;
 
-/// A request from a client or a worker. Each variant's summary names its successful response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
-    /// Checks the connection: `Reply::Pong`.
-    Ping,
-    /// Submits one job: `Reply::Submitted`. Leader only.
-    SubmitJob(NewJob),
-    /// Submits jobs that succeed or fail separately: `Reply::SubmittedBatch`. Leader only.
-    SubmitBatch(Vec<NewJob>),
-    /// Submits all jobs or none: `Reply::SubmittedBatch`. An error identifies the first rejected
-    /// job (`Refusal::item`). Leader only.
-    SubmitAtomic(Vec<NewJob>),
-    /// Registers an incarnation of a worker: `Reply::Registered`. Leader only.
-    RegisterWorker(Registration),
-    /// Renews a worker's lease, once a second: `Reply::HeartbeatAck`. Leader only.
-    Heartbeat {
-        worker: WorkerId,
-        incarnation: Incarnation,
-        /// The worker is stopping and wants no new jobs.
-        draining: bool,
-        /// Up to [`HELD_MAX`] running jobs. The response lists the jobs that the worker no longer
-        /// owns.
-        held: Vec<(JobId, Fence)>,
-    },
-    /// Reports an attempt's result: `Reply::Updated` with one item. Leader only.
-    UpdateJobStatus(StatusUpdate),
-    /// Reports several results: `Reply::Updated`. Leader only.
-    BatchUpdateJobStatus(Vec<StatusUpdate>),
-    /// Like [`Request::BatchUpdateJobStatus`], but at least one failed attempt says what happens
-    /// next. See [`Request::reporting`].
-    ReportAttempts(Vec<AttemptReport>),
-    /// Leaves a note on a running attempt: `Reply::ProgressNoted`. Leader only.
-    NoteAttempt(AttemptNote),
-    /// Requeues a worker's jobs: `Reply::Released`. Leader only.
-    ReleaseJobs(Release),
-    /// Waits for assignments with a fence above `after`: `Reply::Reserved`. Any node. Repeating
-    /// the request with the same `after` returns the same jobs, so no job is lost if a response is
-    /// lost.
-    Reserve {
-        worker: WorkerId,
-        incarnation: Incarnation,
-        /// The highest fence received so far; 0 at first.
-        after: Fence,
-        /// Capped at [`RESERVE_JOBS_MAX`].
-        max: u32,
-        /// Capped at [`WAIT_MS_MAX`].
-        wait_ms: u64,
-    },
-    /// Reads one job: `Reply::Job`. Linearizable on any node.
-    GetJob { id: JobId },
-    /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
-    ListJobs(Box<Filter>),
-    /// Waits up to `wait_ms` for all the jobs to finish: `Reply::Waited`. Any node.
-    WaitJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-        /// Capped at [`WAIT_MS_MAX`].
-        wait_ms: u64,
-    },
-    /// Cancels jobs: `Reply::Cancelled`. Leader only.
-    CancelJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-    },
-    /// Lists the workers: `Reply::Workers`. Linearizable on any node.
-    ListWorkers,
-    /// Reads the cluster's status: `Reply::ClusterStatus`. Leader only, unless `local` is set.
-    GetClusterStatus {
-        /// Return this node's own view.
-        local: bool,
-    },
-    /// Reads summaries of this node's log entries: `Reply::Log`.
-    ListLog {
-        from: Index,
-        /// Capped at 1000.
-        limit: u32,
-    },
-    /// Adds, replaces or removes a node: `Reply::MembersChanged`. Leader only.
-    ChangeMembers(MemberChange),
-    /// Holds or releases the cluster's level: `Reply::LevelHeld`. Leader only.
-    HoldLevel { hold: bool },
-    /// Asks the leader to transfer leadership: `Reply::Transferred`. Leader only.
-    TransferLeadership {
-        /// `None` selects the most up-to-date node.
-        to: Option<NodeId>,
-    },
-    /// Reads a page of queues, ordered by name: `Reply::Queues`. Linearizable on any node.
-    ListQueues(QueueFilter),
-    /// Changes the rules of a queue: `Reply::QueueChanged`. Leader only.
-    ChangeQueue {
-        /// The queue does not need to have any jobs.
-        queue: QueueName,
-        change: QueueChange,
-    },
-    /// Changes a queue's rules for groups: `Reply::QueueChanged`. Leader only.
-    ChangeGroupRules { queue: QueueName, change: GroupRuleChange },
-    /// Reads the rules for groups and the busiest groups: `Reply::Groups`. Linearizable on any
-    /// node.
-    ListGroups {
-        /// At most [`LIST_QUEUES_MAX`].
-        queues: Vec<QueueName>,
-        /// Groups per queue. The total is capped at [`crate::jobs::groups::LIST_GROUPS_MAX`].
-        limit: u32,
-    },
-    /// Ends the delays of pending jobs: `Reply::Retried`. Leader only.
-    RunNow {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-    },
-    /// Requeues failed or cancelled jobs: `Reply::Retried`. Leader only.
-    RetryJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-    },
-    /// Like [`Request::RetryJobs`], but the jobs do not wait for prerequisites, batches or start
-    /// times. This request also unblocks a job that is still waiting after an earlier retry.
-    RetryJobsIgnoringAfter {
-        /// At most [`WAIT_JOBS_MAX`] jobs.
-        ids: Vec<JobId>,
-    },
-    /// Postpones the timeout of a running attempt: `Reply::ProgressNoted`. Leader only.
-    ExtendAttempt(Extension),
-    /// Reads the cluster's limits: `Reply::Limits`. Linearizable on any node.
-    GetLimits,
-    /// Changes limits of the cluster: `Reply::Limits`. Leader only.
-    ChangeLimits(LimitsChange),
-    /// Deletes finished jobs: `Reply::Purged`. Leader only.
-    PurgeJobs {
-        /// At most [`WAIT_JOBS_MAX`].
-        ids: Vec<JobId>,
-    },
-    /// Closes a batch: `Reply::BatchClosed`. Its members can still add jobs. Leader only.
-    CloseBatch {
-        /// The callback of the batch.
-        id: JobId,
-    },
-    /// Reads the changes that this node has applied, in order: `Reply::Watched`. Any node.
-    Watch(Watch),
-    /// Sets whether a worker gets new jobs: `Reply::WorkerChanged`. Leader only.
-    ChangeWorker {
-        /// Draining requires a live worker. The other changes do not.
-        worker: WorkerId,
-        intake: Intake,
-    },
-    /// Records a job's progress: `Reply::ProgressNoted`. Leader only.
-    ReportProgress(ProgressReport),
-    /// Adds a cron: `Reply::CronAdded`. Leader only.
-    AddCron(Box<NewCron>, Placing),
-    /// Changes a cron: `Reply::CronChanged`. Leader only.
-    ChangeCron { name: CronName, change: CronChange },
-    /// Reads one cron, or a page of crons ordered by name: `Reply::Crons`. Linearizable on any
-    /// node.
-    ListCrons(CronFilter),
-    /// Reads a job's output from the node that runs the job: `Reply::Output`.
-    ReadOutput(ReadOutput),
-    /// Reads a page of a job's inputs: `Reply::Inputs`. Linearizable on any node.
-    ReadInputs(ReadInputs),
-    /// Explains a job's status: `Reply::Explained`. Linearizable on any node.
-    WhyJob { id: JobId },
-    /// Changes the cluster's tokens: `Reply::KeysChanged`. Leader only.
-    ChangeKeys(KeyChange),
-    /// Lists the tokens: `Reply::Tokens`. Linearizable on any node.
-    ListTokens,
-    /// A request that a node sends on a caller's behalf. It gets the inner request's response.
-    By {
-        by: By,
-        /// The inner request, which is never a `By` or a `ReadAt`.
-        request: Box<Self>,
-    },
-    /// A read with an explicit consistency level. Other reads are linearizable. The node wraps the
-    /// response in `Reply::ReadAt`. A `WhyJob` response is not wrapped, because it has its own
-    /// index.
-    ReadAt {
-        consistency: Consistency,
-        /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues`, `ListGroups` or
-        /// `WhyJob`.
-        read: Box<Self>,
-    },
+/// Declares [`Request`]. The body of a `derived` request is a map of its fields, which may have
+/// serde attributes, and the name after `=` is its frame kind. `wire/bodies.rs` encodes the bodies
+/// of `custom` requests.
+macro_rules! requests {
+    (
+        custom { $($custom:tt)* }
+        derived {
+            $($(#[$doc:meta])* $name:ident {
+                $($(#[doc = $field_doc:literal])* $(#[serde $serde:tt])? $field:ident: $type:ty),+
+                $(,)?
+            } = $kind:ident,)*
+        }
+    ) => {
+        /// A request from a client or a worker. Each variant's summary names its successful
+        /// response.
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        pub enum Request {
+            $($(#[$doc])* $name { $($(#[doc = $field_doc])* $field: $type),+ },)*
+            $($custom)*
+        }
+
+        mod derived {
+            use super::*;
+
+            $(#[derive(Serialize, Deserialize)]
+            pub(super) struct $name { $($(#[serde $serde])? pub(super) $field: $type),+ })*
+        }
+
+        impl Request {
+            pub(super) fn write_derived(&self, out: &mut BytesMut) {
+                match self {
+                    $(Self::$name { $($field),+ } => {
+                        named::append(&derived::$name { $($field: Clone::clone($field)),+ }, out);
+                    })*
+                    _ => unreachable!("`wire/bodies.rs` does not encode {}", self.name()),
+                }
+            }
+
+            pub(super) fn read_derived(
+                name: &'static str,
+                frame: &Frame,
+            ) -> Result<Self, WireError> {
+                let mut request = match frame.kind {
+                    $(kind::$kind => {
+                        let derived::$name { $($field),+ } = named::decode(name, &frame.body)?;
+                        Self::$name { $($field),+ }
+                    })*
+                    _ => return Err(not("a request", frame)),
+                };
+                request.enforce_limits(name)?;
+                Ok(request)
+            }
+        }
+    };
+}
+
+requests! {
+    custom {
+        /// Checks the connection: `Reply::Pong`.
+        Ping,
+        /// Submits one job: `Reply::Submitted`. Leader only.
+        SubmitJob(NewJob),
+        /// Submits jobs that succeed or fail separately: `Reply::SubmittedBatch`. Leader only.
+        SubmitBatch(Vec<NewJob>),
+        /// Submits all jobs or none: `Reply::SubmittedBatch`. An error identifies the first
+        /// rejected job (`Refusal::item`). Leader only.
+        SubmitAtomic(Vec<NewJob>),
+        /// Registers an incarnation of a worker: `Reply::Registered`. Leader only.
+        RegisterWorker(Registration),
+        /// Renews a worker's lease, once a second: `Reply::HeartbeatAck`. Leader only.
+        Heartbeat {
+            worker: WorkerId,
+            incarnation: Incarnation,
+            /// The worker is stopping and wants no new jobs.
+            draining: bool,
+            /// Up to [`HELD_MAX`] running jobs. The response lists the jobs that the worker no
+            /// longer owns.
+            held: Vec<(JobId, Fence)>,
+        },
+        /// Reports an attempt's result: `Reply::Updated` with one item. Leader only.
+        UpdateJobStatus(StatusUpdate),
+        /// Reports several results: `Reply::Updated`. Leader only.
+        BatchUpdateJobStatus(Vec<StatusUpdate>),
+        /// Like [`Request::BatchUpdateJobStatus`], but at least one failed attempt says what
+        /// happens next. See [`Request::reporting`].
+        ReportAttempts(Vec<AttemptReport>),
+        /// Leaves a note on a running attempt: `Reply::ProgressNoted`. Leader only.
+        NoteAttempt(AttemptNote),
+        /// Requeues a worker's jobs: `Reply::Released`. Leader only.
+        ReleaseJobs(Release),
+        /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
+        ListJobs(Box<Filter>),
+        /// Lists the workers: `Reply::Workers`. Linearizable on any node.
+        ListWorkers,
+        /// Adds, replaces or removes a node: `Reply::MembersChanged`. Leader only.
+        ChangeMembers(MemberChange),
+        /// Holds or releases the cluster's level: `Reply::LevelHeld`. Leader only.
+        HoldLevel { hold: bool },
+        /// Reads a page of queues, ordered by name: `Reply::Queues`. Linearizable on any node.
+        ListQueues(QueueFilter),
+        /// Requeues failed or cancelled jobs: `Reply::Retried`. Leader only.
+        RetryJobs {
+            /// At most [`WAIT_JOBS_MAX`].
+            ids: Vec<JobId>,
+        },
+        /// Like [`Request::RetryJobs`], but the jobs do not wait for prerequisites, batches or
+        /// start times. This request also unblocks a job that is still waiting after an earlier
+        /// retry.
+        RetryJobsIgnoringAfter {
+            /// At most [`WAIT_JOBS_MAX`] jobs.
+            ids: Vec<JobId>,
+        },
+        /// Postpones the timeout of a running attempt: `Reply::ProgressNoted`. Leader only.
+        ExtendAttempt(Extension),
+        /// Reads the cluster's limits: `Reply::Limits`. Linearizable on any node.
+        GetLimits,
+        /// Changes limits of the cluster: `Reply::Limits`. Leader only.
+        ChangeLimits(LimitsChange),
+        /// Reads the changes that this node has applied, in order: `Reply::Watched`. Any node.
+        Watch(Watch),
+        /// Records a job's progress: `Reply::ProgressNoted`. Leader only.
+        ReportProgress(ProgressReport),
+        /// Adds a cron: `Reply::CronAdded`. Leader only.
+        AddCron(Box<NewCron>, Placing),
+        /// Reads one cron, or a page of crons ordered by name: `Reply::Crons`. Linearizable on any
+        /// node.
+        ListCrons(CronFilter),
+        /// Reads a job's output from the node that runs the job: `Reply::Output`.
+        ReadOutput(ReadOutput),
+        /// Reads a page of a job's inputs: `Reply::Inputs`. Linearizable on any node.
+        ReadInputs(ReadInputs),
+        /// Changes the cluster's tokens: `Reply::KeysChanged`. Leader only.
+        ChangeKeys(KeyChange),
+        /// Lists the tokens: `Reply::Tokens`. Linearizable on any node.
+        ListTokens,
+        /// A request that a node sends on a caller's behalf. It gets the inner request's response.
+        By {
+            by: By,
+            /// The inner request, which is never a `By` or a `ReadAt`.
+            request: Box<Self>,
+        },
+        /// A read with an explicit consistency level. Other reads are linearizable. The node wraps
+        /// the response in `Reply::ReadAt`. A `WhyJob` response is not wrapped, because it has its
+        /// own index.
+        ReadAt {
+            consistency: Consistency,
+            /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues`, `ListGroups`
+            /// or `WhyJob`.
+            read: Box<Self>,
+        },
+    }
+    derived {
+        /// Waits for assignments with a fence above `after`: `Reply::Reserved`. Any node. Repeating
+        /// the request with the same `after` returns the same jobs, so no job is lost if a response
+        /// is lost.
+        Reserve {
+            worker: WorkerId,
+            incarnation: Incarnation,
+            /// The highest fence received so far; 0 at first.
+            #[serde(default)]
+            after: Fence,
+            /// Capped at [`RESERVE_JOBS_MAX`].
+            max: u32,
+            /// Capped at [`WAIT_MS_MAX`].
+            #[serde(default)]
+            wait_ms: u64,
+        } = RESERVE,
+        /// Reads one job: `Reply::Job`. Linearizable on any node.
+        GetJob { id: JobId } = GET_JOB,
+        /// Waits up to `wait_ms` for all the jobs to finish: `Reply::Waited`. Any node.
+        WaitJobs {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+            /// Capped at [`WAIT_MS_MAX`].
+            #[serde(default)]
+            wait_ms: u64,
+        } = WAIT_JOBS,
+        /// Cancels jobs: `Reply::Cancelled`. Leader only.
+        CancelJobs {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+        } = CANCEL_JOBS,
+        /// Reads the cluster's status: `Reply::ClusterStatus`. Leader only, unless `local` is set.
+        GetClusterStatus {
+            /// Return this node's own view.
+            #[serde(default)]
+            local: bool,
+        } = GET_CLUSTER_STATUS,
+        /// Reads summaries of this node's log entries: `Reply::Log`.
+        ListLog {
+            #[serde(default)]
+            from: Index,
+            /// Capped at 1000.
+            #[serde(default = "list_log_limit")]
+            limit: u32,
+        } = LIST_LOG,
+        /// Asks the leader to transfer leadership: `Reply::Transferred`. Leader only.
+        TransferLeadership {
+            /// `None` selects the most up-to-date node.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            to: Option<NodeId>,
+        } = TRANSFER_LEADERSHIP,
+        /// Changes the rules of a queue: `Reply::QueueChanged`. Leader only.
+        ChangeQueue {
+            /// The queue does not need to have any jobs.
+            queue: QueueName,
+            change: QueueChange,
+        } = CHANGE_QUEUE,
+        /// Changes a queue's rules for groups: `Reply::QueueChanged`. Leader only.
+        ChangeGroupRules { queue: QueueName, change: GroupRuleChange } = CHANGE_GROUP_RULES,
+        /// Reads the rules for groups and the busiest groups: `Reply::Groups`. Linearizable on any
+        /// node.
+        ListGroups {
+            /// At most [`LIST_QUEUES_MAX`].
+            queues: Vec<QueueName>,
+            /// Groups per queue. The total is capped at [`LIST_GROUPS_MAX`].
+            #[serde(default)]
+            limit: u32,
+        } = LIST_GROUPS,
+        /// Ends the delays of pending jobs: `Reply::Retried`. Leader only.
+        RunNow {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+        } = RUN_NOW,
+        /// Deletes finished jobs: `Reply::Purged`. Leader only.
+        PurgeJobs {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+        } = PURGE_JOBS,
+        /// Closes a batch: `Reply::BatchClosed`. Its members can still add jobs. Leader only.
+        CloseBatch {
+            /// The callback of the batch.
+            id: JobId,
+        } = CLOSE_BATCH,
+        /// Sets whether a worker gets new jobs: `Reply::WorkerChanged`. Leader only.
+        ChangeWorker {
+            /// Draining requires a live worker. The other changes do not.
+            worker: WorkerId,
+            intake: Intake,
+        } = CHANGE_WORKER,
+        /// Changes a cron: `Reply::CronChanged`. Leader only.
+        ChangeCron { name: CronName, change: CronChange } = CHANGE_CRON,
+        /// Explains a job's status: `Reply::Explained`. Linearizable on any node.
+        WhyJob { id: JobId } = WHY_JOB,
+    }
+}
+
+fn list_log_limit() -> u32 {
+    LIST_LOG_MAX
 }
 
 impl Request {
@@ -323,6 +402,72 @@ impl Request {
             Self::HoldLevel { hold: true } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "hold the cluster's level").since(Level::INTERRUPTIONS) },
             Self::HoldLevel { hold: false } => const { &row((k::HOLD_LEVEL, k::LEVEL_HELD), Leader, Controls, Admin, CHANGES | BEGINS, "let the cluster's level rise").since(Level::INTERRUPTIONS) },
         }
+    }
+
+    /// Rejects or caps the excessive values of a `derived` request (`wire-spec.md` §3).
+    fn enforce_limits(&mut self, name: &'static str) -> Result<(), WireError> {
+        let cap = |value: u32, max: usize| value.min(u32::try_from(max).unwrap_or(u32::MAX));
+        match self {
+            Self::CancelJobs { ids } | Self::PurgeJobs { ids } | Self::RunNow { ids } => {
+                check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
+            }
+            Self::WaitJobs { ids, wait_ms } => {
+                check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
+                *wait_ms = WAIT_MS_MAX.min(*wait_ms);
+            }
+            Self::Reserve { max, wait_ms, .. } => {
+                *max = cap(*max, RESERVE_JOBS_MAX);
+                *wait_ms = WAIT_MS_MAX.min(*wait_ms);
+            }
+            Self::ListGroups { queues, limit } => {
+                check_count(name, "queues", queues.len(), LIST_QUEUES_MAX)?;
+                *limit = cap(*limit, LIST_GROUPS_MAX / queues.len().max(1));
+            }
+            Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
+            Self::ChangeQueue { change, .. } => check_fault(name, change.fault())?,
+            Self::ChangeGroupRules { change, .. } => check_fault(name, change.fault())?,
+            // The types of their fields limit these requests.
+            Self::GetJob { .. }
+            | Self::WhyJob { .. }
+            | Self::CloseBatch { .. }
+            | Self::GetClusterStatus { .. }
+            | Self::TransferLeadership { .. }
+            | Self::ChangeWorker { .. }
+            | Self::ChangeCron { .. } => {}
+            // `wire/bodies.rs` limits the `custom` requests.
+            Self::Ping
+            | Self::SubmitJob(_)
+            | Self::SubmitBatch(_)
+            | Self::SubmitAtomic(_)
+            | Self::RegisterWorker(_)
+            | Self::Heartbeat { .. }
+            | Self::UpdateJobStatus(_)
+            | Self::BatchUpdateJobStatus(_)
+            | Self::ReportAttempts(_)
+            | Self::NoteAttempt(_)
+            | Self::ReleaseJobs(_)
+            | Self::ListJobs(_)
+            | Self::ListWorkers
+            | Self::ChangeMembers(_)
+            | Self::HoldLevel { .. }
+            | Self::ListQueues(_)
+            | Self::RetryJobs { .. }
+            | Self::RetryJobsIgnoringAfter { .. }
+            | Self::ExtendAttempt(_)
+            | Self::GetLimits
+            | Self::ChangeLimits(_)
+            | Self::Watch(_)
+            | Self::ReportProgress(_)
+            | Self::AddCron(..)
+            | Self::ListCrons(_)
+            | Self::ReadOutput(_)
+            | Self::ReadInputs(_)
+            | Self::ChangeKeys(_)
+            | Self::ListTokens
+            | Self::By { .. }
+            | Self::ReadAt { .. } => {}
+        }
+        Ok(())
     }
 
     /// Returns the level that a node must support for this request. An older node would ignore
