@@ -457,7 +457,9 @@ pub enum Outcome {
     Ticked,
     QueueChanged(QueueOutcome),
     Retried(Vec<RetryOutcome>),
-    RanNow(Vec<RunNowOutcome>),
+    /// The outcome of any command that changes jobs and returns no data, such as
+    /// [`Command::RunNow`].
+    JobsChanged(Vec<Result<(), ChangeError>>),
     Purged(Vec<PurgeOutcome>),
     WorkerChanged(WorkerOutcome),
     ProgressNoted(UpdateOutcome),
@@ -567,13 +569,13 @@ pub enum RetryOutcome {
     NotFound,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why a command left a job unchanged.
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum RunNowOutcome {
-    /// The job has no delay left.
-    Due,
-    NotPending(Status),
+pub enum ChangeError {
     NotFound,
+    /// The job's state does not allow the change. The text explains this to the user.
+    Rejected(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -261,7 +261,7 @@ impl Machine {
             }
             Command::NoteAttempt(note) => Outcome::ProgressNoted(self.note_attempt(note)),
             Command::RunNow(ids) => {
-                Outcome::RanNow(ids.iter().map(|id| self.run_now(*id)).collect())
+                Outcome::JobsChanged(ids.iter().map(|id| self.run_now(*id)).collect())
             }
             Command::ChangeGroupRules(name, change) => {
                 Outcome::QueueChanged(self.change_group_rules(name, *change))

@@ -3,8 +3,8 @@
 use crate::jobs::access::TOKENS_MAX;
 use crate::jobs::change::Position;
 use crate::jobs::command::{
-    AtomicOutcome, CancelOutcome, CloseOutcome, CronAddOutcome, KeyOutcome, NotTaken, Outcome,
-    PurgeOutcome, QueueOutcome, RetryOutcome, RunNowOutcome, SubmitOutcome, Untied, UpdateOutcome,
+    AtomicOutcome, CancelOutcome, ChangeError, CloseOutcome, CronAddOutcome, KeyOutcome, NotTaken,
+    Outcome, PurgeOutcome, QueueOutcome, RetryOutcome, SubmitOutcome, Untied, UpdateOutcome,
     WorkerOutcome,
 };
 use crate::jobs::cron::CRONS_MAX;
@@ -29,7 +29,7 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         }
         Outcome::QueueChanged(result) => queue_changed(result),
         Outcome::Retried(results) => Reply::Retried(results.iter().map(retried).collect()),
-        Outcome::RanNow(results) => Reply::Retried(results.iter().map(ran_now).collect()),
+        Outcome::JobsChanged(results) => Reply::Retried(results.iter().map(changed).collect()),
         Outcome::Purged(results) => Reply::Purged(results.iter().map(purged).collect()),
         Outcome::WorkerChanged(result) => worker_changed(*result),
         Outcome::BatchClosed(result) => batch_closed(*result),
@@ -233,14 +233,11 @@ pub(super) fn retried(outcome: &RetryOutcome) -> Result<(), Refusal> {
     }
 }
 
-fn ran_now(outcome: &RunNowOutcome) -> Result<(), Refusal> {
+fn changed(outcome: &Result<(), ChangeError>) -> Result<(), Refusal> {
     match outcome {
-        RunNowOutcome::Due => Ok(()),
-        RunNowOutcome::NotPending(status) => Err(Refusal::failed_precondition(format!(
-            "the job is {}: only a pending job has a delay to skip",
-            status.as_str()
-        ))),
-        RunNowOutcome::NotFound => Err(Refusal::not_found("no such job (any more)")),
+        Ok(()) => Ok(()),
+        Err(ChangeError::Rejected(reason)) => Err(Refusal::failed_precondition(reason.clone())),
+        Err(ChangeError::NotFound) => Err(Refusal::not_found("no such job (any more)")),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::jobs::command::{Event, PurgeOutcome, RetryOutcome, RunNowOutcome, UpdateOutcome};
+use crate::jobs::command::{ChangeError, Event, PurgeOutcome, RetryOutcome, UpdateOutcome};
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
@@ -48,8 +48,7 @@ impl Machine {
         let asks_for_later =
             delay_ms.is_some() || end.reported && end.exit_code == Some(EXIT_TRY_LATER);
         let is_free = asks_for_later && put_off < RETRIES_MAX;
-        let is_over =
-            next == NextStep::Final || !is_free && job.attempts_used() > job.options().retries;
+        let is_over = next == NextStep::Final || !is_free && job.attempts_used() > job.options().retries;
         let failed = job.attempts_used().saturating_add(put_off);
         let failed = failed.saturating_sub(job.constraints().timed_retries);
         let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));
@@ -88,12 +87,8 @@ impl Machine {
 
     /// Ends a pending job's delay or backoff, and any hold on its group. The job still waits for
     /// other jobs and for the rules of its queue.
-    pub(in crate::queue) fn run_now(&mut self, id: JobId) -> RunNowOutcome {
-        let job = self.jobs.get(&id).filter(|_| !self.is_hidden(id));
-        let Some(job) = job else { return RunNowOutcome::NotFound };
-        if job.status != Status::Pending {
-            return RunNowOutcome::NotPending(job.status);
-        }
+    pub(in crate::queue) fn run_now(&mut self, id: JobId) -> Result<(), ChangeError> {
+        let job = self.pending_job(id, "only a pending job has a delay to skip")?;
         let is_early = job.start_ms().is_some_and(|at| at > self.now);
         let (queue, group) = (job.queue.clone(), job.group().cloned());
         // The TTL counts from the start time, which is now.
@@ -109,7 +104,19 @@ impl Machine {
             });
         }
         self.change_group(&queue, group.as_ref(), Group::end_hold);
-        RunNowOutcome::Due
+        Ok(())
+    }
+
+    /// Returns a job that the entry's caller may change, if the job is pending. `rule` tells the
+    /// user why another status is rejected.
+    pub(in crate::queue) fn pending_job(&self, id: JobId, rule: &str) -> Result<&Job, ChangeError> {
+        let job =
+            self.jobs.get(&id).filter(|_| !self.is_hidden(id)).ok_or(ChangeError::NotFound)?;
+        if job.status != Status::Pending {
+            let reason = format!("the job is {}: {rule}", job.status.as_str());
+            return Err(ChangeError::Rejected(reason));
+        }
+        Ok(job)
     }
 
     /// Requeues a running job for its next attempt. If `held` is set, the job waits until that

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use raftq::jobs::command::{Command, Event, Outcome, RunNowOutcome};
+use raftq::jobs::command::{Command, Event, Outcome};
 use raftq::jobs::groups::{GroupRuleChange, GroupRules};
 use raftq::jobs::job::Status;
 use raftq::jobs::next_step::NextStep;
@@ -85,7 +85,7 @@ impl Model {
             let until = self.held_until.entry(key).or_default();
             *until = (now + ms).max(*until);
         } else if let Command::RunNow(ids) = command
-            && *outcome == Outcome::RanNow(vec![RunNowOutcome::Due])
+            && *outcome == Outcome::JobsChanged(vec![Ok(())])
             && let Some(key) = key_of(ids[0])
         {
             self.held_until.remove(&key);

@@ -1,7 +1,7 @@
 //! What follows a failed attempt, `run-now`, and keys that are released when their job starts.
 
 use raftq::jobs::command::{
-    Command, Outcome, RetryOutcome, RunNowOutcome, SubmitOutcome, UpdateOutcome,
+    ChangeError, Command, Outcome, RetryOutcome, SubmitOutcome, UpdateOutcome,
 };
 use raftq::jobs::command_setup::Setup;
 use raftq::jobs::dependencies::JobIds;
@@ -85,12 +85,13 @@ fn run_now_ends_delays_and_holds_but_not_dependencies() {
     let later = || Options { delay_ms: Some(60_000), ..Options::default() };
     rig.submit(with(2, "", later()));
     rig.submit(with(3, "", Options { after: JobIds::new([id(2)]), ..later() }));
-    let due = RunNowOutcome::Due;
     let outcome = rig.apply(Command::RunNow([1, 2, 3, 4].map(id).into()));
-    assert_eq!(outcome, Outcome::RanNow(vec![due, due, due, RunNowOutcome::NotFound]));
+    let results = vec![Ok(()), Ok(()), Ok(()), Err(ChangeError::NotFound)];
+    assert_eq!(outcome, Outcome::JobsChanged(results));
     assert_eq!(rig.start().len(), 2);
     let outcome = rig.apply(Command::RunNow(vec![id(1)]));
-    assert_eq!(outcome, Outcome::RanNow(vec![RunNowOutcome::NotPending(Status::Running)]));
+    let reason = "the job is running: only a pending job has a delay to skip".into();
+    assert_eq!(outcome, Outcome::JobsChanged(vec![Err(ChangeError::Rejected(reason))]));
     rig.finish(2, true);
     assert_eq!(rig.start(), [3]);
 }
