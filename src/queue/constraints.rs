@@ -1,9 +1,17 @@
-//! Per-job state for the ordering and timeout rules, from [`crate::types::Level::ORDERING`] on.
+//! The rules in force for one job: its constraints, and the effective values of its options.
+//!
+//! A job's submitted options never change, because they identify the job. State that overrides an
+//! option is a constraint. Constraints exist from [`crate::types::Level::ORDERING`] on.
+
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
+use crate::jobs::options::Options;
 use crate::queue::digest::Fold;
+use crate::queue::job::Job;
 use crate::types::{JobId, Millis};
 
 /// Constraints on when a job may start and when its attempt must end. Most jobs have none.
@@ -77,5 +85,83 @@ impl Constraints {
             NextStep::RetryAfter(ms) => fold.u8(2).u64(ms),
             NextStep::HoldGroup(ms) => fold.u8(3).u64(ms),
         };
+    }
+}
+
+impl Job {
+    pub(crate) fn constraints(&self) -> Constraints {
+        self.extra.as_ref().and_then(|it| it.constraints.as_deref().copied()).unwrap_or_default()
+    }
+
+    pub(in crate::queue) fn with_constraints(&mut self, change: impl FnOnce(&mut Constraints)) {
+        let before = self.constraints();
+        let mut after = before;
+        change(&mut after);
+        if after != before {
+            let kept = (after != Constraints::default()).then(|| Box::new(after));
+            self.with_extra(|extra| extra.constraints = kept);
+        }
+    }
+
+    /// Drops the constraints that do not apply to the job's status.
+    pub(in crate::queue) fn drop_stale_constraints(&mut self) {
+        if self.extra.as_ref().is_none_or(|extra| extra.constraints.is_none()) {
+            return;
+        }
+        let status = self.status;
+        self.with_constraints(|it| {
+            if status != Status::Pending {
+                (it.blocked_until_ms, it.awaits_retries, it.retried_at) = (None, false, None);
+                it.awaits_key = false;
+            }
+            if status != Status::Running {
+                (it.deadline_ms, it.extension_ms) = (None, 0);
+                (it.next_step, it.awaits_job) = (NextStep::Usual, None);
+            }
+            if status.is_final() {
+                (it.has_released_key, it.timed_retries) = (false, 0);
+            }
+        });
+    }
+
+    /// Returns the time after which the leader fails the running attempt.
+    pub(in crate::queue) fn deadline_ms(&self) -> Option<Millis> {
+        let constraints = self.extra.as_ref()?.constraints.as_deref()?;
+        let deadline = constraints.deadline_ms.filter(|_| self.status == Status::Running)?;
+        Some(Millis(deadline.0.saturating_add(constraints.extension_ms)))
+    }
+
+    /// Returns the earliest start time that the submit requested, unless `run-now` skipped it.
+    pub(crate) fn start_ms(&self) -> Option<Millis> {
+        self.requested_start_ms().filter(|_| !self.constraints().skips_start_time)
+    }
+
+    /// Returns the effective priority. It must depend only on the job, because indexes store it.
+    pub(crate) fn priority(&self) -> u8 {
+        self.options().priority
+    }
+
+    /// Returns the effective number of retries.
+    pub(crate) fn retries(&self) -> u32 {
+        self.options().retries
+    }
+
+    /// Returns the effective timeout of an attempt, without extensions.
+    pub(crate) fn timeout_ms(&self) -> Option<u64> {
+        self.options().timeout_ms
+    }
+
+    /// Returns the options with their effective values, unless they are the defaults. Every display
+    /// of a job shows these options.
+    pub(crate) fn effective_options(&self) -> Option<Arc<Options>> {
+        let submitted = self.options();
+        let (priority, retries, timeout_ms) = (self.priority(), self.retries(), self.timeout_ms());
+        if priority == submitted.priority
+            && retries == submitted.retries
+            && timeout_ms == submitted.timeout_ms
+        {
+            return self.asked().cloned();
+        }
+        Options::shared(Options { priority, retries, timeout_ms, ..submitted.clone() })
     }
 }

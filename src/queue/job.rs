@@ -311,6 +311,8 @@ impl Job {
         }
     }
 
+    /// Returns the options as submitted. `queue/constraints.rs` has the effective priority, retries
+    /// and timeout.
     #[must_use]
     pub fn options(&self) -> &Options {
         self.asked().map_or(Options::NONE, |options| options)
@@ -349,7 +351,7 @@ impl Job {
 
     /// See [`Lane::rank`].
     pub(in crate::queue) fn rank(&self) -> u8 {
-        PRIORITY_MAX.saturating_sub(self.options().priority)
+        PRIORITY_MAX.saturating_sub(self.priority())
     }
 
     #[must_use]
@@ -527,7 +529,7 @@ impl Job {
             created_ms: self.created_ms,
             started_ms: self.run.as_ref().map(|run| run.started_ms),
             finished_ms: ending.map(|ending| ending.finished_ms),
-            options: self.asked().cloned(),
+            options: self.effective_options(),
             held_ms: self.held_ms().filter(|_| self.status == Status::Pending),
             progress: self.extra.as_ref().and_then(|extra| extra.progress.as_deref().cloned()),
             waits_for: self.waits().count_ones(),
@@ -561,7 +563,7 @@ impl Job {
             queue: self.queue.clone(),
             attempt: self.attempt,
             fence,
-            timeout_ms: self.options().timeout_ms,
+            timeout_ms: self.timeout_ms(),
             body: self.unpack(whole),
             setup: self.asked().and_then(|it| with_details(it.setup.clone(), self.details())),
             clean: clean && self.kind == Kind::Command,
@@ -569,7 +571,7 @@ impl Job {
     }
 
     fn details(&self) -> JobDetails {
-        let retries = self.options().retries;
+        let retries = self.retries();
         let retries_left = retries.saturating_sub(self.attempts_used().saturating_sub(1));
         let Options { meta, keep_output, cron, .. } = self.options();
         let (meta, keep_output, cron) = (meta.clone(), *keep_output, cron.clone());

@@ -48,7 +48,7 @@ impl Machine {
         let asks_for_later =
             delay_ms.is_some() || end.reported && end.exit_code == Some(EXIT_TRY_LATER);
         let is_free = asks_for_later && put_off < RETRIES_MAX;
-        let is_over = next == NextStep::Final || !is_free && job.attempts_used() > job.options().retries;
+        let is_over = next == NextStep::Final || !is_free && job.attempts_used() > job.retries();
         let failed = job.attempts_used().saturating_add(put_off);
         let failed = failed.saturating_sub(job.constraints().timed_retries);
         let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));

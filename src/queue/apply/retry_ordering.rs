@@ -6,12 +6,10 @@
 
 use crate::jobs::dependencies::AfterFailed;
 use crate::jobs::job::Status;
-use crate::jobs::next_step::NextStep;
-use crate::queue::constraints::Constraints;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{JobId, Level, Millis};
+use crate::types::{JobId, Level};
 
 /// The prerequisites of a job that is being retried, as bits in the order of `after`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,53 +23,6 @@ pub(in crate::queue) struct Unmet {
 }
 
 impl Job {
-    pub(crate) fn constraints(&self) -> Constraints {
-        self.extra.as_ref().and_then(|it| it.constraints.as_deref().copied()).unwrap_or_default()
-    }
-
-    pub(in crate::queue) fn with_constraints(&mut self, change: impl FnOnce(&mut Constraints)) {
-        let before = self.constraints();
-        let mut after = before;
-        change(&mut after);
-        if after != before {
-            let kept = (after != Constraints::default()).then(|| Box::new(after));
-            self.with_extra(|extra| extra.constraints = kept);
-        }
-    }
-
-    /// Drops the constraints that do not apply to the job's status.
-    pub(in crate::queue) fn drop_stale_constraints(&mut self) {
-        if self.extra.as_ref().is_none_or(|extra| extra.constraints.is_none()) {
-            return;
-        }
-        let status = self.status;
-        self.with_constraints(|it| {
-            if status != Status::Pending {
-                (it.blocked_until_ms, it.awaits_retries, it.retried_at) = (None, false, None);
-                it.awaits_key = false;
-            }
-            if status != Status::Running {
-                (it.deadline_ms, it.extension_ms) = (None, 0);
-                (it.next_step, it.awaits_job) = (NextStep::Usual, None);
-            }
-            if status.is_final() {
-                (it.has_released_key, it.timed_retries) = (false, 0);
-            }
-        });
-    }
-
-    /// Returns the time after which the leader fails the running attempt.
-    pub(in crate::queue) fn deadline_ms(&self) -> Option<Millis> {
-        let constraints = self.extra.as_ref()?.constraints.as_deref()?;
-        let deadline = constraints.deadline_ms.filter(|_| self.status == Status::Running)?;
-        Some(Millis(deadline.0.saturating_add(constraints.extension_ms)))
-    }
-
-    /// Returns the earliest start time that the submit requested, unless `run-now` skipped it.
-    pub(crate) fn start_ms(&self) -> Option<Millis> {
-        self.requested_start_ms().filter(|_| !self.constraints().skips_start_time)
-    }
-
     /// Returns whether this job finished before the prerequisite at `bit` had completed.
     fn has_missed(&self, bit: usize, prerequisite: JobId) -> bool {
         // Below `Level::ORDERING`, a prerequisite that failed before the submit is recorded only in

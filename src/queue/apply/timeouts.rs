@@ -42,7 +42,7 @@ pub(crate) struct Overdue {
 impl Machine {
     /// Returns the deadline of an attempt that is being assigned.
     pub(in crate::queue) fn deadline_of(&self, job: &Job, run: &Run) -> Option<Millis> {
-        let timeout_ms = job.options().timeout_ms?;
+        let timeout_ms = job.timeout_ms()?;
         if self.level < Level::ORDERING || is_planted(Bug::TimeoutUnenforced) {
             return None;
         }
@@ -81,7 +81,7 @@ impl Machine {
         if job.deadline_ms().is_none_or(|deadline| deadline > self.now) {
             return;
         }
-        let timeout_ms = job.options().timeout_ms.unwrap_or_default();
+        let timeout_ms = job.timeout_ms().unwrap_or_default();
         let timeout = in_words(timeout_ms.saturating_add(job.constraints().extension_ms));
         let reason = format!("timed out after {timeout}, and its worker did not report an end");
         events.extend(withdrawn(job));

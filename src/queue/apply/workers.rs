@@ -208,8 +208,7 @@ impl Machine {
         events.extend(withdrawn(job));
         let AttemptCost::Attempt { fate, last } = price else { return self.wait_again(id, events) };
         let used = job.attempts_used();
-        let attempts_max =
-            self.limits.attempts_max.max(job.options().retries.saturating_add(1)).max(1);
+        let attempts_max = self.limits.attempts_max.max(job.retries().saturating_add(1)).max(1);
         let end = match last.take() {
             Some((counts, end)) if counts == (used, attempts_max) => end,
             Some(_) | None => {

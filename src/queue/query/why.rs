@@ -180,7 +180,7 @@ impl Machine {
             Some(group) => group.lines().get(&own)?.jobs.count_below(sequence, leaves_max),
             None => self.indexes.lines().get(&own)?.jobs().count_below(sequence, leaves_max),
         };
-        let (priority, is_more) = (job.options().priority, !is_all);
+        let (priority, is_more) = (job.priority(), !is_all);
         (ahead + higher > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
     }
 }
@@ -252,7 +252,7 @@ fn running(job: &Job) -> Option<Reason> {
         since_ms: run.started_ms,
         fence: run.fence,
         attempt: job.attempt,
-        timeout_ms: job.options().timeout_ms,
+        timeout_ms: job.timeout_ms(),
         chosen: run.chosen,
     })
 }

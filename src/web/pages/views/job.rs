@@ -9,6 +9,7 @@ use crate::format::timeline::{Event, timeline};
 use crate::format::values;
 use crate::jobs::access::Right;
 use crate::jobs::job::{Body, Status};
+use crate::jobs::options::Options;
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
@@ -82,6 +83,8 @@ fn content(
     let (path, preview) = (format!("jobs/{}", job.id), body::job_preview(job));
     let progress = job.extra.as_ref().and_then(|extra| extra.progress.as_ref());
     let body_url = frame.link(&format!("{path}/body"));
+    let effective = job.effective_options();
+    let effective = effective.as_deref().unwrap_or(Options::NONE);
     let page = html! {
         (breadcrumb(frame, "jobs", "Jobs", &short(job.id)))
         div .title {
@@ -111,7 +114,7 @@ fn content(
             }
             div {
                 (details(seen, frame, job))
-                (options::section(frame, job.options(), &path, reveals_env))
+                (options::section(frame, effective, &path, reveals_env))
             }
         }
         (Equivalent::new(&format!("get {}", job.id), &path).render(frame))
