@@ -156,10 +156,8 @@ impl Job {
     pub(crate) fn effective_options(&self) -> Option<Arc<Options>> {
         let submitted = self.options();
         let (priority, retries, timeout_ms) = (self.priority(), self.retries(), self.timeout_ms());
-        if priority == submitted.priority
-            && retries == submitted.retries
-            && timeout_ms == submitted.timeout_ms
-        {
+        let effective = (priority, retries, timeout_ms);
+        if effective == (submitted.priority, submitted.retries, submitted.timeout_ms) {
             return self.asked().cloned();
         }
         Options::shared(Options { priority, retries, timeout_ms, ..submitted.clone() })
