@@ -42,11 +42,11 @@ impl<W> Replica<W> {
             Request::BatchUpdateJobStatus(updates) => self.update(updates, waiter, arrived),
             Request::ReportAttempts(reports) => self.report_attempts(reports, waiter, arrived),
             Request::NoteAttempt(note) => {
-                self.propose_at_level(Command::NoteAttempt(note), waiter, arrived)
+                self.propose_single(Command::NoteAttempt(note), waiter, arrived)
             }
-            Request::RunNow { ids } => self.propose_at_level(Command::RunNow(ids), waiter, arrived),
+            Request::RunNow { ids } => self.propose_single(Command::RunNow(ids), waiter, arrived),
             Request::ChangeGroupRules { queue, change } => {
-                self.propose_at_level(Command::ChangeGroupRules(queue, change), waiter, arrived);
+                self.propose_single(Command::ChangeGroupRules(queue, change), waiter, arrived);
             }
             Request::ReleaseJobs(release) => {
                 self.propose_single(Command::ReleaseJob(release), waiter, arrived);
@@ -56,13 +56,13 @@ impl<W> Replica<W> {
             }
             Request::RetryJobs { ids } => self.retry_jobs(ids, waiter, arrived),
             Request::RetryJobsIgnoringAfter { ids } => {
-                self.propose_at_level(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
+                self.propose_single(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
             }
             Request::ExtendAttempt(extension) => {
-                self.propose_at_level(Command::ExtendAttempt(extension), waiter, arrived);
+                self.propose_single(Command::ExtendAttempt(extension), waiter, arrived);
             }
             Request::ChangeLimits(change) => {
-                self.propose_at_level(Command::ChangeLimits(change), waiter, arrived);
+                self.propose_single(Command::ChangeLimits(change), waiter, arrived);
             }
             Request::PurgeJobs { ids } => {
                 self.propose_single(Command::PurgeJob(ids), waiter, arrived);
@@ -184,15 +184,8 @@ impl<W> Replica<W> {
         self.propose_single(Command::RetryJob(ids), waiter, arrived);
     }
 
-    /// Proposes a command that belongs to one request.
+    /// Proposes a command that belongs to one request, unless the cluster's level is too low.
     fn propose_single(&mut self, command: Command, waiter: W, arrived: Ticks) {
-        if let Some(waiter) = self.admit(waiter, arrived) {
-            self.propose_next(command, arrived, Waits::Whole { waiter });
-        }
-    }
-
-    /// Proposes a command, or rejects it if the cluster's level is too low.
-    fn propose_at_level(&mut self, command: Command, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         match self.below_level(command.level()) {
             Some(refusal) => self.refuse(waiter, refusal),
