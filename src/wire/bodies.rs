@@ -30,7 +30,7 @@ use crate::wire::refusal::cut;
 use crate::wire::request::{
     ATOMIC_JOBS_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, HELD_MAX,
     LIST_JOBS_MAX, LIST_QUEUES_MAX, QueueFilter, RELEASE_JOBS_MAX, Request, WAIT_JOBS_MAX,
-    WAIT_MS_MAX, Watch,
+    WAIT_MS_MAX, Watch, derived_request,
 };
 use crate::wire::{batch_decoding, fast_path, kind, named, reads, rights};
 
@@ -56,7 +56,6 @@ impl Request {
     }
 
     fn write(&self, out: &mut BytesMut) {
-        #[expect(clippy::wildcard_enum_match_arm, reason = "other encodings are derived")]
         match self {
             Self::Ping | Self::ListWorkers | Self::ListTokens | Self::GetLimits => {}
             Self::ChangeLimits(limits) => named::append(&LimitsBody { limits: *limits }, out),
@@ -114,7 +113,7 @@ impl Request {
             Self::Watch(watch) => named::append(watch, out),
             Self::ReadOutput(asked) => named::append(asked, out),
             Self::ReadInputs(asked) => named::append(asked, out),
-            _ => self.write_derived(out),
+            derived_request!() => self.write_derived(out),
         }
     }
 

@@ -90,6 +90,12 @@ macro_rules! requests {
             $($custom)*
         }
 
+        /// A pattern that matches every `derived` request, so that a `match` can stay exhaustive.
+        macro_rules! derived_request {
+            () => { $(Request::$name { .. })|* };
+        }
+        pub(super) use derived_request;
+
         mod derived {
             use super::*;
 
@@ -103,7 +109,7 @@ macro_rules! requests {
                     $(Self::$name { $($field),+ } => {
                         named::append(&derived::$name { $($field: Clone::clone($field)),+ }, out);
                     })*
-                    _ => unreachable!("`wire/bodies.rs` does not encode {}", self.name()),
+                    _ => unreachable!("{} is a `custom` request", self.name()),
                 }
             }
 
