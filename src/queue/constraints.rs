@@ -154,12 +154,6 @@ impl Job {
     /// Returns the options with their effective values, unless they are the defaults. Every display
     /// of a job shows these options.
     pub(crate) fn effective_options(&self) -> Option<Arc<Options>> {
-        let submitted = self.options();
-        let (priority, retries, timeout_ms) = (self.priority(), self.retries(), self.timeout_ms());
-        let effective = (priority, retries, timeout_ms);
-        if effective == (submitted.priority, submitted.retries, submitted.timeout_ms) {
-            return self.asked().cloned();
-        }
-        Options::shared(Options { priority, retries, timeout_ms, ..submitted.clone() })
+        self.asked().cloned()
     }
 }
