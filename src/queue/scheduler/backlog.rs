@@ -193,38 +193,52 @@ impl<'a> Backlog<'a> {
             }
             line.worker.is_some() && line.key().is_some()
         });
-        match self.lines.len() > 1 && self.may_run_out(quota) {
-            true => self.key_of_next_start(),
-            // The line with this key gets a start in this round, possibly after older jobs.
-            false => self.lines.iter().filter_map(OpenLine::key).min(),
+        if self.lines.len() <= 1 {
+            return self.lines.first()?.key();
         }
+        if self.may_run_out.is_none() {
+            self.may_run_out = Some(self.may_run_out(quota));
+        }
+        let next = self.lines.get(self.next_line()?.0)?;
+        self.lines_with_turn_for(next).filter_map(OpenLine::key).min()
     }
 
     /// Returns whether the queue's limit or rate may stop it while its workers have free slots.
-    fn may_run_out(&mut self, quota: &Quota<'a>) -> bool {
+    fn may_run_out(&self, quota: &Quota<'a>) -> bool {
         let Some(room) = quota.room() else { return false };
         let registry = &self.machine.registry;
         let serves_a_line = |place: &&Place| {
             let worker = registry.get(&place.worker);
             worker.is_some_and(|it| self.lines.iter().any(|line| it.takes(&line.lane.class)))
         };
-        let may_run_out = self.may_run_out.unwrap_or_else(|| {
-            let mut free = registry.free();
-            let suitable = free.by_ref().take(WORKERS_COUNTED_MAX).filter(serves_a_line);
-            let slots = suitable.map(|it| u64::from(it.load.slots.saturating_sub(it.load.running)));
-            slots.sum::<u64>() > room || free.next().is_some()
-        });
-        *self.may_run_out.insert(may_run_out)
+        let mut free = registry.free();
+        let suitable = free.by_ref().take(WORKERS_COUNTED_MAX).filter(serves_a_line);
+        let slots = suitable.map(|it| u64::from(it.load.slots.saturating_sub(it.load.running)));
+        slots.sum::<u64>() > room || free.next().is_some()
     }
 
-    /// Returns the best key among the lines that the next start moves to the back. If the queue
-    /// then reaches its limit, any other line keeps its turn, and the queue could use that turn
-    /// again and again to pass other queues.
-    fn key_of_next_start(&self) -> Option<Key> {
-        let next = self.lines.get(self.next_line()?.0)?;
-        let worker = self.machine.worker(next.worker.as_ref()?)?;
-        let moved = self.lines.iter().filter(|line| line.is_served_by(next.kind(), &worker.tags));
-        moved.filter_map(OpenLine::key).min()
+    /// Returns the lines whose turns a start from `next` may use. It may only use a turn that is
+    /// used up in this round, because it could otherwise pass its rivals again and again.
+    ///
+    /// - A line for the same worker loses its turn with this start, unless the queue is wide and
+    ///   the line has several tags.
+    /// - A line for other workers gets its own start later in the round, unless the queue reaches
+    ///   its limit first.
+    fn lines_with_turn_for<'b>(
+        &'b self,
+        next: &'b OpenLine<'a>,
+    ) -> impl Iterator<Item = &'b OpenLine<'a>> {
+        let may_run_out = self.may_run_out == Some(true);
+        let is_wide = self.machine.indexes.wide().contains_key(&next.lane.queue);
+        let worker = next.worker.as_ref().filter(|_| may_run_out || is_wide);
+        let worker = worker.and_then(|id| self.machine.worker(id));
+        self.lines.iter().filter(move |line| match worker {
+            None => true,
+            Some(worker) if line.is_served_by(next.kind(), &worker.tags) => {
+                !is_wide || line.lane.class.tags.as_slice().len() <= 1 || line.lane == next.lane
+            }
+            Some(_) => !may_run_out,
+        })
     }
 
     /// Assigns the job whose turn it is. Call [`Backlog::refresh`] first.
@@ -267,12 +281,17 @@ impl<'a> Backlog<'a> {
     /// share one turn across all lines, so that they start in commit order.
     fn next_line(&self) -> Option<(usize, bool)> {
         let lines = || self.lines.iter().enumerate();
-        let ungrouped = || lines().filter_map(|(at, line)| Some((line.ungrouped.key()?, at)));
-        let turn = ungrouped().map(|((turn, _), _)| turn).min();
-        let ungrouped =
-            ungrouped().filter_map(|((_, first), at)| Some(((turn?, first), at, false)));
+        let oldest = lines().filter_map(|(at, line)| Some((line.ungrouped.first?.0, at))).min();
+        let ungrouped = oldest.and_then(|(sequence, at)| {
+            let next = self.lines.get(at)?;
+            let (turn, _) = match self.lines.len() {
+                1 => next.ungrouped.key()?,
+                _ => self.lines_with_turn_for(next).filter_map(|it| it.ungrouped.key()).min()?,
+            };
+            Some(((turn, sequence), at, false))
+        });
         let grouped = lines().filter_map(|(at, line)| Some((line.first_group()?, at, true)));
-        ungrouped.chain(grouped).min().map(|(_, at, is_grouped)| (at, is_grouped))
+        grouped.chain(ungrouped).min().map(|(_, at, is_grouped)| (at, is_grouped))
     }
 
     /// Anticipates [`crate::queue::index::ready_lines::ReadyLines::take_turn`].

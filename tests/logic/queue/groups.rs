@@ -172,6 +172,43 @@ fn queue_cannot_use_the_turn_of_a_job_for_other_workers() {
 }
 
 #[test]
+fn ungrouped_jobs_cannot_use_the_turn_of_a_job_for_other_workers() {
+    let tags = |name| Tags::new([Tag::new(name).unwrap()]);
+    let needs = |name| Options { tags: tags(name), ..Options::default() };
+    let mut rig = Rig::new();
+    raise(&mut rig, Level::GROUPS);
+    for name in ["x", "y"] {
+        let worker = registration(name, 1, 1, Serves::Commands);
+        rig.register(Registration { tags: tags(name), ..worker });
+    }
+    rig.apply(Command::ChangeQueue(queue("q"), QueueChange::Limit(Some(1))));
+    (1..=3).for_each(|number| _ = rig.submit(with(number, "", needs("x"))));
+    rig.submit(with(4, "", needs("y")));
+    rig.submit(with(11, "g", needs("x")));
+    assert_eq!(rig.drain(5), [1, 11, 2, 3, 4]);
+}
+
+/// A queue with more than 32 sets of tags does not update the turns of lines with several tags.
+#[test]
+fn queue_with_many_tag_sets_takes_turns() {
+    let tags = |names: &[&str]| Tags::new(names.iter().map(|name| Tag::new(name).unwrap()));
+    let needs = |names: &[&str]| Options { tags: tags(names), ..Options::default() };
+    for rival in [member(11, "other", ""), member(11, "q", "g")] {
+        let mut rig = Rig::new();
+        raise(&mut rig, Level::GROUPS);
+        let worker = registration("w", 1, 1, Serves::Commands);
+        rig.register(Registration { tags: tags(&["a", "b"]), ..worker });
+        rig.submit_to(1, &[""; 3]);
+        rig.submit(with(4, "", needs(&["a", "b"])));
+        for number in 100..132 {
+            rig.submit(with(number, "", needs(&[&format!("unserved{number}")])));
+        }
+        rig.submit(rival);
+        assert_eq!(rig.drain(5), [1, 11, 2, 3, 4]);
+    }
+}
+
+#[test]
 fn backlog_for_one_worker_does_not_starve_the_queue_on_another() {
     let tags = |name| Tags::new([Tag::new(name).unwrap()]);
     let needs = |name| Options { tags: tags(name), ..Options::default() };
