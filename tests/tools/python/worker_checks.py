@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 from unittest import mock
 
 import raftq
@@ -171,24 +172,28 @@ def job_behind_a_stuck_handler():
         release.wait(PATIENCE)
 
     # The leader does not hear that the worker is blocked, so it assigns the second job.
-    show = raftq.Worker._show_orders
+    show, second_was_assigned = raftq.Board.show, threading.Event()
 
-    def show_first_orders(self, client):
-        if not self._stuck or second_was_assigned.is_set():
-            show(self, client)
+    def hide_draining(board: raftq.Board, place: int, value: Any) -> None:
+        if place == raftq.ORDERS and value and not second_was_assigned.is_set():
+            value = {**value, "draining": False}
+        show(board, place, value)
 
-    second_was_assigned = threading.Event()
     client.submit(payload=b"first", queue="behind", timeout_ms=50, kill_after_ms=0)
     second = client.submit(payload=b"second", queue="behind")
 
     def check():
         until("the job is given back", lambda: client.get(second).get("past"))
+        # The leader keeps assigning the job, and an assignment in transit would outlive the cancel.
+        client.change_queue("behind", "pause")
         second_was_assigned.set()
-        client.cancel([second])
+        until("the job stays pending", lambda: client.get(second)["status"] == "pending")
+        assert client.cancel([second]) == {second: {"status": "cancelled"}}
         release.set()
+        client.change_queue("behind", "resume")
         assert finish("behind", [b"third"])[0]["status"] == "completed"
 
-    with mock.patch.object(raftq.Worker, "_show_orders", show_first_orders):
+    with mock.patch.object(raftq.Board, "show", hide_draining):
         run_beside(worker, check)
     assert started == [b"first", b"third"], started
 
