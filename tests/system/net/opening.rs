@@ -202,7 +202,8 @@ fn full_node_still_takes_workers_of_nodes_and_a_few_people() {
     assert_eq!(reject.code, Code::ResourceExhausted, "the rest is for nodes");
 
     let say = |text: &str| String::from_utf8(exchange(node.addr, text.as_bytes())).unwrap();
-    assert!(say("ping\n").starts_with("pong"));
+    // Without `quit`, the node would keep the connection open for `text_pause`.
+    assert!(say("ping\nquit\n").starts_with("pong"));
     assert!(say("GET /healthz HTTP/1.1\r\nHost: n\r\n\r\n").starts_with("HTTP/1.1 "));
     // A closed connection keeps its slot briefly, so a new connection may be rejected. Count only
     // the connections that receive a response.
