@@ -53,7 +53,7 @@ fn check(object: &Value, what: &str) {
 
 #[test]
 fn submits_are_measured_beside_the_floor_and_removed() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let cluster = Cluster::start("bench", 3, &["--slots", "0"]);
     let dir = scratch("bench-floor");
     let floor = dir.to_str().unwrap();
@@ -76,7 +76,7 @@ fn submits_are_measured_beside_the_floor_and_removed() {
 
 #[test]
 fn loads_are_drawn() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let cluster = Cluster::start("bench-plot", 1, &["--slots", "0"]);
     let file = cluster.dir().join("latency.svg");
     let addrs = cluster.addrs();
@@ -104,7 +104,7 @@ fn loads_are_drawn() {
 
 #[test]
 fn whole_jobs_are_measured() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let cluster = Cluster::start("bench-jobs", 3, &["--slots", "0"]);
     let addrs = cluster.addrs();
     for more in [["cycle", "--workers=2"], ["latency", "--rate=100"]] {
@@ -115,7 +115,7 @@ fn whole_jobs_are_measured() {
 
 #[test]
 fn a_leader_is_killed_and_nothing_acknowledged_is_lost() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let dir = scratch("bench-failover");
     let args = [
         "bench",
@@ -216,7 +216,7 @@ fn wait_for_jobs(cluster: &Cluster) {
 
 #[test]
 fn a_bench_that_is_told_to_stop_cancels_its_jobs_and_ends_its_floor() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let dir = scratch("bench-stopped");
     let floor = dir.join("floor");
     for (args, floor_nodes, signal, code) in [
@@ -249,7 +249,7 @@ fn a_bench_that_is_told_to_stop_cancels_its_jobs_and_ends_its_floor() {
 /// A cluster keeps a limited number of finished jobs, and purges the oldest from any queue.
 #[test]
 fn a_bench_pushes_no_result_of_others_out_of_the_cluster() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let cluster = Cluster::start("bench-keeps", 1, &["--slots", "1", "--finished-keep", "5000"]);
     let (dir, addrs) = (scratch("bench-keeps"), cluster.addrs());
     let mine = cluster.ok(&["submit", "--", "echo", "mine"]);
@@ -280,7 +280,7 @@ fn a_bench_pushes_no_result_of_others_out_of_the_cluster() {
 
 #[test]
 fn a_bench_whose_leader_is_killed_cancels_its_jobs() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let mut cluster = Cluster::start("bench-broken", 3, &["--slots", "0"]);
     let (dir, addrs) = (scratch("bench-broken"), cluster.addrs());
     let floor = dir.join("floor");
@@ -297,7 +297,7 @@ fn a_bench_whose_leader_is_killed_cancels_its_jobs() {
 
 #[test]
 fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let cluster = Cluster::start("bench-hurried", 1, &["--slots", "0"]);
     let (dir, addrs) = (scratch("bench-hurried"), cluster.addrs());
     let args = ["submit", "--secs", "600", "--timeout", "600s", "--addrs", &addrs, "--floor-dir"];
@@ -330,7 +330,7 @@ fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
 
 #[test]
 fn a_failover_that_is_told_to_stop_leaves_nothing() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     for (signal, code) in [("-INT", 130), ("-TERM", 143)] {
         let dir = scratch("bench-failover-stopped");
         let data = dir.join("data");
@@ -346,7 +346,7 @@ fn a_failover_that_is_told_to_stop_leaves_nothing() {
 
 #[test]
 fn what_a_killed_bench_leaves_ends_with_it_or_goes_at_the_next_start() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let dir = scratch("bench-killed");
     let data = dir.join("data");
     let at = data.to_str().unwrap();
@@ -376,7 +376,7 @@ fn what_a_killed_bench_leaves_ends_with_it_or_goes_at_the_next_start() {
 
 #[test]
 fn what_cannot_be_measured_is_said() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     let nobody = free_addr();
     for (args, code, word) in [
         (&["bench", "submit", "--payload", "1GiB"][..], 2, "at most"),

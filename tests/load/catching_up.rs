@@ -5,7 +5,7 @@ use crate::support::harness::{Cluster, until};
 
 #[test]
 fn a_node_far_behind_catches_up_by_a_streamed_snapshot_without_a_new_term() {
-    let _half = exclusive::half();
+    let _part = exclusive::part();
     assert!((0..3).any(|_| catches_up_in_one_term()), "each of three tries had an election");
 }
 

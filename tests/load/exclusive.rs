@@ -8,52 +8,55 @@ use std::sync::{Arc, Condvar, Mutex, Weak};
 /// Set in the child process that [`process`] starts.
 const IS_CHILD: &str = "RAFTQ_TEST_CHILD";
 
-static USAGE: Mutex<Usage> = Mutex::new(Usage { free_halves: 2, waiting_groups: 0 });
+/// The number of tests that may share the machine. Each keeps about half a core busy.
+const PARTS: u8 = 3;
+
+static USAGE: Mutex<Usage> = Mutex::new(Usage { free_parts: PARTS, waiting_groups: 0 });
 static CHANGED: Condvar = Condvar::new();
 
 struct Usage {
-    free_halves: u8,
+    free_parts: u8,
     /// While a [`Group`] waits, no other test starts.
     waiting_groups: u8,
 }
 
-/// Halves of the machine, which are released on drop.
+/// Parts of the machine, which are released on drop.
 pub(crate) struct Share(u8);
 
 impl Share {
-    /// Takes all its halves at once, so that no half is idle while a test waits for the other.
-    fn take(halves: u8) -> Self {
-        let must_wait = |usage: &mut Usage| usage.free_halves < halves || usage.waiting_groups > 0;
-        CHANGED.wait_while(USAGE.lock().unwrap(), must_wait).unwrap().free_halves -= halves;
-        Self(halves)
+    /// Takes all its parts at once, so that no part is idle while a test waits for the others.
+    fn take(parts: u8) -> Self {
+        let must_wait = |usage: &mut Usage| usage.free_parts < parts || usage.waiting_groups > 0;
+        CHANGED.wait_while(USAGE.lock().unwrap(), must_wait).unwrap().free_parts -= parts;
+        Self(parts)
     }
 
     /// Takes the whole machine, ahead of the tests that wait in [`Self::take`].
     fn take_first() -> Self {
         let mut usage = USAGE.lock().unwrap();
         usage.waiting_groups += 1;
-        usage = CHANGED.wait_while(usage, |usage| usage.free_halves < 2).unwrap();
+        usage = CHANGED.wait_while(usage, |usage| usage.free_parts < PARTS).unwrap();
         usage.waiting_groups -= 1;
-        usage.free_halves = 0;
-        Self(2)
+        usage.free_parts = 0;
+        Self(PARTS)
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        USAGE.lock().unwrap().free_halves += self.0;
+        USAGE.lock().unwrap().free_parts += self.0;
         CHANGED.notify_all();
     }
 }
 
 /// Waits until no other test of this binary runs, and blocks them until the result is dropped.
 pub(crate) fn machine() -> Share {
-    Share::take(2)
+    Share::take(PARTS)
 }
 
-/// Like [`machine`], but two such tests may run together. For tests that assert no measurement of
-/// the machine.
-pub(crate) fn half() -> Share {
+/// Like [`machine`], but [`PARTS`] such tests may run together. For tests that assert no
+/// measurement of the machine.
+pub(crate) fn part() -> Share {
     Share::take(1)
 }
 
@@ -77,7 +80,7 @@ impl Group {
     }
 }
 
-/// Runs the body of the calling test alone in a new process. `share` is [`machine`] or [`half`].
+/// Runs the body of the calling test alone in a new process. `share` is [`machine`] or [`part`].
 ///
 /// This is for tests that measure the memory or descriptors of their own process, or configure its
 /// executor. The body must be a closure written directly in the test function.

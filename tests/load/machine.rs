@@ -10,11 +10,10 @@ use std::time::Duration;
 /// The CPU usage, in percent, above which timing is not checked.
 const BUSY_PERCENT: u64 = 20;
 
-/// The CPU usage of other processes before and during a test.
+/// The CPU usage of other processes during a test.
 pub(crate) struct Machine {
     /// A reason to tolerate elections even on an idle machine.
     excuse: Option<&'static str>,
-    busy_percent: u64,
     /// The highest usage by other processes in any second. One busy second can cause an election.
     peak_percent: Arc<AtomicU64>,
 }
@@ -56,9 +55,8 @@ fn taken_percent() -> u64 {
 }
 
 impl Machine {
-    /// Measures for one second, and keeps measuring until the result is dropped.
+    /// Measures in the background until the result is dropped.
     pub(crate) fn watched() -> Self {
-        let busy_percent = taken_percent();
         let peak_percent = Arc::new(AtomicU64::new(0));
         let peak = Arc::downgrade(&peak_percent);
         thread::spawn(move || {
@@ -66,39 +64,37 @@ impl Machine {
                 peak.fetch_max(taken_percent(), Ordering::Relaxed);
             }
         });
-        Self { excuse: None, busy_percent, peak_percent }
+        Self { excuse: None, peak_percent }
     }
 
     /// Tolerates every election, for the given reason.
     pub(crate) fn too_slow(excuse: &'static str) -> Self {
-        Self { excuse: Some(excuse), busy_percent: 0, peak_percent: Arc::default() }
+        Self { excuse: Some(excuse), peak_percent: Arc::default() }
     }
 
     /// Returns whether there was no election. An election fails the test unless it is tolerated.
     pub(crate) fn elected_nobody(&self, is_same_term: bool) -> bool {
-        let taken_percent = self.peak_percent.load(Ordering::Relaxed);
-        if let Some(excuse) = self.excuse.filter(|_| !is_same_term) {
-            let told =
-                writeln!(std::io::stderr(), "\nNOT PROVEN: there was an election; {excuse}\n");
-            told.expect("standard error is there");
-            return false;
+        if is_same_term {
+            return true;
         }
-        if !is_same_term && self.busy_percent.max(taken_percent) > BUSY_PERCENT {
-            // The harness would hide the output of `println!` in a passing test.
-            let told = writeln!(
-                std::io::stderr(),
-                "\nNOT PROVEN: there was an election, on a machine that was {} % busy before the test \
-                 began, and up to {taken_percent} % busy with other things while it ran; only losses and deaths \
-                 were looked for. Run it again on a quiet machine.\n",
-                self.busy_percent
-            );
-            told.expect("standard error is there");
-            return false;
-        }
+        let excuse = self.excuse.map_or_else(|| self.other_load(), str::to_owned);
+        // The harness would hide the output of `println!` in a passing test.
+        let told = writeln!(std::io::stderr(), "\nNOT PROVEN: there was an election; {excuse}\n");
+        told.expect("standard error is there");
+        false
+    }
+
+    /// Describes the other load that explains an election, and fails the test if there was none.
+    fn other_load(&self) -> String {
+        // During this second, the measurement that covers the election also completes.
+        let percent = taken_percent().max(self.peak_percent.load(Ordering::Relaxed));
         assert!(
-            is_same_term,
-            "an election, and the machine had nothing else to do: {taken_percent} %"
+            percent > BUSY_PERCENT,
+            "an election, and the machine had nothing else to do: {percent} %"
         );
-        true
+        format!(
+            "the machine was up to {percent} % busy with other things, so only losses and deaths \
+             were looked for. Run it again on a quiet machine."
+        )
     }
 }

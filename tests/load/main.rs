@@ -1,5 +1,5 @@
-//! Tests that saturate or measure the machine. Each test first reserves the machine, or half of it,
-//! through [`exclusive`], so at most two tests load the machine at a time.
+//! Tests that saturate or measure the machine. Each test first reserves the machine, or a part of
+//! it, through [`exclusive`], so at most three tests load the machine at a time.
 
 #![expect(
     clippy::disallowed_methods,

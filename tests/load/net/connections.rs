@@ -35,7 +35,7 @@ fn node_with(first_byte: Duration) -> Node {
 
 #[test]
 fn crowd_of_connections_disturbs_nobody_and_leaves_nothing_behind() {
-    exclusive::process(exclusive::machine, || {
+    exclusive::process(exclusive::part, || {
         let node = node_with(Duration::from_secs(3));
         let mut good = Client::connect(node.addr);
         good.ping();
@@ -49,10 +49,10 @@ fn crowd_of_connections_disturbs_nobody_and_leaves_nothing_behind() {
         let grown = resident_kb().saturating_sub(before.1);
         println!("{grown} KiB for {count} connections, both ends");
         good.ping();
-        until("the silent ones are closed", || open() == 1);
+        until("the silent ones are closed", || open() == 1 && silent() >= count);
         assert_eq!(silent(), count);
         drop(crowd);
-        assert_eq!(descriptors(), before.0, "every descriptor is given back");
+        until("every descriptor is given back", || descriptors() == before.0);
         assert!(grown < 8 * 10_000 + 4096, "{grown} KiB for {count} connections");
 
         // A thousand more connections close at various points of their first message.
@@ -66,8 +66,9 @@ fn crowd_of_connections_disturbs_nobody_and_leaves_nothing_behind() {
             };
             stream.write_all(half).unwrap();
         }
-        until("they are gone", || open() == 1);
-        assert_eq!(descriptors(), before.0);
+        // The node accepts in order, so after this handshake none of them is still in the backlog.
+        drop(Client::connect(node.addr));
+        until("they are gone", || open() == 1 && descriptors() == before.0);
         good.ping();
     });
 }

@@ -44,7 +44,7 @@ const REQUESTS: u32 = 80;
 
 #[test]
 fn clients_that_ask_for_everything_and_read_nothing_are_cut_off_and_cost_little() {
-    exclusive::process(exclusive::half, || {
+    exclusive::process(exclusive::part, || {
         let patience = Patience { write: Duration::from_secs(2), ..Patience::default() };
         let node = Plan { patience, ..Plan::default() }.start();
         let machine = machine();
@@ -98,7 +98,7 @@ const IDLE: u32 = 300;
 
 #[test]
 fn clients_that_do_nothing_cost_next_to_nothing() {
-    exclusive::process(exclusive::half, || {
+    exclusive::process(exclusive::part, || {
         let node = Plan::default().start();
         Client::connect(node.addr).ping();
         let before = resident_kb();
