@@ -56,14 +56,17 @@ impl Folding {
         Self(0x9e37_79b9_7f4a_7c15, 0xd1b5_4a32_d192_ed03)
     }
 
+    // Tests are not optimized, and a search spends much of its time here.
+    #[inline(always)]
     fn fold(one: u64, other: u64) -> u64 {
-        let wide = u128::from(one) * u128::from(other);
+        let wide = u128::from(one).wrapping_mul(u128::from(other));
         #[expect(clippy::cast_possible_truncation, reason = "the two halves, folded")]
         {
             (wide as u64) ^ ((wide >> 64) as u64)
         }
     }
 
+    #[inline(always)]
     fn add(&mut self, word: u64) {
         self.0 = Self::fold(self.0 ^ word, 0xa076_1d64_78bd_642f).wrapping_add(self.1);
         self.1 = Self::fold(self.1 ^ word.rotate_left(32), 0xe703_7ed1_a0b4_28db) ^ self.0;

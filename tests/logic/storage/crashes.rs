@@ -418,13 +418,14 @@ fn start_that_is_cut_off_can_be_made_again() {
 /// retried sync would succeed.
 #[test]
 fn nth_write_or_sync_that_fails_is_the_last_word() {
-    for (calls, fault) in [
+    let cases = [
         (Calls::Writes, Fault::Io),
         (Calls::Syncs, Fault::Io),
         (Calls::Writes, Fault::Once),
         (Calls::Syncs, Fault::Once),
         (Calls::Writes, Fault::Full),
-    ] {
+    ];
+    let check = |calls, fault| {
         for n in 1..=200 {
             let disk = Memory::default();
             let node = Node::start(&disk).unwrap();
@@ -453,5 +454,11 @@ fn nth_write_or_sync_that_fails_is_the_last_word() {
                 again.stop();
             }
         }
-    }
+    };
+    // This test starts late and would otherwise finish alone on one core.
+    std::thread::scope(|scope| {
+        for (calls, fault) in cases {
+            scope.spawn(move || check(calls, fault));
+        }
+    });
 }
