@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -21,6 +20,9 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 /// size is 16 MiB.
 const SMALL_SEGMENTS: [&str; 2] = ["--segment", "1MiB"];
 
+/// The variable with which `.cargo/config.toml` turns off the allocator's huge pages.
+pub const ALLOW_HUGE_PAGES: &str = "MIMALLOC_ALLOW_THP";
+
 /// One node: its process, if it runs.
 struct Node {
     child: Option<Child>,
@@ -32,6 +34,7 @@ pub struct Cluster {
     nodes: Vec<Node>,
     dir: PathBuf,
     flags: Vec<String>,
+    has_default_allocator: bool,
 }
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -82,39 +85,49 @@ impl Cluster {
     /// for their workers, unless the flags give them no slots. The nodes have small log
     /// segments, unless the flags determine their size.
     pub fn start(name: &str, count: usize, flags: &[&str]) -> Self {
-        Self::start_exactly(name, count, &with_small_segments(flags), false)
+        Self::new(name, count, &with_small_segments(flags)).found(false)
     }
 
     /// Does the same with certificates: nodes and the command line encrypt what they say.
     pub fn start_encrypted(name: &str, count: usize, flags: &[&str]) -> Self {
-        Self::start_exactly(name, count, &with_small_segments(flags), true)
+        Self::new(name, count, &with_small_segments(flags)).found(true)
     }
 
-    /// Starts a cluster with only the given flags, so that its log segments have the default size.
+    /// Starts a cluster with only the given flags, so that its log segments and its allocator have
+    /// their production settings.
     pub fn start_exactly(name: &str, count: usize, flags: &[&str], is_encrypted: bool) -> Self {
+        let mut cluster = Self::new(name, count, flags);
+        cluster.has_default_allocator = true;
+        cluster.found(is_encrypted)
+    }
+
+    fn new(name: &str, count: usize, flags: &[&str]) -> Self {
         let nodes = (0..count).map(|_| Node { child: None, addr: free_addr() }).collect();
-        let has_workers = !flags.windows(2).any(|pair| pair == ["--slots", "0"]);
         let flags = flags.iter().map(ToString::to_string).collect();
-        let mut cluster = Self { nodes, dir: scratch(name), flags };
+        Self { nodes, dir: scratch(name), flags, has_default_allocator: false }
+    }
+
+    /// Starts all nodes and waits until they are ready.
+    fn found(mut self, is_encrypted: bool) -> Self {
         if is_encrypted {
-            cluster.certify();
+            self.certify();
         }
-        for id in cluster.ids() {
-            cluster.spawn(id);
+        for id in self.ids() {
+            self.spawn(id);
         }
         // A node checks tokens and certificates only once it has caught up with the leader. This
         // wait comes first, because its polls start no process.
-        for id in cluster.ids() {
+        for id in self.ids() {
             until("every node ready", || {
-                TcpStream::connect(cluster.addr(id)).ok()?;
-                cluster.text(id, "GET /readyz HTTP/1.1\r\n\r\n").contains(" 200 ").then_some(())
+                TcpStream::connect(self.addr(id)).ok()?;
+                self.text(id, "GET /readyz HTTP/1.1\r\n\r\n").contains(" 200 ").then_some(())
             });
         }
-        cluster.wait_whole();
-        if has_workers {
-            cluster.wait_workers();
+        self.wait_whole();
+        if !self.flags.windows(2).any(|pair| pair == ["--slots", "0"]) {
+            self.wait_workers();
         }
-        cluster
+        self
     }
 
     /// Makes certificates for all nodes, which they have from their next start on.
@@ -220,6 +233,9 @@ impl Cluster {
             .args(&self.flags)
             .env("XDG_CONFIG_HOME", self.settings())
             .stdin(Stdio::null());
+        if self.has_default_allocator {
+            command.env_remove(ALLOW_HUGE_PAGES);
+        }
         let own = self.tls().join(format!("node-{id}"));
         if own.exists() {
             command.arg("--tls").arg(own);
@@ -434,11 +450,4 @@ pub fn write_executable(path: &Path, script: &str) {
         .arg(path)
         .arg(script);
     assert!(sh.status().expect("sh starts").success(), "cannot write {}", path.display());
-}
-
-/// Waits until no other CPU-heavy test of this binary runs, and blocks the others until the guard
-/// is dropped. Several at once would starve the nodes of the tests beside them.
-pub fn one_heavy_test() -> MutexGuard<'static, ()> {
-    static HEAVY: Mutex<()> = Mutex::new(());
-    HEAVY.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,7 +9,7 @@ use raftq::client::blocking::Client;
 use serde_json::Value;
 
 use crate::needs::{CURL, JQ, NODE_JS, Test, tests};
-use crate::support::harness::{Cluster, one_heavy_test, until};
+use crate::support::harness::{Cluster, until};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -188,7 +188,6 @@ fn leaves(cluster: &Cluster, worker: &mut Running, name: &str) {
 }
 
 fn worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill() {
-    let _turn = one_heavy_test();
     let mut cluster = Cluster::start("web node.js", 3, &["--slots", "0"]);
     submit(&cluster, 1000);
     let mut worker = NODE.start(&cluster, "mailer");

@@ -40,15 +40,15 @@ fn main() -> ExitCode {
     let are_tools_required = env::var("RAFTQ_REQUIRE_TOOLS").is_ok_and(|value| value == "1");
     // The longest tests start first.
     let tests = [
-        http_workers::tests(),
+        memory::tests(),
         browser::tests(),
+        http_workers::tests(),
         python::tests(),
         access::tests(),
         certificates::tests(),
         client_access::tests(),
         init::tests(),
         job_tokens::tests(),
-        memory::tests(),
         service::tests(),
         users::tests(),
     ];

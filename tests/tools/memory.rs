@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::needs::{MOUNT_NAMESPACE, Test, tests};
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{ALLOW_HUGE_PAGES, Cluster, until};
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -31,6 +31,7 @@ impl Small {
             .arg(&meminfo)
             .arg(node.get_program())
             .args(node.get_args())
+            .env_remove(ALLOW_HUGE_PAGES)
             .stdin(Stdio::null())
             .stderr(fs::File::create(cluster.dir().join(format!("node{id}.log"))).unwrap())
             .spawn()

@@ -1,7 +1,8 @@
 //! The tools and privileges that tests need, and how to detect them.
 
+use std::collections::BTreeMap;
 use std::process::Command;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex};
 
 use libtest_mimic::{Completion, Trial};
 
@@ -47,9 +48,13 @@ pub(crate) const PID_NAMESPACE: Need = Need {
 };
 
 impl Need {
+    /// Runs each probe only once.
     fn is_met(&self) -> bool {
-        let probe = Command::new("sh").args(["-c", self.probe]).output();
-        probe.is_ok_and(|output| output.status.success())
+        static RESULTS: Mutex<BTreeMap<&str, bool>> = Mutex::new(BTreeMap::new());
+        *RESULTS.lock().unwrap().entry(self.probe).or_insert_with(|| {
+            let probe = Command::new("sh").args(["-c", self.probe]).output();
+            probe.is_ok_and(|output| output.status.success())
+        })
     }
 }
 
@@ -63,6 +68,22 @@ pub(crate) fn python() -> &'static str {
         String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
     });
     &PATH
+}
+
+/// Returns a directory for `PYTHONPATH` with a link to `scripts/raftq.py` and its bytecode.
+///
+/// Compiling the file is half the cost of starting a program, and the source tree must stay clean.
+pub(crate) fn python_path() -> &'static str {
+    const DIR: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/python");
+    const COMPILE: &str = r#"mkdir -p "$1" && ln -sf "$2" "$1/raftq.py" &&
+        "$0" -m compileall -fq --invalidation-mode checked-hash "$1/raftq.py""#;
+    static COMPILED: LazyLock<&str> = LazyLock::new(|| {
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/raftq.py");
+        let output = Command::new("sh").args(["-c", COMPILE, python(), DIR, source]).output();
+        assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{output:?}");
+        DIR
+    });
+    &COMPILED
 }
 
 /// A test function and what it needs.

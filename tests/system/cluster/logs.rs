@@ -181,7 +181,7 @@ fn follower_survives_the_leader_and_the_node_that_runs_the_job() {
 #[test]
 fn flood_of_output_grows_no_memory_and_a_slow_reader_hears_what_is_missing() {
     const FLOOD: u64 = 100 << 20;
-    let cluster = Cluster::start("logs flood", 3, &[]);
+    let cluster = Cluster::start_exactly("logs flood", 3, &["--segment", "1MiB"], false);
     let (gate, over) = (Gate::new(&cluster, "gate"), Gate::new(&cluster, "over"));
     let script = format!(
         "echo begin; {}; head -c {FLOOD} /dev/zero; echo end; {}",

@@ -22,7 +22,7 @@ use raftq::wire::peer::PeerMessage;
 use raftq::wire::reads::Consistency;
 use tokio_util::codec::Decoder;
 
-use crate::support::harness::{Cluster, PATIENCE, one_heavy_test, until};
+use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::net_client::payload;
 use crate::support::raw::{Guest, encoded};
 
@@ -301,7 +301,6 @@ fn commands_assign_jobs_to_the_least_loaded_workers_and_finish_them() {
 /// receive the snapshot via `InstallSnapshot`".
 #[test]
 fn log_is_compacted_after_1000_entries_and_a_follower_far_behind_gets_the_snapshot() {
-    let _heavy = one_heavy_test();
     let (mut cluster, client) = start("spec compaction", 3);
     let behind = cluster.leader() % 3 + 1;
     let first = submit(&client);

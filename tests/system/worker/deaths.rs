@@ -183,7 +183,7 @@ fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() 
     let mut world = World::new("petrified", 1, Duration::from_millis(100));
     world.begin(
         1,
-        "trap 'echo 1 > asked' TERM; echo $PPID > guard; echo $$ > pid; while :; do sleep 0.01; done",
+        "trap 'echo 1 > asked' TERM; echo $PPID > guard; echo $$ > pid; while :; do sleep 0.05; done",
     );
     let (guard, pid) = (world.pid_in("guard"), world.pid_in("pid"));
     let start = Moment::now();

@@ -43,7 +43,7 @@ fn command_that_takes_too_long_is_asked_to_end_and_has_failed() {
 fn command_that_takes_too_long_and_answers_with_code_75_is_not_put_off() {
     let mut guard = Guard::new("timeout-75");
     guard.lease(LONG);
-    let script = "trap 'exit 75' TERM; while :; do sleep 0.01; done";
+    let script = "trap 'exit 75' TERM; while :; do sleep 0.05; done";
     guard.start_for(1, &["sh", "-c", script], Some(3000));
     let (verdict, taken) = guard.ended(1);
     assert_eq!((verdict.completed, verdict.exit_code, taken), (false, None, false));
@@ -244,7 +244,7 @@ fn order_to_kill_gives_a_command_time_to_tidy_up() {
     guard.lease(LONG);
     guard.shell(
         1,
-        "trap 'echo tidied > tidy; exit 7' TERM; echo $$ > pid; while :; do sleep 0.01; done",
+        "trap 'echo tidied > tidy; exit 7' TERM; echo $$ > pid; while :; do sleep 0.05; done",
     );
     guard.pid_in("pid");
     guard.order(&Order::Kill { fence: Fence(1), grace: KILL_GRACE });
@@ -258,7 +258,7 @@ fn order_to_kill_gives_a_command_time_to_tidy_up() {
 fn order_to_kill_a_deaf_command_ends_it_after_the_grace() {
     let mut guard = Guard::new("deaf");
     guard.lease(LONG);
-    guard.shell(1, "trap '' TERM; echo $$ > pid; while :; do sleep 0.01; done");
+    guard.shell(1, "trap '' TERM; echo $$ > pid; while :; do sleep 0.1; done");
     let pid = guard.pid_in("pid");
     let (start, grace) = (Moment::now(), Duration::from_millis(500));
     guard.order(&Order::Kill { fence: Fence(1), grace });

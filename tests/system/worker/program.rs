@@ -103,7 +103,7 @@ const SCRIPT: &str = r#"
         later) [ "$RAFTQ_ATTEMPT" -ge 3 ] || exit 75; echo at last ;;
         large) cat /dev/null; printf %s "$payload" | wc -c ;;
         progress) raftq progress 40 'two of five' && while [ ! -e "$GO" ]; do sleep 0.05; done ;;
-        slow) trap '' TERM; while :; do sleep 0.05; done ;;
+        slow) trap '' TERM; while :; do sleep 0.1; done ;;
         *) printf %s "$payload" | wc -c ;;
     esac
 "#;

@@ -174,7 +174,7 @@ fn slots_are_never_exceeded_by_begins_nor_by_commands_that_are_slow_to_die() {
     for fence in [1, 2] {
         world.begin(
             fence,
-            &format!("trap '' TERM; echo $$ > pid{fence}; while :; do sleep 0.01; done"),
+            &format!("trap '' TERM; echo $$ > pid{fence}; while :; do sleep 0.1; done"),
         );
     }
     let old = [world.pid_in("pid1"), world.pid_in("pid2")];
@@ -365,10 +365,10 @@ fn stop_lets_commands_end_and_gives_back_what_waits() {
 #[test]
 fn stop_ends_what_outlasts_the_grace_and_gives_it_back() {
     let mut world = World::new("overtime", 2, Duration::from_millis(200));
-    world.begin(1, "trap '' TERM; echo $$ > deaf; while :; do sleep 0.01; done");
+    world.begin(1, "trap '' TERM; echo $$ > deaf; while :; do sleep 0.1; done");
     world.begin(
         2,
-        "trap 'echo tidied > tidy; exit 0' TERM; echo $$ > kind; while :; do sleep 0.01; done",
+        "trap 'echo tidied > tidy; exit 0' TERM; echo $$ > kind; while :; do sleep 0.05; done",
     );
     let pids = [world.pid_in("deaf"), world.pid_in("kind")];
     let report = world.stop();

@@ -4,11 +4,11 @@ use std::io::{BufRead, BufReader};
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 
-use crate::support::harness::{one_heavy_test, scratch, until};
+use crate::support::harness::{scratch, until};
 use crate::support::http;
 use crate::support::ports::free_range;
 
@@ -25,7 +25,8 @@ pub(crate) struct Browser {
 impl Browser {
     /// Returns a browser with a blank page, no cookies and an empty console.
     pub(crate) fn start() -> Self {
-        let turn = one_heavy_test();
+        static TURN: Mutex<()> = Mutex::new(());
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let idle = IDLE.lock().unwrap().take();
         let session = idle.unwrap_or_else(Session::start);
         let clear = json!({"cmd": "Network.clearBrowserCookies", "params": {}});

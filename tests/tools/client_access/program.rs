@@ -6,10 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use crate::needs::python;
+use crate::needs::{python, python_path};
 use crate::support::harness::{self, Cluster, PATIENCE, until};
-
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
 
 const PYTHON_WORKER: &str = "import os, raftq
 worker = raftq.Worker(os.environ['RAFTQ_ADDRS'], name='tested')
@@ -99,7 +97,9 @@ impl Program {
             command.env_remove(name);
         }
         command.env("RAFTQ_ADDRS", &self.addrs).env("XDG_CONFIG_HOME", &self.dir);
-        command.env("PYTHONPATH", SCRIPTS).env("PYTHONDONTWRITEBYTECODE", "1");
+        if self.language == Language::Python {
+            command.env("PYTHONPATH", python_path()).env("PYTHONDONTWRITEBYTECODE", "1");
+        }
         command.envs(self.env.iter().cloned()).stdin(Stdio::null());
         command
     }

@@ -1,6 +1,6 @@
 //! Runs the checks in `client_checks.py` and `worker_checks.py`: threads, forks and signals.
 
-use crate::needs::{PYTHON, Test, python, tests};
+use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::harness::{Cluster, quoted};
 use crate::support::shell::{Said, shell};
 
@@ -32,7 +32,7 @@ pub(crate) fn tests() -> Vec<Test> {
 /// Runs Python with `scripts/raftq.py` on its path.
 fn run(cluster: &Cluster, arguments: &str) -> Said {
     let (python, root) = (quoted(python()), quoted(env!("CARGO_MANIFEST_DIR")));
-    let path = format!("{root}/scripts:{root}/tests/tools/python");
+    let path = format!("{}:{root}/tests/tools/python", quoted(python_path()));
     shell(cluster, &format!("PYTHONPATH={path} exec {python} -B -m {arguments}"))
 }
 

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 
-use crate::needs::{PYTHON, Test, python, tests};
+use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{self, Cluster};
 use crate::support::shell::{ok, shell};
@@ -96,7 +96,7 @@ fn python_speaks_to(cluster: &Cluster, python: &str) {
         .arg("-c")
         .arg(PYTHON_LIBRARY)
         .arg(cluster.addrs())
-        .env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
+        .env("PYTHONPATH", python_path())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("XDG_CONFIG_HOME", cluster.settings())
         .output()

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use crate::needs::{PYTHON, Test, python, tests};
+use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::harness::Cluster;
 use crate::support::released::{release_dir, text};
 
@@ -54,7 +54,7 @@ fn python_file_of_04e96b8_works_at_this_node() {
 }
 
 fn python_program_of_43d448b_works_with_the_file_of_today() {
-    run_program("released program", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"));
+    run_program("released program", python_path());
 }
 
 fn python_command_line_of_43d448b_works_at_this_node() {

@@ -11,7 +11,7 @@ use raftq::jobs::job::{JobView, Status};
 use raftq::types::{JobId, Tag};
 use raftq::wire::message::Filter;
 
-use crate::needs::{PYTHON, Test, python, tests};
+use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::harness::{Cluster, PATIENCE, until};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -59,7 +59,7 @@ impl World {
         let child = Command::new(python())
             .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tools/python/worker.py"))
             .args([&self.cluster.addrs(), name])
-            .env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
+            .env("PYTHONPATH", python_path())
             .env("PYTHONDONTWRITEBYTECODE", "1")
             .stdout(File::create(&said).unwrap())
             .stderr(File::create(&told).unwrap())
@@ -435,7 +435,7 @@ fn python_worker_that_cannot_be_right_is_told_so() {
     let output = Command::new("timeout")
         .arg(PATIENCE.as_secs().to_string())
         .args([python(), "-c", WRONG, &world.cluster.addrs()])
-        .env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/scripts"))
+        .env("PYTHONPATH", python_path())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .output()
         .unwrap();
