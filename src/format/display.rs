@@ -78,6 +78,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn thousands_stand_apart() {
+        let shown = [0, 12, 999, 1000, 1_234_567].map(grouped);
+        assert_eq!(shown, ["0", "12", "999", "1,000", "1,234,567"]);
+    }
+
+    #[test]
     fn moments_print_as_utc() {
         assert_eq!(moment(Millis(1)), "1970-01-01T00:00:00.001Z");
         assert_eq!(moment(Millis(951_827_696_250)), "2000-02-29T12:34:56.250Z");

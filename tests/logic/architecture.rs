@@ -1,6 +1,6 @@
 //! The rules for `src/` that `docs/design.md` describes: layers, determinism and the size of folders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -52,6 +52,9 @@ const NONDETERMINISTIC: [&str; 15] = [
 
 /// The modules that may use async-std. It is no longer developed, so replacing it must stay cheap.
 const ASYNC: [&str; 6] = ["net", "worker", "client", "transport", "node", "web"];
+
+/// The modules whose central type is implemented in several files, which import each other.
+const MAY_HAVE_CYCLES: [&str; 4] = ["raft", "queue", "replica", "sim"];
 
 const FILES_PER_FOLDER_MAX: usize = 25;
 
@@ -138,6 +141,42 @@ fn imports_go_down_only() {
         }
     }
     assert_none(violations, "a module imports only from lower layers");
+}
+
+/// Returns the other files that `crate::` paths name outside a file's tests. It does not follow
+/// re-exports.
+fn imported_files(source: &Source, files: &BTreeSet<&Path>) -> BTreeSet<PathBuf> {
+    let code = source.code().take_while(|(_, line)| !line.starts_with("mod tests {"));
+    let paths = code.flat_map(|(_, line)| line.split("crate::").skip(1));
+    let file_of = |path: &str| {
+        let is_path = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
+        let path: PathBuf = path.split(|c| !is_path(c)).next()?.split("::").collect();
+        path.ancestors().map(|it| it.with_extension("rs")).find(|it| files.contains(it.as_path()))
+    };
+    paths.filter_map(file_of).filter(|file| *file != source.path).collect()
+}
+
+#[test]
+fn files_do_not_import_each_other_in_circles() {
+    let mut sources = sources();
+    sources.retain(|it| it.module != "compat" && !MAY_HAVE_CYCLES.contains(&it.module.as_str()));
+    let files: BTreeSet<&Path> = sources.iter().map(|it| it.path.as_path()).collect();
+    let mut imports: BTreeMap<&Path, BTreeSet<PathBuf>> =
+        sources.iter().map(|it| (it.path.as_path(), imported_files(it, &files))).collect();
+    assert!(imports[Path::new("wire/bodies.rs")].contains(Path::new("wire/request.rs")));
+    // Remove files that import no remaining file, or that no remaining file imports.
+    loop {
+        let before = imports.clone();
+        let imported: BTreeSet<&Path> = before.values().flatten().map(PathBuf::as_path).collect();
+        imports.retain(|file, others| {
+            imported.contains(file) && others.iter().any(|it| before.contains_key(it.as_path()))
+        });
+        if imports.len() == before.len() {
+            break;
+        }
+    }
+    let cyclic = imports.keys().map(|file| file.display().to_string()).collect();
+    assert_none(cyclic, "files do not import each other in a cycle");
 }
 
 #[test]
