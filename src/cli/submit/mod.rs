@@ -94,7 +94,7 @@ pub struct SubmitArgs {
     #[arg(last = true, value_name = "CMD", conflicts_with_all = ["payload", "batch"])]
     pub command: Vec<String>,
 
-    /// The queue. Jobs in a queue start in FIFO order.
+    /// The queue. Within a priority and group, its jobs start in FIFO order.
     #[arg(long, value_name = "Q", default_value = "default")]
     pub queue: QueueName,
 

@@ -11,9 +11,9 @@ use crate::cli::support::exit::{Effect, Exit, Failure, exit_of};
 use crate::client::blocking::{Client, OutputReader, Watcher};
 use crate::client::client::CallOptions;
 use crate::client::error::Error;
+use crate::client::job::new_id;
 use crate::client::output::Heard;
 use crate::client::watch::From;
-use crate::clock;
 use crate::format::display::quote;
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::Event;
@@ -83,7 +83,7 @@ impl Session {
 
     #[must_use]
     pub fn new_id() -> JobId {
-        JobId::new(clock::wall(), fastrand::u128(..))
+        new_id()
     }
 
     /// Returns `--timeout`, if given.
