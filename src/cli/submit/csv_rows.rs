@@ -27,6 +27,8 @@ struct Header {
     is_padded: bool,
     /// The header's line number, if rows above it were skipped.
     below_titles: Option<u64>,
+    /// The header has one cell and no placeholder confirms it, so it may be a title instead.
+    may_be_title: bool,
     template: Template,
 }
 
@@ -45,6 +47,11 @@ impl<'a> Rows<'a> {
         }
         let Some(header) = &mut self.header else { return Ok(None) };
         while let Some(first) = filled_line(text, line)? {
+            if header.may_be_title && unquoted(&first).any(|byte| SEPARATORS.contains(&byte)) {
+                return Err("the header has one column, but this line seems to have several: \
+                    remove any title above the header, or put this cell in double quotes"
+                    .into());
+            }
             let cells = row(&mut header.parser, first, text)?;
             if cells.iter().any(|cell| !cell.trim().is_empty()) {
                 return header.job(&cells).map(Some);
@@ -90,8 +97,10 @@ impl Header {
                 Ok(template) => {
                     let is_padded =
                         cells.len() > 1 && cells.iter().skip(1).all(|cell| cell.starts_with(' '));
+                    let takes_whole_rows = pattern.command.is_none() && pattern.payload.is_none();
                     return Ok(Some(Self {
                         parser,
+                        may_be_title: takes_whole_rows && names.len() == 1 && named.is_none(),
                         names,
                         is_padded,
                         below_titles: fault.map(|_| *line),
@@ -129,10 +138,13 @@ impl Header {
     }
 }
 
+fn unquoted(line: &str) -> impl Iterator<Item = u8> {
+    line.split('"').step_by(2).flat_map(str::bytes)
+}
+
 fn separator(header: &str) -> u8 {
-    let unquoted = || header.split('"').step_by(2).flat_map(str::bytes);
     let counts = SEPARATORS
-        .map(|separator| (separator, unquoted().filter(|byte| *byte == separator).count()));
+        .map(|separator| (separator, unquoted(header).filter(|byte| *byte == separator).count()));
     counts
         .into_iter()
         .filter(|(_, count)| *count > 0)

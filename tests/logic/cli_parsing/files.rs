@@ -148,6 +148,31 @@ fn powershell_and_databases_export_tables() {
 }
 
 #[test]
+fn title_is_never_the_header_of_whole_row_payloads() {
+    let form = Form::Csv(Box::default());
+    for separator in [",", ";", "\t", "|"] {
+        let table = format!("name{separator}email\nada{separator}a@x\n");
+        assert_eq!(words(&form, &table), [[r#"{"name":"ada","email":"a@x"}"#]]);
+        refused(&form, format!("Report\n{table}"), 2, "title");
+        refused(&form, format!("Report\nMay 2026\n{table}"), 3, "title");
+    }
+    for single_column in ["note\n\"a;b\"\n", "sep=,\nnote\na;b\n"] {
+        assert_eq!(words(&form, single_column), [[r#"{"note":"a;b"}"#]]);
+    }
+}
+
+#[test]
+fn jobs_of_one_file_get_ascending_ids() {
+    let (defaults, file) =
+        (Defaults { form: Form::Shell, ..Defaults::default() }, "true\n".repeat(50));
+    let mut items = Items::new(file.as_bytes(), &defaults);
+    let ids: Vec<JobId> =
+        std::iter::from_fn(|| items.next_item().unwrap()).map(|item| item.job.id).collect();
+    assert_eq!(ids.len(), 50);
+    assert!(ids.is_sorted());
+}
+
+#[test]
 fn table_typed_by_hand_has_slips() {
     let form = csv(&["rm", "/srv/{a}"]);
     assert_eq!(words(&form, "b, a\n1, 5\" disk\n"), [["rm", "/srv/5\" disk"]]);
