@@ -350,6 +350,9 @@ impl Restore {
             ending: ending.map(Arc::new),
             extra: extra.map(Arc::new),
         };
+        if let Some(fault) = job.effective_options().and_then(|options| options.fault()) {
+            return Err(contradiction(&fault));
+        }
         // Only a payload's length can be invalid, so the payload need not be unpacked.
         let is_plain = kind == Kind::Payload && job.body.len() <= BODY_BYTES_MAX;
         let fault = || match job.unpacked() {

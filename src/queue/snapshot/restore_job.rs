@@ -82,9 +82,6 @@ impl SharedNames for BTreeSet<WorkerId> {
     }
 
     fn extra(&mut self, machine: &Machine, it: &ExtraRecord<'_>) -> Result<Extra, ImageError> {
-        if let Some(fault) = it.options.as_ref().and_then(Options::fault) {
-            return Err(contradiction(&fault));
-        }
         let is_long = |past: &PastRecord<'_>| past.error.len() > PAST_ERROR_BYTES_MAX;
         if it.past.len() > PAST_MAX || it.past.iter().any(is_long) {
             return Err(contradiction("a job's past attempts are too many or too long"));
