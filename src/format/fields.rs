@@ -93,6 +93,14 @@ where
         .map_err(D::Error::custom)
 }
 
+pub(super) fn milliseconds<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u64>, D::Error> {
+    let invalid = || D::Error::custom("expected a whole number of milliseconds, such as 30000");
+    let count = Option::<Count>::deserialize(deserializer)?;
+    count.map(|count| count.parse().ok().ok_or_else(invalid)).transpose()
+}
+
 /// Reads one whole number, or a list of them.
 pub(super) fn all_counted<'de, D, T>(deserializer: D) -> Result<Option<Vec<T>>, D::Error>
 where

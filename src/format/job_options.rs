@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 use crate::format::display::quote;
 use crate::format::fields::{
-    all_counted, command, counted, metadata, one_or_many, said, variables,
+    all_counted, command, counted, metadata, milliseconds, one_or_many, said, variables,
 };
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
@@ -237,6 +237,43 @@ pub struct JobOptions {
     #[serde(skip)]
     pub hold: bool,
 
+    // The durations as a response names them. `new_job::job` moves each one to its option.
+    /// `in` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "delay_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub delay_ms: Option<u64>,
+    /// `ttl` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "ttl_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub ttl_ms: Option<u64>,
+    /// `job-timeout` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "timeout_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub timeout_ms: Option<u64>,
+    /// `backoff` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "backoff_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub backoff_ms: Option<u64>,
+    /// `backoff-max` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "backoff_max_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub backoff_max_ms: Option<u64>,
+    /// `unique-for` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "unique_for_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub unique_for_ms: Option<u64>,
+    /// `kill-after` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "kill_after_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub kill_after_ms: Option<u64>,
+
     // The remaining fields are not options. They are here because serde can reject unknown keys
     // only if one struct has all of them.
     /// A program and its arguments, which a node runs.
@@ -315,6 +352,13 @@ impl JobOptions {
             // These fields have no defaults. Naming them makes the compiler ask about a new field.
             stdin_file: self.stdin_file,
             stdin_base64: self.stdin_base64,
+            delay_ms: self.delay_ms,
+            ttl_ms: self.ttl_ms,
+            timeout_ms: self.timeout_ms,
+            backoff_ms: self.backoff_ms,
+            backoff_max_ms: self.backoff_max_ms,
+            unique_for_ms: self.unique_for_ms,
+            kill_after_ms: self.kill_after_ms,
             command: self.command,
             payload: self.payload,
             payload_base64: self.payload_base64,

@@ -1,5 +1,7 @@
 //! Parses a job from a JSON object whose keys are the long option names.
 
+use std::str::FromStr;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -14,7 +16,7 @@ use crate::types::{JobId, QueueName};
 pub const WORD_BYTES_MAX: usize = (128 << 10) - 1;
 
 /// Prefixes of JSON parser errors, each with a hint.
-const ADVICE: [(&str, &str); 9] = [
+const ADVICE: [(&str, &str); 7] = [
     ("EOF", "is a closing quote or brace missing?"),
     (
         "expected `,` or",
@@ -27,8 +29,6 @@ const ADVICE: [(&str, &str); 9] = [
     ("key must be", "keys need straight double quotes, and a job cannot contain comments"),
     ("invalid escape", r"write a backslash as \\"),
     ("unknown field `jobs`", "extract the list with `jq .jobs FILE`"),
-    ("unknown field `timeout_ms`", r#"write a duration, as in "job-timeout": "30s""#),
-    ("unknown field `delay_ms`", r#"write a duration, as in "in": "30s""#),
     ("unknown field", r#"put your own data in "payload""#),
 ];
 
@@ -112,11 +112,31 @@ pub fn job(
     {
         return Err("specify `stdin` or `stdin-base64`, not both".into());
     }
+    set_from_ms(("in", &mut asked.delay), ("delay_ms", asked.delay_ms))?;
+    set_from_ms(("ttl", &mut asked.ttl), ("ttl_ms", asked.ttl_ms))?;
+    set_from_ms(("job-timeout", &mut asked.job_timeout), ("timeout_ms", asked.timeout_ms))?;
+    set_from_ms(("backoff", &mut asked.backoff), ("backoff_ms", asked.backoff_ms))?;
+    set_from_ms(("backoff-max", &mut asked.backoff_max), ("backoff_max_ms", asked.backoff_max_ms))?;
+    set_from_ms(("unique-for", &mut asked.unique_for), ("unique_for_ms", asked.unique_for_ms))?;
+    set_from_ms(("kill-after", &mut asked.kill_after), ("kill_after_ms", asked.kill_after_ms))?;
     let options = asked.or(defaults).options()?;
     if let Some(fault) = options.as_ref().and_then(|options| body.misfit(options)) {
         return Err(fault);
     }
     Ok(NewJob { id, queue, body, options })
+}
+
+/// Sets a duration option from its key in milliseconds, with the same limits.
+fn set_from_ms<T: FromStr<Err = String>>(
+    (name, option): (&str, &mut Option<T>),
+    (key, ms): (&str, Option<u64>),
+) -> Result<(), String> {
+    let Some(ms) = ms else { return Ok(()) };
+    let duration = format!("{ms}ms").parse().map_err(|why| format!("{key}: {why}"))?;
+    match option.replace(duration) {
+        Some(_) => Err(format!("specify `{name}` or `{key}`, not both")),
+        None => Ok(()),
+    }
 }
 
 pub fn decoded(text: &str) -> Result<Bytes, String> {
@@ -168,5 +188,37 @@ fn key_at_fault(text: &[u8]) -> Option<String> {
     match error.path().iter().next() {
         Some(Segment::Map { key }) => Some(key.clone()),
         Some(Segment::Seq { .. } | Segment::Enum { .. } | Segment::Unknown) | None => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(options: &str) -> Result<NewJob, String> {
+        let asked = read(format!(r#"{{"command":["a"],"unique":"k",{options}}}"#).as_bytes())?;
+        job(asked, JobId([1; 16]), &QueueName::default(), &JobOptions::default())
+    }
+
+    #[test]
+    fn durations_are_accepted_under_the_keys_of_a_response() {
+        for (name, key) in [
+            ("in", "delay_ms"),
+            ("ttl", "ttl_ms"),
+            ("job-timeout", "timeout_ms"),
+            ("backoff", "backoff_ms"),
+            ("backoff-max", "backoff_max_ms"),
+            ("unique-for", "unique_for_ms"),
+            ("kill-after", "kill_after_ms"),
+        ] {
+            let expected = parse(&format!(r#""{name}":"90s","{key}":null"#)).unwrap();
+            assert_eq!(parse(&format!(r#""{key}":90000"#)), Ok(expected), "{key}");
+            let both = parse(&format!(r#""{name}":"90s","{key}":90000"#));
+            assert_eq!(both, Err(format!("specify `{name}` or `{key}`, not both")));
+        }
+        for invalid in ["0", "-1", "1.5", "1e12", r#""30s""#] {
+            let error = parse(&format!(r#""timeout_ms":{invalid}"#)).unwrap_err();
+            assert!(error.starts_with("timeout_ms: "), "{error}");
+        }
     }
 }

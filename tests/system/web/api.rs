@@ -226,7 +226,7 @@ fn invalid_requests_are_rejected_as_described() {
     for (method, path, body, status, expected) in [
         ("GET", "queues/q", NONE, 404, "queue q has no jobs and no rules"),
         ("GET", "crons/c", NONE, 404, "no cron c"),
-        ("POST", "jobs", json!({"payload": "x", "timeout_ms": 5}), 400, r#""job-timeout": "30s""#),
+        ("POST", "jobs", json!({"payload": "x", "timeout_ms": 0}), 400, "timeout_ms: must be"),
         ("POST", "jobs:batch", json!({"jobs": [waiting]}), 400, "only when you submit a single"),
         ("PUT", "crons/c", cron("wait", json!(true)), 400, "only when you submit a single"),
         ("PUT", "crons/c", cron("id", json!(OPTIONS_JOB)), 400, "omit `id`"),
