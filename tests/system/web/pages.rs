@@ -1,10 +1,11 @@
 //! The web pages without JavaScript: links resolve, buttons work, and user text is escaped.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{Cluster, path_with_raftq, until};
 use crate::support::http::{self, get};
 use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};
 
@@ -119,6 +120,45 @@ fn page_of_the_past_shows_the_jobs_that_there_were() {
             assert!(row.contains(job["status"].as_str().unwrap()), "entry {at}: {row}");
         }
         assert!(!page.contains("method=\"post\""), "nobody changes the past");
+    }
+}
+
+#[test]
+fn commands_that_a_page_shows_succeed() {
+    let cluster = Cluster::start("web commands", 1, &[]);
+    let addr = cluster.addr(1);
+    let id = cluster.ok(&["submit", "--queue", "mail", "--in", "1h", "--", "true"]);
+    let at = cluster.json(&["cluster", "status"])["commit_index"].to_string();
+    let job = format!("/jobs/{}?", id.trim());
+    for (page, flag) in [
+        ("/failed?", "--status=failed"),
+        ("/jobs?status=scheduled&text=--all+it%27s&since=1h&", "--text="),
+        (job.as_str(), "--at-index="),
+        ("/queues?", "--at-index="),
+        ("/workers?", "--at-index="),
+        ("/crons?", "cron list"),
+        ("/cluster?", "cluster status"),
+        ("/log?queue=mail&", "--queue=mail"),
+    ] {
+        let text = get(addr, &format!("{page}at={at}")).text().replace("&amp;", "&");
+        let (_, commands) = text.split_once("id=\"equivalent\"").expect(page);
+        let between = |start: &str, end: &str| {
+            commands.split_once(start).unwrap().1.split_once(end).unwrap().0
+        };
+        let line = between("<pre>", "</pre>");
+        assert!(line.contains(flag), "{line}");
+        let limit = if line.starts_with("raftq watch") { " --limit 1" } else { "" };
+        let output = Command::new("sh")
+            .args(["-c", &format!("{line}{limit}")])
+            .env("PATH", path_with_raftq())
+            .env("RAFTQ_ADDRS", addr)
+            .env("XDG_CONFIG_HOME", cluster.settings())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        let path = between(&format!("curl '<span data-base>http://{addr}/</span>"), "'</pre>");
+        let answer = get(addr, &format!("/{path}"));
+        assert!(answer.status == 200, "{path}: {}", answer.text());
     }
 }
 

@@ -29,8 +29,8 @@ impl Browser {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let idle = IDLE.lock().unwrap().take();
         let session = idle.unwrap_or_else(Session::start);
-        let clear = json!({"cmd": "Network.clearBrowserCookies", "params": {}});
-        session.ask("POST", "goog/cdp/execute", &clear);
+        session.devtools("Network.clearBrowserCookies", &json!({}));
+        session.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
         session.complaints();
         Self { session: Some(session), _turn: turn }
     }
@@ -121,6 +121,16 @@ impl Session {
         let value = answer.json()["value"].clone();
         assert!(answer.status == 200, "{path}: {value}");
         value
+    }
+
+    fn devtools(&self, command: &str, params: &Value) {
+        self.ask("POST", "goog/cdp/execute", &json!({"cmd": command, "params": params}));
+    }
+
+    /// Gives the browser a phone's screen of this width, until the next test.
+    pub(crate) fn emulate_phone(&self, width: u32) {
+        let screen = json!({"width": width, "height": 740, "deviceScaleFactor": 1, "mobile": true});
+        self.devtools("Emulation.setDeviceMetricsOverride", &screen);
     }
 
     pub(crate) fn open(&self, url: &str) {

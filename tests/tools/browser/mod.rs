@@ -14,14 +14,16 @@ use crate::support::pages::{HOSTILE, PAGES, http_query, write_everywhere};
 /// WebDriver's code for the Enter key.
 const ENTER: &str = "\u{e007}";
 
+const PHONE_WIDTH: u32 = 375;
+
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [BROWSER] => {
             log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed,
             three_reasons_are_named_and_their_buttons_solve_them,
-            scripts_of_others_do_not_run_on_any_page,
+            every_page_fits_a_phone_and_runs_no_scripts_of_others,
             page_is_up_to_date_and_goes_by_keys,
-            typed_text_stays_while_the_page_changes,
+            typed_text_stays_and_output_follows_while_the_page_changes,
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
             duplicate_key_is_reported_and_a_long_payload_is_copied_whole,
             pages_warn_without_a_quorum_and_on_a_frozen_node,
@@ -88,19 +90,32 @@ fn three_reasons_are_named_and_their_buttons_solve_them() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
-fn scripts_of_others_do_not_run_on_any_page() {
+fn every_page_fits_a_phone_and_runs_no_scripts_of_others() {
     let browser = Browser::start();
     let cluster = Cluster::start("web scripts", 1, &[]);
     let ids = write_everywhere(&cluster);
     let mut pages: Vec<String> = PAGES.iter().map(ToString::to_string).collect();
     pages.extend(ids.iter().map(|id| format!("/jobs/{id}")));
     pages.extend(["/crons/hostile".into(), format!("/jobs?text={}", http_query(HOSTILE))]);
+    browser.emulate_phone(PHONE_WIDTH);
+    let off_screen = format!(
+        "return [...document.querySelectorAll('button, .button, nav a, input, summary, td.state')]
+            .filter((it) => it.checkVisibility())
+            .filter((it) => it.getBoundingClientRect().right > {PHONE_WIDTH} + 1)
+            .map((it) => it.outerHTML)"
+    );
     for page in &pages {
         browser.open(&format!("http://{}{page}", cluster.addr(1)));
         // Check the page after it has also refreshed itself.
         let calls = "performance.getEntriesByType('resource').filter((it) => it.name.includes('part=1')).length > 0";
         browser.until(&format!("!('live' in document.body.dataset) || {calls}"));
         assert_eq!(browser.run("return window.hit ?? null"), Value::Null, "{page}");
+        assert_eq!(browser.run(&off_screen), json!([]), "{page}");
+        assert_eq!(
+            browser.run("return document.documentElement.scrollWidth"),
+            PHONE_WIDTH,
+            "{page}"
+        );
         assert_eq!(browser.complaints(), Vec::<String>::new(), "{page}");
     }
     let shown = browser.run("return document.querySelector('tbody').textContent");
@@ -140,7 +155,7 @@ fn page_is_up_to_date_and_goes_by_keys() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
-fn typed_text_stays_while_the_page_changes() {
+fn typed_text_stays_and_output_follows_while_the_page_changes() {
     let browser = Browser::start();
     let cluster = Cluster::start("web typing", 1, &[]);
     browser.open(&format!("http://{}/queues/default", cluster.addr(1)));
@@ -156,6 +171,21 @@ fn typed_text_stays_while_the_page_changes() {
     browser.until(&format!("!{resume}"));
     browser.keys("9");
     assert_eq!(browser.run(typed), json!(["789", ""]));
+
+    let gate = cluster.dir().join("gate");
+    let script = r#"seq 300; until [ -e "$0" ]; do sleep 0.1; done; seq 301 600"#;
+    let id = cluster.ok(&["submit", "--", "sh", "-c", script, gate.to_str().unwrap()]);
+    browser.open(&format!("http://{}/jobs/{}", cluster.addr(1), id.trim()));
+    let is_scrolled_to = |line: u32| {
+        format!(
+            "[...document.querySelectorAll('#output')].some((it) => it.scrollTop > 0
+                && it.scrollTop + it.clientHeight >= it.scrollHeight - 2
+                && it.textContent.endsWith('{line}\\n'))"
+        )
+    };
+    browser.until(&is_scrolled_to(300));
+    std::fs::write(&gate, "").unwrap();
+    browser.until(&is_scrolled_to(600));
 }
 
 /// Returns a script that tests whether an element contains `text`.
