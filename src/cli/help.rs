@@ -1,6 +1,14 @@
-//! The top-level `--help`: subcommands by task, examples and exit codes.
+//! The top-level `--help`: subcommands by task, examples and exit codes. Also `--version`.
+
+use std::sync::LazyLock;
 
 use clap::Command;
+
+use crate::types::Level;
+
+/// Follows `raftq` in `--version`. Scripts read the version as the second word of the only line.
+pub(super) static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (highest level {})", env!("CARGO_PKG_VERSION"), Level::NEWEST));
 
 pub(super) const EXAMPLES: &str = "\
 Examples:

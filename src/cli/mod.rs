@@ -89,8 +89,8 @@ use crate::worker::user::User;
 /// An acknowledged job is on the disks of a majority of the nodes, and survives the loss of the
 /// other nodes. Results go to stdout, and messages go to stderr.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "raftq", version, after_help = help::EXAMPLES, arg_required_else_help = true)]
-#[command(propagate_version = false, subcommand_required = true)]
+#[command(name = "raftq", version = help::VERSION.as_str(), after_help = help::EXAMPLES)]
+#[command(arg_required_else_help = true, propagate_version = false, subcommand_required = true)]
 pub struct Cli {
     #[command(flatten)]
     pub global: GlobalArgs,
@@ -153,6 +153,7 @@ pub struct GuardArgs {
 
 /// The subcommands.
 #[derive(Clone, Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process has only one")]
 pub enum Verb {
     /// Submit one or more jobs.
     Submit(SubmitArgs),

@@ -102,7 +102,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: raftq}
       containers:
         - name: raftq
-          image: raftq:0.1.0
+          image: raftq:0.2.0
           # No commands here: when one process of a container runs out of memory, Kubernetes kills them all.
           command: [sh, -e, /etc/raftq/start.sh, --slots, "0"]
           env:
@@ -200,7 +200,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: raftq
-          image: raftq:0.1.0
+          image: raftq:0.2.0
           command: [sh, -e, /etc/raftq/start.sh, --observer, --slots, "4"]
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -52,7 +52,7 @@ fn assert_usage(output: &Output, words: &[&str]) {
 }
 
 #[test]
-fn help_and_version_are_data_and_no_mistake() {
+fn help_is_data_and_no_mistake() {
     for args in [&["--help"][..], &["help"], &["submit", "--help"], &["cluster", "status", "-h"]] {
         let output = raftq(args);
         assert_eq!(output.status.code(), Some(0), "{args:?}");
@@ -60,7 +60,16 @@ fn help_and_version_are_data_and_no_mistake() {
         assert_eq!(stderr(&output), "");
         assert!(!stdout(&output).contains('\u{1b}'), "colours in a pipe");
     }
-    assert!(stdout(&raftq(&["--version"])).starts_with("raftq 0."));
+}
+
+#[test]
+fn version_is_the_second_word_and_is_followed_by_the_highest_level() {
+    let (version, level) = (env!("CARGO_PKG_VERSION"), raftq::types::Level::NEWEST);
+    for flag in ["--version", "-V"] {
+        let output = raftq(&[flag]);
+        assert_eq!(output.status.code(), Some(0), "{flag}");
+        assert_eq!(stdout(&output), format!("raftq {version} (highest level {level})\n"));
+    }
 }
 
 #[test]
