@@ -237,7 +237,7 @@ pub struct JobOptions {
     #[serde(skip)]
     pub hold: bool,
 
-    // The durations as a response names them. `new_job::job` moves each one to its option.
+    // The durations as a response names them. See `resolve_milliseconds`.
     /// `in` in milliseconds.
     #[arg(skip)]
     #[serde(rename = "delay_ms", deserialize_with = "milliseconds")]
@@ -301,7 +301,34 @@ pub struct JobOptions {
     pub wait: Option<bool>,
 }
 
+/// Sets a duration option from its key in milliseconds, with the same limits.
+fn set_from_ms<T: FromStr<Err = String>>(
+    (name, option): (&str, &mut Option<T>),
+    (key, ms): (&str, Option<u64>),
+) -> Result<(), String> {
+    let Some(ms) = ms else { return Ok(()) };
+    let duration = format!("{ms}ms").parse().map_err(|why| format!("{key}: {why}"))?;
+    match option.replace(duration) {
+        Some(_) => Err(format!("specify `{name}` or `{key}`, not both")),
+        None => Ok(()),
+    }
+}
+
 impl JobOptions {
+    /// Moves the durations that were given in milliseconds to their options.
+    pub(super) fn resolve_milliseconds(&mut self) -> Result<(), String> {
+        set_from_ms(("in", &mut self.delay), ("delay_ms", self.delay_ms))?;
+        set_from_ms(("ttl", &mut self.ttl), ("ttl_ms", self.ttl_ms))?;
+        set_from_ms(("job-timeout", &mut self.job_timeout), ("timeout_ms", self.timeout_ms))?;
+        set_from_ms(("backoff", &mut self.backoff), ("backoff_ms", self.backoff_ms))?;
+        set_from_ms(
+            ("backoff-max", &mut self.backoff_max),
+            ("backoff_max_ms", self.backoff_max_ms),
+        )?;
+        set_from_ms(("unique-for", &mut self.unique_for), ("unique_for_ms", self.unique_for_ms))?;
+        set_from_ms(("kill-after", &mut self.kill_after), ("kill_after_ms", self.kill_after_ms))
+    }
+
     /// Fills in unspecified options from `defaults`. `in` and `at` are treated as one option, and
     /// environment variables and metadata are merged.
     #[must_use]

@@ -1,7 +1,5 @@
 //! Parses a job from a JSON object whose keys are the long option names.
 
-use std::str::FromStr;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -112,31 +110,12 @@ pub fn job(
     {
         return Err("specify `stdin` or `stdin-base64`, not both".into());
     }
-    set_from_ms(("in", &mut asked.delay), ("delay_ms", asked.delay_ms))?;
-    set_from_ms(("ttl", &mut asked.ttl), ("ttl_ms", asked.ttl_ms))?;
-    set_from_ms(("job-timeout", &mut asked.job_timeout), ("timeout_ms", asked.timeout_ms))?;
-    set_from_ms(("backoff", &mut asked.backoff), ("backoff_ms", asked.backoff_ms))?;
-    set_from_ms(("backoff-max", &mut asked.backoff_max), ("backoff_max_ms", asked.backoff_max_ms))?;
-    set_from_ms(("unique-for", &mut asked.unique_for), ("unique_for_ms", asked.unique_for_ms))?;
-    set_from_ms(("kill-after", &mut asked.kill_after), ("kill_after_ms", asked.kill_after_ms))?;
+    asked.resolve_milliseconds()?;
     let options = asked.or(defaults).options()?;
     if let Some(fault) = options.as_ref().and_then(|options| body.misfit(options)) {
         return Err(fault);
     }
     Ok(NewJob { id, queue, body, options })
-}
-
-/// Sets a duration option from its key in milliseconds, with the same limits.
-fn set_from_ms<T: FromStr<Err = String>>(
-    (name, option): (&str, &mut Option<T>),
-    (key, ms): (&str, Option<u64>),
-) -> Result<(), String> {
-    let Some(ms) = ms else { return Ok(()) };
-    let duration = format!("{ms}ms").parse().map_err(|why| format!("{key}: {why}"))?;
-    match option.replace(duration) {
-        Some(_) => Err(format!("specify `{name}` or `{key}`, not both")),
-        None => Ok(()),
-    }
 }
 
 pub fn decoded(text: &str) -> Result<Bytes, String> {
