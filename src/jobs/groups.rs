@@ -1,11 +1,14 @@
 //! The rules that a queue applies to each of its groups, and the views of those groups.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::NewJob;
+use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate, in_words};
+use crate::msgpack::Reader;
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, Millis, QueueName};
 
@@ -134,6 +137,24 @@ pub struct GroupView {
     /// When the rate limit allows the next start, if that time is in the future.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_start_ms: Option<Millis>,
+}
+
+/// Decodes options that have only a group, without serde, and returns them with the remaining
+/// bytes. Returns `None` for any other options and for invalid input. `former` is an earlier result
+/// of this function, and is shared if it has the same group.
+pub(crate) fn decode_group_option<'a>(
+    bytes: &'a [u8],
+    former: Option<&Arc<Options>>,
+) -> Option<(Arc<Options>, &'a [u8])> {
+    let mut reader = Reader::new(bytes.strip_prefix(b"\x81\xa5group")?);
+    let name = reader.str().ok()?;
+    let options = match former {
+        Some(former) if former.group.as_ref().is_some_and(|it| it.as_str() == name) => {
+            Arc::clone(former)
+        }
+        Some(_) | None => Arc::new(Options::of_group(GroupName::new(name).ok()?)),
+    };
+    Some((options, reader.rest()))
 }
 
 /// The groups that had a job rejected temporarily during one submit, each with its first rejection.

@@ -78,6 +78,13 @@ macro_rules! options {
             /// The default options.
             pub const NONE: &Self = &Self { $($name: $none,)* setup: None };
 
+            /// Returns the default options, except for the group.
+            pub(crate) fn of_group(group: GroupName) -> Self {
+                let mut options = Self { $($name: $none,)* setup: None };
+                options.group = Some(group);
+                options
+            }
+
             /// Returns one row per option: the name, whether the value differs from the default,
             /// and the value.
             pub fn rows(&self) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {

@@ -347,8 +347,12 @@ mod tests {
                 0 => Body::Command(vec!["true".into()]),
                 _ => Body::Payload(payload.into()),
             };
-            let options =
-                (kind == 1).then(|| Arc::new(Options { retries: 3, ..Options::default() }));
+            let options = match kind {
+                1 => Some(Options { retries: 3, ..Options::default() }),
+                2..10 => Some(Options::of_group(format!("g{}", kind % 2).parse().unwrap())),
+                _ => None,
+            };
+            let options = options.map(Arc::new);
             NewJob { options, ..NewJob::plain(JobId(id), QueueName::new(&queue).unwrap(), body) }
         });
         let jobs = proptest::collection::vec(job, 0..20);

@@ -1,9 +1,11 @@
 //! Encodes and decodes the most common entry without serde. That entry submits payloads that have
-//! no options. [`crate::queue::codec`] produces the same bytes, and handles all other entries.
+//! no options. The decoder also accepts jobs whose only option is a group.
+//! [`crate::queue::codec`] produces the same bytes, and handles all other entries.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::jobs::command::{Command, Stamped};
+use crate::jobs::groups::decode_group_option;
 use crate::jobs::job::{Body, NewJob};
 use crate::msgpack::unpack::bears;
 use crate::msgpack::{Reader, put};
@@ -58,14 +60,18 @@ pub(super) fn decode(bytes: &Bytes) -> Option<Stamped> {
     }
     let mut jobs: Vec<NewJob> = Vec::with_capacity(count);
     for _ in 0..count {
-        if reader.array_head().ok()? != 3 {
-            return None;
-        }
+        let fields = reader.array_head().ok().filter(|fields| matches!(fields, 3 | 4))?;
         let id = JobId(reader.bytes().ok()?.try_into().ok()?);
         let former = jobs.last().map(|job| &job.queue);
         let queue = QueueName::new_or_shared(reader.str().ok()?, former).ok()?;
         let payload = bytes.slice_ref(reader.bytes().ok()?);
-        jobs.push(NewJob::plain(id, queue, Body::Payload(payload)));
+        let mut options = None;
+        if fields == 4 {
+            let former = jobs.last().and_then(|job| job.options.as_ref());
+            let (group, rest) = decode_group_option(reader.rest(), former)?;
+            (options, reader) = (Some(group), Reader::new(rest));
+        }
+        jobs.push(NewJob { id, queue, body: Body::Payload(payload), options });
     }
     reader.finish().ok()?;
     Some(Stamped { now, command: Command::SubmitJob(jobs) })

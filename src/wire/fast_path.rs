@@ -2,9 +2,13 @@
 //!
 //! The bytes are the same as with serde. [`crate::wire::named`] decodes every other form.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 
+use crate::jobs::groups::decode_group_option;
 use crate::jobs::job::{BODY_BYTES_MAX, Body, NewJob};
+use crate::jobs::options::Options;
 use crate::msgpack::unpack::bears;
 use crate::msgpack::{Reader, put};
 use crate::types::{JobId, QueueName};
@@ -14,10 +18,10 @@ use crate::wire::message::Submitted;
 /// until the job's entry is applied, but a copy would cost more.
 const SLICE_BYTES_MIN: usize = 64 << 10;
 
-/// Decodes `{id, queue, body: {payload}}` with the keys in the order that our clients use. Returns
-/// `None` for any other form and for invalid input.
+/// Decodes `{id, queue, body: {payload}}` with the keys in the order that our clients use, and
+/// optionally `options: {group}`. Returns `None` for any other form and for invalid input.
 pub(super) fn submit(body: &Bytes) -> Option<NewJob> {
-    let Found { id, queue, payload, rest } = job(body, None)?;
+    let Found { id, queue, payload, options, rest } = job(body, None)?;
     if !rest.is_empty() || payload.len() > BODY_BYTES_MAX {
         return None;
     }
@@ -25,7 +29,7 @@ pub(super) fn submit(body: &Bytes) -> Option<NewJob> {
         SLICE_BYTES_MIN.. => body.slice_ref(payload),
         _ => Bytes::copy_from_slice(payload),
     };
-    Some(NewJob::plain(id, queue, Body::Payload(payload)))
+    Some(NewJob { id, queue, body: Body::Payload(payload), options })
 }
 
 /// Decodes `{jobs: [...]}` if every job has the form that `submit` accepts. Payloads are slices of
@@ -39,8 +43,8 @@ pub(super) fn submit_batch(body: &Bytes) -> Option<Vec<NewJob>> {
     let mut jobs: Vec<NewJob> = Vec::with_capacity(count);
     let mut left = reader.rest();
     for _ in 0..count {
-        let Found { id, queue, payload, rest } = job(left, jobs.last().map(|job| &job.queue))?;
-        jobs.push(NewJob::plain(id, queue, Body::Payload(body.slice_ref(payload))));
+        let Found { id, queue, payload, options, rest } = job(left, jobs.last())?;
+        jobs.push(NewJob { id, queue, body: Body::Payload(body.slice_ref(payload)), options });
         left = rest;
     }
     left.is_empty().then_some(jobs)
@@ -51,17 +55,31 @@ struct Found<'a> {
     id: JobId,
     queue: QueueName,
     payload: &'a [u8],
+    options: Option<Arc<Options>>,
     rest: &'a [u8],
 }
 
-fn job<'a>(bytes: &'a [u8], former: Option<&QueueName>) -> Option<Found<'a>> {
-    let rest = bytes.strip_prefix(b"\x83\xa2id\xc4\x10")?;
-    let (id, rest) = rest.split_first_chunk()?;
+fn job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<Found<'a>> {
+    let (has_options, rest) = match bytes {
+        [0x83, rest @ ..] => (false, rest),
+        [0x84, rest @ ..] => (true, rest),
+        _ => return None,
+    };
+    let (id, rest) = rest.strip_prefix(b"\xa2id\xc4\x10")?.split_first_chunk()?;
     let mut reader = Reader::new(rest.strip_prefix(b"\xa5queue")?);
-    let queue = QueueName::new_or_shared(reader.str().ok()?, former).ok()?;
+    let queue = QueueName::new_or_shared(reader.str().ok()?, former.map(|it| &it.queue)).ok()?;
     let mut reader = Reader::new(reader.rest().strip_prefix(b"\xa4body\x81\xa7payload")?);
     let payload = reader.bytes().ok()?;
-    Some(Found { id: JobId(*id), queue, payload, rest: reader.rest() })
+    let (options, rest) = if has_options {
+        let (options, rest) = decode_group_option(
+            reader.rest().strip_prefix(b"\xa7options")?,
+            former.and_then(|it| it.options.as_ref()),
+        )?;
+        (Some(options), rest)
+    } else {
+        (None, reader.rest())
+    };
+    Some(Found { id: JobId(*id), queue, payload, options, rest })
 }
 
 pub(super) fn submitted(answer: &Submitted, out: &mut BytesMut) {
@@ -89,6 +107,24 @@ mod tests {
     fn job(payload: usize) -> NewJob {
         let body = Body::Payload(Bytes::from(vec![7; payload]));
         NewJob::plain(JobId([3; 16]), QueueName::new("mail.high-1").unwrap(), body)
+    }
+
+    fn grouped(payload: usize, group: &str) -> NewJob {
+        let options = Some(Arc::new(Options::of_group(group.parse().unwrap())));
+        NewJob { options, ..job(payload) }
+    }
+
+    #[test]
+    fn group_is_the_only_option_that_is_decoded_here() {
+        let jobs = vec![grouped(1, "a"), grouped(1, "a"), grouped(1, &"b".repeat(256)), job(1)];
+        let body = named::encode(&JobsOut { jobs: &jobs, atomic: false });
+        assert_eq!(submit_batch(&body), Some(jobs));
+        assert_eq!(submit(&named::encode(&grouped(1, "a"))), Some(grouped(1, "a")));
+
+        let options =
+            Options { keep_output: Some(1024), ..Options::of_group("a".parse().unwrap()) };
+        let job = NewJob { options: Some(Arc::new(options)), ..job(1) };
+        assert_eq!(submit(&named::encode(&job)), None);
     }
 
     #[test]
@@ -125,7 +161,7 @@ mod tests {
             changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             cut in 0..4_usize,
         ) {
-            let jobs = [job(payload), job(1), job(payload)];
+            let jobs = [job(payload), grouped(1, "a"), grouped(1, "a"), job(payload)];
             let body = damaged(&named::encode(&JobsOut { jobs: &jobs, atomic: false }), changes, cut);
             if let Some(read) = submit_batch(&body) {
                 prop_assert_eq!(batch_decoding::read_any("SUBMIT_BATCH", &body).unwrap(), (read, false));
