@@ -7,6 +7,8 @@
 //! group therefore records the rules that its offers reflect, and a *sweep* updates a few groups
 //! per entry. Assignments are always checked against the queue's current rules.
 
+use std::sync::Arc;
+
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
@@ -88,14 +90,20 @@ impl GroupState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum PackedState {
     Untimed { limit: Option<u32>, ordered: bool },
-    Timed(Box<GroupState>),
+    Timed(Arc<GroupState>),
+}
+
+impl Default for PackedState {
+    fn default() -> Self {
+        Self::Untimed { limit: None, ordered: false }
+    }
 }
 
 impl PackedState {
     fn new(state: GroupState) -> Self {
         let GroupRules { limit, ordered, .. } = state.rules;
         let untimed = Self::Untimed { limit, ordered };
-        if untimed.unpack() == state { untimed } else { Self::Timed(Box::new(state)) }
+        if untimed.unpack() == state { untimed } else { Self::Timed(Arc::new(state)) }
     }
 
     fn unpack(&self) -> GroupState {
@@ -106,6 +114,32 @@ impl PackedState {
             }
             Self::Timed(state) => **state,
         }
+    }
+
+    /// Returns the limit, and whether the group is ordered.
+    fn limit(&self) -> (Option<u32>, bool) {
+        match self {
+            Self::Untimed { limit, ordered } => (*limit, *ordered),
+            Self::Timed(state) => (state.rules.limit, state.rules.ordered),
+        }
+    }
+
+    /// Returns the state if it has a rate or a hold.
+    fn timed(&self) -> Option<&GroupState> {
+        match self {
+            Self::Untimed { .. } => None,
+            Self::Timed(state) => Some(state),
+        }
+    }
+
+    fn wakes_ms(&self) -> Option<Millis> {
+        self.timed()?.wakes_ms()
+    }
+
+    /// Returns whether this state is untimed, and the rules would not change it.
+    fn is_untimed_under(&self, rules: GroupRules) -> bool {
+        rules.rate.is_none()
+            && *self == Self::Untimed { limit: rules.limit, ordered: rules.ordered }
     }
 }
 
@@ -170,7 +204,7 @@ pub(in crate::queue) struct Group {
 
 impl Group {
     fn new(name: &GroupName) -> Self {
-        let (state, lines) = (PackedState::new(GroupState::default()), GroupLines::default());
+        let (state, lines) = (PackedState::default(), GroupLines::default());
         Self { name: name.clone(), state, pending: 0, running: 0, stopping: 0, lines }
     }
 
@@ -200,6 +234,9 @@ impl Group {
 
     /// Returns how many more jobs may start now under the queue's current rules.
     pub(in crate::queue) fn room(&self, rules: GroupRules, now: Millis) -> u64 {
+        if self.state.is_untimed_under(rules) {
+            return rules.limit.map_or(u64::MAX, |it| u64::from(it).saturating_sub(self.active()));
+        }
         let state = self.state();
         match state.held_until_ms {
             Some(_) => 0,
@@ -230,6 +267,9 @@ impl Group {
 
     /// Brings the group under the queue's current rules.
     pub(in crate::queue) fn adopt(&mut self, rules: GroupRules, now: Millis) {
+        if self.state.is_untimed_under(rules) {
+            return;
+        }
         let mut state = self.state().under(rules, now);
         if rules.rate.is_some() && self.is_unused() {
             // The group may have been dropped a moment ago, so it gets no credit for idle time.
@@ -261,7 +301,9 @@ impl Group {
 
     /// Counts a start against the rate limit, and moves the job's line to the back.
     pub(in crate::queue) fn count_start(&mut self, lane: &Lane, turn: Turn, now: Millis) {
-        self.set_state(self.state().with_limiter(|limiter| limiter.started(now)));
+        if let Some(state) = self.state.timed() {
+            self.set_state(state.with_limiter(|limiter| limiter.started(now)));
+        }
         if !is_planted(Bug::GroupKeepsTurn) {
             self.set_turn(lane, turn);
         }
@@ -295,11 +337,11 @@ impl Group {
     }
 
     fn offers(&self) -> Offered {
-        let state = self.state();
-        let is_full = state.rules.limit.is_some_and(|limit| self.active() >= u64::from(limit));
-        if is_full || state.wakes_ms().is_some() {
+        let (limit, is_ordered) = self.state.limit();
+        let is_full = limit.is_some_and(|limit| self.active() >= u64::from(limit));
+        if is_full || self.state.wakes_ms().is_some() {
             Offered::Few(None)
-        } else if state.rules.ordered || !matches!(self.lines, GroupLines::Mixed(_)) {
+        } else if is_ordered || !matches!(self.lines, GroupLines::Mixed(_)) {
             Offered::Few(self.lines.first_in_order().and_then(GroupLine::offer))
         } else {
             Offered::Many(self.lines.iter().take(OFFERS_MAX).filter_map(GroupLine::offer).collect())
@@ -311,9 +353,10 @@ impl Group {
     }
 
     fn is_unused(&self) -> bool {
-        let state = self.state();
-        let rests = state.rests && !is_planted(Bug::GroupRateForgotten);
-        self.unfinished() + self.stopping() == 0 && !rests && state.held_until_ms.is_none()
+        let has_timer = |state: &GroupState| {
+            state.rests && !is_planted(Bug::GroupRateForgotten) || state.held_until_ms.is_some()
+        };
+        self.unfinished() + self.stopping() == 0 && !self.state.timed().is_some_and(has_timer)
     }
 
     fn summary(&self) -> Summary {
@@ -321,17 +364,17 @@ impl Group {
             return Summary::default();
         }
         let factor = self.lines.turns().wrapping_add(1);
-        Summary { size: Some(self.unfinished()), state: self.state(), factor }
+        Summary { size: Some(self.unfinished()), state: self.state.clone(), factor }
     }
 }
 
 /// The values of a group that the indexes of [`Groups`] depend on. The default describes an unused
 /// group.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Summary {
     /// The number of unfinished jobs.
     size: Option<u64>,
-    state: GroupState,
+    state: PackedState,
     /// The group's contribution to the digest is its [`salt`] times this factor.
     factor: u128,
 }
@@ -453,15 +496,15 @@ impl Groups {
         let timer = |at| (at, queue.clone(), name.clone());
         move_key(&mut self.timers, before.state.wakes_ms(), after.state.wakes_ms(), timer);
         // Most changes keep the state, and then need at most one hash.
-        let record = |state, factor: u128| match factor {
+        let record = |state: &PackedState, factor: u128| match factor {
             0 => 0,
-            _ => salt(queue, name, state).wrapping_mul(factor),
+            _ => salt(queue, name, state.unpack()).wrapping_mul(factor),
         };
         if before.state == after.state {
-            self.sum.add(record(after.state, after.factor.wrapping_sub(before.factor)));
+            self.sum.add(record(&after.state, after.factor.wrapping_sub(before.factor)));
         } else {
-            self.sum.take(record(before.state, before.factor));
-            self.sum.add(record(after.state, after.factor));
+            self.sum.take(record(&before.state, before.factor));
+            self.sum.add(record(&after.state, after.factor));
         }
         let bytes = |it: Summary| it.size.map_or(0, |_| GROUP_BYTES + name.as_str().len() as u64);
         self.bytes = self.bytes + bytes(after) - bytes(before);
