@@ -8,7 +8,7 @@ const PREFIX_BYTES: usize = 16;
 /// name that a search passes would cost a cache miss, and so would counting a reference to it when
 /// a node is copied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct GroupKey {
+pub(in crate::queue) struct GroupKey {
     /// The name's first bytes, padded with zeros, as a big-endian number.
     prefix: u128,
     /// The whole name, if it is longer than the prefix.
@@ -16,7 +16,7 @@ pub(super) struct GroupKey {
 }
 
 impl GroupKey {
-    pub(super) fn new(name: &GroupName) -> Self {
+    pub(in crate::queue) fn new(name: &GroupName) -> Self {
         let mut prefix = [0; PREFIX_BYTES];
         prefix.iter_mut().zip(name.as_str().as_bytes()).for_each(|(to, byte)| *to = *byte);
         let long_name = (name.as_str().len() > PREFIX_BYTES).then(|| name.clone());

@@ -4,7 +4,7 @@ pub mod crons;
 pub(super) mod cycles;
 pub mod dependencies;
 pub(super) mod group_jobs;
-mod group_key;
+pub(super) mod group_key;
 pub(super) mod group_lines;
 mod group_tree;
 pub(crate) mod groups;

@@ -1,9 +1,11 @@
 //! The assignments that the leader has proposed but not yet applied.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use crate::jobs::command::Pair;
 use crate::jobs::options::Tags;
+use crate::queue::index::group_key::GroupKey;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::types::{GroupName, Incarnation, JobId, Level, QueueName, WorkerId};
@@ -43,7 +45,7 @@ pub(super) struct Taken {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct OfQueue {
     count: u64,
-    groups: BTreeMap<GroupName, u64>,
+    groups: BTreeMap<GroupKey, u64>,
     /// The number of the latest proposal of each kind.
     starts: Vec<(Start, u64)>,
 }
@@ -81,7 +83,7 @@ impl Proposed {
         let queue = self.queues.entry(job.queue.clone()).or_default();
         queue.count += 1;
         if let Some(group) = job.group() {
-            *queue.groups.entry(group.clone()).or_default() += 1;
+            *queue.groups.entry(GroupKey::new(group)).or_default() += 1;
         }
         if machine.level() < Level::GROUPS {
             return;
@@ -122,11 +124,11 @@ impl Proposed {
         if queue.count == 0 {
             self.queues.remove(name);
         } else if let Some(group) = group
-            && let Some(count) = queue.groups.get_mut(group)
+            && let Entry::Occupied(mut count) = queue.groups.entry(GroupKey::new(group))
         {
-            *count -= 1;
-            if *count == 0 {
-                queue.groups.remove(group);
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
             }
         }
     }
@@ -163,7 +165,7 @@ impl Proposed {
         self.queues.get(queue).map_or(0, |queue| queue.count)
     }
 
-    pub(super) fn in_group(&self, queue: &QueueName, group: &GroupName) -> u64 {
+    pub(super) fn in_group(&self, queue: &QueueName, group: &GroupKey) -> u64 {
         self.queues.get(queue).and_then(|queue| queue.groups.get(group)).copied().unwrap_or(0)
     }
 

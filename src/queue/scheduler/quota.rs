@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::jobs::groups::GroupRules;
+use crate::queue::index::group_key::GroupKey;
 use crate::queue::index::groups::Group;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
@@ -22,7 +23,7 @@ pub(super) struct Quota<'a> {
     is_limited: bool,
     rules: GroupRules,
     /// The groups that this round has examined.
-    groups: BTreeMap<&'a GroupName, GroupQuota<'a>>,
+    groups: BTreeMap<GroupKey, GroupQuota<'a>>,
     /// How many groups were skipped because of a rule change.
     outdated: usize,
 }
@@ -76,11 +77,12 @@ impl<'a> Quota<'a> {
     }
 
     /// Starts tracking a group, and returns the group unless proposals have filled its limit.
-    pub(super) fn examine(&mut self, name: &'a GroupName) -> Option<&'a Group> {
-        if let Some(known) = self.groups.get(name) {
+    pub(super) fn examine(&mut self, name: &GroupName) -> Option<&'a Group> {
+        let key = GroupKey::new(name);
+        if let Some(known) = self.groups.get(&key) {
             return Some(known.group);
         }
-        let proposed = self.proposed.in_group(self.queue, name);
+        let proposed = self.proposed.in_group(self.queue, &key);
         if self.rules.limit.is_some_and(|limit| proposed >= u64::from(limit)) {
             return None;
         }
@@ -89,13 +91,13 @@ impl<'a> Quota<'a> {
         let mut order =
             self.rules.ordered.then(|| Order { first: None, rest: group.lines().order().iter() });
         order.iter_mut().for_each(|order| order.advance(self.proposed));
-        self.groups.insert(name, GroupQuota { group, room, order });
+        self.groups.insert(key, GroupQuota { group, room, order });
         Some(group)
     }
 
     /// Returns whether an examined group may start the job with this sequence number.
     pub(super) fn admits(&self, name: &GroupName, sequence: u64) -> bool {
-        self.groups.get(name).is_some_and(|quota| {
+        self.groups.get(&GroupKey::new(name)).is_some_and(|quota| {
             quota.room > 0 && quota.order.as_ref().is_none_or(|it| it.first == Some(sequence))
         })
     }
@@ -103,13 +105,14 @@ impl<'a> Quota<'a> {
     /// Records that a line listed a group which cannot start its job.
     pub(super) fn skip(&mut self, name: &GroupName) {
         let is_outdated = |quota: &GroupQuota<'_>| quota.group.state().rules != self.rules;
-        self.outdated += usize::from(self.groups.get(name).is_some_and(is_outdated));
+        self.outdated +=
+            usize::from(self.groups.get(&GroupKey::new(name)).is_some_and(is_outdated));
     }
 
     /// Counts a start.
     pub(super) fn take(&mut self, group: Option<&GroupName>) {
         self.room -= 1;
-        if let Some(quota) = group.and_then(|name| self.groups.get_mut(name)) {
+        if let Some(quota) = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name))) {
             quota.room -= 1;
             quota.order.iter_mut().for_each(|order| order.advance(self.proposed));
         }
