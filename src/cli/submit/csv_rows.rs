@@ -27,7 +27,7 @@ struct Header {
     is_padded: bool,
     /// The header's line number, if rows above it were skipped.
     below_titles: Option<u64>,
-    /// The header has one cell and no placeholder confirms it, so it may be a title instead.
+    /// The header has one cell, and whole rows become payloads. It may then be a title instead.
     may_be_title: bool,
     template: Template,
 }

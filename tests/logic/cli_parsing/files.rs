@@ -148,7 +148,7 @@ fn powershell_and_databases_export_tables() {
 }
 
 #[test]
-fn title_is_never_the_header_of_whole_row_payloads() {
+fn title_above_whole_row_payloads_is_rejected() {
     let form = Form::Csv(Box::default());
     for separator in [",", ";", "\t", "|"] {
         let table = format!("name{separator}email\nada{separator}a@x\n");
