@@ -78,8 +78,8 @@ impl Content {
         Self { durable: bytes.clone(), now: bytes, ..Self::default() }
     }
 
-    /// Simulates a torn write. Simulates a torn write. Each sector randomly keeps its synced or its
-    /// latest value, and so does the file's length.
+    /// Simulates a torn write. Each sector randomly keeps its synced or its latest value, and so
+    /// does the file's length.
     fn torn(&self, rng: &mut fastrand::Rng) -> Vec<u8> {
         let length = if rng.bool() { self.now.len() } else { self.durable.len() };
         let mut torn = vec![0; length];
