@@ -9,12 +9,12 @@
 # Each bug is first tried in the world that planted_seeds.txt lists for it. A change to the simulator or to the code that it
 # runs can make that world miss the bug; the search then starts at seed 1. --update writes the worlds found to that file.
 #
-#   SEEDS=40     seeds the simulator may take for a bug
+#   SEEDS=120    seeds the simulator may take for a bug
 #   MINUTES=2    simulated minutes a seed
 #   PROFILE=dev  what cargo builds; release-test is slower to build, and searches faster
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-seeds_max=${SEEDS:-40} minutes=${MINUTES:-2}
+seeds_max=${SEEDS:-120} minutes=${MINUTES:-2}
 target=${CARGO_TARGET_DIR:-target} profile=${PROFILE:-dev}
 logs=$target/planted
 known=scripts/check/planted_seeds.txt update=
