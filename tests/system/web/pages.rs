@@ -273,7 +273,11 @@ fn jobs_are_found_by_state_error_relation_and_time() {
     ] {
         assert_eq!(rows(addr, &page), expected, "{page}");
     }
-    assert!(get(addr, "/failed").text().contains("Retry 2 jobs"));
+    assert!(get(addr, "/failed").text().contains(r#"name="ask" value="retry">Retry 2 jobs"#));
+    let entry = &cluster.json(&["cluster", "status"])["commit_index"];
+    let question = post(addr, &format!("ask=retry&like={ann}&entry={entry}")).text();
+    assert!(question.contains("Retry 2 jobs?"), "{question}");
+    assert_eq!(cluster.json(&["get", &ann])["status"], "failed");
     // No worker serves the payload, and two jobs have failed.
     assert!(get(addr, "/").text().contains("1 problem and 1 warning"));
     assert!(!get(addr, &format!("/jobs/{scheduled}")).text().contains("hunter2"));

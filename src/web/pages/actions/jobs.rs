@@ -162,6 +162,9 @@ pub(super) async fn confirm_selected(
     form: &mut Query,
     operation: Operation,
 ) -> Result<Confirmation, Refusal> {
+    if let Some(like) = form.get("like")? {
+        return confirm_similar(call, form, operation, like).await;
+    }
     // The list's form also has the fields for all matching jobs.
     let _unused = (form.text("filter")?, form.text("entry")?);
     let ids = selected_ids(form)?;
@@ -182,6 +185,34 @@ pub(super) async fn confirm_selected(
         Ok(operation.confirmation(&targets, &scope, fields))
     })
     .await?
+}
+
+async fn confirm_similar(
+    call: &Call,
+    form: &mut Query,
+    operation: Operation,
+    like: JobId,
+) -> Result<Confirmation, Refusal> {
+    let entry = Index(required(form.get("entry")?, "entry")?);
+    form.end()?;
+    at_entry(call, entry, move |machine| {
+        let targets = similar_failures(machine, like);
+        if targets.is_empty() {
+            return Err(Refusal::invalid("no matching jobs"));
+        }
+        let scope = html! { p .dim { "Jobs that fail later are not affected." } };
+        let fields = vec![("like", like.to_string()), ("entry", entry.to_string())];
+        Ok(operation.confirmation(&targets, &scope, fields))
+    })
+    .await?
+}
+
+/// Returns the failed jobs that have the same queue and cause as the job `like`.
+fn similar_failures(machine: &Machine, like: JobId) -> Vec<&Job> {
+    let key = |job: &Job| (job.queue.clone(), failure::cause(job));
+    let wanted = machine.job(like).map(|job| key(job));
+    let grouped = machine.failures().take(failure::GROUPED_MAX).map(|job| &**job);
+    grouped.filter(|job| Some(key(job)) == wanted).collect()
 }
 
 pub(super) async fn confirm_matching(
@@ -250,10 +281,7 @@ async fn targets(
         }
         (_, Some(like), Some(entry)) => {
             let select = move |machine: &Machine| {
-                let key = |job: &Job| (job.queue.clone(), failure::cause(job));
-                let wanted = machine.job(like).map(|job| key(job));
-                let grouped = machine.failures().take(failure::GROUPED_MAX);
-                grouped.filter(|job| Some(key(job)) == wanted).map(|job| job.id).collect()
+                similar_failures(machine, like).iter().map(|job| job.id).collect()
             };
             at_entry(call, entry, select).await?
         }

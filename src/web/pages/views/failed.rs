@@ -8,7 +8,7 @@ use crate::types::QueueName;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
 use crate::web::pages::search::Terms;
 use crate::web::pages::search::failure::{self, GROUPED_MAX, Group};
-use crate::web::pages::widgets::buttons::button;
+use crate::web::pages::widgets::buttons::{button, confirmed};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{hidden_heading, jobs, number};
 use crate::web::pages::widgets::job_table;
@@ -78,6 +78,8 @@ fn row(frame: &Frame, group: &Group<'_>) -> Markup {
     let terms = Terms::default().with("status", "failed").with("queue", &newest.queue);
     let (like, entry) = (newest.id.to_string(), frame.applied.to_string());
     let label = format!("Retry {}", jobs(*count));
+    // The next row moves up after a retry, so a repeated click must not retry all of its jobs.
+    let button = if *count > 1 { confirmed } else { button };
     let example = failure::summary(newest).filter(|summary| !cause.starts_with(summary.as_str()));
     html! {
         tr data-key={ (newest.queue) " " (cause) } {

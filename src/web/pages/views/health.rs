@@ -165,8 +165,9 @@ fn failures(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
             @if total >= FAILURES_MAX as u64 { "At least " }
             (jobs(total)) " failed in the last hour"
             @if groups.len() > 1 && largest.count == 1 { ", each with a different error." } @else {
-                @if groups.len() > 1 { ", " (number(largest.count)) " of them" }
-                " in queue " (to_queue(frame, &largest.newest.queue)) ": "
+                @if groups.len() > 1 { ". The most common error affects " (jobs(largest.count)) }
+                " in queue " (to_queue(frame, &largest.newest.queue))
+                @if largest.count > 1 { ", for example" } ": "
                 code .error { (failure::summary(largest.newest).unwrap_or_default()) }
             }
         }
