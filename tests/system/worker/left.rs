@@ -197,9 +197,12 @@ fn guards_name_is_written_down_before_it_starts_anything() {
     let link =
         Link::open(program, &["guard".into()], 1, false, Some(&guard.folder), |_| {}).unwrap();
     let note = fs::read_to_string(guard.folder.join(NOTE)).unwrap();
-    let environment = fs::read(format!("/proc/{}/environ", link.pid())).unwrap();
-    let environment = String::from_utf8_lossy(&environment).into_owned();
-    assert!(environment.contains(&format!("RAFTQ_GUARD={}\0", note.trim_end())), "{note}");
+    let variable = format!("RAFTQ_GUARD={}", note.trim_end());
+    // The parent resumes during the child's `exec`, before the child has its new environment.
+    until(&format!("the guard has {variable}"), || {
+        let environment = fs::read(format!("/proc/{}/environ", link.pid())).unwrap();
+        environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
+    });
     assert_eq!(NOTE, doctor::GUARD, "the doctor knows the file");
 }
 
