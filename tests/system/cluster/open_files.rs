@@ -133,7 +133,7 @@ fn node_full_of_idle_clients_writes_its_log_runs_its_jobs_and_says_that_it_is_fu
     // The test's client and the worker use two more connections.
     let told = told.unwrap();
     assert!((told - 2..=told).contains(&held.len()), "{}: {warnings:?}", held.len());
-    assert!(log.contains("a snapshot at"), "{log}");
+    until("a snapshot is written", || node.log().contains("a snapshot at").then_some(()));
 }
 
 /// Another process on the host may take the last free file at any time.
