@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_std::channel::Receiver;
@@ -61,6 +62,8 @@ pub struct Transfer {
 /// to the same peer replaces this transfer, `ended` closes and nothing is reported.
 pub async fn run(ctx: Arc<Ctx>, transfer: Transfer, ended: Receiver<()>) {
     let to = transfer.to;
+    // Set while the whole file has been sent, and only the receiver's `Done` is outstanding.
+    let awaits_done = AtomicBool::new(false);
     let outcome = futures::select_biased! {
         word = ended.recv().fuse() => match word {
             Ok(()) => Err(None),
@@ -69,7 +72,7 @@ pub async fn run(ctx: Arc<Ctx>, transfer: Transfer, ended: Receiver<()>) {
                 return;
             }
         },
-        outcome = deliver(&ctx, &transfer).fuse() => outcome.map_err(Some),
+        outcome = deliver(&ctx, &transfer, &awaits_done).fuse() => outcome.map_err(Some),
     };
     match &outcome {
         Ok(index) => {
@@ -77,6 +80,12 @@ pub async fn run(ctx: Arc<Ctx>, transfer: Transfer, ended: Receiver<()>) {
             log::info!("node {to} has the snapshot up to entry {index}");
         }
         Err(Some(reason)) => log::warn!("the snapshot for node {to} was not delivered: {reason}"),
+        // The follower's Raft response uses another connection, and can arrive before `Done`. The
+        // Raft thread then aborts a transfer that has succeeded.
+        Err(None) if awaits_done.load(Ordering::Relaxed) => {
+            ctx.metrics().snapshots_sent.raise();
+            log::info!("sent the whole snapshot to node {to}");
+        }
         Err(None) => log::info!("the snapshot transfer to node {to} was cancelled"),
     }
     if !ctx.shared.inbox.peer_event(PeerEvent::Sent { to, outcome }) {
@@ -84,11 +93,17 @@ pub async fn run(ctx: Arc<Ctx>, transfer: Transfer, ended: Receiver<()>) {
     }
 }
 
-async fn deliver(ctx: &Ctx, transfer: &Transfer) -> Result<Index, String> {
+async fn deliver(
+    ctx: &Ctx,
+    transfer: &Transfer,
+    awaits_done: &AtomicBool,
+) -> Result<Index, String> {
     let to = transfer.to;
     let mut attempt = 1;
     loop {
-        match attempt_once(ctx, transfer).await {
+        let result = attempt_once(ctx, transfer, awaits_done).await;
+        awaits_done.store(false, Ordering::Relaxed);
+        match result {
             Ok(index) => return Ok(index),
             Err(Failure::Final(reason)) => return Err(reason),
             Err(Failure::Broken(error)) if attempt == ATTEMPTS_MAX => {
@@ -103,7 +118,11 @@ async fn deliver(ctx: &Ctx, transfer: &Transfer) -> Result<Index, String> {
     }
 }
 
-async fn attempt_once(ctx: &Ctx, transfer: &Transfer) -> Result<Index, Failure> {
+async fn attempt_once(
+    ctx: &Ctx,
+    transfer: &Transfer,
+    awaits_done: &AtomicBool,
+) -> Result<Index, Failure> {
     let Transfer { to, addr, term, index_min } = transfer;
     let (to, term, index_min) = (*to, *term, *index_min);
     let files = Arc::clone(&ctx.shared.snapshots);
@@ -128,7 +147,7 @@ async fn attempt_once(ctx: &Ctx, transfer: &Transfer) -> Result<Index, Failure> 
                     file.bytes
                 );
             }
-            let streamed = stream(ctx, &mut frames, &file, offset).await;
+            let streamed = stream(ctx, &mut frames, &file, offset, awaits_done).await;
             if matches!(streamed, Err(Failure::Final(_))) {
                 let files = Arc::clone(&ctx.shared.snapshots);
                 task::spawn_blocking(move || files.distrust(id)).await;
@@ -154,6 +173,7 @@ async fn stream(
     frames: &mut Frames,
     file: &SnapshotFile,
     mut offset: u64,
+    awaits_done: &AtomicBool,
 ) -> Result<(), Failure> {
     let mut acked = offset;
     loop {
@@ -165,6 +185,7 @@ async fn stream(
             ctx.metrics().snapshot_sent_bytes.add(count);
             offset += count;
         }
+        awaits_done.store(offset == file.bytes, Ordering::Relaxed);
         match hear(ctx, frames, ctx.config.patience.bulk).await? {
             BulkMessage::Window { id, offset: next } if id == file.id && next <= offset => {
                 acked = acked.max(next);

@@ -82,6 +82,7 @@ fn snapshot_arrives_whole_and_both_raft_threads_hear_of_it() {
     assert_eq!(outcome(&sender), Ok(Index(INDEX)));
     assert_whole(&sender, &files);
     assert_eq!(receiver.metrics().snapshots_received.value(), 1);
+    assert_eq!(sender.metrics().snapshots_sent.value(), 1);
 }
 
 #[test]
@@ -227,18 +228,18 @@ fn node_that_is_down_is_given_up_after_some_attempts() {
     assert!(reason.contains("5 attempts"), "{reason}");
 }
 
-#[test]
-fn sender_keeps_a_window_ahead_of_what_is_acknowledged_and_no_more() {
-    let slow = TcpListener::bind("127.0.0.1:0").unwrap();
+/// Starts a transfer of `chunks` chunks to a receiver that the test plays, and accepts the offer.
+fn transfer_to_test(chunks: usize) -> (Node, Client, [u8; 16]) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peers = vec![
         (NodeId(1), "127.0.0.1:1".to_owned()),
-        (NodeId(2), slow.local_addr().unwrap().to_string()),
+        (NodeId(2), listener.local_addr().unwrap().to_string()),
     ];
-    let files = Files::with_snapshot(INDEX, 20 * CHUNK_BYTES);
+    let files = Files::with_snapshot(INDEX, chunks * CHUNK_BYTES);
     let sender = Plan { peers, files, ..Plan::default() }.start();
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX));
     let mut receiver = loop {
-        let (client, role) = Client::accept(&slow, 2);
+        let (client, role) = Client::accept(&listener, 2);
         if role == Role::Bulk {
             break client;
         }
@@ -246,6 +247,25 @@ fn sender_keeps_a_window_ahead_of_what_is_acknowledged_and_no_more() {
     let offer = BulkMessage::from_frame(&receiver.frame().unwrap()).unwrap();
     let BulkMessage::Offer { id, .. } = offer else { panic!("{offer:?}") };
     receiver.send_frame(&BulkMessage::Accept { id, offset: 0 }.to_frame());
+    (sender, receiver, id)
+}
+
+/// The Raft thread aborts a transfer when the follower's Raft response arrives before `Done`.
+#[test]
+fn aborted_transfer_counts_as_sent_only_after_its_last_chunk() {
+    for (chunks, sent) in [(1, 1), (20, 0)] {
+        let (sender, mut receiver, _) = transfer_to_test(chunks);
+        chunk_bytes(&mut receiver);
+        until("a chunk is counted", || sender.metrics().snapshot_sent_bytes.value() > 0);
+        sender.net().abort_snapshot(NodeId(2));
+        assert_eq!(outcome(&sender), Err(None));
+        assert_eq!(sender.metrics().snapshots_sent.value(), sent, "{chunks} chunks");
+    }
+}
+
+#[test]
+fn sender_keeps_a_window_ahead_of_what_is_acknowledged_and_no_more() {
+    let (_sender, mut receiver, id) = transfer_to_test(20);
     let window = usize::try_from(WINDOW_BYTES).unwrap() / CHUNK_BYTES;
     let mut next = 0;
     for _ in 0..window {
