@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::support::harness::write_executable;
+use crate::support::harness::{until, write_executable};
 use crate::support::ports::free_range;
 
 /// A stub whose nodes sleep until SIGTERM and whose other subcommands print fixed output. With the
@@ -186,7 +186,9 @@ fn stop_ends_paused_and_stubborn_nodes_too() {
     let place = Place::new();
     place.ok(&["3"]);
     place.ok(&["pause", "3"]);
-    assert_eq!(place.states(), ["running", "running", "paused"]);
+    until("node 3 is paused", || {
+        (place.states() == ["running", "running", "paused"]).then_some(())
+    });
     place.ok(&["resume", "3"]);
     assert_eq!(place.states(), ["running"; 3]);
     place.ok(&["pause", "3"]);

@@ -16,6 +16,13 @@ fn with_jobs(name: &str) -> Cluster {
         log.contains("3 directories known").then_some(())
     });
     cluster.wait_whole();
+    // Nodes 1 and 2 can commit without node 3.
+    until("node 3 has every job", || {
+        let jobs = cluster.ok(&["--addrs", cluster.addr(3), "list", "--stale", "--json"]);
+        let committed = cluster.status()?["commit_index"].as_u64()?;
+        let durable: u64 = cluster.text_value(3, "raft", "durable_index")?.parse().ok()?;
+        (jobs.lines().count() == JOBS && durable >= committed).then_some(())
+    });
     cluster
 }
 

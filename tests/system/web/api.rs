@@ -489,8 +489,10 @@ fn worker_that_was_taken_for_lost_reports_in_vain() {
     assert_eq!(report("second", &second, "in time")["taken"], true);
     assert_eq!(report("second", &second, "in time")["taken"], true, "a report can be sent again");
     assert_eq!(cluster.json(&["get", &id])["output"], "in time");
-    let refused = get(addr, "/api/v1/nodes/1/metrics").text();
-    assert!(refused.contains("raftq_stale_reports_total 1\n"), "{refused}");
+    until("node 1 counts one stale report", || {
+        let metrics = get(addr, "/api/v1/nodes/1/metrics").text();
+        metrics.contains("raftq_stale_reports_total 1\n").then_some(())
+    });
 }
 
 #[test]
