@@ -76,6 +76,7 @@ pub(crate) fn run(addrs: &str, path: &Path, name: &str) -> Result<StopReport, Bo
         "payments",
         move |context, payload| {
             let payment = Payment::parse(&payload)?;
+            eprintln!("started: job {} under fence {}", context.id(), context.fence());
             // Simulated work. If the worker freezes here, the job may be reassigned.
             thread::sleep(payment.work);
             book(&store, &context, &worker_name, payment.amount)

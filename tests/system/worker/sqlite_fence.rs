@@ -27,8 +27,7 @@ use crate::support::harness::{self, Cluster, until};
 /// has registered anew.
 const ROUNDS: usize = 3;
 
-/// Jobs per round, and the duration of each. A round must last long enough for the test to freeze
-/// the worker while jobs are running.
+/// Jobs per round, and the duration of each.
 const JOBS: usize = 50;
 const WORK_MS: u64 = 200;
 
@@ -64,16 +63,20 @@ impl Bank {
         );
     }
 
-    /// Stops the process outside a write, because its lock would block the other workers.
-    fn freeze(&self, store: &Connection) {
-        store.execute_batch("BEGIN EXCLUSIVE").unwrap();
+    fn freeze(&self) {
         self.signal("STOP");
         until("all its threads stand still", || {
             let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
             let mut stats = threads.map(|it| fs::read_to_string(it.unwrap().path().join("stat")));
             stats.all(|stat| stat.is_ok_and(|stat| stat.contains(") T "))).then_some(())
         });
-        store.execute_batch("ROLLBACK").unwrap();
+    }
+
+    /// Counts the jobs among `ids` whose handler has started. The cluster lists a job as running
+    /// before that.
+    fn started(&self, ids: &[JobId]) -> usize {
+        let log = fs::read_to_string(&self.log).unwrap();
+        ids.iter().filter(|id| log.contains(&format!("started: job {id} "))).count()
     }
 
     /// Counts this worker's writes that the store rejected.
@@ -177,11 +180,15 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
         let jobs = new
             .iter()
             .map(|(id, amount)| Job::payload("payments", format!("{amount} {WORK_MS}")).id(*id));
+        // The lock keeps the handlers from writing before the freeze. It also keeps the worker from
+        // freezing during a write, which would block the other worker.
+        store.execute_batch("BEGIN EXCLUSIVE").unwrap();
         assert!(client.submit_batch(jobs).unwrap().iter().all(Result::is_ok));
         let ids: Vec<JobId> = new.iter().map(|(id, _)| *id).collect();
         submitted.extend(new);
-        until("it holds several jobs", || (frozen.holds(&client).len() >= 4).then_some(()));
-        frozen.freeze(&store);
+        until("it runs several handlers", || (frozen.started(&ids) >= 4).then_some(()));
+        frozen.freeze();
+        store.execute_batch("ROLLBACK").unwrap();
         let held = frozen.holds(&client);
 
         // The other worker finishes all jobs, including those of the frozen worker.
