@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::support::harness::{Cluster, until};
 use crate::support::http::call;
 use crate::support::probe::Caller;
+use crate::web::heartbeats::Heartbeats;
 
 fn id(cluster: &Cluster, args: &[&str]) -> String {
     cluster.ok(args).trim().to_owned()
@@ -71,6 +72,7 @@ fn a_worker_token_reads_the_inputs_of_its_own_attempts_only() {
         json!({"queue": "part", "payload": {"n": 1}, "keep-output": 50_000, "meta": {"a": "b"}});
     let part = post("jobs:batch", json!({"jobs": [part]}))["jobs"][0]["id"].clone();
     let start = post("workers/w:register", json!({"queues": ["part"]}))["incarnation"].clone();
+    let heartbeats = Heartbeats::start(addr, "w", &start);
     let attempt = until("an assignment", || {
         post("workers/w:reserve", json!({"incarnation": start, "wait": "5s"}))["jobs"]
             .get(0)
@@ -80,6 +82,7 @@ fn a_worker_token_reads_the_inputs_of_its_own_attempts_only() {
     let (output, stderr) = ("x".repeat(49_999), "too much");
     let report = json!({"id": part, "fence": attempt["fence"], "output": output, "stderr": stderr});
     assert_eq!(post("workers/w:report", json!({"jobs": [report]}))["jobs"][0]["output_cut"], true);
+    drop(heartbeats);
 
     let connect = || raftq::Client::builder().seeds([addr]);
     let admin = raftq::blocking::Client::from(connect().build().unwrap());

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use raftq::client::job::new_id;
 use serde_json::{Value, json};
 
+use super::heartbeats::Heartbeats;
 use super::schema::{faults, resolved};
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::http::{self, call, get};
@@ -175,12 +176,18 @@ fn every_route_answers_as_it_is_described() {
         check_response(&spec, described, &answer)
     };
     let ids = [job, failed, held];
+    let mut heartbeats = None;
     for (method, path, body) in tour(&ids, "tourist") {
-        check(method, &path, &body);
+        let response = check(method, &path, &body);
+        if path.ends_with(":register") {
+            heartbeats = Some(Heartbeats::start(addr, "tourist", &response["incarnation"]));
+        }
     }
+    drop(heartbeats);
     // The worker routes need values from earlier responses.
     let start = check("POST", "workers/tourist:register", &json!({"queues": ["tour"]}));
     let start = &start["incarnation"];
+    let heartbeats = Heartbeats::start(addr, "tourist", start);
     let reserve = json!({"incarnation": start, "wait": "20s"});
     let reserved = check("POST", "workers/tourist:reserve", &reserve);
     let attempt = json!({"id": reserved["jobs"][0]["id"], "fence": reserved["jobs"][0]["fence"]});
@@ -197,6 +204,7 @@ fn every_route_answers_as_it_is_described() {
     let reported = check("POST", "workers/tourist:report", &json!({"jobs": [end]}));
     assert_eq!(reported["jobs"][0]["taken"], true);
     check("POST", "workers/tourist:release", &json!({"incarnation": start, "leaving": true}));
+    drop(heartbeats);
     check("GET", "events?after=oldest", &NONE);
     let leader = cluster.leader();
     let other = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
@@ -274,7 +282,8 @@ fn objects_are_those_of_the_command_line() {
     let id = cluster.ok(&["submit", "--retries", "1", "--backoff", "0s", "--", "sh", "-c", script]);
     let id = id.trim();
     cluster.ok(&["submit", "--queue", "mail", "--in", "1h", "--payload", "<b>&'\"\u{fc}"]);
-    cluster.ok(&["cron", "add", "tidy", "@hourly", "--", "true"]);
+    // The cron must not fire between two reads that are compared.
+    cluster.ok(&["cron", "add", "tidy", "@yearly", "--", "true"]);
     cluster.ok(&["queue", "limit", "mail", "2"]);
     cluster.raftq(&["wait", id]);
     assert_eq!(get(addr, &format!("/api/v1/jobs/{id}")).json(), cluster.json(&["get", id]));
@@ -290,7 +299,10 @@ fn objects_are_those_of_the_command_line() {
     jobs.reverse();
     assert_eq!(get(addr, "/api/v1/jobs").json()["jobs"], json!(jobs), "the newest come first");
     assert_eq!(get(addr, "/api/v1/queues").json()["queues"], json!(lines(&["queue", "list"])));
-    assert_eq!(get(addr, "/api/v1/workers").json()["workers"], json!(lines(&["workers"])));
+    // A stalled node's worker may lose its lease and register again between the two reads.
+    until("both list the same workers", || {
+        (get(addr, "/api/v1/workers").json()["workers"] == json!(lines(&["workers"]))).then_some(())
+    });
     let crons = get(addr, "/api/v1/crons").json();
     assert_eq!(crons["crons"][0], cluster.json(&["cron", "show", "tidy"]));
     assert_eq!(get(addr, "/api/v1/crons/tidy").json(), crons["crons"][0]);
@@ -467,15 +479,18 @@ fn worker_that_was_taken_for_lost_reports_in_vain() {
     let register = json!({"queues": ["mail"]});
     let reserve = |worker: &str| {
         let start = call(addr, "POST", &format!("workers/{worker}:register"), &register).json();
+        let heartbeats = Heartbeats::start(addr, worker, &start["incarnation"]);
         let asked = json!({"incarnation": start["incarnation"], "wait": "20s"});
-        call(addr, "POST", &format!("workers/{worker}:reserve"), &asked).json()["jobs"][0].clone()
+        let reserved = call(addr, "POST", &format!("workers/{worker}:reserve"), &asked).json();
+        (reserved["jobs"][0].clone(), heartbeats)
     };
-    // The first worker sends no heartbeat, so the job is reassigned to the second.
-    let first = reserve("first");
+    // The first worker stops its heartbeats, so the job is reassigned to the second.
+    let (first, heartbeats) = reserve("first");
+    drop(heartbeats);
     assert_eq!((&first["id"], &first["payload"]), (&json!(id), &json!("x")));
-    let second = until("the job is given out again", || {
-        let job = reserve("second");
-        job.is_object().then_some(job)
+    let (second, _heartbeats) = until("the job is given out again", || {
+        let (job, heartbeats) = reserve("second");
+        job.is_object().then_some((job, heartbeats))
     });
     assert_eq!(second["id"], first["id"]);
     let report = |worker: &str, job: &Value, output: &str| {
@@ -504,6 +519,7 @@ fn what_was_reported_at_one_node_is_not_given_out_again_by_another() {
     assert_eq!(batch.json()["jobs"].as_array().unwrap().len(), JOBS);
     let register = json!({"queues": ["mail"]});
     let start = call(cluster.addr(1), "POST", "workers/w:register", &register).json();
+    let _heartbeats = Heartbeats::start(cluster.addr(1), "w", &start["incarnation"]);
     let ask = json!({"incarnation": start["incarnation"], "wait": "20s"});
     let mut seen = BTreeSet::new();
     for (at, reported_at) in (0..JOBS).zip([1, 2, 3].into_iter().cycle()) {

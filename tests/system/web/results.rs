@@ -2,26 +2,28 @@
 
 use serde_json::{Value, json};
 
+use super::heartbeats::Heartbeats;
 use crate::support::harness::{Cluster, until};
 use crate::support::http::{self, Answer, call, get};
 
 /// Submits a payload with these options, and returns its attempt once worker `w` has it.
-fn attempt(cluster: &Cluster, mut job: Value) -> (String, Value) {
+fn attempt(cluster: &Cluster, mut job: Value) -> (String, Value, Heartbeats) {
     let addr = cluster.addr(1);
     let queue = raftq::client::job::new_id().to_string();
     (job["queue"], job["payload"]) = (json!(queue), json!("x"));
     assert_eq!(call(addr, "POST", "jobs", &job).status, 201);
     let start = call(addr, "POST", "workers/w:register", &json!({"queues": [queue]})).json();
+    let heartbeats = Heartbeats::start(addr, "w", &start["incarnation"]);
     let reserve = json!({"incarnation": start["incarnation"], "wait": "5s"});
     let job = until("the job is assigned", || {
         call(addr, "POST", "workers/w:reserve", &reserve).json()["jobs"].get(0).cloned()
     });
-    (job["id"].as_str().unwrap().into(), job["fence"].clone())
+    (job["id"].as_str().unwrap().into(), job["fence"].clone(), heartbeats)
 }
 
 /// Reports on a new job with these raw JSON fields. Returns the response and the job.
 fn report(cluster: &Cluster, options: Value, fields: &[u8]) -> (Answer, Value) {
-    let (addr, (id, fence)) = (cluster.addr(1), attempt(cluster, options));
+    let (addr, (id, fence, _heartbeats)) = (cluster.addr(1), attempt(cluster, options));
     let start = format!(r#"{{"jobs":[{{"id":"{id}","fence":{fence},"#);
     let body = [start.as_bytes(), fields, b"}]}"].concat();
     let head = format!(
