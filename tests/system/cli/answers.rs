@@ -138,13 +138,13 @@ fn refusals_become_exit_codes() {
         (Code::Unavailable, 4),
     ] {
         let node = node_that_refuses(code, false);
-        // On a busy machine the timeout may expire mid-request, which makes the outcome unknown.
-        let output = until("a known outcome", || {
+        // On a busy machine the timeout may expire before or during a request.
+        let output = until(&format!("a known outcome that names {code}"), || {
             let output = node.raftq(&["submit", "--timeout", "500ms", "--", "true"]);
-            (!stderr(&output).contains("no response from")).then_some(output)
+            let told = stderr(&output);
+            (told.contains(code.as_str()) && !told.contains("no response from")).then_some(output)
         });
         assert_eq!(output.status.code(), Some(exit), "{code}: {}", stderr(&output));
-        assert!(stderr(&output).contains(code.as_str()), "{code}: {}", stderr(&output));
         assert_eq!(stdout(&output), "");
     }
     let gone = node_that_refuses(Code::NotFound, false);

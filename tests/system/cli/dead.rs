@@ -421,7 +421,7 @@ fn submit_that_asks_again_is_the_same_job() {
     let id = ID.to_string();
     let asks = "--priority 0 --ttl 1h --job-timeout 1500ms --retries 3 --backoff 10s --backoff-max 1m \
         --tag zone=a --tag gpu";
-    for when in ["--in 90s", "--at 23:59", "--at 2026-11-27T11:00:00.5+01:00"] {
+    let check = |when: &str| {
         let words = format!("submit --timeout 3s --id {id} --queue q {asks} {when} -- true");
         let (job, words) = sent(&words.split(' ').collect::<Vec<_>>());
         let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -429,5 +429,11 @@ fn submit_that_asks_again_is_the_same_job() {
         assert!(!words.contains(&"23:59"), "tomorrow this is another time: {words:?}");
         words.splice(1..1, ["--timeout", "3s"]);
         assert_eq!(sent(&words).0, job, "{words:?}");
-    }
+    };
+    // Each run waits for its whole timeout.
+    std::thread::scope(|scope| {
+        for when in ["--in 90s", "--at 23:59", "--at 2026-11-27T11:00:00.5+01:00"] {
+            scope.spawn(move || check(when));
+        }
+    });
 }

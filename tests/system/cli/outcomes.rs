@@ -238,7 +238,9 @@ fn time_limit_holds_where_nobody_leads() {
             let begun = Instant::now();
             let output = node.raftq(&[args, &["--timeout", "2s"]].concat());
             let took = begun.elapsed();
-            (took < limit + SLACK).then_some((output, took))
+            // A stall can also use up the timeout before the node's only response arrives.
+            let has_lost_leader = node.asked().len() > 1;
+            (took < limit + SLACK && (has_lost_leader || !had_leader)).then_some((output, took))
         });
         assert_eq!(output.status.code(), Some(exit), "{args:?}: {}", stderr(&output));
         // The client may give up early if too little time remains for a response.

@@ -197,6 +197,10 @@ fn stop_ends_paused_and_stubborn_nodes_too() {
     assert!(!pids.iter().any(|pid| lives(pid)), "somebody is still there");
     place.command(&["3"]).env("NODE_FLAGS", "STUBBORN").output().unwrap();
     let pids = [1, 2, 3].map(|id| place.pid(id));
+    // The stub opens its FIFO after it has set its trap.
+    until("the nodes ignore SIGTERM", || {
+        pids.iter().all(|pid| fs::read_link(format!("/proc/{pid}/fd/8")).is_ok()).then_some(())
+    });
     let stopped = place.command(&["stop"]).env("STOP_SECONDS", "1").output().unwrap();
     assert!(said(&stopped).contains("SIGKILL"), "{}", said(&stopped));
     assert!(!pids.iter().any(|pid| lives(pid)), "somebody is still there");
@@ -275,8 +279,14 @@ fn call_waits_for_another_and_gives_up_in_the_end() {
         Err(TryLockError::WouldBlock) => panic!("the nodes hold the lock of the script"),
         Err(TryLockError::Error(error)) => panic!("{error}"),
     }
-    for verb in [&["3"][..], &["stop"], &["kill", "1"], &["pause", "1"], &["restart", "1"]] {
-        let output = place.command(verb).env("LOCK_SECONDS", "1").output().unwrap();
+    let verbs = [&["3"][..], &["stop"], &["kill", "1"], &["pause", "1"], &["restart", "1"]];
+    let calls = verbs.map(|verb| {
+        let mut command = place.command(verb);
+        command.env("LOCK_SECONDS", "1").stdin(Stdio::null());
+        (verb, command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
+    });
+    for (verb, call) in calls {
+        let output = call.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{verb:?}");
         assert!(said(&output).contains("still at work"), "{}", said(&output));
     }

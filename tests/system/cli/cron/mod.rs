@@ -172,14 +172,20 @@ fn job_of_a_trigger_is_named_though_stdout_takes_nothing() {
 
 #[test]
 fn change_whose_outcome_is_unknown_says_how_to_ask_again() {
-    for (args, hint) in [
+    let cases = [
         (&["add", "a", "@daily", "--payload", "x"][..], "safe to repeat"),
         (&["pause", "a"], "safe to repeat"),
         (&["remove", "a"], "exit code 3 means that the cron was already removed"),
         (&["trigger", "a"], "cron trigger a --id "),
-    ] {
+    ];
+    // Each run waits for its whole timeout, so they run concurrently.
+    let runs = cases.map(|(args, hint)| {
         let node = node_that_refuses(Code::DeadlineExceeded, true);
-        let output = node.raftq(&[&["cron"], args, &["--timeout", "3s"]].concat());
+        let mut command = node.command(&[&["cron"], args, &["--timeout", "3s"]].concat());
+        (args, hint, command.spawn().unwrap())
+    });
+    for (args, hint, child) in runs {
+        let output = child.wait_with_output().unwrap();
         assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(6), ""), "{args:?}");
         assert!(stderr(&output).contains(hint), "{}", stderr(&output));
     }
