@@ -75,6 +75,13 @@ fn kill_after_patience(child: &Child) -> Sender<()> {
     watchdog
 }
 
+fn has_stopped_thread(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process exists");
+    threads.flatten().any(|thread| {
+        fs::read_to_string(thread.path().join("status")).is_ok_and(|it| it.contains("State:\tT"))
+    })
+}
+
 fn with_small_segments<'a>(flags: &[&'a str]) -> Vec<&'a str> {
     let is_sized = flags.iter().any(|flag| ["--segment", "--log-keep"].contains(flag));
     if is_sized { flags.to_vec() } else { [flags, &SMALL_SEGMENTS].concat() }
@@ -268,13 +275,19 @@ impl Cluster {
         self.nodes[id - 1].child = Some(command.spawn().expect("the node starts"));
     }
 
-    /// Sends a signal to a node, by its number.
+    /// Sends a signal to a node, by its name. After `STOP`, waits until the node has stopped.
     pub fn signal(&self, id: usize, signal: &str) {
         let done = Command::new("kill")
             .args([&format!("-{signal}"), &self.pid(id).to_string()])
             .status()
             .expect("kill");
         assert!(done.success(), "kill -{signal} node {id}");
+        // The other threads keep running until one thread is scheduled and takes the signal.
+        let start = Instant::now();
+        while signal == "STOP" && !has_stopped_thread(self.pid(id)) {
+            assert!(start.elapsed() < PATIENCE, "node {id} does not stop");
+            std::thread::park_timeout(Duration::from_millis(1));
+        }
     }
 
     /// Kills a node as `kill -9` does.
@@ -370,6 +383,20 @@ impl Cluster {
             let workers = self.ok(&["workers", "--json"]);
             (workers.matches("\"state\":\"live\"").count() == self.nodes.len()).then_some(())
         });
+    }
+
+    /// Waits until the log records every node's directory, about a second after the first election.
+    pub fn wait_directories(&self) {
+        let known = format!("{} directories known", self.nodes.len());
+        until(&known, || self.ok(&["log", "list", "--limit", "1000"]).find(&known));
+    }
+
+    /// Waits until a node has synced the entries that it has applied so far. A follower can apply
+    /// an entry before writing it.
+    pub fn wait_durable(&self, id: usize) {
+        let index = |key: &str| self.text_value(id, "raft", key)?.parse::<u64>().ok();
+        let applied = until("the applied index", || index("applied_index"));
+        until("a synced log", || index("durable_index").filter(|durable| *durable >= applied));
     }
 
     /// Waits until all nodes have the same digest at one index above `above`; returns the index.

@@ -11,10 +11,7 @@ const JOBS: usize = 5;
 fn with_jobs(name: &str) -> Cluster {
     let cluster = Cluster::start(name, 3, &["--slots", "0"]);
     (0..JOBS).for_each(|_| drop(cluster.ok(&["submit", "--queue", "kept", "--payload", "x"])));
-    until("three directories in the log", || {
-        let log = cluster.ok(&["log", "list", "--limit", "1000"]);
-        log.contains("3 directories known").then_some(())
-    });
+    cluster.wait_directories();
     cluster.wait_whole();
     // Nodes 1 and 2 can commit without node 3.
     until("node 3 has every job", || {

@@ -23,10 +23,7 @@ const PAYLOAD_BYTES: usize = 400;
 pub(crate) fn small(name: &str, count: usize) -> Cluster {
     let cluster = Cluster::start(name, count, &SMALL);
     // The log must record the directories before a test damages one of them.
-    until("all directories in the log", || {
-        let log = cluster.ok(&["log", "list", "--limit", "1000"]);
-        log.contains(&format!("{count} directories known")).then_some(())
-    });
+    cluster.wait_directories();
     cluster
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 
 use async_std::task::block_on;
 use raftq::client::client::{CallOptions, Client};
@@ -21,6 +22,18 @@ fn call(client: &Client, request: Request) -> Result<Reply, Code> {
     let options = CallOptions::timeout(std::time::Duration::from_secs(10));
     let answer = block_on(client.call(request, options));
     answer.map_err(|error| error.refusal().map_or(Code::Internal, |refusal| refusal.code))
+}
+
+/// Repeats a heartbeat until the result is dropped, so that the worker's lease does not expire.
+fn keep_alive(client: Client, heartbeat: Request) -> Sender<()> {
+    let (alive, dropped) = channel();
+    let interval = std::time::Duration::from_millis(200);
+    std::thread::spawn(move || {
+        while dropped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            call(&client, heartbeat.clone()).ok();
+        }
+    });
+    alive
 }
 
 #[test]
@@ -101,6 +114,7 @@ fn worker_reports_only_the_jobs_that_it_was_given() {
         held: Vec::new(),
     };
     assert!(call(&own, beat.clone()).is_ok());
+    let _alive = keep_alive(own.clone(), beat.clone());
     assert_eq!(call(&other, beat), Err(Code::PermissionDenied));
     let id = cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
     let id: JobId = id.trim().parse().unwrap();

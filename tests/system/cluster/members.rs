@@ -57,6 +57,8 @@ fn ended(node: &mut Command) -> Output {
 #[test]
 fn m4_m9_m11_a_lost_directory_is_replaced_and_the_old_one_ends_for_good() {
     let mut cluster = with_jobs("replace", 3);
+    // `--replace` is required only once the log records the node's directory.
+    cluster.wait_directories();
     let seed = cluster.addr(1).to_owned();
     let spare = cluster.add_node();
     let ask =
@@ -174,7 +176,7 @@ fn an_observer_reads_and_runs_commands_and_is_not_missed() {
         "hello"
     );
     let read = ["--addrs", cluster.addr(id), "list", "--stale", "--queue", "kept", "--json"];
-    assert_eq!(cluster.ok(&read).lines().count(), JOBS);
+    until("the observer has all", || (cluster.ok(&read).lines().count() == JOBS).then_some(()));
     says(&cluster.raftq(&["cluster", "transfer", "--to", "2"]), 1, "no voter");
     cluster.ok(&["cluster", "may-stop", "2"]);
     cluster.kill(id);
@@ -232,6 +234,7 @@ fn m12_m15_p9_a_blank_majority_says_what_to_do_and_that_brings_all_jobs_back() {
     let (seed, data) = (cluster.addr(3).to_owned(), cluster.data(3));
     let kept = ["--addrs", &seed, "list", "--stale", "--json"];
     until("node 3 has all", || (cluster.ok(&kept).lines().count() == JOBS).then_some(()));
+    cluster.wait_durable(3);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     for id in [1, 2] {
         // Imitate a new file system.
@@ -276,7 +279,8 @@ fn a_ticket_adds_a_node_to_an_encrypted_cluster_and_another_replaces_it() {
             "60s",
         ]);
         wait_role(&cluster, id, &["observer"]);
-        assert!(cluster.log(1).contains(&format!("node 2 at {}, encrypted", cluster.addr(id))));
+        let linked = format!("node 2 at {}, encrypted", cluster.addr(id));
+        until(&linked, || cluster.log(1).find(&linked));
         cluster.kill(id);
         cluster.move_node(id);
         for dir in ["node2", "node2-tls"] {

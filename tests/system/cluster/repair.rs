@@ -71,8 +71,10 @@ fn read(cluster: &Cluster, node: usize, id: JobId) -> Result<Body, Code> {
     }
 }
 
+/// Waits until the node has applied the job's entry and written it to its log.
 fn wait_applied(cluster: &Cluster, node: usize, id: JobId) {
     until("the job on the node", || read(cluster, node, id).ok());
+    cluster.wait_durable(node);
 }
 
 fn assert_intact(cluster: &Cluster, node: usize, ids: &[JobId]) {
@@ -140,8 +142,9 @@ fn scrub_repairs_a_different_payload_on_each_node() {
     for node in cluster.ids() {
         wait_repaired(&cluster, node);
         assert_eq!(metric(&cluster, node, "raftq_fetched_payloads_total"), 1);
-        let log = cluster.log(node);
-        assert!(log.contains("is damaged") && log.contains("is repaired"), "{log}");
+        for words in ["is damaged", "is repaired"] {
+            until(words, || cluster.log(node).find(words));
+        }
         assert_intact(&cluster, node, &ids);
     }
     restart_all(&mut cluster);

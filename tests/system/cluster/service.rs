@@ -303,6 +303,8 @@ fn counters_begin_at_zero_and_count_an_event_on_one_node() {
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.ids().into_iter().for_each(|id| cluster.spawn(id));
     cluster.ok(&["cluster", "ready", "--wait", "--timeout", "60s"]);
+    // A quorum can be ready before the third node listens.
+    cluster.wait_whole();
     assert_eq!(fired(&cluster), 0);
 }
 

@@ -160,7 +160,8 @@ fn heartbeats_and_election_timeouts_have_their_intervals() {
 #[test]
 fn node_is_alive_for_3_s_after_its_last_response() {
     let (mut cluster, client) = start("spec liveness", 3);
-    let (leader, silent) = (cluster.leader(), cluster.leader() % 3 + 1);
+    let leader = cluster.leader();
+    let silent = leader % 3 + 1;
     let addr = cluster.addr(silent).to_owned();
     cluster.kill(silent);
     until("the node is not alive", || {
@@ -362,6 +363,8 @@ fn survives(nodes: usize, failures: usize) {
         for id in &jobs {
             client.get(*id).unwrap_or_else(|error| panic!("after {failed} failures: {error}"));
         }
+        // The kill would lose a line that the logging thread has not written yet.
+        until("the leader logs its term", || cluster.log(leader).find("this node leads, in term "));
         cluster.kill(leader);
         alive.retain(|node| *node != leader);
     }

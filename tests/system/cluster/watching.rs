@@ -10,7 +10,7 @@ use raftq::client::blocking::Client;
 use raftq::client::job::Job;
 
 use crate::support::certificates::Process;
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{Cluster, PATIENCE, until};
 
 /// A `raftq watch` process and its output.
 struct Watching {
@@ -56,7 +56,8 @@ fn a_watch_of_a_node_that_is_killed_goes_on_elsewhere_without_gap_or_repetition(
     let stop = Arc::new(AtomicBool::new(false));
     let (addrs, stopped) = (cluster.addrs(), Arc::clone(&stop));
     let load = std::thread::spawn(move || {
-        let client = Client::builder().seeds(addrs.split(',').map(String::from)).build().unwrap();
+        let client = Client::builder().seeds(addrs.split(',')).request_timeout(PATIENCE);
+        let client = client.build().unwrap();
         let mut count = 0;
         while !stopped.load(Ordering::Relaxed) {
             client.submit(Job::command(["true"])).unwrap();
@@ -94,6 +95,12 @@ fn a_place_that_no_node_has_any_more_is_an_error_that_names_the_first() {
     let line = serde_json::json!({"queue": "kept", "payload": "x"});
     let batch = format!("{line}\n").repeat(10_000);
     assert!(cluster.raftq_in(&["submit", "--batch", "-"], batch.as_bytes()).status.success());
+    // A node that lags still has position 1, and would serve the watch.
+    let applied = |id: usize| cluster.text_value(id, "raft", "applied_index")?.parse::<u64>().ok();
+    let last = cluster.ids().into_iter().map(applied).max().unwrap();
+    for id in cluster.ids() {
+        until("the batch on every node", || (applied(id) >= last).then_some(()));
+    }
     let output = cluster.raftq(&["watch", "--from", "1"]);
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{told}");

@@ -314,12 +314,14 @@ fn m15_best_survivor_becomes_a_cluster_that_old_members_cannot_join() {
     cluster.ok(&["queue", "limit", "mail", "3"]);
     // A node that has served a backup has every acknowledged entry.
     cluster.ok(&["backup", "save", &file, "--addrs", cluster.addr(1)]);
+    cluster.wait_durable(1);
     cluster.kill(1);
     let large = client(cluster.addr(2)).submit(Job::payload("mail", vec![7; 300_000])).unwrap().id;
     let before = client(cluster.addr(2)).get(large).unwrap();
     cluster.ok(&["backup", "save", &file, "--addrs", cluster.addr(2)]);
     let recover = ["recover", &behind, &best, "--confirm", &old_id];
     ends(&cluster.raftq(&recover), 1, "in use");
+    cluster.wait_durable(2);
     cluster.kill(2);
     // No survivor will have this entry.
     let lost = cluster.json(&["submit", "--queue", "mail", "--payload", "x"]);
