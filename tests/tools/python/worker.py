@@ -94,6 +94,12 @@ def end(job):
     return {"bytes": b"\x00\xff", "str": "é", "nothing": None, "number": 3, "long": "a" * 20_000 + "z"}.get(what, what)
 
 
+def stop():
+    raftq.Worker.stop(worker)
+    os.write(1, b"stopping\n")
+
+
+worker.stop = stop
 worker.run()
 assert threading.main_thread().is_alive()
 sys.stdout.write(f"finished {worker.finished} abandoned {worker.abandoned}\n")  # in one piece: handlers go on
