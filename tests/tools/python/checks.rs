@@ -124,7 +124,8 @@ fn a_worker_starts_and_stops_without_polling() {
 
 fn a_worker_polls_the_new_leader_while_the_old_one_is_frozen() {
     let cluster = Cluster::start("python poll", 3, &["--slots", "0"]);
-    check(&cluster, &format!("worker_checks frozen_leader {}", cluster.pid(cluster.leader())));
+    let pids = [1, 2, 3].map(|id| cluster.pid(id).to_string()).join(" ");
+    check(&cluster, &format!("worker_checks frozen_leader {pids}"));
 }
 
 fn a_worker_with_stuck_handlers_logs_their_stacks_and_exits() {

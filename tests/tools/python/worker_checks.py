@@ -85,8 +85,10 @@ def doubled_sigterm():
 
     def send_twice(*_arguments):
         # Pending signals would merge. In the main thread, each is handled before the call returns.
-        signal.raise_signal(signal.SIGTERM)
-        signal.raise_signal(signal.SIGTERM)
+        # The clock stands still, because this thread may be preempted between the two.
+        with mock.patch.object(time, "monotonic", return_value=time.monotonic()):
+            signal.raise_signal(signal.SIGTERM)
+            signal.raise_signal(signal.SIGTERM)
 
     signal.signal(signal.SIGUSR1, send_twice)
 
@@ -232,7 +234,7 @@ def no_polling() -> None:
     assert (thread.is_alive(), worker.finished) == (False, 1)
 
 
-def frozen_leader(leader_pid: str) -> None:
+def frozen_leader(*node_pids: str) -> None:
     """A worker whose poll waits at a frozen leader gets jobs from the new leader."""
     worker = raftq.Worker(ADDRS)
     worker.task("mail")(lambda job: None)
@@ -241,14 +243,15 @@ def frozen_leader(leader_pid: str) -> None:
         finish("mail")
         status = client.status()
         others = [node["addr"] for node in status["nodes"] if node["id"] != status["leader"]]
-        os.kill(int(leader_pid), signal.SIGSTOP)
+        leader_pid = int(node_pids[status["leader"] - 1])
+        os.kill(leader_pid, signal.SIGSTOP)
         followers = [raftq.Client(address) for address in others]
         until("there is a new leader", lambda: all(
             each.status(local=True).get("leader") not in (None, status["leader"])
             for each in followers))
         job_id = followers[0].submit(payload=b"", queue="mail")
         assert followers[0].wait([job_id], PATIENCE)[job_id]["status"] == "completed"
-        os.kill(int(leader_pid), signal.SIGCONT)
+        os.kill(leader_pid, signal.SIGCONT)
 
     with mock.patch.object(raftq, "RESERVE_MS", 30_000):
         run_beside(worker, check)
