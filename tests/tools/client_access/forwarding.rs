@@ -36,6 +36,8 @@ pub(crate) fn tests() -> Vec<Test> {
 struct Network {
     /// Pairs of a node's address and the one that clients see.
     replacements: OnceLock<Vec<(String, String)>>,
+    /// The node that the program can reach.
+    reachable: OnceLock<usize>,
     /// Makes the nodes skip the `forward` key, as older releases do.
     hides_forward: AtomicBool,
 }
@@ -119,7 +121,9 @@ fn start(
     mut advertise: impl FnMut(&str, &str) -> String,
 ) -> Cluster {
     let cluster = Cluster::start("forwarded port", 3, &["--slots", "0"]);
-    program.addrs.clone_from(&proxy(cluster.addr(cluster.leader() % 3 + 1), network).addr);
+    let follower = cluster.leader() % 3 + 1;
+    network.reachable.set(follower).unwrap();
+    program.addrs.clone_from(&proxy(cluster.addr(follower), network).addr);
     let real = cluster.ids().into_iter().map(|id| cluster.addr(id));
     let replacements = real.map(|addr| (addr.to_owned(), advertise(addr, &program.addrs)));
     network.replacements.set(replacements.collect()).unwrap();
@@ -147,7 +151,7 @@ fn a_follower_is_enough_when_it_has_the_leaders_address(mut program: Program) {
 }
 
 fn a_worker_forwards_until_the_leader_responds(mut program: Program) {
-    let (network, mut gates) = (Arc::default(), Vec::new());
+    let (network, mut gates) = (Arc::new(Network::default()), Vec::new());
     let cluster = start(&mut program, &network, |addr, _| {
         let gate = proxy(addr, &network);
         gate.is_black_hole.store(true, SeqCst);
@@ -157,8 +161,9 @@ fn a_worker_forwards_until_the_leader_responds(mut program: Program) {
     program.submit(10).expect(0, "");
     let mut worker = program.worker();
     worker.completes_a_job(&cluster);
-    // The proxy leads to the node after the leader, so this one is unreachable too.
-    let next = ((cluster.leader() + 1) % 3 + 1).to_string();
+    // The next leader must be unreachable too.
+    let excluded = [cluster.leader(), *network.reachable.get().unwrap()];
+    let next = cluster.ids().into_iter().find(|id| !excluded.contains(id)).unwrap().to_string();
     let transfer = ["cluster", "transfer", "--to", next.as_str()];
     until("a transfer", || cluster.raftq(&transfer).status.success().then_some(()));
     worker.completes_a_job(&cluster);
