@@ -172,6 +172,7 @@ pub(super) fn is_anybody(user: u32) -> bool {
 mod tests {
     use std::io::Write;
     use std::net::{Shutdown, TcpListener, TcpStream};
+    use std::time::Duration;
 
     use super::*;
 
@@ -220,6 +221,13 @@ mod tests {
         let (mut caller, accepted) = connected("127.0.0.1:0", "127.0.0.1");
         caller.write_all(b"x").unwrap();
         drop(caller);
+        // A child that another test forks holds the socket until its `exec`.
+        for _ in 0..2000 {
+            if both(&accepted) == [None, None] {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
         assert_eq!(both(&accepted), [None, None]);
     }
 

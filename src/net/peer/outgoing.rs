@@ -512,6 +512,8 @@ mod tests {
         let (queue, outbox) = queue();
         let (near, far) = sockets();
         outbox.open(Some(near));
+        // A child that another test forks would keep the connection open until its `exec`.
+        far.shutdown(std::net::Shutdown::Both).unwrap();
         drop(far);
         // The first write may still succeed, and triggers a reset.
         while lock(&outbox.link.direct).socket.is_some() {

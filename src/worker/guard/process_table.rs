@@ -560,11 +560,11 @@ mod tests {
     fn order_with_a_shorter_grace_brings_the_kill_forward_and_never_back() {
         let (mut table, fence) = (ProcessTable::default(), Fence(1));
         assert!(table.open(fence, None));
-        let [sooner, later] =
-            [1, 5].map(|seconds| Moment::now().after(Duration::from_secs(seconds)));
+        let now = Moment::now();
+        let [sooner, later] = [1, 5].map(|seconds| now.after(Duration::from_secs(seconds)));
         table.take(fence, later);
         table.take(fence, sooner);
         table.take(fence, later);
-        assert_eq!(table.kill_due(Moment::now()), Some(sooner));
+        assert_eq!(table.kill_due(now), Some(sooner));
     }
 }

@@ -155,6 +155,8 @@ fn repeated(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     struct Folder(PathBuf);
@@ -176,7 +178,16 @@ mod tests {
         fn told(&self, words: &[&str]) -> String {
             let argv: Vec<String> = words.iter().map(ToString::to_string).collect();
             let mut command = std::process::Command::new(words[0]);
-            let error = command.args(&words[1..]).current_dir(&self.0).output().unwrap_err();
+            command.args(&words[1..]).current_dir(&self.0);
+            let mut error = command.output().unwrap_err();
+            // A child that another test forks keeps a new file open for writing until its `exec`.
+            for _ in 0..2000 {
+                if error.kind() != io::ErrorKind::ExecutableFileBusy {
+                    break;
+                }
+                std::thread::sleep(Duration::from_millis(10));
+                error = command.output().unwrap_err();
+            }
             let path = OsStr::new("/bin:/usr/bin");
             let place = Place { folder: &self.0, path, is_anothers: false };
             explain(&error, &argv, place).unwrap_or_default()
