@@ -281,18 +281,32 @@ fn a_bench_pushes_no_result_of_others_out_of_the_cluster() {
 #[test]
 fn a_bench_whose_leader_is_killed_cancels_its_jobs() {
     let _part = exclusive::part();
+    assert!((0..3).any(|_| cancels_without_its_leader()), "each of three tries had an election");
+}
+
+/// Returns `false` if there was an election before the kill. The benchmark may then be connected to
+/// a follower.
+fn cancels_without_its_leader() -> bool {
     let mut cluster = Cluster::start("bench-broken", 3, &["--slots", "0"]);
+    let before = until("a leader", || cluster.status());
     let (dir, addrs) = (scratch("bench-broken"), cluster.addrs());
     let floor = dir.join("floor");
     let args = ["submit", "--secs", "600", "--addrs", &addrs, "--floor-dir"];
     let mut bench = Bench::start(&dir, &[&args[..], &[floor.to_str().unwrap()]].concat());
     wait_for_jobs(&cluster);
-    cluster.kill(cluster.leader());
+    if until("a leader", || cluster.status())["term"] != before["term"] {
+        drop(bench);
+        // The baseline process may still be writing to the directory.
+        fs::remove_dir_all(&dir).ok();
+        return false;
+    }
+    cluster.kill(usize::try_from(before["leader"].as_u64().unwrap()).unwrap());
     assert_eq!(bench.end(), Some(1));
     assert!(!bench.said().contains("Left behind"));
     assert_eq!(left(&cluster), "");
     assert_eq!(entries(&floor), [""; 0]);
     fs::remove_dir_all(&dir).unwrap();
+    true
 }
 
 #[test]

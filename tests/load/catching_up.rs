@@ -13,9 +13,10 @@ fn a_node_far_behind_catches_up_by_a_streamed_snapshot_without_a_new_term() {
 fn catches_up_in_one_term() -> bool {
     let small = ["--segment", "64KiB", "--log-keep", "64KiB", "--snapshot-at", "256KiB"];
     let mut cluster = Cluster::start("snapshot", 3, &[&small[..], &["--slots", "0"]].concat());
-    let leader = cluster.leader();
+    let status = until("a leader", || cluster.status());
+    let leader = usize::try_from(status["leader"].as_u64().unwrap()).unwrap();
     let behind = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    let term = until("a leader", || cluster.status())["term"].clone();
+    let last: u64 = cluster.text_value(behind, "raft", "last_index").unwrap().parse().unwrap();
     cluster.stop(behind);
     let payload = "x".repeat(300);
     let line = serde_json::json!({"queue": "mail", "payload": payload}).to_string() + "\n";
@@ -23,9 +24,9 @@ fn catches_up_in_one_term() -> bool {
         let output = cluster.raftq_in(&["submit", "--batch", "-"], line.repeat(1000).as_bytes());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
-    until("the log on disk begins later", || {
+    until("the log on disk lacks the next entry that the stopped node needs", || {
         let first: u64 = cluster.text_value(leader, "raft", "first_index")?.parse().ok()?;
-        (first > 1).then_some(())
+        (first > last + 1).then_some(())
     });
     let window: u64 =
         cluster.text_value(leader, "raft", "memory_entries").unwrap().parse().unwrap();
@@ -38,7 +39,7 @@ fn catches_up_in_one_term() -> bool {
         cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
     }
     cluster.wait_digests(0);
-    if until("a leader", || cluster.status())["term"] != term {
+    if until("a leader", || cluster.status())["term"] != status["term"] {
         return false;
     }
     assert!(cluster.log(behind).contains("snapshot"), "{}", cluster.log(behind));

@@ -38,6 +38,9 @@ const CLOSED_LOOP: usize = 64;
 /// The interval between bursts of submits.
 const SLICE: Duration = Duration::from_millis(5);
 
+/// Maximum number of tries to overload the cluster.
+const TRIES_MAX: u32 = 4;
+
 /// The deadline for an ordinary submit after the overload.
 const RECOVERED: Duration = Duration::from_secs(5);
 
@@ -112,6 +115,34 @@ fn load(addr: &str, time: Duration, per_s: Option<u64>, acks: &Sender<JobId>) ->
         }
     });
     (offered, told)
+}
+
+/// Offers three times `capacity` for `time`. Returns the results of the last try, and adds the
+/// acknowledged jobs of all tries to `total`.
+///
+/// Slow disk syncs limit a closed loop far more than an open one. If the cluster rejects nothing,
+/// the next try therefore uses the throughput that the cluster has just reached as its capacity.
+fn overload(
+    cluster: &Cluster,
+    time: Duration,
+    mut capacity: u64,
+    acks: &Sender<JobId>,
+    total: &mut u64,
+) -> (u64, Told) {
+    let mut tries = 0;
+    loop {
+        let addr = cluster.addr(cluster.leader());
+        let since = now();
+        let (offered, told) = load(addr, time, Some(3 * capacity), acks);
+        *total += told.acknowledged;
+        tries += 1;
+        if !told.refused.is_empty() || tries == TRIES_MAX {
+            return (offered, told);
+        }
+        let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap();
+        capacity = capacity.max(told.acknowledged * 1000 / elapsed_ms);
+        println!("nothing was rejected; capacity: {capacity} acknowledged submits/s");
+    }
 }
 
 fn one_connection(
@@ -211,8 +242,7 @@ fn three_times_the_capacity_is_refused_and_kills_nobody() {
         let mut total = first + second;
         println!("capacity: {capacity} acknowledged submits/s in a closed loop");
         let time = Duration::from_secs(proof_secs().unwrap_or(5));
-        let addr = cluster.addr(cluster.leader());
-        let (offered, told) = load(addr, time, Some(3 * capacity), &acks);
+        let (offered, told) = overload(&cluster, time, capacity, &acks, &mut total);
         let stopped = now();
         let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
         let ordinary = client.submit(Job::payload("nobody", &b"after all"[..]));
@@ -236,7 +266,6 @@ fn three_times_the_capacity_is_refused_and_kills_nobody() {
                 "three times too much, and no refusal"
             );
         }
-        total += told.acknowledged;
         drop(acks);
         (draining.join().expect("every acknowledged job is there"), total)
     });

@@ -248,8 +248,6 @@ fn harm_nobody(is_encrypted: bool) {
     };
     let client = connect();
     let large = fill(&client);
-    let leader = cluster.leader();
-    let followers: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     let (stop, good) = (AtomicBool::new(false), Good::default());
     thread::scope(|scope| {
         let stopping = Stop(&stop);
@@ -266,6 +264,8 @@ fn harm_nobody(is_encrypted: bool) {
         });
         let term = || until("a leader", || cluster.status())["term"].clone();
         let term_before = term();
+        let leader = cluster.leader();
+        let followers: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
         let before: Vec<Holds> = cluster.ids().iter().map(|id| holds(cluster.pid(*id))).collect();
         let attacked = attack(&cluster, &ways, leader, &followers, &size, &large);
         drop(stopping);
