@@ -76,8 +76,13 @@ impl Default for Plan {
             listen: "127.0.0.1:0".into(),
             peers,
             connections_max: 1000,
-            // Allow for a busy machine. Tests of this timeout set their own value.
-            patience: Patience { request: LONG, ..Patience::default() },
+            // Allow for a busy machine. Tests of these timeouts set their own values.
+            patience: Patience {
+                request: LONG,
+                handshake: LONG,
+                look: LONG,
+                ..Patience::default()
+            },
             names: Names::default(),
             files: Arc::default(),
             is_blank: false,

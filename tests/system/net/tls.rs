@@ -81,7 +81,7 @@ impl Files {
 #[test]
 fn frames_text_and_http_are_the_same_inside() {
     let files = Files::new("inside");
-    let node = files.start(Patience::default());
+    let node = files.start(Plan::default().patience);
     let way = files.way(&node, None);
     let mut client = Client::connect(way);
     let pings: Vec<u8> = (1..=2000).flat_map(|at| encoded(&Request::Ping.to_frame(at))).collect();
@@ -125,7 +125,7 @@ fn handshake_that_does_not_come_is_cut_off() {
 #[test]
 fn node_is_who_its_certificate_says() {
     let files = Files::new("nodes");
-    let node = files.start(Patience::default());
+    let node = files.start(Plan::default().patience);
     drop(Client::peer(files.way(&node, Some(&files.node(2))), 2, 1, Role::Raft));
     let ann = files.authority.client("ann", now()).unwrap();
     for other in [files.node(3), ann] {
@@ -150,7 +150,7 @@ fn node_is_who_its_certificate_says() {
 #[test]
 fn certificates_are_renewed_while_connections_stand() {
     let files = Files::new("renewed");
-    let node = files.start(Patience::default());
+    let node = files.start(Plan::default().patience);
     let tls = node.shared.tls.clone().unwrap();
     let mut client = Client::connect(files.way(&node, None));
     let good_until = || {
