@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::job::{Body, NewJob};
@@ -12,7 +13,10 @@ use raftq::wire::hello::{Hello, PeerHello, Role, Welcome};
 use raftq::wire::message::{Refusal, Reply, Request};
 use tokio_util::codec::{Decoder, Encoder};
 
-use super::net_node::{LONG, PEERS_CRC, dir_of};
+use super::net_node::{LONG, PEERS_CRC, dir_of, now};
+
+/// A node treats text that starts this long after the connection as typed by a person.
+const TYPING_DELAY: Duration = Duration::from_millis(400);
 
 pub struct Client {
     pub stream: TcpStream,
@@ -28,9 +32,14 @@ pub fn connect(addr: SocketAddr) -> TcpStream {
 
 /// Sends bytes, and returns everything received until the connection is closed or reset.
 pub fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    let started = now();
     let mut stream = connect(addr);
     // The node may close the connection before it has read everything.
     let _unread = stream.write_all(bytes).is_err();
+    // If this thread stalled, the node may wait minutes for more typed lines.
+    if started.elapsed() >= TYPING_DELAY && bytes.first() != PREAMBLE.first() {
+        let _closed = stream.shutdown(Shutdown::Write).is_err();
+    }
     rest(&mut stream)
 }
 
