@@ -1,6 +1,6 @@
 //! Text mode as used with `nc`: line handling, limits, and responses that need no quorum.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use raftq::types::{ClusterId, Incarnation, Index, Millis, NodeId, Tag, Term, Wor
 use raftq::wire::message::{ClusterStatus, LogLine, NodeStatus, Reply, Request};
 
 use crate::support::net_client::{connect, exchange, job, rest};
-use crate::support::net_node::{LONG, Node, Plan, now, until};
+use crate::support::net_node::{Node, Plan, until};
 
 fn machine() -> Machine {
     let mut machine = Machine::new();
@@ -383,7 +383,7 @@ fn shell_stays_with_a_prompt_until_quit() {
     let mut greeting = String::new();
     while !greeting.ends_with("n1[leader]> ") {
         let mut byte = [0];
-        std::io::Read::read_exact(&mut stream, &mut byte).unwrap();
+        stream.read_exact(&mut byte).unwrap();
         greeting.push(char::from(byte[0]));
     }
     // Wait longer than the idle timeout of other text connections.
@@ -398,21 +398,16 @@ fn one_text_connection_too_many_is_told_so_and_frames_are_not_disturbed() {
     let held: Vec<_> = (0..TEXT_CONNECTIONS_MAX)
         .map(|_| {
             let mut stream = connect(node.addr);
-            stream.write_all(b"pin").unwrap();
+            // The greeting shows that the connection has a slot, and a shell keeps its slot.
+            stream.write_all(b"shell\npin").unwrap();
+            let mut greeting = [0; 5];
+            stream.read_exact(&mut greeting).unwrap();
+            assert_eq!(&greeting, b"raftq");
             stream
         })
         .collect();
-    let all_held = u64::try_from(TEXT_CONNECTIONS_MAX).unwrap();
-    until("all are being served", || node.metrics().connections_open.value() == all_held);
-    let started = now();
-    loop {
-        let answer = say(&node, "ping\n");
-        if answer.starts_with("ERR RESOURCE_EXHAUSTED") {
-            break;
-        }
-        // The node has not yet detected the protocol of the last held connection.
-        assert!(started.elapsed() < LONG, "{answer}");
-    }
+    let answer = say(&node, "ping\n");
+    assert!(answer.starts_with("ERR RESOURCE_EXHAUSTED"), "{answer}");
     crate::support::net_client::Client::connect(node.addr).ping();
     drop(held);
     until("places are given back", || say(&node, "ping\n").starts_with("pong"));
