@@ -1,5 +1,6 @@
 //! Links between nodes: delivery, reconnection, rejections and non-blocking queues.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
@@ -209,10 +210,19 @@ fn peer_that_does_not_read_fills_its_queue_and_never_the_memory() {
     let one = Plan { peers, ..Plan::default() }.start();
     let welcomed = Client::accept(&frozen, 2);
     linked(&one, 2);
-    let sent = (0..500).filter(|_| one.net().send(NodeId(2), message(1, 1 << 20))).count();
-    // 16 messages fit in the queue, plus one write in progress and two kernel buffers.
-    assert!((16..64).contains(&sent), "{sent} MiB were taken");
-    assert_eq!(one.metrics().peer_messages_dropped.value(), 500 - u64::try_from(sent).unwrap());
+    let (sent, dropped) = (Cell::new(0_u64), Cell::new(0_u64));
+    let send = || {
+        let count = if one.net().send(NodeId(2), message(1, 1 << 20)) { &sent } else { &dropped };
+        count.set(count.get() + 1);
+    };
+    (0..500).for_each(|_| send());
+    // 15 messages fit in the queue. More fit once the link's task has filled the kernel's buffers.
+    until("16 messages are taken", || {
+        send();
+        sent.get() >= 16
+    });
+    assert!(sent.get() < 64, "{} MiB were taken", sent.get());
+    assert_eq!(one.metrics().peer_messages_dropped.value(), dropped.get());
     drop(welcomed);
     lost(&one, 2);
 }
