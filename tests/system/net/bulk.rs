@@ -230,7 +230,8 @@ fn node_that_is_down_is_given_up_after_some_attempts() {
 
 /// Starts a transfer of `chunks` chunks to a receiver that the test plays, and accepts the offer.
 fn transfer_to_test(chunks: usize) -> (Node, Client, [u8; 16]) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    // The sender keeps dialling this address after the listener is closed.
+    let listener = TcpListener::bind(free_addr()).unwrap();
     let peers = vec![
         (NodeId(1), "127.0.0.1:1".to_owned()),
         (NodeId(2), listener.local_addr().unwrap().to_string()),

@@ -19,6 +19,7 @@ use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted};
 
 use crate::support::net_client::{Client, encoded, job, payload};
 use crate::support::net_node::{LONG, Node, Plan, clock_now, hint, until, waiter};
+use crate::support::ports::free_addr;
 
 fn taken(number: u32) -> Reply {
     Reply::Submitted(Submitted { id: job(number).id, created: true, index: None })
@@ -365,7 +366,8 @@ fn reader_that_does_not_read_is_cut_off() {
 
 #[test]
 fn draining_node_answers_what_it_has_and_takes_nothing_more() {
-    let node = Node::start();
+    // Another test could bind an ephemeral port as soon as the node has closed it.
+    let node = Plan { listen: free_addr(), ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
     client.send(1, &Request::SubmitJob(job(1)));
     let submit = waiter(node.proposal());
