@@ -185,12 +185,13 @@ fn a_node_that_restarts_without_a_quorum_goes_by_its_whole_log() {
 #[test]
 fn a_released_python_client_is_not_rejected_by_a_restarting_node() {
     let mut cluster = Cluster::start("python agent", 3, &["--slots", "0"]);
-    let token = Some(Secret::new(&add_token(&cluster, "app", &[])));
+    let app = Caller::with("app", &add_token(&cluster, "app", &[]));
     until("the node has the token in its log", || {
-        cluster.raftq(&["--addrs", cluster.addr(1), "token", "list"]).status.success().then_some(())
+        (app.probe(cluster.addr(1), Probe::Backup) == Outcome::Denied).then_some(())
     });
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.spawn(1);
+    let token = app.token.as_deref().map(Secret::new);
     let hello = Hello { token, ..Hello::client("raftq.py/1") };
     let greeting = until("a greeting", || {
         Connection::new(Caller::owner().connect(cluster.addr(1)).ok()?).greet(&hello).ok()
@@ -269,7 +270,7 @@ fn a_healing_node_admits_nobody_until_it_is_whole() {
     fs::write(&log, bytes).unwrap();
     cluster.spawn_with(3, &["--heal"]);
     wait_listening(&cluster, 3);
-    assert!(cluster.log(3).contains("this node is healing"), "{}", cluster.log(3));
+    until("the node is healing", || cluster.log(3).contains("this node is healing").then_some(()));
     let addr = cluster.addr(3).to_owned();
     table.check(&addr, Serves::Nothing);
     Table::during(&table.intruders_and_reader(), &addr, || {

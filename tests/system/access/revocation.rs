@@ -163,7 +163,10 @@ fn a_token_for_some_queues_cannot_refer_to_jobs_of_others() {
             for id in cluster.ids() {
                 let post = |path: &str, body: &str| {
                     let line = format!("POST /api/v1/{path}");
-                    until("a response", || caller.http(cluster.addr(id), &line, "", body).ok())
+                    until("a verdict", || {
+                        let response = caller.http(cluster.addr(id), &line, "", body).ok();
+                        response.filter(|(status, _)| !matches!(status, 503 | 504))
+                    })
                 };
                 assert_eq!(post("jobs", &job).0, status, "{job}");
                 for atomic in [false, true] {
@@ -196,10 +199,11 @@ fn a_removed_nodes_certificate_is_rejected_after_its_commands_have_finished() {
     };
     assert!(as_node_3(&cluster).status.success());
     let go = cluster.dir().join("go");
-    let script = r#"until [ -e "$0" ]; do sleep 0.05; done"#;
+    let script = r#": > "$0.started"; until [ -e "$0" ]; do sleep 0.05; done"#;
     let command = ["submit", "--tag", "leaving", "--", "sh", "-c", script, go.to_str().unwrap()];
     let job = cluster.ok(&command).trim().to_owned();
-    until("the job runs", || (cluster.json(&["get", &job])["status"] == "running").then_some(()));
+    // The status is `running` before the worker has received the job.
+    until("the command has started", || go.with_extension("started").exists().then_some(()));
     cluster.wait_whole();
     cluster.ok(&["cluster", "remove", "3"]);
     until("the certificate is rejected", || {
