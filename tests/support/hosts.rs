@@ -150,7 +150,9 @@ impl Hosts {
         };
         let starts = || self.log(host).matches("listens on").count();
         let before = starts();
-        let node = self.spawn(host, &format!("raftq node {place} --slots 0 --data data --tls tls"));
+        // A new node zeroes and syncs two log segments, so keep them small.
+        let flags = "--slots 0 --segment 1MiB --data data --tls tls";
+        let node = self.spawn(host, &format!("raftq node {place} {flags}"));
         until("the node listens", || (starts() > before).then_some(()));
         self.nodes[id - 1] = Some(node);
     }
