@@ -180,7 +180,7 @@ fn guard_frozen_without_a_leader_is_killed_when_the_lease_ends() {
 
 #[test]
 fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() {
-    let mut world = World::new("petrified", 1, Duration::from_millis(100));
+    let mut world = World::without_notes("petrified", Duration::from_millis(100));
     world.begin(
         1,
         "trap 'echo 1 > asked' TERM; echo $PPID > guard; echo $$ > pid; while :; do sleep 0.05; done",
@@ -206,7 +206,7 @@ fn stop_with_a_frozen_guard_ends_within_its_bounds_and_leaves_nothing_running() 
 
 #[test]
 fn stop_with_a_frozen_idle_guard_leaves_no_guard() {
-    let mut world = World::new("statue", 1, GRACE);
+    let mut world = World::without_notes("statue", GRACE);
     world.begin(1, "echo $PPID > guard");
     let guard = world.pid_in("guard");
     world.reported(1);

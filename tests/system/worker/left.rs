@@ -24,7 +24,7 @@ fn process_substitution_still_writes_the_whole_of_its_file() {
     let mut guard = Guard::new("substitution");
     let folder = guard.folder.display().to_string();
     let script = format!(
-        "cd '{folder}'; seq 1 3000000 > >(gzip > numbers.gz); exec > >(sleep 0.3; tee log); echo whole"
+        "cd '{folder}'; seq 1 300000 > >(gzip > numbers.gz); exec > >(sleep 0.3; tee log); echo whole"
     );
     let verdict = guard.run(&["bash", "-c", &script]);
     assert_eq!((verdict.completed, verdict.error.as_deref()), (true, None));
@@ -118,7 +118,8 @@ fn lease_lost_ends_what_was_left_behind_and_the_command_does_not_count() {
     let child = guard.pid_in("child");
     let (verdict, taken) = guard.ended(1);
     assert_eq!((verdict.error.as_deref(), taken), (Some("lease lost"), true));
-    assert!(!lives(child));
+    // The guard waits only 100 ms for a killed process before it reports the verdict.
+    gone(child);
 }
 
 /// All shells exit with 0 while the guard is stopped, and the guard resumes without a lease.

@@ -41,9 +41,11 @@ fn command_that_kills_its_guard_fails_after_three_attempts_and_leaves_nothing() 
     }
     // The node still runs jobs.
     assert_eq!(cluster.ok(&["submit", "--wait", "--", "echo", "on it goes"]), "on it goes\n");
-    let log = cluster.log(1);
-    let deaths = log.lines().filter(|line| line.contains("the guard process has exited"));
-    let deaths: Vec<&str> = deaths.collect();
+    let death = "the guard process has exited";
+    let log = until("three deaths are logged", || {
+        Some(cluster.log(1)).filter(|log| log.matches(death).count() >= 3)
+    });
+    let deaths: Vec<&str> = log.lines().filter(|line| line.contains(death)).collect();
     assert_eq!(deaths.len(), 3, "{deaths:?}");
     assert!(deaths.iter().all(|line| line.contains("signal: 9") && line.contains("starts in")));
 }

@@ -84,6 +84,17 @@ fn until_status(cluster: &Cluster, id: &str, wanted: &str) -> serde_json::Value 
     until(wanted, || Some(status(cluster, id)).filter(|job| job["status"] == wanted))
 }
 
+/// Prefixes a script with a command that records its start for [`until_started`].
+fn noting_start(cluster: &Cluster, script: &str) -> String {
+    format!(": > '{}'/started-$RAFTQ_JOB_ID; {script}", cluster.dir().display())
+}
+
+/// Waits for the job's command. The cluster lists a job as running before its worker receives it.
+fn until_started(cluster: &Cluster, id: &str) {
+    let file = cluster.dir().join(format!("started-{id}"));
+    until("the command has started", || file.exists().then_some(()));
+}
+
 /// Returns the worker's entry in `worker list`.
 fn worker_of(cluster: &Cluster, name: &str) -> Option<serde_json::Value> {
     let lines = cluster.ok(&["worker", "list", "--json"]);
@@ -223,11 +234,12 @@ fn worker_kept_quiet_stays_and_one_that_is_drained_finishes_and_ends() {
     let cluster = cluster("worker drain");
     let go = cluster.dir().join("go");
     let script = format!("while [ ! -e '{}' ]; do sleep 0.05; done; echo done", go.display());
+    let script = noting_start(&cluster, &script);
     let args = ["--queue", "q", "--name", "w", "--slots", "2", "--exec", "sh", "-c", &script];
     let mut program = Program::start(&cluster, "w.log", &args);
     until_live(&cluster, "w");
     let first = submit(&cluster, "1", &[]);
-    until_status(&cluster, &first, "running");
+    until_started(&cluster, &first);
 
     cluster.ok(&["worker", "quiet", "w"]);
     let second = submit(&cluster, "2", &[]);
@@ -236,7 +248,7 @@ fn worker_kept_quiet_stays_and_one_that_is_drained_finishes_and_ends() {
     std::thread::park_timeout(Duration::from_millis(300));
     assert_eq!(status(&cluster, &second)["status"], "pending");
     cluster.ok(&["worker", "resume", "w"]);
-    until_status(&cluster, &second, "running");
+    until_started(&cluster, &second);
 
     let drained = cluster.json(&["worker", "drain", "w"]);
     assert_eq!((drained["intake"].as_str(), drained["running"].as_i64()), (Some("drain"), Some(2)));
@@ -297,8 +309,10 @@ fn time_to_reassign_fifty_jobs() -> Duration {
     let output = cluster.raftq_in(&["submit", "--batch", "-"], jobs.as_bytes());
     assert!(output.status.success(), "{output:?}");
     let count = |attempt: &str| {
-        let names = fs::read_dir(&pids).unwrap().map(|it| it.unwrap().file_name().into_string());
-        names.filter(|name| name.as_ref().unwrap().ends_with(attempt)).count()
+        // The shell creates the file before it writes the PID.
+        let files = fs::read_dir(&pids).unwrap().map(Result::unwrap);
+        let written = files.filter(|file| file.metadata().unwrap().len() > 0);
+        written.filter(|file| file.file_name().to_str().unwrap().ends_with(attempt)).count()
     };
     until("fifty run", || (count("-1") == 50).then_some(()));
     let _second = Program::start(&cluster, "second.log", &args("second"));
@@ -326,10 +340,10 @@ fn time_to_reassign_fifty_jobs() -> Duration {
 #[test]
 fn second_signal_ends_a_worker_and_its_commands_at_once() {
     let cluster = cluster("worker signals");
-    let args = ["--queue", "q", "--name", "w", "--grace", "10m", "--exec", "sleep", "600"];
+    let script = noting_start(&cluster, "exec sleep 600");
+    let args = ["--queue", "q", "--name", "w", "--grace", "10m", "--exec", "sh", "-c", &script];
     let mut program = Program::start(&cluster, "w.log", &args);
-    let id = submit(&cluster, "1", &[]);
-    until_status(&cluster, &id, "running");
+    until_started(&cluster, &submit(&cluster, "1", &[]));
     program.signal("-TERM");
     // If the worker stalls until the second signal, it counts both signals as one.
     std::thread::park_timeout(Duration::from_millis(2500));

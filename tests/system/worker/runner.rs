@@ -235,8 +235,11 @@ fn report_unanswered_goes_again_until_it_is_and_others_join_it() {
     world.until("all four in one batch", |state| {
         state.updates.last().is_some_and(|batch| batch.len() == 4)
     });
-    world.leader.state().update = Mood::Answers;
-    let attempts = world.leader.state().updates.len();
+    let attempts = {
+        let mut state = world.leader.state();
+        state.update = Mood::Answers;
+        state.updates.len()
+    };
     world.until("an answer", |state| state.updates.len() > attempts);
     world.begin(5, "true");
     world.reported(5);
@@ -298,12 +301,11 @@ fn worker_without_a_leader_ends_its_commands_within_three_seconds_and_comes_back
     world.begin(1, "trap '' TERM; echo $$ > pid; sleep 600; :");
     let pid = world.pid_in("pid");
     world.until("a heartbeat", State::newest_beats);
-    let silent_from = {
+    let (silent_from, last_answered) = {
         let mut state = world.leader.state();
         (state.register, state.heartbeat) = (Mood::Silent, Mood::Silent);
-        Moment::now()
+        (Moment::now(), state.heartbeats.last().unwrap().0)
     };
-    let last_answered = world.leader.state().heartbeats.last().unwrap().0;
     world.gone(pid);
     let now = Moment::now();
     assert!(
@@ -382,7 +384,7 @@ fn stop_ends_what_outlasts_the_grace_and_gives_it_back() {
 
 #[test]
 fn stop_without_a_leader_ends_within_its_bounds_and_leaves_nothing_running() {
-    let mut world = World::new("alone", 1, Duration::from_millis(100));
+    let mut world = World::without_notes("alone", Duration::from_millis(100));
     world.begin(1, "echo $$ > pid; exec sleep 600");
     let pid = world.pid_in("pid");
     {
@@ -446,7 +448,7 @@ fn stop_while_it_registers_finds_out_and_leaves() {
 
 #[test]
 fn stop_of_an_idle_worker_is_quick() {
-    let mut world = World::new("idle", 1, GRACE);
+    let mut world = World::without_notes("idle", GRACE);
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     let start = Moment::now();
     assert_eq!(world.stop(), (0, 0));

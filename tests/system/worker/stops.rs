@@ -92,7 +92,7 @@ fn stop_cut_off_is_told_by_the_next_start() {
 fn command_ended_by_a_signal_shortly_before_a_stop_is_given_back() {
     for (name, script) in [
         ("signalled", "echo $$ > pid; exec sleep 600"),
-        ("shell", "echo $$ > pid; trap 'exit 143' TERM; while :; do sleep 0.05; done"),
+        ("shell", "trap 'exit 143' TERM; echo $$ > pid; while :; do sleep 0.05; done"),
     ] {
         let mut world = World::new(name, 1, GRACE);
         world.begin(1, script);

@@ -20,6 +20,9 @@ use raftq::worker::clock::Moment;
 use raftq::worker::runner::{Config, Host, Jobs, Runner};
 use rustix::process::Pid;
 
+pub(crate) use super::played::lives;
+use super::played::until;
+
 /// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -173,8 +176,12 @@ impl World {
     }
 
     pub(crate) fn with(name: &str, slots: u32, grace: Duration, state: State) -> Self {
-        let (guard, guard_args) = (env!("CARGO_BIN_EXE_raftq").into(), vec!["guard".into()]);
-        Self::guarded(name, slots, grace, state, (guard, guard_args))
+        Self::configured(name, slots, grace, state, |_| {})
+    }
+
+    /// The worker saves no reports, so the duration of its stop does not depend on `fsync`.
+    pub(crate) fn without_notes(name: &str, grace: Duration) -> Self {
+        Self::configured(name, 1, grace, State::default(), |config| config.notes = None)
     }
 
     /// Each guard appends its start time, in nanoseconds, to the file `starts`.
@@ -182,30 +189,32 @@ impl World {
         let script = r#"date +%s%N >> "$1/starts"; exec "$0" guard"#;
         let folder = Self::folder(name).display().to_string();
         let args = ["-c", script, env!("CARGO_BIN_EXE_raftq"), &folder];
-        let guard = ("sh".into(), args.map(String::from).to_vec());
-        Self::guarded(name, 1, GRACE, State::default(), guard)
+        Self::configured(name, 1, GRACE, State::default(), |config| {
+            config.guard = "sh".into();
+            config.guard_args = args.map(String::from).to_vec();
+        })
     }
 
     fn folder(name: &str) -> PathBuf {
         std::env::temp_dir().join(format!("raftq-runner-{name}-{}", std::process::id()))
     }
 
-    fn guarded(
+    fn configured(
         name: &str,
         slots: u32,
         grace: Duration,
         state: State,
-        (guard, guard_args): (PathBuf, Vec<String>),
+        adjust: impl FnOnce(&mut Config),
     ) -> Self {
         let folder = Self::folder(name);
         fs::create_dir_all(&folder).unwrap();
         let leader = Leader(Arc::new(Mutex::new(state)));
-        let config = Config {
+        let mut config = Config {
             worker: WorkerId::new("node-1").unwrap(),
             slots,
             tags: raftq::jobs::options::Tags::default(),
-            guard,
-            guard_args,
+            guard: env!("CARGO_BIN_EXE_raftq").into(),
+            guard_args: vec!["guard".into()],
             adopts: false,
             grace,
             first: Incarnation(1),
@@ -213,6 +222,7 @@ impl World {
             live: raftq::worker::live_output::Live::default(),
             notes: Some(folder.clone()),
         };
+        adjust(&mut config);
         let (worker, notices) = launch(config.clone(), &leader);
         let world = Self { leader, worker: Some(worker), notices, folder, config };
         world.until("it asks to be registered", |state| !state.registrations.is_empty());
@@ -347,13 +357,9 @@ fn launch(config: Config, leader: &Leader) -> (Runner, Sender<Notice>) {
 impl Drop for World {
     fn drop(&mut self) {
         self.worker = None;
-        fs::remove_dir_all(&self.folder).unwrap();
+        // A guard that is being replaced may still have its name written to the folder.
+        until("the folder is removed", || fs::remove_dir_all(&self.folder).is_ok());
     }
-}
-
-pub(crate) fn lives(pid: Pid) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).unwrap_or_default();
-    stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(" Z"))
 }
 
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
