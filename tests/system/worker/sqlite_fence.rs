@@ -120,6 +120,24 @@ fn example_works_until_it_is_told_to_stop() {
     eprintln!("{report:?}");
 }
 
+/// A directory for the database, in memory if possible. The example syncs several times for each
+/// payment, one payment at a time, so on a slow disk a round would take minutes.
+struct StoreDir(PathBuf);
+
+impl StoreDir {
+    fn new(cluster: &Cluster) -> Self {
+        let name = format!("raftq-fence-{:016x}", fastrand::u64(..));
+        let dirs = [Path::new("/dev/shm").join(&name), cluster.dir().join(&name)];
+        Self(dirs.into_iter().find(|dir| fs::create_dir(dir).is_ok()).unwrap())
+    }
+}
+
+impl Drop for StoreDir {
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.0).ok();
+    }
+}
+
 /// Creates the example's table, and a table that records every write to it.
 fn store(path: &Path) -> Connection {
     let store = Connection::open(path).unwrap();
@@ -163,7 +181,8 @@ fn late_report(client: &Client, job: &JobView) -> Option<Code> {
 #[test]
 fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once() {
     let cluster = Cluster::start("fence", 3, &["--slots", "0"]);
-    let path = cluster.dir().join("bank.db");
+    let dir = StoreDir::new(&cluster);
+    let path = dir.0.join("bank.db");
     let store = store(&path);
     let client = Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
     let banks = ["north", "south"].map(|name| Bank::start(&cluster, &path, name));
@@ -175,7 +194,8 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
     let mut stale_reports = 0;
     for round in 0..ROUNDS {
         let frozen = &banks[round % 2];
-        let (before, start) = (frozen.refused(), frozen.live(&client).unwrap().incarnation);
+        let start = until("a live worker", || frozen.live(&client)).incarnation;
+        let before = frozen.refused();
         let new: Vec<(JobId, i64)> = (1..=JOBS as i64).map(|amount| (new_id(), amount)).collect();
         let jobs = new
             .iter()
@@ -254,7 +274,8 @@ fn workers_frozen_past_their_lease_write_nothing_and_every_effect_happens_once()
 fn store_refuses_no_write_after_a_restore() {
     const PAYMENTS: i64 = 10;
     let mut cluster = Cluster::start("fence restore", 1, &["--slots", "0"]);
-    let path = cluster.dir().join("bank.db");
+    let dir = StoreDir::new(&cluster);
+    let path = dir.0.join("bank.db");
     let store = store(&path);
     let count = |query: &str| store.query_row(query, [], |row| row.get::<_, i64>(0)).unwrap();
     let submit = |_| cluster.ok(&["submit", "--queue", "payments", "--payload", "25"]);
