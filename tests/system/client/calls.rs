@@ -280,10 +280,15 @@ fn deadline_among_nodes_without_a_leader_is_definite() {
     let seen = node.serve(|line, corr, _| {
         line.reply(corr, Reply::Refused(Refusal::unavailable("an election is on")));
     });
-    let error = run(hasty(&[&addr], SHORT).submit(job())).unwrap_err();
+    // The last try can start just before the deadline. Without a response, its outcome is unknown.
+    let (error, tries) = until("a response to the last try", || {
+        let before = seen.requests().len();
+        let error = run(hasty(&[&addr], SHORT).submit(job())).unwrap_err();
+        (!matches!(error, Error::Unknown(_))).then(|| (error, seen.requests().len() - before))
+    });
     assert!(matches!(&error, Error::NoLeader(_)) && error.is_definite(), "{error}");
     assert!(error.to_string().contains("an election is on"), "{error}");
-    assert!(seen.requests().len() > 1);
+    assert!(tries > 1);
 }
 
 #[test]
@@ -452,8 +457,13 @@ fn node_that_closes_midway_loses_no_submit() {
 fn frozen_node_is_left_long_before_the_request_times_out() {
     let (frozen, well) = (Node::bind(), Node::bind());
     let seeds = [frozen.addr.clone(), well.addr.clone()];
-    let at_frozen = frozen.serve_pings(false, |_, _, _| {});
-    well.serve(take);
+    // The second node starts late, because the client prefers it if the first handshake is slow.
+    let mut well = Some(well);
+    let at_frozen = frozen.serve_pings(false, move |_, _, _| {
+        if let Some(well) = well.take() {
+            well.serve(take);
+        }
+    });
     let client = client(&[&seeds[0], &seeds[1]]);
     let quick = timeout(Duration::from_secs(5), client.submit(job()));
     assert!(run(quick).unwrap().unwrap().created);
@@ -577,8 +587,16 @@ fn wait_polls_on_until_all_have_ended_and_survives_a_leader() {
     let seeds = [first.addr.clone(), second.addr.clone()];
     let (a, b) = (JobId([1; 16]), JobId([2; 16]));
     let mut polls = 0;
+    let (mut second, (started, at_second)) = (Some(second), std::sync::mpsc::channel());
     // The first node reports that one job has finished, then disconnects.
     first.serve(move |line, corr, _| {
+        // The second node starts late, because the client prefers it if this handshake is slow.
+        if let Some(second) = second.take() {
+            let seen = second.serve(|line, corr, _| {
+                line.reply(corr, Reply::Waited(vec![Err(Refusal::not_found("forgotten"))]));
+            });
+            started.send(seen).unwrap();
+        }
         polls += 1;
         match polls {
             1 => line.reply(
@@ -588,14 +606,11 @@ fn wait_polls_on_until_all_have_ended_and_survives_a_leader() {
             _ => line.close(),
         }
     });
-    let at_second = second.serve(move |line, corr, _| {
-        line.reply(corr, Reply::Waited(vec![Err(Refusal::not_found("forgotten"))]));
-    });
     let client = client(&[&seeds[0], &seeds[1]]);
     let results = run(client.wait(&[a, b], None)).unwrap();
     assert_eq!(results[0].as_ref().unwrap().status, Status::Completed);
     assert_eq!(results[1].as_ref().unwrap_err().code, Code::NotFound);
-    let asked = at_second.requests();
+    let asked = at_second.recv_timeout(LONG).unwrap().requests();
     assert!(
         matches!(&asked[..], [Request::WaitJobs { ids, .. }] if *ids == [b]),
         "only what is still open: {asked:?}"

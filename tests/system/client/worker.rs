@@ -289,7 +289,15 @@ fn worker_goes_on_when_the_leader_changes_and_loses_no_report() {
         }
         shared.answer(line, corr, request);
     });
-    world.lead(second);
+    // The client tries the second node early if the first one is slow.
+    let (leads, shared, old_leader) = (Arc::clone(&deposed), world.clone(), seeds[0].clone());
+    second.serve(move |line, corr, request| {
+        if leads.load(Ordering::SeqCst) {
+            shared.answer(line, corr, request);
+        } else {
+            line.reply(corr, Reply::Refused(Refusal::not_leader(hint(&old_leader, 1))));
+        }
+    });
     let worker = worker(&[&seeds[0], &seeds[1]])
         .queue("mail", |_, payload: Bytes| async move { Ok::<_, String>(payload) });
     let runs = Runs::begin(worker);
