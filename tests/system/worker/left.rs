@@ -24,7 +24,8 @@ fn process_substitution_still_writes_the_whole_of_its_file() {
     let mut guard = Guard::new("substitution");
     let folder = guard.folder.display().to_string();
     let script = format!(
-        "cd '{folder}'; seq 1 300000 > >(gzip > numbers.gz); exec > >(sleep 0.3; tee log); echo whole"
+        "cd '{folder}'; seq 1 300000 > >(gzip > numbers.gz); \
+         exec > >(sleep 0.3; tee log); echo whole"
     );
     let verdict = guard.run(&["bash", "-c", &script]);
     assert_eq!((verdict.completed, verdict.error.as_deref()), (true, None));
