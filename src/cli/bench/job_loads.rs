@@ -54,6 +54,9 @@ const HALT_LOOK: Duration = Duration::from_millis(200);
 /// Timeout of a submit during a failover, including retries.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A gap that starts within this time of a kill counts as part of the failover.
+const FAILOVER_WINDOW: Duration = Duration::from_secs(4);
+
 /// Options of `bench cycle`.
 #[derive(Clone, Debug, Args)]
 pub struct CycleArgs {
@@ -449,23 +452,18 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     let mut times: Vec<Duration> =
         told.iter().filter(|(.., is_good)| *is_good).map(|(_, at, ..)| *at).collect();
     times.sort_unstable();
-    let mut gaps: Vec<f64> = kills
-        .iter()
-        .map(|kill| {
-            let near = |pair: &&[Duration]| {
-                pair.iter().any(|at| *at + LOOK >= *kill && *at <= *kill + Duration::from_secs(4))
-            };
-            let gaps = times.windows(2).filter(near).filter_map(|pair| match pair {
-                [one, next] => Some(next.saturating_sub(*one).as_secs_f64() * 1e3),
-                _ => None,
-            });
-            gaps.fold(0.0, f64::max)
-        })
-        .collect();
-    gaps.sort_by(f64::total_cmp);
     let kept = check_kept(&client, &told)?;
     client.close();
     looks.close();
+    let gaps: Option<Vec<f64>> =
+        kills.iter().map(|kill| Some(longest_gap(&times, *kill)?.as_secs_f64() * 1e3)).collect();
+    let mut gaps = gaps.ok_or_else(|| {
+        failed(
+            "cannot measure the failover: no submit was acknowledged before or after a kill. \
+             Raise --rate, or check the cluster's logs",
+        )
+    })?;
+    gaps.sort_by(f64::total_cmp);
     let (median, worst) = (median(gaps.clone()), gaps.last().copied().unwrap_or_default());
     let mut latency = latencies();
     told.iter()
@@ -488,6 +486,19 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     }
     out.flush()?;
     Ok(Exit::Ok)
+}
+
+/// Returns the longest interval between consecutive acknowledgements that overlaps the failover
+/// after `kill`, or `None` if the sorted `times` do not surround the kill.
+fn longest_gap(times: &[Duration], kill: Duration) -> Option<Duration> {
+    if *times.first()? > kill || *times.last()? <= kill {
+        return None;
+    }
+    let intervals = times.iter().zip(times.iter().skip(1));
+    intervals
+        .filter(|(start, end)| **end + LOOK >= kill && **start <= kill + FAILOVER_WINDOW)
+        .map(|(start, end)| end.saturating_sub(*start))
+        .max()
 }
 
 fn span(times: &[Duration]) -> f64 {
@@ -526,4 +537,32 @@ fn check_kept(
         }
     }
     Ok(ids.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gap_ms(times_ms: &[u64], kill_ms: u64) -> Option<u128> {
+        let times: Vec<Duration> = times_ms.iter().copied().map(Duration::from_millis).collect();
+        longest_gap(&times, Duration::from_millis(kill_ms)).map(|gap| gap.as_millis())
+    }
+
+    #[test]
+    fn failover_gap_is_the_longest_interval_near_the_kill() {
+        assert_eq!(gap_ms(&[0, 900, 995, 1300, 1310], 1000), Some(305));
+        assert_eq!(gap_ms(&[995, 2000, 3000, 4000, 5000, 5001, 9000], 1000), Some(1005));
+    }
+
+    #[test]
+    fn outage_that_is_longer_than_the_window_is_reported_in_full() {
+        assert_eq!(gap_ms(&[800, 900, 7000, 7010], 1000), Some(6100));
+    }
+
+    #[test]
+    fn failover_without_an_acknowledgement_on_both_sides_has_no_result() {
+        assert_eq!(gap_ms(&[980, 990, 1000], 1000), None);
+        assert_eq!(gap_ms(&[1500, 1510], 1000), None);
+        assert_eq!(gap_ms(&[], 1000), None);
+    }
 }
