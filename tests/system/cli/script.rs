@@ -399,21 +399,21 @@ fn node_that_ends_at_once_shows_its_last_words() {
 /// During exec, a process has no command line that identifies it.
 #[test]
 fn node_that_cannot_be_known_for_a_moment_has_not_ended() {
-    const NOHUP: &str = r#"#!/usr/bin/env bash
+    const SETSID: &str = r#"#!/usr/bin/env bash
 hold=$(mktemp "$HOLDS/XXXXXX")
 printf '%s\0' "$@" >"$hold"
 sleep 0.3
-exec bash -c 'sleep 0.4; mapfile -d "" words <"$0"; rm "$0"; exec "${words[@]}"' "$hold"
+exec bash -c 'sleep 0.4; mapfile -d "" words <"$0"; exec "${words[@]}"' "$hold"
 "#;
     let place = Place::new();
     let holds = place.dir.join("holds");
     fs::create_dir(&holds).unwrap();
-    let nohup = place.dir.join("nohup");
-    write_executable(&nohup, NOHUP);
+    write_executable(&place.dir.join("setsid"), SETSID);
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{path}", place.dir.display());
-    let started = place.command(&["3"]).env("PATH", path).env("HOLDS", holds).output().unwrap();
+    let started = place.command(&["3"]).env("PATH", path).env("HOLDS", &holds).output().unwrap();
     assert!(started.status.success(), "{}", said(&started));
+    assert_eq!(fs::read_dir(holds).unwrap().count(), 3, "the stub started every node");
     assert_eq!(place.states(), ["running"; 3]);
 }
 
