@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::net_client::TYPING_DELAY;
 use super::ports::free_addr;
 
 /// How long a condition may take before a test says that it never came.
@@ -415,9 +416,14 @@ impl Cluster {
 
     /// Sends text to a node's port and returns all it answers.
     pub fn text(&self, id: usize, lines: &str) -> String {
+        let started = Instant::now();
         let mut stream = TcpStream::connect(self.addr(id)).expect("the node listens");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream.write_all(lines.as_bytes()).expect("the node reads");
+        // If this thread stalled, the node may wait minutes for more typed lines.
+        if started.elapsed() >= TYPING_DELAY {
+            let _closed = stream.shutdown(Shutdown::Write).is_err();
+        }
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("the node answers and closes");
         answer

@@ -16,7 +16,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::net_node::{LONG, PEERS_CRC, dir_of, now};
 
 /// A node treats text that starts this long after the connection as typed by a person.
-const TYPING_DELAY: Duration = Duration::from_millis(400);
+pub const TYPING_DELAY: Duration = Duration::from_millis(400);
 
 pub struct Client {
     pub stream: TcpStream,

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 /// Below the kernel's ephemeral range, where any outgoing connection could take a port while its
 /// node is down, and below the fixed ports of the released data directories.
-const PORTS: Range<u16> = 10_000..29_000;
+const PORTS: Range<u16> = 10_000..21_900;
 
 /// Ports are reserved in blocks, so that a reservation costs one descriptor for many ports.
 const BLOCK: u16 = 100;
