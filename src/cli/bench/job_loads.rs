@@ -457,10 +457,12 @@ pub fn failover(args: &FailoverArgs, json: bool, run: &Run, out: &mut Out) -> Ou
     looks.close();
     let gaps: Option<Vec<f64>> =
         kills.iter().map(|kill| Some(longest_gap(&times, *kill)?.as_secs_f64() * 1e3)).collect();
-    let mut gaps = gaps.ok_or_else(|| {
+    // A submit that failed after the last acknowledgement means that the last gap had no end.
+    let ends_in_outage = told.iter().any(|(_, at, _, is_good)| !is_good && Some(at) > times.last());
+    let mut gaps = gaps.filter(|_| !ends_in_outage).ok_or_else(|| {
         failed(
-            "cannot measure the failover: no submit was acknowledged before or after a kill. \
-             Raise --rate, or check the cluster's logs",
+            "cannot measure the failover: acknowledgements had not started before a kill, or did \
+             not resume after it. Try again on a less busy machine",
         )
     })?;
     gaps.sort_by(f64::total_cmp);
