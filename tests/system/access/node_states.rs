@@ -189,6 +189,7 @@ fn a_released_python_client_is_not_rejected_by_a_restarting_node() {
     until("the node has the token in its log", || {
         (app.probe(cluster.addr(1), Probe::Backup) == Outcome::Denied).then_some(())
     });
+    cluster.wait_durable(1);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.spawn(1);
     let token = app.token.as_deref().map(Secret::new);

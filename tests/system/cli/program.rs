@@ -206,10 +206,10 @@ fn nobody_there_exits_with_4_and_says_whom_was_asked() {
             let begun = Instant::now();
             let output = raftq(&[&["--addrs", &addrs, "--timeout", "300ms"], verb].concat());
             let is_on_time = begun.elapsed() < Duration::from_secs(5);
+            assert_eq!(output.status.code(), Some(4), "{verb:?}: {}", stderr(&output));
+            assert_eq!(stdout(&output), "", "{verb:?}: data on stdout");
             (is_on_time && stderr(&output).contains(&addrs)).then_some(output)
         });
-        assert_eq!(output.status.code(), Some(4), "{verb:?}: {}", stderr(&output));
-        assert_eq!(stdout(&output), "", "{verb:?}: data on stdout");
         assert!(stderr(&output).contains("no node could be reached"), "{}", stderr(&output));
     }
 }

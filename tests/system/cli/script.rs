@@ -27,7 +27,9 @@ case "$*" in
     *'cluster leader'*) echo 2 ;;
     *'cluster ready'*)
         case ${NODE_FLAGS:-} in *DIES*) exit 5 ;; esac
-        [ -z "${HOLDS:-}" ] || [ -z "$(ls "$HOLDS")" ] || exit 5
+        if [ -n "${HOLDS:-}" ]; then
+            [ "$(wc -l <"$HOLDS.ran")" = 3 ] && [ -z "$(ls "$HOLDS")" ] || exit 5
+        fi
         ;;
     *'cluster status'*) echo "asked $RAFTQ_ADDRS" ;;
     submit*) echo hello ;;
@@ -401,9 +403,10 @@ fn node_that_ends_at_once_shows_its_last_words() {
 fn node_that_cannot_be_known_for_a_moment_has_not_ended() {
     const SETSID: &str = r#"#!/usr/bin/env bash
 hold=$(mktemp "$HOLDS/XXXXXX")
+echo >>"$HOLDS.ran"
 printf '%s\0' "$@" >"$hold"
 sleep 0.3
-exec bash -c 'sleep 0.4; mapfile -d "" words <"$0"; exec "${words[@]}"' "$hold"
+exec bash -c 'sleep 0.4; mapfile -d "" words <"$0"; rm "$0"; exec "${words[@]}"' "$hold"
 "#;
     let place = Place::new();
     let holds = place.dir.join("holds");
@@ -413,7 +416,8 @@ exec bash -c 'sleep 0.4; mapfile -d "" words <"$0"; exec "${words[@]}"' "$hold"
     let path = format!("{}:{path}", place.dir.display());
     let started = place.command(&["3"]).env("PATH", path).env("HOLDS", &holds).output().unwrap();
     assert!(started.status.success(), "{}", said(&started));
-    assert_eq!(fs::read_dir(holds).unwrap().count(), 3, "the stub started every node");
+    let ran = fs::read_to_string(holds.with_extension("ran")).unwrap();
+    assert_eq!(ran.lines().count(), 3, "the stub started every node");
     assert_eq!(place.states(), ["running"; 3]);
 }
 

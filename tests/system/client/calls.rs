@@ -281,11 +281,12 @@ fn deadline_among_nodes_without_a_leader_is_definite() {
         line.reply(corr, Reply::Refused(Refusal::unavailable("an election is on")));
     });
     // The last try can start just before the deadline. Without a response, its outcome is unknown.
-    let (error, tries) = until("a response to the last try", || {
+    let definite = (0..5).find_map(|_| {
         let before = seen.requests().len();
         let error = run(hasty(&[&addr], SHORT).submit(job())).unwrap_err();
         (!matches!(error, Error::Unknown(_))).then(|| (error, seen.requests().len() - before))
     });
+    let (error, tries) = definite.expect("a definite outcome in five submits");
     assert!(matches!(&error, Error::NoLeader(_)) && error.is_definite(), "{error}");
     assert!(error.to_string().contains("an election is on"), "{error}");
     assert!(tries > 1);

@@ -103,7 +103,7 @@ fn run_sixty_jobs() -> [usize; 3] {
     );
     let share = |node: usize| done.matches(&format!("\"worker\":\"node-{node}\"")).count();
     let shares = [1, 2, 3].map(share);
-    println!("jobs per node: {shares:?}");
+    eprintln!("jobs per node: {shares:?}");
     shares
 }
 

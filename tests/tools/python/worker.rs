@@ -200,7 +200,7 @@ fn kill_leader() -> Option<()> {
         );
     }
     world.cluster.wait_whole();
-    if worker.told().contains("registers again") {
+    if worker.told().contains("no heartbeat response for") {
         return None;
     }
     worker.signal("TERM");
