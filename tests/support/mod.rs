@@ -24,6 +24,7 @@ pub mod ports;
 pub mod probe;
 pub mod raw;
 pub mod released;
+pub mod repeat;
 pub mod rotation;
 pub mod samples;
 pub mod scripted_node;

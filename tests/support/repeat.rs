@@ -1,0 +1,28 @@
+//! Repeats a scenario that a stall or an election can spoil, and reports each repetition.
+
+use std::fmt::Display;
+use std::io::Write;
+
+/// Runs `scenario` until it returns `Ok`, and panics if all `tries_max` tries return `Err`.
+///
+/// The error is a one-line reason to try again. A panic in `scenario` fails the test immediately.
+#[track_caller]
+pub fn repeat<T, E: Display>(
+    description: &str,
+    tries_max: u32,
+    mut scenario: impl FnMut() -> Result<T, E>,
+) -> T {
+    assert!(tries_max > 0, "{description}: at least one try is required");
+    let mut tries = 0;
+    loop {
+        let reason = match scenario() {
+            Ok(value) => return value,
+            Err(reason) => reason,
+        };
+        tries += 1;
+        assert!(tries < tries_max, "{description}: all {tries} tries failed; last try: {reason}");
+        // The test harness would hide the output of `eprintln!` in a passing test.
+        let line = format!("repeated: {description}: {reason}\n");
+        std::io::stderr().write_all(line.as_bytes()).expect("stderr is writable");
+    }
+}
