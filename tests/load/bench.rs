@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::exclusive;
 use crate::support::harness::{self, Cluster, scratch, until};
 use crate::support::ports::free_addr;
+use crate::support::repeat::repeat;
 
 fn raftq(args: &[&str]) -> Output {
     with_seconds_of(300, args)
@@ -281,12 +282,12 @@ fn a_bench_pushes_no_result_of_others_out_of_the_cluster() {
 #[test]
 fn a_bench_whose_leader_is_killed_cancels_its_jobs() {
     let _part = exclusive::part();
-    assert!((0..3).any(|_| cancels_without_its_leader()), "each of three tries had an election");
+    repeat("kill the leader of a benchmark", 3, cancels_without_its_leader);
 }
 
-/// Returns `false` if there was an election before the kill. The benchmark may then be connected to
+/// Returns `Err` if there was an election before the kill. The benchmark may then be connected to
 /// a follower.
-fn cancels_without_its_leader() -> bool {
+fn cancels_without_its_leader() -> Result<(), &'static str> {
     let mut cluster = Cluster::start("bench-broken", 3, &["--slots", "0"]);
     let before = until("a leader", || cluster.status());
     let (dir, addrs) = (scratch("bench-broken"), cluster.addrs());
@@ -298,7 +299,7 @@ fn cancels_without_its_leader() -> bool {
         drop(bench);
         // The baseline process may still be writing to the directory.
         fs::remove_dir_all(&dir).ok();
-        return false;
+        return Err("there was an election before the kill");
     }
     cluster.kill(usize::try_from(before["leader"].as_u64().unwrap()).unwrap());
     assert_eq!(bench.end(), Some(1));
@@ -306,7 +307,7 @@ fn cancels_without_its_leader() -> bool {
     assert_eq!(left(&cluster), "");
     assert_eq!(entries(&floor), [""; 0]);
     fs::remove_dir_all(&dir).unwrap();
-    true
+    Ok(())
 }
 
 #[test]

@@ -2,15 +2,15 @@
 
 use crate::exclusive;
 use crate::support::harness::{Cluster, until};
+use crate::support::repeat::repeat;
 
 #[test]
 fn a_node_far_behind_catches_up_by_a_streamed_snapshot_without_a_new_term() {
     let _part = exclusive::part();
-    assert!((0..3).any(|_| catches_up_in_one_term()), "each of three tries had an election");
+    repeat("catch up by a snapshot in one term", 3, catches_up_in_one_term);
 }
 
-/// Returns `false` if there was an election.
-fn catches_up_in_one_term() -> bool {
+fn catches_up_in_one_term() -> Result<(), &'static str> {
     let small = ["--segment", "64KiB", "--log-keep", "64KiB", "--snapshot-at", "256KiB"];
     let mut cluster = Cluster::start("snapshot", 3, &[&small[..], &["--slots", "0"]].concat());
     let status = until("a leader", || cluster.status());
@@ -40,12 +40,12 @@ fn catches_up_in_one_term() -> bool {
     }
     cluster.wait_digests(0);
     if until("a leader", || cluster.status())["term"] != status["term"] {
-        return false;
+        return Err("there was an election");
     }
     assert!(cluster.log(behind).contains("snapshot"), "{}", cluster.log(behind));
     assert!(metric(&cluster, leader, "raftq_snapshots_sent_total") >= 1);
     assert!(metric(&cluster, behind, "raftq_snapshots_received_total") >= 1);
-    true
+    Ok(())
 }
 
 /// Reads one metric from a node.

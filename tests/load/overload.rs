@@ -25,6 +25,7 @@ use crate::limit::Limited;
 use crate::machine::Machine;
 use crate::support::harness::{Cluster, until};
 use crate::support::raw::{Guest, encoded, now};
+use crate::support::repeat::repeat;
 
 const NODE_BYTES_MAX: u64 = 512 << 20;
 
@@ -130,19 +131,20 @@ fn overload(
     total: &mut u64,
 ) -> (u64, Told) {
     let mut tries = 0;
-    loop {
+    repeat("overload the cluster", TRIES_MAX, || {
         let addr = cluster.addr(cluster.leader());
         let since = now();
         let (offered, told) = load(addr, time, Some(3 * capacity), acks);
         *total += told.acknowledged;
         tries += 1;
+        // The caller judges the last try, because an election can excuse it.
         if !told.refused.is_empty() || tries == TRIES_MAX {
-            return (offered, told);
+            return Ok((offered, told));
         }
         let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap();
         capacity = capacity.max(told.acknowledged * 1000 / elapsed_ms);
-        println!("nothing was rejected; capacity: {capacity} acknowledged submits/s");
-    }
+        Err(format!("nothing was rejected; capacity: {capacity} acknowledged submits/s"))
+    })
 }
 
 fn one_connection(

@@ -4,6 +4,7 @@ use crate::support::certificates::{
     Ca, DAY, FRESH, HOUR, Leaf, assert_contains, exits, get, metric, put, tls_dir,
 };
 use crate::support::harness::{Cluster, until};
+use crate::support::repeat::repeat;
 
 const LIFETIME: &str = "raftq_certificate_lifetime_seconds";
 
@@ -50,17 +51,17 @@ fn certificate_that_expires_while_the_node_runs_is_reported_and_can_be_reissued(
     let cluster = Cluster::start_encrypted("expired", 1, &["--slots", "0"]);
     let ca = Ca::load(&cluster.tls());
     // On a busy host a certificate can expire before it is loaded, so retry with a longer one.
-    for attempt in 1.. {
+    let mut attempt = 0;
+    repeat("load a short-lived certificate", u32::MAX, || {
+        attempt += 1;
         ca.node(1, (-HOUR, 4 * attempt)).install(&tls_dir(&cluster, 1));
         let is_loaded = until("the node loads or rejects it", || {
             let faults = metric(&cluster, 1, "raftq_certificate_faults_total")?;
             let is_loaded = metric(&cluster, 1, LIFETIME)? < DAY;
             (is_loaded || faults >= attempt).then_some(is_loaded)
         });
-        if is_loaded {
-            break;
-        }
-    }
+        if is_loaded { Ok(()) } else { Err("the node rejected it") }
+    });
     until_logged(&cluster, 1, "the certificate has expired");
     let page = get(&cluster, 1, "/");
     assert_contains(&page, "Node 1: the certificate has expired");

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::support::harness::{until, write_executable};
 use crate::support::ports::free_range;
+use crate::support::repeat::repeat;
 
 /// A stub whose nodes sleep until SIGTERM and whose other subcommands print fixed output. With the
 /// flag `STUBBORN` a node ignores SIGTERM, and with `DIES` it exits immediately. `may-stop` fails
@@ -307,9 +308,10 @@ fn call_waits_for_another_and_gives_up_in_the_end() {
 #[test]
 fn busy_port_is_named_and_nothing_is_written() {
     // Another process may bind the port first.
-    let held = |place: &Place| TcpListener::bind(("127.0.0.1", place.port + 1)).ok();
-    let find = || Some(Place::new()).and_then(|place| held(&place).map(|held| (place, held)));
-    let (place, held) = (0..10).find_map(|_| find()).unwrap();
+    let (place, held) = repeat("occupy the port of node 2", 10, || {
+        let place = Place::new();
+        TcpListener::bind(("127.0.0.1", place.port + 1)).map(|held| (place, held))
+    });
     let (code, text) = place.refused(&["3"]);
     assert_eq!(code, Some(1));
     assert!(text.contains(&format!("port {} (node 2) is taken", place.port + 1)), "{text}");

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::harness;
 use crate::support::ports::free_range;
+use crate::support::repeat::repeat;
 
 const PAGE: &str = include_str!("../../../docs/tutorial.md");
 
@@ -110,9 +111,9 @@ fn all_fit(said: &[String], lines: &[&str]) -> bool {
     }
 }
 
-/// Runs the steps on a new cluster. Returns `false` if the machine was too slow to inspect the
+/// Runs the steps on a new cluster. Returns `Err` if the machine was too slow to inspect the
 /// delayed job before it started.
-fn follow(steps: &[Step]) -> bool {
+fn follow(steps: &[Step]) -> Result<(), &'static str> {
     let shell = Shell::new();
     let mut submitted = None;
     for Step { command, prints } in steps {
@@ -132,7 +133,7 @@ fn follow(steps: &[Step]) -> bool {
         let is_as_told = output.status.success() && all_fit(prints, &lines);
         if !is_as_told && submitted.is_some_and(|at| at.elapsed() >= DELAY) {
             eprintln!("$ {command}\nran too late, and prints:\n{printed}\nand says:\n{told}");
-            return false;
+            return Err("the delayed job started too early");
         }
         assert!(
             is_as_told,
@@ -140,14 +141,14 @@ fn follow(steps: &[Step]) -> bool {
             prints.join("\n")
         );
     }
-    true
+    Ok(())
 }
 
 #[test]
 fn the_tutorial_is_as_it_is_told() {
     let steps = steps();
     assert!(steps.len() > 18);
-    assert!((0..3).any(|_| follow(&steps)), "the delayed job started too early in every run");
+    repeat("follow the tutorial", 3, || follow(&steps));
 }
 
 #[test]

@@ -21,6 +21,7 @@ use raftq::wire::hello::Reject;
 use raftq::wire::message::{ClusterStatus, Code, Filter, Refusal, Reply, Request, Submitted};
 
 use crate::support::harness::until;
+use crate::support::repeat::repeat;
 use crate::support::scripted_node::{
     CLUSTER, LONG, Line, Node, encoded, hint, nobody, silent, take,
 };
@@ -281,12 +282,14 @@ fn deadline_among_nodes_without_a_leader_is_definite() {
         line.reply(corr, Reply::Refused(Refusal::unavailable("an election is on")));
     });
     // The last try can start just before the deadline. Without a response, its outcome is unknown.
-    let definite = (0..5).find_map(|_| {
+    let (error, tries) = repeat("get a definite outcome without a leader", 5, || {
         let before = seen.requests().len();
         let error = run(hasty(&[&addr], SHORT).submit(job())).unwrap_err();
-        (!matches!(error, Error::Unknown(_))).then(|| (error, seen.requests().len() - before))
+        if matches!(error, Error::Unknown(_)) {
+            return Err("the outcome is unknown");
+        }
+        Ok((error, seen.requests().len() - before))
     });
-    let (error, tries) = definite.expect("a definite outcome in five submits");
     assert!(matches!(&error, Error::NoLeader(_)) && error.is_definite(), "{error}");
     assert!(error.to_string().contains("an election is on"), "{error}");
     assert!(tries > 1);

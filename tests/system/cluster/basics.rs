@@ -14,6 +14,7 @@ use raftq::client::worker::Worker;
 
 use crate::support::gate::Gate;
 use crate::support::harness::{self, Cluster, until};
+use crate::support::repeat::repeat;
 
 /// Returns the lines of a file, or no lines if the file is missing.
 fn lines(path: &std::path::Path) -> Vec<String> {
@@ -53,8 +54,11 @@ fn a_command_prints_its_output_and_its_exit_code_is_kept() {
 #[test]
 fn sixty_jobs_run_once_each_never_beyond_the_slots_and_spread_evenly() {
     // A node that stalls for a second correctly gets few jobs, so one even run in three is enough.
-    let is_even = (0..3).any(|_| run_sixty_jobs().iter().all(|share| (15..=25).contains(share)));
-    assert!(is_even, "the jobs are spread unevenly");
+    repeat("spread sixty jobs evenly", 3, || {
+        let shares = run_sixty_jobs();
+        let is_even = shares.iter().all(|share| (15..=25).contains(share));
+        if is_even { Ok(()) } else { Err(format!("the nodes ran {shares:?} jobs")) }
+    });
 }
 
 /// Runs 60 jobs on a new cluster, and returns how many each node ran.
@@ -361,7 +365,9 @@ fn text_and_http_share_the_port_and_end_by_themselves() {
 fn noise_on_the_port_disturbs_nobody() {
     let cluster = Cluster::start("noise", 3, &[]);
     // A busy machine can cause an election too, so one quiet round in three is enough.
-    assert!((0..3).any(|_| keeps_its_term_under_noise(&cluster)), "noise causes elections");
+    repeat("keep the term under noise", 3, || {
+        if keeps_its_term_under_noise(&cluster) { Ok(()) } else { Err("there was an election") }
+    });
 }
 
 fn keeps_its_term_under_noise(cluster: &Cluster) -> bool {

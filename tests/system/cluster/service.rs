@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::support::harness::{Cluster, until};
+use crate::support::repeat::repeat;
 use crate::support::service::{Folder, Logged, Manager, NODE, Running, ends};
 
 /// Reads `config show --json`: the source and the values of each key.
@@ -332,15 +333,16 @@ fn repeated_sigterm_counts_once_and_a_later_one_ends_at_once() {
     for is_node in [true, false] {
         // Load can delay the second signal, so one graceful stop in five is enough. Without the
         // filter, none would be graceful: the pause keeps the kernel from merging the signals.
-        let is_gentle = (0..5).any(|_| {
+        let kind = if is_node { "node" } else { "worker" };
+        repeat(&format!("stop a {kind} gracefully with a double SIGTERM"), 5, || {
             let (cluster, mut process) = running_a_job(is_node);
             process.signal(Signal::TERM);
             std::thread::sleep(Duration::from_millis(10));
             process.signal(Signal::TERM);
             fs::write(cluster.dir().join("finish"), "").unwrap();
-            process.wait_end().success()
+            let status = process.wait_end();
+            if status.success() { Ok(()) } else { Err(status) }
         });
-        assert!(is_gentle, "node: {is_node}");
 
         let (_cluster, mut process) = running_a_job(is_node);
         until("the second signal", || {

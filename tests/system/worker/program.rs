@@ -17,6 +17,7 @@ use raftq::jobs::intake::Intake;
 use raftq::types::WorkerId;
 
 use crate::support::harness::{self, Cluster, until, write_executable};
+use crate::support::repeat::repeat;
 
 /// A `raftq worker` process, killed on drop.
 struct Program {
@@ -292,7 +293,10 @@ fn second_worker_of_a_name_ends_the_first_which_says_why() {
 #[test]
 fn worker_killed_with_fifty_jobs_loses_them_to_another_within_five_seconds() {
     // A stall or an election can delay one run.
-    assert!((0..3).any(|_| time_to_reassign_fifty_jobs() < Duration::from_secs(5)));
+    repeat("reassign fifty jobs within 5 s", 3, || {
+        let took = time_to_reassign_fifty_jobs();
+        if took < Duration::from_secs(5) { Ok(()) } else { Err(format!("it took {took:?}")) }
+    });
 }
 
 fn time_to_reassign_fifty_jobs() -> Duration {

@@ -13,6 +13,7 @@ use raftq::wire::message::Filter;
 
 use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::repeat::repeat;
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -176,11 +177,11 @@ impl Drop for Python {
 }
 
 fn python_worker_completes_everything_while_the_leader_is_killed() {
-    assert!((0..3).any(|_| kill_leader().is_some()), "the worker lost its lease three times");
+    repeat("kill the leader of a Python worker", 3, kill_leader);
 }
 
-/// Returns `None` if the worker lost its lease, as it does after a slow election.
-fn kill_leader() -> Option<()> {
+/// Returns `Err` if the worker lost its lease, as it does after a slow election.
+fn kill_leader() -> Result<(), &'static str> {
     let mut world = World::new("python leader");
     let worker = world.worker("only");
     let ids = world.submit((0..300).map(|_| Job::payload("work", "20")));
@@ -201,20 +202,20 @@ fn kill_leader() -> Option<()> {
     }
     world.cluster.wait_whole();
     if worker.told().contains("no heartbeat response for") {
-        return None;
+        return Err("the worker lost its lease");
     }
     worker.signal("TERM");
     assert_eq!(worker.end(), "finished 300 abandoned 0");
-    Some(())
+    Ok(())
 }
 
 fn python_workers_keep_their_jobs_while_the_leader_is_frozen() {
-    assert!((0..3).any(|_| freeze_leader().is_some()), "each of three elections was slow");
+    repeat("freeze the leader of Python workers", 3, freeze_leader);
 }
 
 /// There are several workers, because each chooses at random which node it tries next. Returns
-/// `None` if the election was too slow to finish well within a lease.
-fn freeze_leader() -> Option<()> {
+/// `Err` if the election was too slow to finish well within a lease.
+fn freeze_leader() -> Result<(), &'static str> {
     let world = World::new("python frozen leader");
     let workers: Vec<Python> = (0..5).map(|number| world.worker(&format!("w{number}"))).collect();
     let gate = world.cluster.dir().join("gate");
@@ -233,7 +234,9 @@ fn freeze_leader() -> Option<()> {
     world.cluster.signal(leader, "CONT");
 
     fs::write(gate, "").unwrap();
-    was_prompt.then_some(())?;
+    if !was_prompt {
+        return Err("the election was slow");
+    }
     for job in world.ended(&ids) {
         assert_eq!((job.status, job.attempt), (Status::Completed, 1), "{job:?}");
     }
@@ -241,7 +244,7 @@ fn freeze_leader() -> Option<()> {
     for worker in workers {
         assert_eq!(worker.end(), "finished 4 abandoned 0");
     }
-    Some(())
+    Ok(())
 }
 
 fn python_worker_killed_with_jobs_in_hand_leaves_them_to_another() {
