@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::net_client::TYPING_DELAY;
+use super::net_client::end_input_after_stall;
 use super::ports::free_addr;
 
 /// How long a condition may take before a test says that it never came.
@@ -420,10 +420,7 @@ impl Cluster {
         let mut stream = TcpStream::connect(self.addr(id)).expect("the node listens");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream.write_all(lines.as_bytes()).expect("the node reads");
-        // If this thread stalled, the node may wait minutes for more typed lines.
-        if started.elapsed() >= TYPING_DELAY {
-            let _closed = stream.shutdown(Shutdown::Write).is_err();
-        }
+        end_input_after_stall(&stream, started);
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("the node answers and closes");
         answer

@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::job::{Body, NewJob};
@@ -16,7 +16,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::net_node::{LONG, PEERS_CRC, dir_of, now};
 
 /// A node treats text that starts this long after the connection as typed by a person.
-pub const TYPING_DELAY: Duration = Duration::from_millis(400);
+const TYPING_DELAY: Duration = Duration::from_millis(400);
 
 pub struct Client {
     pub stream: TcpStream,
@@ -36,11 +36,18 @@ pub fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(addr);
     // The node may close the connection before it has read everything.
     let _unread = stream.write_all(bytes).is_err();
-    // If this thread stalled, the node may wait minutes for more typed lines.
-    if started.elapsed() >= TYPING_DELAY && bytes.first() != PREAMBLE.first() {
-        let _closed = stream.shutdown(Shutdown::Write).is_err();
+    if bytes.first() != PREAMBLE.first() {
+        end_input_after_stall(&stream, started);
     }
     rest(&mut stream)
+}
+
+/// Closes the write half if this thread has stalled since `started`, a time before it connected.
+/// Otherwise the node may wait minutes for more typed lines.
+pub fn end_input_after_stall(stream: &TcpStream, started: Instant) {
+    if started.elapsed() >= TYPING_DELAY {
+        let _closed = stream.shutdown(Shutdown::Write).is_err();
+    }
 }
 
 /// Reads until the connection is closed or reset.
