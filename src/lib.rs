@@ -133,6 +133,7 @@ pub mod wire;
 pub mod worker;
 
 mod compat;
+mod tasks;
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

@@ -4,7 +4,6 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use async_std::task;
 use bytes::Bytes;
 use futures::future::{Either, FutureExt, select};
 #[cfg(feature = "json")]
@@ -31,6 +30,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Explanation;
+use crate::tasks::block_on;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{
@@ -589,15 +589,4 @@ pub fn run_worker_or<T>(
 /// Same as the async version.
 pub fn run_worker(worker: Worker, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
     block_on(worker.run_until(shutdown))
-}
-
-/// Runs a future on the calling thread. The future's type is erased, so that the executor is
-/// compiled once and not for every method.
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let mut output = None;
-    {
-        let erased: Pin<&mut dyn Future<Output = ()>> = pin!(future.map(|it| output = Some(it)));
-        task::block_on(erased);
-    }
-    output.expect("the future has completed")
 }

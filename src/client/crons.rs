@@ -1,6 +1,5 @@
 //! Client methods for crons, which submit a job on a schedule.
 
-use async_std::task;
 use std::sync::Arc;
 
 use crate::client::blocking;
@@ -8,6 +7,7 @@ use crate::client::client::{Client, misplaced};
 use crate::client::error::Error;
 use crate::client::job::Job;
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
+use crate::tasks;
 use crate::types::CronName;
 use crate::wire::crons::{CronAdded, CronChanged, CronFilter};
 use crate::wire::message::{Reply, Request};
@@ -177,7 +177,7 @@ impl blocking::Client {
     /// # Errors
     /// Same as the async version.
     pub fn add_cron(&self, cron: Cron) -> Result<CronAdded, Error> {
-        task::block_on(self.as_async().add_cron(cron))
+        tasks::block_on(self.as_async().add_cron(cron))
     }
 
     /// See [`Client::set_cron`].
@@ -185,7 +185,7 @@ impl blocking::Client {
     /// # Errors
     /// Same as the async version.
     pub fn set_cron(&self, cron: Cron) -> Result<CronAdded, Error> {
-        task::block_on(self.as_async().set_cron(cron))
+        tasks::block_on(self.as_async().set_cron(cron))
     }
 
     /// See [`Client::add_new_cron`].
@@ -193,7 +193,7 @@ impl blocking::Client {
     /// # Errors
     /// Same as the async version.
     pub fn add_new_cron(&self, cron: NewCron) -> Result<CronAdded, Error> {
-        task::block_on(self.as_async().add_new_cron(cron))
+        tasks::block_on(self.as_async().add_new_cron(cron))
     }
 
     /// See [`Client::place_cron`].
@@ -201,7 +201,7 @@ impl blocking::Client {
     /// # Errors
     /// Same as the async version.
     pub fn place_cron(&self, cron: NewCron, placing: Placing) -> Result<CronAdded, Error> {
-        task::block_on(self.as_async().place_cron(cron, placing))
+        tasks::block_on(self.as_async().place_cron(cron, placing))
     }
 
     /// See [`Client::change_cron`].
@@ -209,7 +209,7 @@ impl blocking::Client {
     /// # Errors
     /// Same as the async version.
     pub fn change_cron(&self, name: CronName, change: CronChange) -> Result<CronChanged, Error> {
-        task::block_on(self.as_async().change_cron(name, change))
+        tasks::block_on(self.as_async().change_cron(name, change))
     }
 
     /// See [`Client::cron`].
@@ -217,7 +217,7 @@ impl blocking::Client {
     /// # Errors
     /// Same as the async version.
     pub fn cron(&self, name: CronName) -> Result<CronView, Error> {
-        task::block_on(self.as_async().cron(name))
+        tasks::block_on(self.as_async().cron(name))
     }
 
     /// See [`Client::crons`].
@@ -225,7 +225,7 @@ impl blocking::Client {
     /// # Errors
     /// Same as the async version.
     pub fn crons(&self) -> Result<Vec<CronView>, Error> {
-        task::block_on(self.as_async().crons())
+        tasks::block_on(self.as_async().crons())
     }
 }
 

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use async_std::task;
-
 use crate::client::blocking;
 use crate::client::client::Client;
 use crate::client::error::{Error, Story, name_jobs};
@@ -11,6 +9,7 @@ use crate::client::job::{Job, new_id};
 use crate::client::json::TASK;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed};
 use crate::jobs::job::NewJob;
+use crate::tasks;
 use crate::types::JobId;
 use crate::wire::message::{ATOMIC_JOBS_MAX, Code, Refusal};
 use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
@@ -90,7 +89,7 @@ impl blocking::Client {
         jobs: impl IntoIterator<Item = Job>,
         callback: Job,
     ) -> Result<SubmittedFanIn, Error> {
-        task::block_on(self.as_async().submit_fan_in(jobs, callback))
+        tasks::block_on(self.as_async().submit_fan_in(jobs, callback))
     }
 }
 

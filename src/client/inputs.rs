@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use async_std::task;
-
 use crate::client::client::{Client, misplaced};
 use crate::client::error::Error;
 use crate::jobs::dependencies::inputs::{Input, InputPage, ReadInputs};
+use crate::tasks;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 
@@ -97,7 +96,7 @@ impl InputReader {
     /// # Errors
     /// Same as `next`.
     pub fn next_blocking(&mut self) -> Result<Option<Input>, Error> {
-        task::block_on(self.next())
+        tasks::block_on(self.next())
     }
 
     /// Reads all remaining inputs into memory.
@@ -117,7 +116,7 @@ impl InputReader {
     /// # Errors
     /// Same as [`InputReader::next`].
     pub fn all_blocking(self) -> Result<Vec<Input>, Error> {
-        task::block_on(self.all())
+        tasks::block_on(self.all())
     }
 }
 

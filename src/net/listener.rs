@@ -27,6 +27,7 @@ use crate::net::session;
 use crate::net::shared::{Ctx, FULL, RESERVED_FIRST_BYTE};
 use crate::net::text::session as text_session;
 use crate::net::tls::Tls;
+use crate::tasks;
 use crate::transport::stream::Stream;
 
 /// Pause after a failed accept. If file descriptors have run out, the node can only wait. The
@@ -67,7 +68,7 @@ fn admit(ctx: &Arc<Ctx>, stream: TcpStream, silent: &Arc<Silent>, alive: &Sender
     };
     ctx.metrics().connections_accepted.raise();
     let (ctx, silent, alive) = (Arc::clone(ctx), Arc::clone(silent), alive.clone());
-    task::spawn(async move {
+    tasks::spawn(async move {
         let cutting = ctx.stop.cutting();
         ctx.metrics().connections_open.raise();
         futures::select_biased! {

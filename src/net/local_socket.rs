@@ -18,6 +18,7 @@ use futures::io::copy;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
 
+use crate::tasks;
 use crate::transport::local_auth;
 
 pub const NAME: &str = "raftq.sock";
@@ -48,9 +49,9 @@ impl LocalSocket {
         {
             return Err(error);
         }
-        let listener = task::block_on(UnixListener::bind(&path))?;
+        let listener = tasks::block_on(UnixListener::bind(&path))?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
-        task::spawn(serve(listener, reachable(node)));
+        tasks::spawn(serve(listener, reachable(node)));
         Ok(Self { path })
     }
 }
@@ -73,7 +74,7 @@ async fn serve(listener: UnixListener, node: SocketAddr) {
                 // Another user may have connected between `bind` and `chmod`.
                 if is_ours(&caller) && Arc::strong_count(&places) <= CONNECTIONS_MAX {
                     let place = Arc::clone(&places);
-                    task::spawn(async move {
+                    tasks::spawn(async move {
                         if let Err(error) = relay(&caller, node).await {
                             log::debug!("a connection to the local socket failed: {error}");
                         }

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use async_std::channel;
 use async_std::future::timeout;
-use async_std::task::spawn_blocking;
-use futures::channel::oneshot;
 
 use crate::net::inbox::{Ask, NotTaken, ReplyTo};
-use crate::net::permits::Images;
+use crate::net::permits::{Images, Working};
 use crate::net::session::admission;
 use crate::net::shared::Ctx;
 use crate::queue::machine::Machine;
+use crate::replica::reads::point_in_time::Image;
 use crate::replica::view::{Answer, Look};
+use crate::tasks::spawn_blocking;
 use crate::wire::message::{Refusal, Reply, Request};
 use crate::wire::reads::Consistency;
 
@@ -42,17 +42,8 @@ pub async fn queue<T: Send + 'static>(
     consistency: Consistency,
     read: impl FnOnce(&Machine) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    // `ListWorkers` always returns an image, which contains the whole queue.
-    let request = Request::ReadAt { consistency, read: Box::new(Request::ListWorkers) };
-    admission::admit(&request, &ctx.shared.view.load())?;
-    let arrived = (ctx.shared.clock)();
-    match answer(ctx, Duration::ZERO, |reply| Ask::Request { request, reply, arrived }).await? {
-        Answer::Image { image, .. } => {
-            working(&ctx.images.lists, move || read(&image.machine())).await
-        }
-        Answer::Reply(Reply::Refused(refusal)) => Err(refusal),
-        Answer::Reply(_) | Answer::Changes(_) | Answer::Look(_) => Err(misplaced()),
-    }
+    let image = image(ctx, consistency).await?;
+    working(&ctx.images.lists, move || read(&image.machine())).await
 }
 
 /// Reads this node's local view on a blocking thread.
@@ -60,10 +51,8 @@ pub async fn look<T: Send + 'static>(
     ctx: &Ctx,
     read: impl FnOnce(&Look) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    match answer(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
-        Answer::Look(look) => working(&ctx.images.lists, move || read(&look)).await,
-        Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => Err(misplaced()),
-    }
+    let look = local_view(ctx).await?;
+    working(&ctx.images.lists, move || read(&look)).await
 }
 
 /// Waits for a permit to read an image, then runs `work` on a blocking thread.
@@ -71,26 +60,42 @@ async fn working<T: Send + 'static>(
     images: &Images,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let (sender, result) = oneshot::channel();
-    // The caller may have been cancelled, in which case nothing receives the result.
-    run_with_permit(images, Box::new(move || drop(sender.send(work())))).await?;
-    result.await.map_err(|oneshot::Canceled| Refusal::internal("a read ended without a result"))
-}
-
-/// The part of [`working`] that is not generic. Each instance of `spawn_blocking` compiles to about
-/// 17 KB, and there are dozens of callers.
-async fn run_with_permit(images: &Images, work: Box<dyn FnOnce() + Send>) -> Result<(), Refusal> {
-    let Some(place) = images.queue() else {
-        return Err(admission::full("too many reads are waiting on this node"));
-    };
-    let working = images.work(place).await;
+    let permit = permit(images).await?;
     // The blocking task owns the permit, because the caller may be cancelled.
     let done = spawn_blocking(move || {
-        work();
-        drop(working);
+        let result = work();
+        drop(permit);
+        result
     });
-    done.await;
-    Ok(())
+    Ok(done.await)
+}
+
+// The functions above are compiled for each of their dozens of callers, and those below only once.
+
+async fn image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusal> {
+    // `ListWorkers` always returns an image, which contains the whole queue.
+    let request = Request::ReadAt { consistency, read: Box::new(Request::ListWorkers) };
+    admission::admit(&request, &ctx.shared.view.load())?;
+    let arrived = (ctx.shared.clock)();
+    match answer(ctx, Duration::ZERO, |reply| Ask::Request { request, reply, arrived }).await? {
+        Answer::Image { image, .. } => Ok(image),
+        Answer::Reply(Reply::Refused(refusal)) => Err(refusal),
+        Answer::Reply(_) | Answer::Changes(_) | Answer::Look(_) => Err(misplaced()),
+    }
+}
+
+async fn local_view(ctx: &Ctx) -> Result<Box<Look>, Refusal> {
+    match answer(ctx, Duration::ZERO, |reply| Ask::Look { reply }).await? {
+        Answer::Look(look) => Ok(look),
+        Answer::Reply(_) | Answer::Changes(_) | Answer::Image { .. } => Err(misplaced()),
+    }
+}
+
+async fn permit(images: &Images) -> Result<Working, Refusal> {
+    match images.queue() {
+        Some(place) => Ok(images.work(place).await),
+        None => Err(admission::full("too many reads are waiting on this node")),
+    }
 }
 
 async fn answer(

@@ -24,6 +24,7 @@ use crate::net::peer::target::{Target, Wanted};
 use crate::net::shared::{Ctx, Lane, NetConfig, Shared, Verdict};
 use crate::replica::membership::routes::Route;
 use crate::replica::view::View;
+use crate::tasks;
 use crate::transport::dns::Names;
 use crate::types::{Index, NodeId, Term};
 use crate::wire::peer::PeerMessage;
@@ -81,7 +82,7 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
     let (alive, ended) = channel::bounded(1);
     for bound in std::iter::once(first).chain(others) {
         bound.set_nonblocking(true)?;
-        task::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
+        tasks::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
     }
     let (shortage, shortages) = channel::bounded(1);
     spawn(&ctx, &alive, shortage::tell_on_signal(Arc::clone(&ctx), shortages));
@@ -101,7 +102,7 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
 /// Runs a task until it finishes or connections are aborted.
 fn spawn(ctx: &Arc<Ctx>, alive: &Sender<()>, work: impl Future<Output = ()> + Send + 'static) {
     let (cutting, alive) = (ctx.stop.cutting(), alive.clone());
-    task::spawn(async move {
+    tasks::spawn(async move {
         let mut work = Box::pin(work.fuse());
         futures::select_biased! {
             _ = cutting.recv().fuse() => {}

@@ -25,6 +25,7 @@ use crate::queue::machine::Machine;
 use crate::raft::message::SnapshotMeta;
 use crate::replica::membership::routes::Route;
 use crate::replica::view::View;
+use crate::tasks;
 use crate::transport::dns::Names;
 use crate::types::{DirId, Level, Millis, NodeId, TICK_MS, Term, Ticks};
 use crate::wire::message::{Refusal, Reply, Request as Message};
@@ -266,7 +267,7 @@ impl ViewCell {
             let former = std::mem::replace(&mut *rerouted, channel::bounded(1));
             drop(rerouted);
             // Waking up to ten thousand sessions is too slow for the Raft thread.
-            async_std::task::spawn(async move { drop(former) });
+            tasks::spawn(async move { drop(former) });
         }
     }
 

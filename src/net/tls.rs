@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use async_std::net::TcpStream;
-use async_std::{channel, io, task};
+use async_std::{channel, io};
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -15,6 +15,7 @@ use futures::{FutureExt, StreamExt};
 
 use crate::clock;
 use crate::net::metrics::Metrics;
+use crate::tasks;
 use crate::transport::dns::Names;
 use crate::transport::expiry::Expiry;
 use crate::transport::inspection::expiry_at;
@@ -122,7 +123,7 @@ impl Handshakes {
                 }
             }
         };
-        thread::Builder::new().name("handshakes".into()).spawn(|| task::block_on(run))?;
+        thread::Builder::new().name("handshakes".into()).spawn(|| tasks::block_on(run))?;
         Ok(Self(begin))
     }
 

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use async_std::task::block_on;
 use clap::Args;
 use rustix::fs::{Access, access, statvfs};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -23,6 +22,7 @@ use crate::net::shared::Ctx;
 use crate::storage::backup::file::{BackupFile, PARTIAL};
 use crate::storage::disk::{Directory, Disk};
 use crate::storage::threads::in_background;
+use crate::tasks::block_on;
 use crate::types::{Index, Millis};
 use crate::web::api::backup::Backup;
 use crate::wire::reads::Consistency;

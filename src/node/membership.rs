@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use async_std::task::block_on;
-
 use crate::client::call::known_nodes::SEEDS_MAX;
 use crate::client::client::{CallOptions, Client};
 use crate::client::error::Error;
@@ -22,6 +20,7 @@ use crate::replica::view::{View, published};
 use crate::storage::disk::Directory;
 use crate::storage::identity::{Keeper, Mark, UNNAMED};
 use crate::storage::threads::Recovered;
+use crate::tasks::block_on;
 use crate::transport::tls::Connector;
 use crate::types::{Index, Level, NodeId};
 use crate::wire::members::{Applicant, MemberChange, MembersChanged};

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use async_std::channel;
-use async_std::task::block_on;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use rustix::process::geteuid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -49,6 +48,7 @@ use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
 use crate::storage::threads::{Event, Opened, Storage, open};
+use crate::tasks::block_on;
 use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
 use crate::worker::huge_pages;

@@ -16,8 +16,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use async_std::task::{self, block_on};
-
 use crate::clock;
 use crate::net::bulk::repair::{fetch, is_supported, report_damage};
 use crate::net::metrics::storage_status::StorageStatus;
@@ -33,6 +31,7 @@ use crate::storage::log::scrub::{LogScrubber, evict_data_files};
 use crate::storage::log::segment_name;
 use crate::storage::snapshot::integrity::FetchedPayloads;
 use crate::storage::threads::{Storage, in_background};
+use crate::tasks::{self, block_on};
 use crate::types::{JobId, NodeId};
 use crate::wire::message::Request;
 
@@ -99,7 +98,7 @@ impl Repairs {
             fetched: None,
         };
         spawn("scrub", move || in_background("repair", move || repairer.run()))?;
-        task::spawn(report_damage(Arc::clone(ctx)));
+        tasks::spawn(report_damage(Arc::clone(ctx)));
         Ok(repairs)
     }
 

@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_std::future::timeout;
-use async_std::task;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
+
+use crate::tasks;
 
 /// Maximum number of cached names. The limit exceeds the number of nodes and seeds. The limit also
 /// bounds the number of lookup threads. When the cache is full, it evicts a name that is not being
@@ -140,7 +141,7 @@ impl Names {
         known.under_way = Some(answer.clone());
         drop(all);
         let (names, name) = (self.clone(), name.to_owned());
-        task::spawn_blocking(move || {
+        tasks::spawn_blocking(move || {
             let found = (names.0.look_up)(&name);
             let _nobody_waits = done.send(names.learn(&name, found)).is_err();
         });

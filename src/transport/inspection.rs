@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use async_std::future::timeout;
 use async_std::net::TcpStream;
-use async_std::task::block_on;
 use futures::future::join_all;
 
+use crate::tasks::block_on;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
 use crate::transport::expiry::Expiry;

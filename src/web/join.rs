@@ -5,7 +5,6 @@ use std::io;
 use std::path::Path;
 
 use async_std::future::timeout;
-use async_std::task::spawn_blocking;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 
@@ -13,6 +12,7 @@ use crate::format::ticket::{Asked, Given, Invitation, file_name, from_digits};
 use crate::net::http::messages::{Request, Response, text};
 use crate::net::shared::Ctx;
 use crate::net::tls::{CA, CA_KEY, INVITATIONS};
+use crate::tasks::spawn_blocking;
 use crate::transport::certificates::{Authority, Pair};
 use crate::transport::tls::{CaBundle, split_certificates};
 use crate::types::{Millis, NodeId};

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_std::task::spawn_blocking;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -15,6 +14,7 @@ use crate::client::client::{CallOptions, Client, REQUEST_TIMEOUT};
 use crate::jobs::access::Pass;
 use crate::net::replica_queries;
 use crate::net::shared::{Ctx, Hold};
+use crate::tasks::spawn_blocking;
 use crate::types::{Index, JobId};
 use crate::web::query::Query;
 use crate::web::state::Inner;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_std::channel::{self, Receiver, Sender};
-use async_std::task::{self, JoinHandle};
+use async_std::task::JoinHandle;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use rustix::process::{getpid, set_child_subreaper};
@@ -20,6 +20,7 @@ use crate::client::worker_protocol::{Profile, Runs, Source, Timing};
 use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
 use crate::replica::view::Notice;
+use crate::tasks;
 use crate::types::{Incarnation, QueueName, WorkerId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -133,7 +134,7 @@ impl Runner {
         let link = open_link(&config, 0, inbox.clone())?;
         let (serves, source, exec) = match jobs {
             Jobs::Commands(notices) => {
-                task::spawn(forward(notices, inbox.clone()));
+                tasks::spawn(forward(notices, inbox.clone()));
                 (Serves::Commands, Source::Replica, None)
             }
             Jobs::Payloads { queues, exec } => {
@@ -154,7 +155,7 @@ impl Runner {
             generation: 0,
             keeping: None,
         };
-        let task = task::spawn(driver.run(messages, Arc::clone(&shown)));
+        let task = tasks::spawn(driver.run(messages, Arc::clone(&shown)));
         Ok(Self { inbox, shown, grace, task })
     }
 
@@ -172,7 +173,7 @@ impl Runner {
         stop: impl Future,
         at_once: impl Future<Output = T>,
     ) -> Result<StopReport, T> {
-        task::block_on(async {
+        tasks::block_on(async {
             futures::select_biased! {
                 report = self.run_until(stop).fuse() => Ok(report),
                 why = at_once.fuse() => Err(why),
@@ -300,7 +301,7 @@ impl Driver {
             Action::StartGuard => {
                 let (config, of, inbox) =
                     (self.config.clone(), self.generation, self.inbox.clone());
-                self.later(task::spawn_blocking(move || {
+                self.later(tasks::spawn_blocking(move || {
                     Message::Started(of, open_link(&config, of, inbox))
                 }));
             }
@@ -312,14 +313,14 @@ impl Driver {
     /// Awaits `message` in a separate task and sends it to the inbox.
     fn later(&self, message: impl Future<Output = Message> + Send + 'static) {
         let inbox = self.inbox.clone();
-        task::spawn(async move { deliver(&inbox, message.await).await });
+        tasks::spawn(async move { deliver(&inbox, message.await).await });
     }
 
     /// Writes or removes the saved reports in the background, after any earlier write.
     fn keep(&mut self, parting: Option<SavedReports>) {
         let Some(dir) = self.config.notes.clone() else { return };
         let before = self.keeping.take();
-        self.keeping = Some(task::spawn(async move {
+        self.keeping = Some(tasks::spawn(async move {
             if let Some(before) = before {
                 before.await;
             }
@@ -327,7 +328,7 @@ impl Driver {
                 Some(parting) => saved_reports::write(&dir, parting),
                 None => saved_reports::remove(&dir),
             };
-            if let Err(error) = task::spawn_blocking(write).await {
+            if let Err(error) = tasks::spawn_blocking(write).await {
                 log::warn!("cannot save the worker's state for its next start: {error}");
             }
         }));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// The top-level modules, the lowest layer first. A module imports only from lower layers.
 const LAYERS: [&[&str]; 10] = [
     &["types", "seeded_bugs"],
-    &["clock", "raft", "msgpack"],
+    &["clock", "tasks", "raft", "msgpack"],
     &["jobs"],
     &["queue", "wire"],
     &["replica"],
@@ -32,8 +32,9 @@ const SAME_LAYER: [(&str, &str); 6] = [
 const DETERMINISTIC: [&str; 7] = ["types", "msgpack", "raft", "jobs", "queue", "wire", "replica"];
 
 /// Clocks, threads, sockets, files, random sources, and maps with a random order.
-const NONDETERMINISTIC: [&str; 15] = [
+const NONDETERMINISTIC: [&str; 16] = [
     "crate::clock",
+    "crate::tasks",
     "std::time",
     "std::thread",
     "std::net",
@@ -51,7 +52,7 @@ const NONDETERMINISTIC: [&str; 15] = [
 ];
 
 /// The modules that may use async-std. It is no longer developed, so replacing it must stay cheap.
-const ASYNC: [&str; 6] = ["net", "worker", "client", "transport", "node", "web"];
+const ASYNC: [&str; 7] = ["tasks", "net", "worker", "client", "transport", "node", "web"];
 
 /// The modules whose central type is implemented in several files, which import each other.
 const MAY_HAVE_CYCLES: [&str; 4] = ["raft", "queue", "replica", "sim"];

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use async_std::future::timeout;
 use async_std::net::TcpStream;
-use async_std::task;
 use futures::future::BoxFuture;
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt};
 use tokio_util::codec::{Encoder, FramedRead};
@@ -33,6 +32,7 @@ use crate::client::connection::in_flight::{Lost, Outcome, Shared};
 use crate::client::credentials::Credential;
 use crate::client::moment::Moment;
 use crate::jobs::access::Secret;
+use crate::tasks;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
 use crate::transport::local_auth::{self, Proof};
@@ -165,7 +165,7 @@ impl Connection {
         frames.decoder_mut().set_body_bytes_max(frame_bytes_max);
         let socket = frames.get_ref().get_ref().clone();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
-        task::spawn(drive(Arc::clone(&shared), cluster, frames));
+        tasks::spawn(drive(Arc::clone(&shared), cluster, frames));
         Ok(Self { handle: Arc::new(Handle { shared, token }) })
     }
 

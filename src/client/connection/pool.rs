@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use async_std::future::timeout;
-use async_std::task;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use futures::stream::FuturesUnordered;
@@ -19,6 +18,7 @@ use crate::client::connection::dial_errors::{DialError, DialErrorKind, DialFault
 use crate::client::connection::{Connection, Settings};
 use crate::client::moment::Moment;
 use crate::jobs::access::Secret;
+use crate::tasks;
 use crate::wire::message::{LeaderHint, Refusal};
 
 /// Delay before the next address is tried in parallel.
@@ -245,7 +245,7 @@ impl Pool {
         let slot = Slot::Dialing(dial.shared());
         slots.insert(addr.clone(), slot.clone());
         drop(slots);
-        task::spawn(dial_into(Arc::downgrade(self), addr.clone(), done));
+        tasks::spawn(dial_into(Arc::downgrade(self), addr.clone(), done));
         slot
     }
 

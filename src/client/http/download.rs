@@ -4,11 +4,11 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::time::Duration;
 
 use async_std::io::timeout;
-use async_std::task::block_on;
 use futures::{AsyncReadExt, AsyncWriteExt};
 
 use crate::client::connection::prove;
 use crate::jobs::access::Secret;
+use crate::tasks::block_on;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
 use crate::transport::plaintext::is_here;

@@ -4,9 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use async_std::future::timeout;
-use async_std::task;
 use futures::{AsyncReadExt, AsyncWriteExt};
 
+use crate::tasks;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
 use crate::transport::stream;
@@ -40,7 +40,8 @@ pub fn ask(
         (&mut stream).take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
         io::Result::Ok(answer)
     };
-    let answer = task::block_on(timeout(patience, asked)).map_err(|_late| "no response in time")?;
+    let answer =
+        tasks::block_on(timeout(patience, asked)).map_err(|_late| "no response in time")?;
     parse(&String::from_utf8_lossy(&answer.map_err(|error| error.to_string())?))
 }
 

@@ -9,6 +9,8 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use crate::tasks;
+
 /// One attempt of a handler, including the delivery of its result.
 pub(super) type Attempt = BoxFuture<'static, ()>;
 
@@ -27,13 +29,13 @@ pub(super) async fn run<T: Send + 'static>(
 ) -> T {
     let (protocol, spawner) = if spawner.is_none() && task::try_current().is_some() {
         // The caller runs on async-std, or called a function of the `blocking` module.
-        let spawner: Spawner = Box::new(|attempt| drop(task::spawn(attempt)));
+        let spawner: Spawner = Box::new(|attempt| drop(tasks::spawn_boxed(attempt)));
         (protocol, Some(spawner))
     } else {
         // A handler that blocks this thread must not delay heartbeats. Dropping the handle cancels
         // the task.
         let (remote, handle) = protocol.remote_handle();
-        task::spawn(remote);
+        tasks::spawn(remote);
         (handle.boxed(), spawner)
     };
     let mut protocol = protocol.fuse();

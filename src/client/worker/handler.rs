@@ -6,7 +6,6 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use async_std::task;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -18,6 +17,7 @@ use crate::client::worker::returns::{HandlerError, Returns};
 use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::output_layout::Layout;
+use crate::tasks;
 use crate::types::QueueName;
 use crate::wire::refusal::cut;
 
@@ -65,7 +65,7 @@ where
     Arc::new(move |context: Context, payload| {
         let limit = context.result_bytes_max();
         let handler = Arc::clone(&handler);
-        task::spawn_blocking(move || {
+        tasks::spawn_blocking(move || {
             // The attempt counts as running until the last clone of its context is dropped.
             let running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
@@ -174,7 +174,7 @@ mod tests {
             Default::default(),
             futures::channel::mpsc::channel(1).0,
         );
-        task::block_on(run(&handlers, context, assignment))
+        crate::tasks::block_on(run(&handlers, context, assignment))
     }
 
     #[test]

@@ -5,7 +5,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_std::task;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -16,6 +15,7 @@ use crate::client::worker::Worker;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::handler::{Handler, failed, of_async, of_blocking};
+use crate::tasks;
 use crate::types::QueueName;
 
 /// Delay before a job runs again if its task is unknown or its inputs are temporarily unavailable.
@@ -154,7 +154,7 @@ where
     R: Serialize,
 {
     of_blocking(move |context: Context, payload| {
-        let argument = task::block_on(argument(&context, payload))?;
+        let argument = tasks::block_on(argument(&context, payload))?;
         encode_result(&context, &handler(context.clone(), argument)?)
     })
 }
@@ -254,7 +254,7 @@ mod tests {
         let Body::Payload(payload) = job.clone().into_new().unwrap().body else { panic!() };
         let attempt = TestAttempt::new(job).unwrap().inputs(inputs.iter().copied());
         let (_, handler) = worker().handlers.pop_first().unwrap();
-        let (verdict, next) = task::block_on(handler(attempt.context(), payload));
+        let (verdict, next) = crate::tasks::block_on(handler(attempt.context(), payload));
         verdict.error.map_or(Ok(verdict.output), |error| Err((next, error)))
     }
 

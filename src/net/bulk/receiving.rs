@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use async_std::channel;
 use async_std::future::timeout;
-use async_std::task;
 use bytes::Bytes;
 use futures::FutureExt;
 
@@ -18,6 +17,7 @@ use crate::net::shared::{Ctx, Lane, SnapshotFile};
 use crate::queue::machine::Machine;
 use crate::raft::effects::Offer;
 use crate::raft::message::SnapshotMeta;
+use crate::tasks;
 use crate::types::{DirId, NodeId, Term};
 use crate::wire::error::WireError;
 use crate::wire::frame::Frame;
@@ -164,7 +164,7 @@ async fn take_file(
         }
         ctx.metrics().snapshot_received_bytes.add(u64::try_from(data.len()).unwrap_or(u64::MAX));
         let (files, id) = (Arc::clone(&ctx.shared.snapshots), file.id);
-        next = match task::spawn_blocking(move || files.write_chunk(id, offset, &data)).await {
+        next = match tasks::spawn_blocking(move || files.write_chunk(id, offset, &data)).await {
             Ok(next) => next,
             Err(reason) => return Ok(Err(reason)),
         };
@@ -188,7 +188,7 @@ async fn alive<T: Send + 'static>(
     mut word: Option<&BulkMessage>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    let mut working = task::spawn_blocking(work);
+    let mut working = tasks::spawn_blocking(work);
     loop {
         if let Ok(done) = timeout(ALIVE_EVERY, &mut working).await {
             return done;

@@ -14,6 +14,7 @@ use crate::net::connection;
 use crate::net::connection::{CallError, Frames};
 use crate::net::inbox::PeerEvent;
 use crate::net::shared::{Ctx, SnapshotFile};
+use crate::tasks;
 use crate::types::{Index, NodeId, Term};
 use crate::wire::hello::Role;
 use crate::wire::peer::bulk::{BulkMessage, CHUNK_BYTES, WINDOW_BYTES};
@@ -126,7 +127,7 @@ async fn attempt_once(
     let Transfer { to, addr, term, index_min } = transfer;
     let (to, term, index_min) = (*to, *term, *index_min);
     let files = Arc::clone(&ctx.shared.snapshots);
-    let newest = task::spawn_blocking(move || files.newest()).await;
+    let newest = tasks::spawn_blocking(move || files.newest()).await;
     let file = newest.filter(|file| file.meta.index >= index_min).ok_or_else(|| {
         Failure::Final(format!("no snapshot file includes entry {index_min} yet"))
     })?;
@@ -136,7 +137,7 @@ async fn attempt_once(
     // disconnects meanwhile, the next attempt skips verification. If the file is damaged, the next
     // attempt uses another file.
     let files = Arc::clone(&ctx.shared.snapshots);
-    task::spawn_blocking(move || files.verify(id)).await.map_err(io::Error::other)?;
+    tasks::spawn_blocking(move || files.verify(id)).await.map_err(io::Error::other)?;
     say(ctx, &mut frames, &BulkMessage::Offer { term, meta, id, bytes }).await?;
     match hear(ctx, &mut frames, ctx.config.patience.verdict + ctx.config.patience.bulk).await? {
         BulkMessage::Accept { id, offset } if id == file.id && offset <= file.bytes => {
@@ -150,7 +151,7 @@ async fn attempt_once(
             let streamed = stream(ctx, &mut frames, &file, offset, awaits_done).await;
             if matches!(streamed, Err(Failure::Final(_))) {
                 let files = Arc::clone(&ctx.shared.snapshots);
-                task::spawn_blocking(move || files.distrust(id)).await;
+                tasks::spawn_blocking(move || files.distrust(id)).await;
             }
             streamed.map(|()| file.meta.index)
         }
@@ -204,7 +205,7 @@ async fn stream(
 async fn read_chunk(ctx: &Ctx, file: &SnapshotFile, offset: u64) -> Result<Vec<u8>, Failure> {
     let files = Arc::clone(&ctx.shared.snapshots);
     let id = file.id;
-    let read = task::spawn_blocking(move || files.read_chunk(id, offset, CHUNK_BYTES)).await;
+    let read = tasks::spawn_blocking(move || files.read_chunk(id, offset, CHUNK_BYTES)).await;
     match read {
         Ok(Some(data)) if !data.is_empty() && data.len() <= CHUNK_BYTES => Ok(data),
         Ok(Some(data)) => Err(Failure::Final(format!(

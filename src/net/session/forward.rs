@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use async_std::channel::{self, Sender};
-use async_std::task;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt};
 
 use crate::jobs::access::Pass;
 use crate::net::inbox::ReplyTo;
 use crate::net::shared::Ctx;
+use crate::tasks;
 use crate::wire::message::{Refusal, Reply, Request};
 
 /// Sends a request to the leader on behalf of `pass`.
@@ -34,7 +34,7 @@ impl Forwarder {
         let queue = self.0.get_or_insert_with(|| {
             let (queue, requests) = channel::unbounded::<(Request, ReplyTo)>();
             let (ctx, pass) = (Arc::clone(ctx), Arc::clone(pass));
-            task::spawn(requests.for_each_concurrent(None, move |(request, to)| {
+            tasks::spawn(requests.for_each_concurrent(None, move |(request, to)| {
                 to_leader(&ctx, &pass, request).map(|reply| to.answer(reply.into()))
             }));
             queue

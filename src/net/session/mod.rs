@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_std::channel::{self, Receiver};
-use async_std::task::{self, spawn_blocking};
+use async_std::task;
 use futures::future::BoxFuture;
 use futures::{Future, FutureExt, StreamExt};
 
@@ -41,6 +41,7 @@ use crate::net::shared::{Ctx, Hold, ticks_in};
 use crate::replica::reads::from_image;
 use crate::replica::reads::point_in_time::Image;
 use crate::replica::view::{Answer, View};
+use crate::tasks::{self, spawn_blocking};
 use crate::types::Ticks;
 use crate::wire::forward::is_forwarded;
 use crate::wire::frame::{Frame, FrameError};
@@ -520,7 +521,7 @@ impl Session {
             self.share(job, reply, bytes, arrived);
         } else if let Request::ReadOutput(asked) = request {
             let reading = job_output::read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
-            task::spawn(async move { reply.answer(reading.await.into()) });
+            tasks::spawn(async move { reply.answer(reading.await.into()) });
         } else {
             // Keep the submits of one connection in arrival order.
             self.share_submits(arrived);
@@ -635,7 +636,7 @@ impl Session {
         let reply = self.reply_to(number);
         let ctx = Arc::clone(&self.ctx);
         let (pass, is_old_cli) = (Arc::clone(&self.pass), self.is_old_cli);
-        task::spawn(async move {
+        tasks::spawn(async move {
             let working = ctx.images.of(&request).work(place).await;
             let read = move || {
                 let machine = image.machine();

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use async_std::channel;
 use async_std::future::timeout;
-use async_std::task::spawn_blocking;
 
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{JobView, Serves, Status};
@@ -24,6 +23,7 @@ use crate::queue::query::list::Filter;
 use crate::raft::core::Role;
 use crate::replica::reads::from_image::queue_view;
 use crate::replica::view::{Answer, Look};
+use crate::tasks::spawn_blocking;
 use crate::types::{Index, JobId, Millis, QueueName, TICK_MS};
 use crate::wire::message::{LogLine, NodeStatus, Reply, Request};
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_std::channel::{Sender, bounded};
-use async_std::task::{block_on, spawn_blocking};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http_body_util::StreamBody;
@@ -22,6 +21,7 @@ use crate::net::shared::Ctx;
 use crate::queue::machine::Machine;
 use crate::storage::backup::{self, Head};
 use crate::storage::threads::in_background;
+use crate::tasks::{block_on, spawn_blocking};
 use crate::types::Index;
 use crate::web::api::responses::BackupFile;
 use crate::web::reads;

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_std::future::timeout;
-use async_std::task;
 
 use crate::clock;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
 use crate::queue::machine::Machine;
 use crate::replica::rates::QUEUES_MAX;
+use crate::tasks;
 use crate::types::{Millis, QueueName};
 use crate::web::pages::charts::Range;
 use crate::web::pages::search::{find_queue, ready_since};
@@ -124,7 +124,7 @@ pub(crate) struct BacklogHistory {
 impl BacklogHistory {
     /// Samples until the node stops.
     pub(crate) fn start(self: &Arc<Self>, ctx: &Arc<Ctx>) {
-        drop(task::spawn(Arc::clone(self).run(Arc::clone(ctx))));
+        drop(tasks::spawn(Arc::clone(self).run(Arc::clone(ctx))));
     }
 
     async fn run(self: Arc<Self>, ctx: Arc<Ctx>) {
