@@ -1,4 +1,4 @@
-//! Starts tasks on async-std's executor, with their types erased.
+//! Runs futures and blocking work on async-std, with their types erased.
 //!
 //! async-std compiles its whole task machinery again for each type of future or closure. These
 //! functions pass it trait objects instead, which costs one or two allocations per task.
@@ -24,7 +24,7 @@ pub(crate) fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> J
     task::spawn(future)
 }
 
-/// Starts `work` at once on a thread that may block.
+/// Starts `work` immediately on a thread that may block.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BlockingTask<T> {
@@ -44,8 +44,8 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 type AnyValue = Box<dyn Any + Send>;
 
-/// The result of [`spawn_blocking`]. Dropping it does not cancel the work. If the work panics, so
-/// does the task that awaits it.
+/// A handle to the work of [`spawn_blocking`]. Dropping it does not cancel the work. If the work
+/// panics, so does the task that awaits the handle.
 #[derive(Debug)]
 pub(crate) struct BlockingTask<T> {
     handle: JoinHandle<AnyValue>,

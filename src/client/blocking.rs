@@ -1,11 +1,10 @@
 //! A blocking client, for programs that do not use async.
 
 use std::future::Future;
-use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, FutureExt, select};
+use futures::future::{Either, select};
 #[cfg(feature = "json")]
 use serde::de::DeserializeOwned;
 

@@ -70,7 +70,8 @@ async fn working<T: Send + 'static>(
     Ok(done.await)
 }
 
-// The functions above are compiled for each of their dozens of callers, and those below only once.
+// `queue`, `look` and `working` are compiled for each of their dozens of callers. The next three
+// functions hold the parts that are not generic.
 
 async fn image(ctx: &Ctx, consistency: Consistency) -> Result<Box<Image>, Refusal> {
     // `ListWorkers` always returns an image, which contains the whole queue.

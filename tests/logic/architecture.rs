@@ -195,6 +195,13 @@ fn async_std_stays_in_few_modules() {
 }
 
 #[test]
+fn only_the_tasks_module_spawns_on_async_std() {
+    let mut uses = uses_of(&["task::"], |module| module != "tasks");
+    uses.retain(|line| line.split("task::").skip(1).any(|rest| rest.contains("spawn")));
+    assert_none(uses, "use `crate::tasks`, or async-std is compiled again for this task");
+}
+
+#[test]
 fn folders_stay_small() {
     let mut counts = BTreeMap::<PathBuf, usize>::new();
     for source in sources() {

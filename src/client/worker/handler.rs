@@ -174,7 +174,7 @@ mod tests {
             Default::default(),
             futures::channel::mpsc::channel(1).0,
         );
-        crate::tasks::block_on(run(&handlers, context, assignment))
+        tasks::block_on(run(&handlers, context, assignment))
     }
 
     #[test]

@@ -254,7 +254,7 @@ mod tests {
         let Body::Payload(payload) = job.clone().into_new().unwrap().body else { panic!() };
         let attempt = TestAttempt::new(job).unwrap().inputs(inputs.iter().copied());
         let (_, handler) = worker().handlers.pop_first().unwrap();
-        let (verdict, next) = crate::tasks::block_on(handler(attempt.context(), payload));
+        let (verdict, next) = tasks::block_on(handler(attempt.context(), payload));
         verdict.error.map_or(Ok(verdict.output), |error| Err((next, error)))
     }
 
