@@ -295,9 +295,10 @@ impl Header {
 #[must_use]
 pub fn search(bytes: &[u8], place: Place, after: Option<u64>) -> Option<(usize, Record<'_>)> {
     let is_later = |header: Header| after.is_none_or(|after| header.seq > after);
+    let finder = memchr::memmem::Finder::new(&MAGIC);
     let mut at = 0;
     while let Some(rest) = bytes.get(at..) {
-        at += rest.windows(MAGIC.len()).position(|window| *window == MAGIC)?;
+        at += finder.find(rest)?;
         if let Some(rest) = bytes.get(at..)
             && Header::read(rest, place).is_some_and(is_later)
             && let Found::Record(record) = read(rest, place)
