@@ -25,7 +25,7 @@ use crate::limit::Limited;
 use crate::machine::Machine;
 use crate::support::harness::{Cluster, until};
 use crate::support::raw::{Guest, encoded, now};
-use crate::support::repeat::repeat;
+use crate::support::repeat::try_repeat;
 
 const NODE_BYTES_MAX: u64 = 512 << 20;
 
@@ -130,21 +130,22 @@ fn overload(
     acks: &Sender<JobId>,
     total: &mut u64,
 ) -> (u64, Told) {
-    let mut tries = 0;
-    repeat("overload the cluster", TRIES_MAX, || {
+    let mut last = None;
+    let tried = try_repeat("overload the cluster", TRIES_MAX, || {
         let addr = cluster.addr(cluster.leader());
         let since = now();
         let (offered, told) = load(addr, time, Some(3 * capacity), acks);
         *total += told.acknowledged;
-        tries += 1;
-        // The caller judges the last try, because an election can excuse it.
-        if !told.refused.is_empty() || tries == TRIES_MAX {
+        if !told.refused.is_empty() {
             return Ok((offered, told));
         }
         let elapsed_ms = u64::try_from(since.elapsed().as_millis()).unwrap();
         capacity = capacity.max(told.acknowledged * 1000 / elapsed_ms);
+        last = Some((offered, told));
         Err(format!("nothing was rejected; capacity: {capacity} acknowledged submits/s"))
-    })
+    });
+    // The caller judges a failed last try, because an election can excuse it.
+    tried.unwrap_or_else(|_reason| last.unwrap())
 }
 
 fn one_connection(

@@ -10,17 +10,28 @@ use std::io::Write;
 pub fn repeat<T, E: Display>(
     description: &str,
     tries_max: u32,
-    mut scenario: impl FnMut() -> Result<T, E>,
+    scenario: impl FnMut() -> Result<T, E>,
 ) -> T {
+    match try_repeat(description, tries_max, scenario) {
+        Ok(value) => value,
+        Err(reason) => panic!("{description}: all {tries_max} tries failed; last try: {reason}"),
+    }
+}
+
+/// Like [`repeat`], but returns the result of the last try.
+pub fn try_repeat<T, E: Display>(
+    description: &str,
+    tries_max: u32,
+    mut scenario: impl FnMut() -> Result<T, E>,
+) -> Result<T, E> {
     assert!(tries_max > 0, "{description}: at least one try is required");
     let mut tries = 0;
     loop {
-        let reason = match scenario() {
-            Ok(value) => return value,
-            Err(reason) => reason,
-        };
         tries += 1;
-        assert!(tries < tries_max, "{description}: all {tries} tries failed; last try: {reason}");
+        let reason = match scenario() {
+            Err(reason) if tries < tries_max => reason,
+            last => return last,
+        };
         // The test harness would hide the output of `eprintln!` in a passing test.
         let line = format!("repeated: {description}: {reason}\n");
         std::io::stderr().write_all(line.as_bytes()).expect("stderr is writable");

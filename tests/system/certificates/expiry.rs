@@ -52,7 +52,7 @@ fn certificate_that_expires_while_the_node_runs_is_reported_and_can_be_reissued(
     let ca = Ca::load(&cluster.tls());
     // On a busy host a certificate can expire before it is loaded, so retry with a longer one.
     let mut attempt = 0;
-    repeat("load a short-lived certificate", u32::MAX, || {
+    repeat("load a short-lived certificate", 5, || {
         attempt += 1;
         ca.node(1, (-HOUR, 4 * attempt)).install(&tls_dir(&cluster, 1));
         let is_loaded = until("the node loads or rejects it", || {
@@ -60,7 +60,7 @@ fn certificate_that_expires_while_the_node_runs_is_reported_and_can_be_reissued(
             let is_loaded = metric(&cluster, 1, LIFETIME)? < DAY;
             (is_loaded || faults >= attempt).then_some(is_loaded)
         });
-        if is_loaded { Ok(()) } else { Err("the node rejected it") }
+        if is_loaded { Ok(()) } else { Err("it expired before the node loaded it") }
     });
     until_logged(&cluster, 1, "the certificate has expired");
     let page = get(&cluster, 1, "/");

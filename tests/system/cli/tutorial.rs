@@ -133,7 +133,7 @@ fn follow(steps: &[Step]) -> Result<(), &'static str> {
         let is_as_told = output.status.success() && all_fit(prints, &lines);
         if !is_as_told && submitted.is_some_and(|at| at.elapsed() >= DELAY) {
             eprintln!("$ {command}\nran too late, and prints:\n{printed}\nand says:\n{told}");
-            return Err("the delayed job started too early");
+            return Err("a step ran after the delayed job had started");
         }
         assert!(
             is_as_told,
