@@ -1,7 +1,7 @@
 //! Decodes a file or pipe like [`text_encoding`], but incrementally, because the input may be huge
 //! or endless.
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
 use crate::format::text_encoding;
 use crate::jobs::job::BODY_BYTES_MAX;
@@ -18,7 +18,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// A text stream that converts all line endings to LF. Errors are messages for the user.
 pub(in crate::cli) struct TextStream<R> {
-    source: R,
+    source: BufReader<R>,
     piece: Vec<u8>,
     /// Bytes of `piece` already consumed.
     taken: usize,
@@ -33,7 +33,7 @@ pub(in crate::cli) struct TextStream<R> {
 impl<R: Read> TextStream<R> {
     pub(in crate::cli) fn new(source: R) -> Self {
         Self {
-            source,
+            source: BufReader::with_capacity(PIECE_BYTES, source),
             piece: Vec::new(),
             taken: 0,
             line_number: 1,
@@ -101,11 +101,13 @@ impl<R: Read> TextStream<R> {
     fn fill(&mut self) -> Result<(), String> {
         self.taken = 0;
         if std::mem::replace(&mut self.has_begun, true) {
-            self.piece.resize(PIECE_BYTES, 0);
-            let read = self.source.read(&mut self.piece);
-            self.piece.truncate(*read.as_ref().unwrap_or(&0));
-            match read {
-                Ok(count) => self.has_ended = count == 0,
+            self.piece.clear();
+            match self.source.fill_buf() {
+                Ok(bytes) => {
+                    self.piece.extend_from_slice(bytes);
+                    self.source.consume(self.piece.len());
+                    self.has_ended = self.piece.is_empty();
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(self.broken(&error)),
             }
