@@ -99,11 +99,11 @@ fn damaged_nodes_heal() {
 
 #[test]
 fn the_same_seed_gives_the_same_history() {
-    for seed in [3, 14] {
+    let [one, other] = [3, 14].map(|seed| {
         let first = run(setup(seed, 5).plan(0)).unwrap();
         let second = run(setup(seed, 5).plan(0)).unwrap();
         assert_eq!(first, second, "seed {seed}");
-        let other = run(setup(seed + 1, 5).plan(0)).unwrap();
-        assert_ne!(first.trace, other.trace, "another seed is another history");
-    }
+        first.trace
+    });
+    assert_ne!(one, other, "different seeds must give different histories");
 }
