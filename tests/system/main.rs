@@ -1,5 +1,8 @@
 //! Tests with real processes and sockets. They spend most of their time waiting, and run
 //! concurrently.
+//!
+//! Tests start in alphabetical order. The modules that wait longest, `abandoned_healing` and
+//! `job_workers`, must not come last, or the run ends with idle cores.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -19,7 +22,7 @@ mod certificates;
 mod cli;
 mod client;
 mod cluster;
+mod job_workers;
 mod limits;
 mod net;
 mod web;
-mod worker;
