@@ -116,7 +116,9 @@ fn described<'a>(spec: &'a Value, method: &str, path: &str) -> (String, &'a Valu
 /// parameter lists them.
 fn check_parameters(addr: &str, operation: &Value, method: &str, path: &str, body: &Value) {
     let route = path.split('?').next().unwrap();
-    let error = call(addr, method, &format!("{route}?zz=1"), body).json();
+    let response = call(addr, method, &format!("{route}?zz=1"), body);
+    assert_eq!(response.status, 400, "{method} {route}");
+    let error = response.json();
     let message = error["message"].as_str().unwrap_or_default();
     let known = message.strip_prefix("unknown parameter `zz` ").expect(route);
     let known: BTreeSet<&str> = known.split('`').skip(1).step_by(2).collect();

@@ -172,6 +172,13 @@ fn typed_text_stays_and_output_follows_while_the_page_changes() {
     browser.keys("9");
     assert_eq!(browser.run(typed), json!(["789", ""]));
 
+    browser.open(&format!("http://{}/queues", cluster.addr(1)));
+    let is_open = "document.querySelector('#equivalent').open";
+    browser.run(&format!("{is_open} = true"));
+    cluster.ok(&["submit", "--queue", "invoices", "--payload", "x"]);
+    browser.until("document.querySelector('#main').textContent.includes('invoices')");
+    assert_eq!(browser.run(&format!("return {is_open}")), true, "a refresh closed the section");
+
     let gate = cluster.dir().join("gate");
     let script = r#"seq 300; until [ -e "$0" ]; do sleep 0.1; done; seq 301 600"#;
     let id = cluster.ok(&["submit", "--", "sh", "-c", script, gate.to_str().unwrap()]);
