@@ -27,6 +27,8 @@ CELLS = {
     "submit-1": ("submit", {"in-flight": 1}),
     "submit-64": ("submit", {"in-flight": 64}),
     "submit-apart": ("submit", {"in-flight": 64, "connections": 64}),
+    # A leader accepts 256 pending proposals, so the floor's rate here is the ceiling for raftq in the next cell.
+    "submit-256": ("submit", {"in-flight": 256}),
     "submit-1024": ("submit", {"in-flight": 1024}),
     "batch": ("submit", {"in-flight": 16, "batch": 100}),
     "cycle": ("cycle", {"in-flight": 128, "warm-up": 2}),
@@ -71,7 +73,7 @@ The paths that users take (--cells paths):
 
 The engine (--cells engine):
 It runs a cluster of three nodes of each system on 127.0.0.1, one system at a time, and loads each with the same driver
-(tests/compare): submits a second with 1, 64 and 1024 in flight, and by 64
+(tests/compare): submits a second with 1, 64, 256 and 1024 in flight, and by 64
 clients with a connection each; 100 jobs a request with 16 in flight (raftq, etcd,
 floor); the whole cycle of a job with 4 workers; and how soon a job is acknowledged and delivered while workers are
 idle. The floor is no product: a leader and two followers that write, sync and count a majority, and nothing else.

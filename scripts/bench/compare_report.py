@@ -160,6 +160,7 @@ SECTIONS = [
     ("submit-1", "Submits, 1 in flight", submit_columns("submits/s", "")),
     ("submit-64", "Submits, 64 in flight", submit_columns("submits/s", "")),
     ("submit-apart", "Submits, 64 connections with 1 in flight on each", submit_columns("submits/s", "")),
+    ("submit-256", "Submits, 256 in flight", submit_columns("submits/s", "")),
     ("submit-1024", "Submits, 1024 in flight", submit_columns("submits/s", "")),
     ("batch", "100 jobs a request, 16 requests in flight", submit_columns("jobs/s", " a request")),
     ("cycle", "Whole cycle (submit, assign, complete): 4 workers of 64 jobs, at most 512 jobs on their way", [
@@ -176,6 +177,7 @@ SECTIONS = [
 # What stands in the first table: its columns, each a cell.
 SHORT_CELLS = {
     "submit-1": "1 in flight", "submit-64": "64 in flight", "submit-apart": "1 on each of 64 connections",
+    "submit-256": "256 in flight",
     "submit-1024": "1024 in flight",
     "batch": "100 a request, 16 in flight", "cycle": "whole cycle",
 }
