@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import statistics
 from dataclasses import dataclass
 
 from compare_paths import BACKLOG, COMMANDS, PYTHON_JOBS, SLOTS, WAIT_SAMPLES
@@ -40,14 +39,16 @@ class Goal:
             return f"at least {self.low}"
         return f"at most {self.high}" if self.low is None else f"{self.low} to {self.high}"
 
+    def is_met_by(self, value: float) -> bool:
+        return (self.low is None or value >= self.low) and (self.high is None or value <= self.high)
+
     def verdict(self, results: Results) -> str:
-        values = self.values(results, "raftq")
-        if not values or self.has_failed(results, "raftq"):
+        if not self.values(results, "raftq") or self.has_failed(results, "raftq"):
             return "-"
-        median = statistics.median(values)
-        is_low = self.low is not None and median < self.low
-        is_high = self.high is not None and median > self.high
-        return "no" if is_low or is_high else "yes"
+        outcomes = {self.is_met_by(value) for value in self.values(results.undisturbed(), "raftq")}
+        if len(outcomes) != 1:
+            return "inconclusive"
+        return "yes" if all(outcomes) else "no"
 
 
 GOALS = [
@@ -98,6 +99,10 @@ worker process with 8
 slots or threads runs an empty handler. Dramatiq uses one server with `appendfsync always`, which is
 durable but not replicated. An idle node has default flags and includes its guard process."""
 
+VERDICTS = """\
+The figures include all repeats, but the last column ignores those that other programs disturbed.
+A goal is inconclusive if the remaining repeats disagree, or if none remain."""
+
 
 def _text(values: list[float], has_failed: bool) -> str:
     return FAILED if has_failed else spread(values, plain)
@@ -131,4 +136,4 @@ def ratios_section(results: Results) -> list[str]:
             lines.append([goal.title, *texts, goal.bounds(), goal.verdict(results)])
     if not lines:
         return []
-    return ["### Ratios", table(["", *builds, "goal", "met"], lines)]
+    return ["### Ratios", table(["", *builds, "goal", "met"], lines), VERDICTS]

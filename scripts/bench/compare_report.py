@@ -52,7 +52,7 @@ NATS, which are slow at first. Jobs of 256 bytes. Median over the repeats [lowes
 repeat by itself, raftq's figure by the other's. Latencies count from the first try of a submit. "Driver cores" is what
 the load itself has used: where it comes near the machine's cores, the driver is what was measured. "Cores of others" is
 what other programs and the host of the machine took: where that is not near 0, the figures are those of a busy machine.
-What was disturbed more than a little was measured again, whichever system it was, and the least disturbed of its
+A disturbed measurement of any system is tried up to --tries times, and the least disturbed of its
 tries counts. Figures of another machine, or of another hour of this one, cannot be compared with these: only the
 ratios can, and with care."""
 
@@ -94,6 +94,9 @@ class Results:
         self.records = records
         self.systems = list(dict.fromkeys(record["system"] for record in records))
         self.systems.sort(key=ORDER.index)
+
+    def undisturbed(self) -> Results:
+        return Results([record for record in self.records if not disturbed(record)])
 
     def systems_of(self, cell: str) -> set[str]:
         return {record["system"] for record in self.records if record["cell"] == cell}

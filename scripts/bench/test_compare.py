@@ -44,6 +44,31 @@ class Report(unittest.TestCase):
             results = Results([record("raftq", "wait", submit_ms=10, wait_ms=wait_ms)])
             self.assertEqual(rows(ratios_section(results))[0][-1], verdict)
 
+    def test_repeats_on_both_sides_of_a_goal_are_inconclusive(self):
+        for shares, verdict in (
+            ((0.3, 0.4, 0.5), "yes"),
+            ((0.3, 0.4, 0.6), "inconclusive"),
+            ((0.4, 0.6, 0.7), "inconclusive"),
+            ((0.6, 0.7, 0.8), "no"),
+        ):
+            records = [record("raftq", "idle", n, mean_percent=it) for n, it in enumerate(shares)]
+            self.assertEqual(rows(ratios_section(Results(records)))[0][-1], verdict, shares)
+
+    def test_a_disturbed_repeat_does_not_decide_a_goal(self):
+        def repeat(number, rate, disturbed=None):
+            return [
+                record(name, "commands", number, jobs_per_s=it, other_cores=int(name == disturbed))
+                for name, it in (("before", 100), ("raftq", rate), ("xargs", 1000))
+            ]
+
+        for records, verdict in (
+            (repeat(0, 990, "xargs") + repeat(1, 490), "no"),
+            (repeat(0, 100, "raftq") + repeat(1, 700), "yes"),
+            (repeat(0, 990, "xargs"), "inconclusive"),
+            (repeat(0, 700, "before"), "yes"),
+        ):
+            self.assertEqual(rows(ratios_section(Results(records)))[0][-1], verdict, records)
+
     def test_one_failed_repeat_hides_the_figures_of_the_others(self):
         for failing, figures in (("raftq", ["FAILED", "900"]), ("xargs", ["700", "FAILED"])):
             records = [
