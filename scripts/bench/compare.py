@@ -27,7 +27,7 @@ CELLS = {
     "submit-1": ("submit", {"in-flight": 1}),
     "submit-64": ("submit", {"in-flight": 64}),
     "submit-apart": ("submit", {"in-flight": 64, "connections": 64}),
-    # A leader accepts 256 pending proposals. In the next cell, only the other systems get larger batches.
+    # A leader accepts 256 pending proposals, so with 1,024 in flight the rest wait in the client.
     "submit-256": ("submit", {"in-flight": 256}),
     "submit-1024": ("submit", {"in-flight": 1024}),
     "batch": ("submit", {"in-flight": 16, "batch": 100}),

@@ -43,10 +43,11 @@ class Goal:
         return (self.low is None or value >= self.low) and (self.high is None or value <= self.high)
 
     def verdict(self, results: Results) -> str:
-        if not self.values(results, "raftq") or self.has_failed(results, "raftq"):
+        repeats = len(self.values(results, "raftq"))
+        if not repeats or self.has_failed(results, "raftq"):
             return "-"
-        outcomes = {self.is_met_by(value) for value in self.values(results.undisturbed(), "raftq")}
-        if len(outcomes) != 1:
+        outcomes = [self.is_met_by(value) for value in self.values(results.undisturbed(), "raftq")]
+        if 2 * len(outcomes) <= repeats or len(set(outcomes)) > 1:
             return "inconclusive"
         return "yes" if all(outcomes) else "no"
 
@@ -101,7 +102,7 @@ durable but not replicated. An idle node has default flags and includes its guar
 
 VERDICTS = """\
 The figures include all repeats, but the last column ignores those that other programs disturbed.
-A goal is inconclusive if the remaining repeats disagree, or if none remain."""
+A goal is inconclusive if the remaining repeats disagree, or if at least half were disturbed."""
 
 
 def _text(values: list[float], has_failed: bool) -> str:

@@ -62,8 +62,9 @@ class Report(unittest.TestCase):
             ]
 
         for records, verdict in (
-            (repeat(0, 990, "xargs") + repeat(1, 490), "no"),
-            (repeat(0, 100, "raftq") + repeat(1, 700), "yes"),
+            (repeat(0, 990, "xargs") + repeat(1, 490) + repeat(2, 500), "no"),
+            (repeat(0, 100, "raftq") + repeat(1, 700) + repeat(2, 800), "yes"),
+            (repeat(0, 100, "raftq") + repeat(1, 700), "inconclusive"),
             (repeat(0, 990, "xargs"), "inconclusive"),
             (repeat(0, 700, "before"), "yes"),
         ):
