@@ -55,6 +55,17 @@ impl Request {
         codec.encode_with(&head, out, |body| self.write(body))
     }
 
+    /// Like [`Request::encode`] for a `SubmitBatch`, but borrows the jobs.
+    pub(crate) fn encode_batch(
+        jobs: &[&NewJob],
+        corr: u32,
+        codec: &FrameCodec,
+        out: &mut BytesMut,
+    ) -> Result<(), FrameError> {
+        let head = Frame::new(kind::SUBMIT_BATCH, corr, Bytes::new());
+        codec.encode_with(&head, out, |body| fast_path::write_batch(jobs.iter().copied(), body))
+    }
+
     fn write(&self, out: &mut BytesMut) {
         match self {
             Self::Ping | Self::ListWorkers | Self::ListTokens | Self::GetLimits => {}
@@ -66,8 +77,8 @@ impl Request {
             Self::RetryJobsIgnoringAfter { ids } => {
                 named::append(&RetryBody { ids: ids.clone(), ignore_after: true }, out)
             }
-            Self::SubmitJob(job) => named::append(job, out),
-            Self::SubmitBatch(jobs) => named::append(&JobsOut { jobs, atomic: false }, out),
+            Self::SubmitJob(job) => fast_path::write_job(job, out),
+            Self::SubmitBatch(jobs) => fast_path::write_batch(jobs.iter(), out),
             Self::SubmitAtomic(jobs) => named::append(&JobsOut { jobs, atomic: true }, out),
             Self::RegisterWorker(registration) => {
                 named::append(&RegisterBody::from(registration), out);

@@ -11,8 +11,26 @@ use crate::jobs::job::{BODY_BYTES_MAX, Body, NewJob};
 use crate::jobs::options::Options;
 use crate::msgpack::unpack::bears;
 use crate::msgpack::{Reader, put};
-use crate::types::{JobId, QueueName};
-use crate::wire::message::Submitted;
+use crate::types::{Index, JobId, QueueName};
+use crate::wire::message::{BATCH_JOBS_MAX, Refusal, Submitted};
+use crate::wire::named;
+
+/// The keys of a job, each with the bytes up to its value.
+const ID: &[u8] = b"\xa2id\xc4\x10";
+const QUEUE: &[u8] = b"\xa5queue";
+const PAYLOAD: &[u8] = b"\xa4body\x81\xa7payload";
+
+/// The start of a batch and of its response, each up to its array.
+const JOBS: &[u8] = b"\x81\xa4jobs";
+const RESULTS: &[u8] = b"\x81\xa7results";
+
+/// The start of a successful result in a batch.
+const OK: &[u8] = b"\x81\xa2ok";
+const CREATED: &[u8] = b"\xa7created";
+const INDEX: &[u8] = b"\xa5index";
+
+/// Maximum size of a successful result in a batch.
+const RESULT_BYTES_MAX: usize = 50;
 
 /// The decoder does not copy payloads of this size or more. A slice keeps the whole frame in memory
 /// until the job's entry is applied, but a copy would cost more.
@@ -35,7 +53,7 @@ pub(super) fn submit(body: &Bytes) -> Option<NewJob> {
 /// Decodes `{jobs: [...]}` if every job has the form that `submit` accepts. Payloads are slices of
 /// `body`.
 pub(super) fn submit_batch(body: &Bytes) -> Option<Vec<NewJob>> {
-    let mut reader = Reader::new(body.strip_prefix(b"\x81\xa4jobs")?);
+    let mut reader = Reader::new(body.strip_prefix(JOBS)?);
     let count = reader.array_head().ok()?;
     if !bears::<NewJob>(body.len(), count) {
         return None;
@@ -65,10 +83,10 @@ fn job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<Found<'a>> {
         [0x84, rest @ ..] => (true, rest),
         _ => return None,
     };
-    let (id, rest) = rest.strip_prefix(b"\xa2id\xc4\x10")?.split_first_chunk()?;
-    let mut reader = Reader::new(rest.strip_prefix(b"\xa5queue")?);
+    let (id, rest) = rest.strip_prefix(ID)?.split_first_chunk()?;
+    let mut reader = Reader::new(rest.strip_prefix(QUEUE)?);
     let queue = QueueName::new_or_shared(reader.str().ok()?, former.map(|it| &it.queue)).ok()?;
-    let mut reader = Reader::new(reader.rest().strip_prefix(b"\xa4body\x81\xa7payload")?);
+    let mut reader = Reader::new(reader.rest().strip_prefix(PAYLOAD)?);
     let payload = reader.bytes().ok()?;
     let (options, rest) = if has_options {
         let (options, rest) = decode_group_option(
@@ -82,26 +100,89 @@ fn job<'a>(bytes: &'a [u8], former: Option<&NewJob>) -> Option<Found<'a>> {
     Some(Found { id: JobId(*id), queue, payload, options, rest })
 }
 
-pub(super) fn submitted(answer: &Submitted, out: &mut BytesMut) {
+/// Encodes any job.
+pub(super) fn write_job(job: &NewJob, out: &mut BytesMut) {
+    let NewJob { id, queue, body: Body::Payload(payload), options: None } = job else {
+        return named::append(job, out);
+    };
+    put::map(out, 3);
+    out.extend_from_slice(ID);
+    out.extend_from_slice(&id.0);
+    out.extend_from_slice(QUEUE);
+    put::text(out, queue.as_str());
+    out.extend_from_slice(PAYLOAD);
+    put::bytes(out, payload);
+}
+
+/// Encodes a batch that is not atomic.
+pub(super) fn write_batch<'a>(jobs: impl ExactSizeIterator<Item = &'a NewJob>, out: &mut BytesMut) {
+    out.extend_from_slice(JOBS);
+    put::array(out, jobs.len());
+    jobs.for_each(|job| write_job(job, out));
+}
+
+pub(super) fn write_submitted(answer: &Submitted, out: &mut BytesMut) {
     let Submitted { id, created, index } = answer;
     put::map(out, 2 + usize::from(index.is_some()));
-    put::text(out, "id");
-    put::bytes(out, &id.0);
-    put::text(out, "created");
+    out.extend_from_slice(ID);
+    out.extend_from_slice(&id.0);
+    out.extend_from_slice(CREATED);
     put::boolean(out, *created);
     if let Some(index) = index {
-        put::text(out, "index");
+        out.extend_from_slice(INDEX);
         put::uint(out, index.0);
     }
+}
+
+/// Encodes the response for a batch. Returns `None` if a job was rejected.
+pub(super) fn encode_submitted_batch(results: &[Result<Submitted, Refusal>]) -> Option<Bytes> {
+    let mut out = BytesMut::with_capacity((results.len() + 1) * RESULT_BYTES_MAX);
+    out.extend_from_slice(RESULTS);
+    put::array(&mut out, results.len());
+    for result in results {
+        out.extend_from_slice(OK);
+        write_submitted(result.as_ref().ok()?, &mut out);
+    }
+    Some(out.freeze())
+}
+
+/// Decodes the output of [`write_submitted`]. Returns `None` for any other form.
+pub(super) fn submitted(body: &[u8]) -> Option<Submitted> {
+    leading_submitted(body).filter(|(_, rest)| rest.is_empty()).map(|(submitted, _)| submitted)
+}
+
+/// Decodes the output of [`encode_submitted_batch`]. Returns `None` for any other form.
+pub(super) fn submitted_batch(body: &[u8]) -> Option<Vec<Result<Submitted, Refusal>>> {
+    let mut reader = Reader::new(body.strip_prefix(RESULTS)?);
+    let count = reader.array_head().ok().filter(|count| *count <= BATCH_JOBS_MAX)?;
+    let mut results = Vec::with_capacity(count);
+    let mut left = reader.rest();
+    for _ in 0..count {
+        let (submitted, rest) = leading_submitted(left.strip_prefix(OK)?)?;
+        results.push(Ok(submitted));
+        left = rest;
+    }
+    left.is_empty().then_some(results)
+}
+
+/// Decodes a result from the start of a buffer, and also returns the remaining bytes.
+fn leading_submitted(bytes: &[u8]) -> Option<(Submitted, &[u8])> {
+    let (id, rest) = bytes.strip_prefix(b"\x83")?.strip_prefix(ID)?.split_first_chunk()?;
+    let (created, rest) = match rest.strip_prefix(CREATED)? {
+        [0xc2, rest @ ..] => (false, rest),
+        [0xc3, rest @ ..] => (true, rest),
+        _ => return None,
+    };
+    let mut reader = Reader::new(rest.strip_prefix(INDEX)?);
+    let index = Some(Index(reader.unsigned().ok()?));
+    Some((Submitted { id: JobId(*id), created, index }, reader.rest()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Index;
-    use crate::wire::batch_decoding;
     use crate::wire::bodies::JobsOut;
-    use crate::wire::named;
+    use crate::wire::{batch_decoding, reply};
     use proptest::prelude::*;
 
     fn job(payload: usize) -> NewJob {
@@ -168,6 +249,17 @@ mod tests {
             }
         }
 
+        #[test]
+        fn changed_results_are_read_alike_or_left(
+            changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
+            cut in 0..4_usize,
+        ) {
+            let body = damaged(&encode_submitted_batch(&accepted(3)).unwrap(), changes, cut);
+            if let Some(read) = submitted_batch(&body) {
+                prop_assert_eq!(reply::results("SUBMITTED_BATCH", &body).unwrap(), read);
+            }
+        }
+
         /// Whenever the fast path accepts a body, it agrees with the general decoder.
         #[test]
         fn changed_submit_is_read_alike_or_left(
@@ -188,9 +280,40 @@ mod tests {
             for created in [true, false] {
                 let answer = Submitted { id: JobId([9; 16]), created, index };
                 let mut out = BytesMut::new();
-                submitted(&answer, &mut out);
+                write_submitted(&answer, &mut out);
                 assert_eq!(out, named::encode(&answer));
+                assert_eq!(submitted(&out), index.map(|_| answer));
             }
         }
+    }
+
+    #[test]
+    fn jobs_have_the_bytes_that_serde_gives_them() {
+        let command = NewJob { body: Body::Command(vec!["true".into()]), ..job(0) };
+        let all = [job(0), job(255), job(256), job(65_536), grouped(1, "a"), command];
+        for count in [0, 1, 15, 16] {
+            let jobs: Vec<NewJob> = all.iter().cycle().take(count).cloned().collect();
+            let mut out = BytesMut::new();
+            write_batch(jobs.iter(), &mut out);
+            assert_eq!(out, named::encode(&JobsOut { jobs: &jobs, atomic: false }));
+        }
+    }
+
+    fn accepted(count: usize) -> Vec<Result<Submitted, Refusal>> {
+        let indexes = [0, 300, u64::MAX].into_iter().cycle().take(count);
+        let result =
+            |index| Submitted { id: JobId([9; 16]), created: index > 0, index: Some(Index(index)) };
+        indexes.map(result).map(Ok).collect()
+    }
+
+    #[test]
+    fn results_have_the_bytes_that_serde_gives_them() {
+        for results in [0, 1, 15, 16, BATCH_JOBS_MAX].map(accepted) {
+            let body = encode_submitted_batch(&results).unwrap();
+            assert_eq!(body, reply::encode_results(&results, |submitted| *submitted));
+            assert_eq!(submitted_batch(&body), Some(results));
+        }
+        let mixed = [accepted(1), vec![Err(Refusal::invalid("no"))]].concat();
+        assert_eq!(encode_submitted_batch(&mixed), None);
     }
 }

@@ -196,7 +196,8 @@ impl Reply {
     ) -> Result<(), FrameError> {
         if let Self::Submitted(submitted) = self {
             let head = Frame::new(self.kind(), corr, Bytes::new());
-            return codec.encode_with(&head, out, |body| fast_path::submitted(submitted, body));
+            return codec
+                .encode_with(&head, out, |body| fast_path::write_submitted(submitted, body));
         }
         codec.encode(self.to_frame(corr), out)
     }
@@ -215,8 +216,12 @@ impl Reply {
         let body = &frame.body;
         match frame.kind {
             kind::PONG => named::decode(name, body).map(|Nothing {}| Self::Pong),
-            kind::SUBMITTED => named::decode(name, body).map(Self::Submitted),
-            kind::SUBMITTED_BATCH => results(name, body).map(Self::SubmittedBatch),
+            kind::SUBMITTED => fast_path::submitted(body)
+                .map_or_else(|| named::decode(name, body), Ok)
+                .map(Self::Submitted),
+            kind::SUBMITTED_BATCH => fast_path::submitted_batch(body)
+                .map_or_else(|| results(name, body), Ok)
+                .map(Self::SubmittedBatch),
             kind::REGISTERED => named::decode(name, body).map(|Nothing {}| Self::Registered),
             kind::HEARTBEAT_ACK => {
                 named::decode(name, body).map(|AckBody { term, intake, withdrawn }| {
@@ -312,10 +317,11 @@ impl Reply {
             }
             Self::Submitted(submitted) => {
                 let mut body = BytesMut::new();
-                fast_path::submitted(submitted, &mut body);
+                fast_path::write_submitted(submitted, &mut body);
                 body.freeze()
             }
-            Self::SubmittedBatch(results) => encode_results(results, |submitted| *submitted),
+            Self::SubmittedBatch(results) => fast_path::encode_submitted_batch(results)
+                .unwrap_or_else(|| encode_results(results, |submitted| *submitted)),
             Self::HeartbeatAck { term, intake, withdrawn } => {
                 let (term, intake, withdrawn) = (*term, *intake, withdrawn.clone());
                 named::encode(&AckBody { term, intake, withdrawn })
@@ -501,7 +507,7 @@ struct ResultsIn<T> {
     results: Vec<Item<T>>,
 }
 
-fn encode_results<'a, T, B: Serialize>(
+pub(super) fn encode_results<'a, T, B: Serialize>(
     results: &'a [Result<T, Refusal>],
     body: impl Fn(&'a T) -> B,
 ) -> Bytes {
@@ -512,7 +518,7 @@ fn encode_results<'a, T, B: Serialize>(
     named::encode(&ResultsOut { results: results.collect() })
 }
 
-fn results<T: DeserializeOwned>(
+pub(super) fn results<T: DeserializeOwned>(
     name: &'static str,
     body: &[u8],
 ) -> Result<Vec<Result<T, Refusal>>, WireError> {
