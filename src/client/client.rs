@@ -13,7 +13,7 @@ use crate::client::call::known_nodes::{Addr, Cluster, SEEDS_MAX, is_addr};
 use crate::client::clock;
 use crate::client::connection::in_flight::Lost;
 use crate::client::connection::pool::Pool;
-use crate::client::connection::{Asked, Settings};
+use crate::client::connection::{Asked, Route, Settings};
 use crate::client::credentials::{self, Credential, CredentialError};
 use crate::client::error::{Error, Story};
 use crate::client::job::Job;
@@ -661,7 +661,7 @@ impl Client {
                 None => return Err(format!("timed out connecting to {addr}")),
             },
         };
-        match connection.ask(&Arc::new(request), false, until).await {
+        match connection.ask(&Arc::new(request), Route::Alone, until).await {
             Asked::Answered(Reply::Refused(refusal)) => Err(refusal.to_string()),
             Asked::Answered(reply) => Ok(reply),
             Asked::Lost(Lost { why, .. }) => Err(why.to_string()),

@@ -12,7 +12,7 @@ use crate::client::clock;
 use crate::client::connection::dial_errors::DialErrorKind;
 use crate::client::connection::in_flight::Lost;
 use crate::client::connection::pool::Pool;
-use crate::client::connection::{Asked, Connection};
+use crate::client::connection::{Asked, Connection, Route};
 use crate::client::error::{Error, LEADER_UNREACHABLE};
 use crate::client::moment::Moment;
 use crate::jobs::access::Right;
@@ -75,7 +75,7 @@ pub(in crate::client) async fn call(
                     return result;
                 }
             }
-            Step::Wait { until } => clock::sleep_until(until).await,
+            Step::Wait { until } => Box::pin(clock::sleep_until(until)).await,
             Step::Fail(error) => return Err(driver.give_up(error, now)),
         }
         now = clock::now();
@@ -108,7 +108,9 @@ impl Driver<'_> {
         let connection = match addrs.first().and_then(|addr| pool.up(addr)) {
             Some(connection) => connection,
             None => {
-                let reached = clock::within(self.call.deadline(), pool.reach(&addrs)).await;
+                // Boxed, because every call copies its future and few calls get here.
+                let reaching = Box::pin(clock::within(self.call.deadline(), pool.reach(&addrs)));
+                let reached = reaching.await;
                 now = clock::now();
                 match reached {
                     Some(Ok(connection)) => connection,
@@ -128,7 +130,10 @@ impl Driver<'_> {
         let request = Arc::clone(self.call.request());
         let forward =
             is_forwarding && needs_leader(&request) && pool.forwarding().next_request(now);
-        let asked = connection.ask(&request, forward, until).await;
+        // A node relays for many callers, and each counts separately towards the leader's limit.
+        let direct = if self.may_forward { Route::Mergeable } else { Route::Alone };
+        let route = if forward { Route::Forwarded } else { direct };
+        let asked = connection.ask(&request, route, until).await;
         let now = clock::now();
         self.unreached_leader = None;
         match asked {

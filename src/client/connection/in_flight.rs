@@ -5,6 +5,7 @@
 //! task. Otherwise the task writes the requests in batches.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 use std::io;
 use std::net::Shutdown;
 use std::pin::Pin;
@@ -21,7 +22,9 @@ use futures::task::{AtomicWaker, noop_waker_ref};
 
 use crate::client::call::known_nodes::Addr;
 use crate::client::clock;
+use crate::client::connection::merging::{self, MERGED_IN_FLIGHT_MAX};
 use crate::client::connection::pacing::{Pacer, Permit};
+use crate::client::connection::{Asked, Route};
 use crate::client::moment::Moment;
 use crate::transport::stream::Stream;
 use crate::wire::forward;
@@ -59,13 +62,9 @@ pub(crate) struct Lost {
 /// The outcome of a queued request.
 #[derive(Debug)]
 pub(crate) enum Outcome {
+    /// The caller decodes the frame, so that a large response does not delay the others.
     Answered(Frame),
-    Lost(Lost),
-    /// The request timed out.
-    Late {
-        /// At least part of the request was written, so it may have taken effect.
-        was_sent: bool,
-    },
+    Ended(Asked),
 }
 
 /// State shared by the connection's task and all callers.
@@ -95,6 +94,8 @@ struct State {
     waiting: BTreeMap<u32, Waiting>,
     /// Requests to write. Bounded by `places`, plus one ping.
     outbox: VecDeque<Outgoing>,
+    /// The sum of [`Waiting::merged`].
+    merged: usize,
     writer: Writer,
     /// When the task next checks for timeouts. This is no later than any request's deadline.
     /// `None` if the last check found no requests.
@@ -110,6 +111,12 @@ impl State {
         let look_at = Some(self.look_at.map_or(Moment(0), |look_at| look_at.min(until)));
         std::mem::replace(&mut self.look_at, look_at) != look_at
     }
+
+    fn remove(&mut self, corr: u32) -> Option<Waiting> {
+        let waiting = self.waiting.remove(&corr)?;
+        self.merged -= waiting.merged;
+        Some(waiting)
+    }
 }
 
 /// The current owner of the socket's write side.
@@ -123,13 +130,33 @@ enum Writer {
     Task,
 }
 
+/// A request that is queued or awaits its response.
 #[derive(Debug)]
 struct Waiting {
     was_sent: bool,
+    /// One caller, or one for each job of a merged batch.
+    callers: Vec<Caller>,
+    /// The number of submits that have joined this request.
+    merged: usize,
+}
+
+#[derive(Debug)]
+struct Caller {
     until: Moment,
     /// `None` after a timeout. The request keeps its permit until the response arrives, because the
     /// node is still counting the request.
     answer: Option<oneshot::Sender<Outcome>>,
+}
+
+impl Caller {
+    fn is_waiting(&self) -> bool {
+        self.answer.as_ref().is_some_and(|answer| !answer.is_canceled())
+    }
+
+    /// Does nothing if the caller has timed out or was dropped.
+    fn finish(self, outcome: Outcome) {
+        let _gone = self.answer.is_none_or(|answer| answer.send(outcome).is_err());
+    }
 }
 
 /// A queued request. The request is encoded only when it is written, to avoid holding a second
@@ -137,8 +164,24 @@ struct Waiting {
 #[derive(Debug)]
 struct Outgoing {
     corr: u32,
-    request: Arc<Request>,
-    forward: bool,
+    /// The request of each caller in [`Waiting::callers`].
+    requests: Vec<Arc<Request>>,
+    route: Route,
+}
+
+impl Outgoing {
+    fn encode(&self, out: &mut Out) -> Result<(), FrameError> {
+        let Out { codec, bytes } = out;
+        match (self.requests.as_slice(), self.route) {
+            ([request], Route::Forwarded) => forward::encode(request, self.corr, codec, bytes),
+            ([request], Route::Alone | Route::Mergeable) => request.encode(self.corr, codec, bytes),
+            (submits, _) => {
+                let jobs = submits.iter().map(|submit| merging::mergeable_job(submit));
+                let jobs: Vec<_> = jobs.map(|job| job.expect("only jobs are merged")).collect();
+                Request::encode_batch(&jobs, self.corr, codec, bytes)
+            }
+        }
+    }
 }
 
 /// Encoded bytes that have not been written yet. The size is at most [`WRITE_BYTES`] plus one
@@ -164,6 +207,7 @@ impl Shared {
             last_corr: 0,
             waiting: BTreeMap::new(),
             outbox: VecDeque::new(),
+            merged: 0,
             writer: Writer::Nobody,
             look_at: None,
             broken: None,
@@ -196,7 +240,8 @@ impl Shared {
         if self.places.try_send(()).is_ok() {
             return Some(true);
         }
-        clock::within(until, self.places.send(())).await.map(|sent| sent.is_ok())
+        // Boxed, because every call copies its future and few calls get here.
+        Box::pin(clock::within(until, self.places.send(()))).await.map(|sent| sent.is_ok())
     }
 
     /// Waits briefly until the number of proposals in flight is below the leader's limit. Waiting
@@ -227,11 +272,40 @@ impl Shared {
         Lost { was_sent: false, why }
     }
 
+    /// Adds a submit to the last queued request if possible, and returns a receiver for the
+    /// outcome. Such a submit needs no permit.
+    pub(super) fn merge(
+        &self,
+        request: &Arc<Request>,
+        until: Moment,
+    ) -> Option<oneshot::Receiver<Outcome>> {
+        let mut guard = self.state();
+        let state = &mut *guard;
+        let last = state.outbox.back_mut().filter(|last| last.route == Route::Mergeable)?;
+        if state.merged >= MERGED_IN_FLIGHT_MAX
+            || !merging::may_join(last.requests.first()?, last.requests.len(), request)
+        {
+            return None;
+        }
+        let waiting = state.waiting.get_mut(&last.corr)?;
+        let (answer, received) = oneshot::channel();
+        last.requests.push(Arc::clone(request));
+        waiting.callers.push(Caller { until, answer: Some(answer) });
+        waiting.merged += 1;
+        state.merged += 1;
+        let is_sooner = state.schedule_check(until);
+        drop(guard);
+        if is_sooner {
+            self.task.wake();
+        }
+        Some(received)
+    }
+
     /// Queues a request and returns a receiver for the outcome. The caller must hold a permit.
     pub(crate) fn enqueue(
         &self,
         request: &Arc<Request>,
-        forward: bool,
+        route: Route,
         until: Moment,
     ) -> Result<oneshot::Receiver<Outcome>, Lost> {
         let (answer, received) = oneshot::channel();
@@ -241,8 +315,9 @@ impl Shared {
         }
         let corr = free_corr(&state);
         state.last_corr = corr;
-        state.waiting.insert(corr, Waiting { was_sent: false, until, answer: Some(answer) });
-        state.outbox.push_back(Outgoing { corr, request: Arc::clone(request), forward });
+        let callers = vec![Caller { until, answer: Some(answer) }];
+        state.waiting.insert(corr, Waiting { was_sent: false, callers, merged: 0 });
+        state.outbox.push_back(Outgoing { corr, requests: vec![Arc::clone(request)], route });
         let is_sooner = state.schedule_check(until);
         let former = state.writer;
         if former == Writer::Nobody {
@@ -270,14 +345,13 @@ impl Shared {
             }
             state.broken = Some(Arc::clone(&why));
             state.outbox.clear();
+            state.merged = 0;
             std::mem::take(&mut state.waiting)
         };
         self.places.close();
         self.proposals.close();
-        for Waiting { was_sent, answer, .. } in waiting.into_values() {
-            // The caller may have been dropped.
-            let lost = Outcome::Lost(Lost { was_sent, why: Arc::clone(&why) });
-            let _gone = answer.is_none_or(|answer| answer.send(lost).is_err());
+        for Waiting { was_sent, callers, .. } in waiting.into_values() {
+            lose(callers, &Lost { was_sent, why: Arc::clone(&why) });
         }
         if let Err(error) = self.socket.socket().shutdown(Shutdown::Both) {
             log::trace!("closing the connection to {}: {error}", self.addr);
@@ -307,16 +381,41 @@ impl Shared {
             if frame.is_ignorable() && kind::name(frame.kind).is_none() {
                 continue;
             }
-            if let Some(waiting) = state.waiting.remove(&frame.corr) {
-                answered.push((waiting.answer, frame));
+            if let Some(waiting) = state.remove(frame.corr) {
+                answered.push((waiting.callers, frame));
             }
         }
         drop(state);
-        for (answer, frame) in answered {
+        for (callers, frame) in answered {
             self.leave();
-            let answered = Outcome::Answered(frame);
-            let _gone = answer.is_none_or(|answer| answer.send(answered).is_err());
+            match <[Caller; 1]>::try_from(callers) {
+                Ok([caller]) => caller.finish(Outcome::Answered(frame)),
+                Err(callers) => self.deliver_merged(callers, &frame),
+            }
         }
+    }
+
+    fn deliver_merged(&self, callers: Vec<Caller>, frame: &Frame) {
+        let replies = self.decode(frame).and_then(|reply| {
+            merging::split(reply, callers.len())
+                .ok_or_else(|| self.invalid_response("it does not match the request"))
+        });
+        match replies {
+            Ok(replies) => {
+                for (caller, reply) in callers.into_iter().zip(replies) {
+                    caller.finish(Outcome::Ended(Asked::Answered(reply)));
+                }
+            }
+            Err(lost) => lose(callers, &lost),
+        }
+    }
+
+    pub(super) fn decode(&self, frame: &Frame) -> Result<Reply, Lost> {
+        Reply::from_frame(frame).map_err(|error| self.invalid_response(error))
+    }
+
+    fn invalid_response(&self, why: impl Display) -> Lost {
+        Lost { was_sent: true, why: format!("invalid response from {}: {why}", self.addr).into() }
     }
 
     pub(crate) fn look_at(&self) -> Option<Moment> {
@@ -330,11 +429,13 @@ impl Shared {
         let mut state = self.state();
         let (overdue, paced_until) = self.proposals.expire(now);
         let mut look_at = paced_until.map_or(next, |until| until.min(next));
-        for waiting in state.waiting.values_mut().filter(|waiting| waiting.answer.is_some()) {
-            if waiting.until <= now {
-                late.extend(waiting.answer.take().map(|answer| (answer, waiting.was_sent)));
-            } else {
-                look_at = look_at.min(waiting.until);
+        for Waiting { was_sent, callers, .. } in state.waiting.values_mut() {
+            for caller in callers.iter_mut().filter(|caller| caller.answer.is_some()) {
+                if caller.until <= now {
+                    late.extend(caller.answer.take().map(|answer| (answer, *was_sent)));
+                } else {
+                    look_at = look_at.min(caller.until);
+                }
             }
         }
         let look_at = (paced_until.is_some() || !state.waiting.is_empty()).then_some(look_at);
@@ -342,7 +443,7 @@ impl Shared {
         drop(state);
         drop(overdue);
         for (answer, was_sent) in late {
-            let _gone = answer.send(Outcome::Late { was_sent }).is_err();
+            let _gone = answer.send(Outcome::Ended(Asked::Late { was_sent })).is_err();
         }
         look_at
     }
@@ -362,10 +463,11 @@ impl Shared {
     /// ping.
     pub(crate) fn ping(&self) {
         let mut state = self.state();
-        state.outbox.push_back(Outgoing {
+        // At the back, the ping would keep further submits from joining the last request.
+        state.outbox.push_front(Outgoing {
             corr: PING_CORR,
-            request: Arc::new(Request::Ping),
-            forward: false,
+            requests: vec![Arc::new(Request::Ping)],
+            route: Route::Alone,
         });
         if state.writer == Writer::Nobody {
             state.writer = Writer::Task;
@@ -446,37 +548,47 @@ impl Shared {
     /// Encodes queued requests until the buffer holds `WRITE_BYTES`.
     fn fill(&self, out: &mut Out) {
         while out.bytes.len() < WRITE_BYTES {
-            let Some(Outgoing { corr, request, forward }) = self.next_out() else { return };
+            let Some(next) = self.next_out() else { return };
             let former = out.bytes.len();
-            let encode = if forward { forward::encode } else { Request::encode };
-            if let Err(error) = encode(&request, corr, &out.codec, &mut out.bytes) {
+            if let Err(error) = next.encode(out) {
                 // Nothing was written, so the connection is still usable.
                 log::warn!("cannot encode a request for {}: {error}", self.addr);
-                self.deliver(std::iter::once(refused(corr, &error)));
+                self.deliver(std::iter::once(refused(next.corr, &error)));
             }
             let bytes = u64::try_from(out.bytes.len() - former).unwrap_or(u64::MAX);
             self.unheard_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 
-    /// Pops the next request and marks it as sent. Skips requests whose caller is gone.
+    /// Pops the next request and marks it as sent. Omits the requests of callers that are gone,
+    /// because a caller that timed out was told that its request had not been sent.
     fn next_out(&self) -> Option<Outgoing> {
         loop {
             let mut state = self.state();
-            let next = state.outbox.pop_front()?;
+            let mut next = state.outbox.pop_front()?;
             if next.corr == PING_CORR {
                 return Some(next);
             }
             if let Some(waiting) = state.waiting.get_mut(&next.corr) {
-                if waiting.answer.as_ref().is_some_and(|answer| !answer.is_canceled()) {
+                if !waiting.callers.iter().all(Caller::is_waiting) {
+                    let pairs = std::mem::take(&mut waiting.callers).into_iter().zip(next.requests);
+                    (waiting.callers, next.requests) = pairs.filter(|it| it.0.is_waiting()).unzip();
+                }
+                if !waiting.callers.is_empty() {
                     waiting.was_sent = true;
                     return Some(next);
                 }
-                state.waiting.remove(&next.corr);
+                state.remove(next.corr);
                 drop(state);
                 self.leave();
             }
         }
+    }
+}
+
+fn lose(callers: Vec<Caller>, lost: &Lost) {
+    for caller in callers {
+        caller.finish(Outcome::Ended(Asked::Lost(lost.clone())));
     }
 }
 

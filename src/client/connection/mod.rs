@@ -6,6 +6,7 @@
 
 pub(super) mod dial_errors;
 pub(super) mod in_flight;
+mod merging;
 mod pacing;
 pub(super) mod pool;
 pub(crate) mod tls_failure;
@@ -82,6 +83,17 @@ pub(crate) enum Asked {
         /// At least part of the request was written, so it may have taken effect.
         was_sent: bool,
     },
+}
+
+/// How a request travels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// In its own frame.
+    Alone,
+    /// In its own frame, which a follower relays to the leader.
+    Forwarded,
+    /// In one batch with concurrent submits, if the request is a suitable submit.
+    Mergeable,
 }
 
 /// An established connection. Dropping the last clone closes it.
@@ -193,8 +205,8 @@ impl Connection {
     }
 
     /// Acquires a permit, sends a request, and waits for the response until the deadline `until`.
-    /// Safe to cancel. If `forward` is set, a follower relays the request to the leader.
-    pub(crate) async fn ask(&self, request: &Arc<Request>, forward: bool, until: Moment) -> Asked {
+    /// Safe to cancel.
+    pub(crate) async fn ask(&self, request: &Arc<Request>, route: Route, until: Moment) -> Asked {
         let shared = &self.handle.shared;
         let (known, needed) = (shared.welcome.level_max, request.level());
         if needed > known {
@@ -208,26 +220,36 @@ impl Connection {
             return Asked::Answered(Reply::Refused(refusal));
         }
         let is_proposal = request.call().lane == Lane::Proposals;
-        let _permit = if is_proposal { Some(shared.pace_proposal(until).await) } else { None };
-        match shared.place(until).await {
-            Some(true) => {}
-            Some(false) => return Asked::Lost(shared.not_sent()),
-            None => return Asked::Late { was_sent: false },
-        }
-        // Do not await before `enqueue`: a cancellation there would leak the permit.
-        let outcome = match shared.enqueue(request, forward, until) {
-            Ok(outcome) => outcome,
-            Err(lost) => return Asked::Lost(lost),
+        // A submit that will be merged waits for a permit too, so that it overtakes no other.
+        let permit = if is_proposal { Some(shared.pace_proposal(until).await) } else { None };
+        let may_merge =
+            is_proposal && route == Route::Mergeable && shared.welcome.level >= merging::LEVEL_MIN;
+        let outcome = match may_merge.then(|| shared.merge(request, until)).flatten() {
+            Some(outcome) => {
+                drop(permit);
+                outcome
+            }
+            None => {
+                match shared.place(until).await {
+                    Some(true) => {}
+                    Some(false) => return Asked::Lost(shared.not_sent()),
+                    None => return Asked::Late { was_sent: false },
+                }
+                // Do not await before `enqueue`: a cancellation there would leak the place.
+                match shared.enqueue(request, route, until) {
+                    Ok(outcome) => outcome,
+                    Err(lost) => return Asked::Lost(lost),
+                }
+            }
         };
-        let lost = |why: String| Asked::Lost(Lost { was_sent: true, why: Arc::from(why) });
         match outcome.await {
-            Ok(Outcome::Answered(frame)) => Reply::from_frame(&frame).map_or_else(
-                |error| lost(format!("invalid response from {}: {error}", shared.addr)),
-                Asked::Answered,
-            ),
-            Ok(Outcome::Lost(lost)) => Asked::Lost(lost),
-            Ok(Outcome::Late { was_sent }) => Asked::Late { was_sent },
-            Err(_canceled) => lost("the connection ended".into()),
+            Ok(Outcome::Answered(frame)) => {
+                shared.decode(&frame).map_or_else(Asked::Lost, Asked::Answered)
+            }
+            Ok(Outcome::Ended(asked)) => asked,
+            Err(_canceled) => {
+                Asked::Lost(Lost { was_sent: true, why: "the connection ended".into() })
+            }
         }
     }
 }

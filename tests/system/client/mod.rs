@@ -3,4 +3,5 @@
 mod calls;
 mod examples;
 mod fan_in;
+mod merging;
 mod worker;

@@ -250,7 +250,9 @@ fn submits_beyond_256_on_one_connection_are_rejected_and_the_others_time_out() {
     let (cluster, client) = start("spec pipeline", 3);
     until("a leader without a quorum", || submit_without_quorum(&cluster, 1, 1000));
     // "The caller should retry with exponential backoff", which the client library does.
-    let submits = (0..1000).map(|_| client.as_async().submit(Job::payload("idle", "x")));
+    // A job with an option is not merged with others.
+    let job = Job::payload("idle", "x").group("a");
+    let submits = (0..1000).map(|_| client.as_async().submit(job.clone()));
     async_std::task::block_on(futures::future::try_join_all(submits)).unwrap();
 }
 
