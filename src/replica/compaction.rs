@@ -22,8 +22,8 @@ const SNAPSHOT_BYTES_DEFAULT: u64 = 128 << 20;
 /// log.
 const STAGGER_BYTES_MIN: u64 = 8 << 20;
 
-/// The number of different log positions at which members write their files. Each position lowers
-/// the threshold by another sixteenth.
+/// The number of different log positions at which members write their files. Each position moves
+/// a threshold by another sixteenth.
 const STAGGER_STEPS: u64 = 8;
 
 /// The two files on disk are replaced when their size reaches this multiple of the queue's size.
@@ -126,6 +126,11 @@ fn earlier(threshold: u64, steps: u64) -> u64 {
     threshold - threshold / (2 * STAGGER_STEPS) * steps
 }
 
+/// Raises a threshold by one sixteenth per step.
+fn later(threshold: u64, steps: u64) -> u64 {
+    threshold + threshold / (2 * STAGGER_STEPS) * steps
+}
+
 impl<W> Replica<W> {
     /// Returns the size of the newest snapshot file in bytes, or 0 if there is no file.
     #[must_use]
@@ -220,7 +225,7 @@ impl<W> Replica<W> {
         self.out.write_snapshot = Some((meta, self.machine.clone()));
     }
 
-    /// Returns how many steps ahead of the first member this member writes a large file.
+    /// Returns how many steps apart from the first member this member writes a large file.
     /// Simultaneous writes would keep all disks busy. All members would also discover latent disk
     /// damage at the same time.
     fn stagger_steps(&self) -> u64 {
@@ -237,7 +242,9 @@ impl<W> Replica<W> {
         // If the queue only grows, the log never becomes larger than the estimate. The log is
         // therefore also compared with the last file.
         let bytes_max = earlier(self.config.snapshot_bytes_min.max(file_bytes), steps);
-        has_many_entries && log_bytes >= earlier(estimate, steps) || log_bytes > bytes_max
+        // An earlier file would be larger than the log that it replaces.
+        let is_worthwhile = log_bytes >= later(estimate, steps);
+        has_many_entries && is_worthwhile || log_bytes > bytes_max
     }
 
     /// Returns whether the files are much larger than the queue.

@@ -124,3 +124,20 @@ fn members_write_a_large_queue_at_different_entries() {
     let written = [1, 2, 3].map(|node| indexes(&replay(node, 10 << 20, &log).0));
     assert_eq!(written, [[103], [96], [90]]);
 }
+
+#[test]
+fn no_member_writes_a_file_after_1000_entries_if_it_would_exceed_the_log() {
+    let log = log_of(submits(1001, 30, 256));
+    for node in 1..=3 {
+        let (files, newest) = replay(node, DEFAULT_BYTES, &log);
+        assert_eq!((indexes(&files), newest), (vec![], 1001), "{node}: {files:?}");
+    }
+}
+
+#[test]
+fn members_replace_a_long_log_at_different_entries() {
+    let log = log_of([submits(1001, 1, 9 << 10), submits(150, 1, 9 << 10)].concat());
+    let written = [1, 2, 3].map(|node| indexes(&replay(node, DEFAULT_BYTES, &log).0));
+    assert!(written.iter().all(|files| files.len() == 1), "{written:?}");
+    assert!(written[0] < written[1] && written[1] < written[2], "{written:?}");
+}
