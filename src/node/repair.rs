@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use async_std::channel::{self, Sender};
+
 use crate::clock;
 use crate::net::bulk::repair::{fetch, is_supported, report_damage};
 use crate::net::metrics::storage_status::StorageStatus;
@@ -69,6 +71,8 @@ const STOP_POLL: Duration = Duration::from_secs(1);
 pub(super) struct Repairs {
     damage: Arc<Damage>,
     status: Arc<StorageStatus>,
+    /// Wakes the task that reports damage to the leader.
+    reporter: Sender<()>,
     wants_snapshot: AtomicBool,
     is_writing_snapshot: AtomicBool,
 }
@@ -82,9 +86,11 @@ impl Repairs {
         directory: PathBuf,
         status: Arc<StorageStatus>,
     ) -> Result<Arc<Self>, String> {
+        let (reporter, found) = channel::bounded(1);
         let repairs = Arc::new(Self {
             damage: storage.damage(),
             status,
+            reporter,
             wants_snapshot: AtomicBool::new(false),
             is_writing_snapshot: AtomicBool::new(false),
         });
@@ -98,7 +104,7 @@ impl Repairs {
             fetched: None,
         };
         spawn("scrub", move || in_background("repair", move || repairer.run()))?;
-        tasks::spawn(report_damage(Arc::clone(ctx)));
+        tasks::spawn(report_damage(Arc::clone(ctx), found));
         Ok(repairs)
     }
 
@@ -109,6 +115,9 @@ impl Repairs {
         damaged.extend(is_damaged.then(|| replica.raft().id()));
         replica.set_damaged_nodes(damaged);
         self.status.is_damaged.set(u64::from(is_damaged));
+        if is_damaged {
+            let _already_woken = self.reporter.try_send(()).is_err();
+        }
         self.status.files_damaged.set(self.damage.found());
         if self.wants_snapshot.load(Ordering::SeqCst) {
             replica.request_snapshot(self.damage.take_abandoned_snapshot());

@@ -5,8 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_std::channel::Receiver;
 use async_std::task;
 use bytes::Bytes;
+use futures::FutureExt;
 
 use crate::net::connection;
 use crate::net::connection::Frames;
@@ -18,7 +20,7 @@ use crate::types::{JobId, Level, NodeId, Ticks};
 use crate::wire::hello::Role;
 use crate::wire::peer::repair::RepairMessage;
 
-/// How often a node checks whether it has damage to report.
+/// How often a damaged node checks whether a report is due.
 const REPORT_POLL: Duration = Duration::from_millis(250);
 
 /// Returns whether every member understands [`RepairMessage`].
@@ -85,12 +87,20 @@ pub(crate) async fn fetch(
     }
 }
 
-/// Reports damage to the leader periodically. Sends a final report after the repair.
-pub(crate) async fn report_damage(ctx: Arc<Ctx>) {
+/// Reports damage to the leader periodically. Sends a final report after the repair. An intact
+/// node sleeps until it gets a message on `found`.
+pub(crate) async fn report_damage(ctx: Arc<Ctx>, found: Receiver<()>) {
     let Some(status) = ctx.shared.snapshots.status() else { return };
     // The leader that received the last report, and the time of the next report.
     let mut told: Option<(NodeId, Ticks)> = None;
+    let draining = ctx.stop.draining();
     while !ctx.stop.is_draining() {
+        if told.is_none() && status.is_damaged.value() == 0 {
+            futures::select_biased! {
+                _ = draining.recv().fuse() => return,
+                signal = found.recv().fuse() => if signal.is_err() { return },
+            }
+        }
         task::sleep(REPORT_POLL).await;
         let is_damaged = status.is_damaged.value() > 0;
         if !is_damaged && told.is_none() || !is_supported(&ctx) {
