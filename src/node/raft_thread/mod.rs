@@ -3,6 +3,7 @@
 //! If nothing urgent is queued, any thread that delivers an input runs the turn inline.
 
 mod scheduling;
+mod stopwatch;
 mod wakeup;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
-use std::time::Duration;
 
 use async_std::channel;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
@@ -26,6 +26,7 @@ use crate::node::command_credentials;
 use crate::node::fatal_errors::{Stop, spawn};
 use crate::node::memory::{ResourceSample, too_little};
 use crate::node::raft_thread::scheduling::{Alarm, Backlog, FollowUp, Trigger};
+use crate::node::raft_thread::stopwatch::Stopwatch;
 use crate::node::repair::Repairs;
 use crate::node::turn_slot::{Panicked, TurnSlot};
 use crate::queue::machine::Machine;
@@ -236,8 +237,8 @@ impl RaftThread {
     }
 
     /// Runs turns until the replica needs new input.
-    fn turns(&mut self, state: &mut LoopState, worked: &mut Duration) {
-        while self.turn(state, worked) {
+    fn turns(&mut self, state: &mut LoopState) {
+        while self.turn(state) {
             // Interleave input from the disk, peers and workers.
             self.drain(state, false);
             self.drain_reports(state);
@@ -247,11 +248,9 @@ impl RaftThread {
         }
     }
 
-    /// Runs one turn, and returns whether the replica has more work. The caller passes `worked`,
-    /// the thread's CPU time at the start of this turn's work. The function updates `worked` for
-    /// the next turn.
-    fn turn(&mut self, state: &mut LoopState, worked: &mut Duration) -> bool {
-        let began = clock::monotonic();
+    /// Runs one turn, and returns whether the replica has more work.
+    fn turn(&mut self, state: &mut LoopState) -> bool {
+        let stopwatch = Stopwatch::start();
         let turn = Turn { now: clock::ticks(), wall: clock::wall() };
         let inputs = std::mem::take(&mut state.inputs);
         let led = self.replica.raft().own_term_applied().then(|| self.replica.machine().totals());
@@ -271,9 +270,7 @@ impl RaftThread {
             self.shared.auth.publish_with(keys, freshness);
         }
         self.carry_out(state, output);
-        let took = clock::monotonic().saturating_sub(began);
-        let before = std::mem::replace(worked, clock::thread_cpu());
-        self.shared.metrics.turn(took, worked.saturating_sub(before), turn.now);
+        stopwatch.record(&self.shared.metrics, turn.now);
         self.publish_metrics(&self.shared.metrics);
         again
     }
@@ -386,7 +383,6 @@ impl Receivers {
     fn serve(&self, slot: &TurnSlot<Runner>, mut runner: Box<Runner>) -> Result<(), Stop> {
         // From here on, the timer always matches the alarm.
         self.wakeup.set_timer(clock::until(runner.state.alarm.at()));
-        let mut worked = clock::thread_cpu();
         loop {
             runner.listen();
             runner.plan_wakeup();
@@ -396,7 +392,7 @@ impl Receivers {
             // A hung disk can delay queued changes only until the next tick.
             let is_due = clock::ticks() >= runner.state.alarm.at();
             let is_called = self.outlets.rung.try_iter().count() > 0 || is_due;
-            if runner.work(&mut worked, is_called)?.is_break() {
+            if runner.work(is_called)?.is_break() {
                 return Ok(());
             }
         }
@@ -419,7 +415,7 @@ impl Runner {
     }
 
     /// Drains the channels and runs turns. Breaks on `Control::Quit`.
-    fn work(&mut self, worked: &mut Duration, is_called: bool) -> Result<ControlFlow<()>, Stop> {
+    fn work(&mut self, is_called: bool) -> Result<ControlFlow<()>, Stop> {
         let Self { thread, state } = self;
         let has_written = !thread.storage_events.is_empty();
         thread.drain(state, scheduling::drains_changes(is_called || has_written, thread.calls()));
@@ -432,7 +428,7 @@ impl Runner {
             Err(_) => {}
         }
         thread.repairs.synchronize(&mut thread.replica);
-        thread.turns(state, worked);
+        thread.turns(state);
         if let Some(what) = state.failed.take() {
             return Err(what);
         }
@@ -444,13 +440,12 @@ impl Runner {
     /// rest.
     fn run_inline(&mut self, trigger: Trigger, add_input: impl FnOnce(&mut LoopState)) {
         let Self { thread, state } = self;
-        let mut worked = clock::thread_cpu();
         add_input(state);
         thread.shared.metrics.turns_visited.raise();
         if scheduling::drains_changes(trigger == Trigger::Disk, thread.calls()) {
             thread.drain_changes(state);
         }
-        let mut has_work = thread.turn(state, &mut worked);
+        let mut has_work = thread.turn(state);
         let is_writing = thread.replica.raft().is_writing();
         let has_changes = !thread.outlets.have_no_changes();
         let next = scheduling::after_inline_turn(
@@ -464,7 +459,7 @@ impl Runner {
             if next == FollowUp::DrainAndTurn {
                 thread.drain_changes(state);
             }
-            has_work = thread.turn(state, &mut worked);
+            has_work = thread.turn(state);
         }
         let is_late = state.alarm.advance(|| thread.replica.wake_at());
         if has_work || is_late || state.failed.is_some() {
