@@ -561,7 +561,7 @@ impl Shared {
     }
 
     /// Pops the next request and marks it as sent. Omits the requests of callers that are gone,
-    /// because a caller that timed out was told that its request had not been sent.
+    /// because their timeouts have already reported those requests as unsent.
     fn next_out(&self) -> Option<Outgoing> {
         loop {
             let mut state = self.state();
