@@ -6,17 +6,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
-use std::io;
 use std::net::Shutdown;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use async_std::channel::{Receiver, Sender, bounded};
-use bytes::{Buf, BytesMut};
-use futures::AsyncWrite;
 use futures::channel::oneshot;
 use futures::task::{AtomicWaker, noop_waker_ref};
 
@@ -24,19 +20,15 @@ use crate::client::call::known_nodes::Addr;
 use crate::client::clock;
 use crate::client::connection::merging::{self, MERGED_IN_FLIGHT_MAX};
 use crate::client::connection::pacing::{Pacer, Permit};
+use crate::client::connection::write_buffer::WriteBuffer;
 use crate::client::connection::{Asked, Route};
 use crate::client::moment::Moment;
 use crate::transport::stream::Stream;
-use crate::wire::forward;
-use crate::wire::frame::{Frame, FrameCodec, FrameError};
+use crate::wire::frame::{Frame, FrameError};
 use crate::wire::hello::IN_FLIGHT_MAX;
 use crate::wire::hello::Welcome;
 use crate::wire::kind;
 use crate::wire::message::{Refusal, Reply, Request};
-
-/// Bytes to buffer per write, which is enough for hundreds of requests. The buffer can exceed this
-/// size by at most one request.
-const WRITE_BYTES: usize = 64 << 10;
 
 /// Sending this many bytes extends the silence timeout by one interval. Otherwise a large batch on
 /// a slow link would make the node appear dead.
@@ -85,7 +77,7 @@ pub(crate) struct Shared {
     task: AtomicWaker,
     state: Mutex<State>,
     /// Only the current [`State::writer`] takes this lock, so the lock is never contended.
-    out: Mutex<Out>,
+    out: Mutex<WriteBuffer>,
 }
 
 #[derive(Debug)]
@@ -169,29 +161,6 @@ struct Outgoing {
     route: Route,
 }
 
-impl Outgoing {
-    fn encode(&self, out: &mut Out) -> Result<(), FrameError> {
-        let Out { codec, bytes } = out;
-        match (self.requests.as_slice(), self.route) {
-            ([request], Route::Forwarded) => forward::encode(request, self.corr, codec, bytes),
-            ([request], Route::Alone | Route::Mergeable) => request.encode(self.corr, codec, bytes),
-            (submits, _) => {
-                let jobs = submits.iter().map(|submit| merging::mergeable_job(submit));
-                let jobs: Vec<_> = jobs.map(|job| job.expect("only jobs are merged")).collect();
-                Request::encode_batch(&jobs, self.corr, codec, bytes)
-            }
-        }
-    }
-}
-
-/// Encoded bytes that have not been written yet. The size is at most [`WRITE_BYTES`] plus one
-/// request.
-#[derive(Debug)]
-struct Out {
-    codec: FrameCodec,
-    bytes: BytesMut,
-}
-
 impl Shared {
     pub(crate) fn new(
         addr: Addr,
@@ -215,6 +184,7 @@ impl Shared {
         Self {
             addr,
             welcome,
+            out: Mutex::new(WriteBuffer::new(socket.clone(), frame_bytes_max)),
             socket,
             places,
             taken,
@@ -222,10 +192,6 @@ impl Shared {
             unheard_bytes: AtomicU64::new(0),
             task: AtomicWaker::new(),
             state: Mutex::new(state),
-            out: Mutex::new(Out {
-                codec: FrameCodec::new(frame_bytes_max),
-                bytes: BytesMut::new(),
-            }),
         }
     }
 
@@ -481,9 +447,8 @@ impl Shared {
         self.fill(&mut out);
         // Use a no-op waker: the task waits for the socket to become writable.
         let context = &mut Context::from_waker(noop_waker_ref());
-        let written = self.write(&mut out, context);
-        // The TLS layer may still hold buffered bytes.
-        let is_done = out.bytes.is_empty() && self.flush(context).is_ready();
+        let written = out.write(context);
+        let is_done = out.is_empty() && out.flush(context).is_ready();
         drop(out);
         let mut state = self.state();
         let is_done = is_done && state.outbox.is_empty();
@@ -505,8 +470,8 @@ impl Shared {
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             self.fill(&mut out);
-            if out.bytes.is_empty() {
-                match self.flush(context) {
+            if out.is_empty() {
+                match out.flush(context) {
                     Poll::Ready(Ok(())) => {}
                     Poll::Ready(Err(error)) => return Some(error.to_string()),
                     Poll::Pending => return None,
@@ -518,7 +483,7 @@ impl Shared {
                 }
                 continue;
             }
-            match self.write(&mut out, context) {
+            match out.write(context) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => return Some(error.to_string()),
                 Poll::Pending => return None,
@@ -526,37 +491,18 @@ impl Shared {
         }
     }
 
-    /// Writes as many bytes as the socket accepts.
-    fn write(&self, out: &mut Out, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if out.bytes.is_empty() {
-            return Poll::Ready(Ok(()));
-        }
-        Pin::new(&mut &self.socket).poll_write(context, &out.bytes).map(|written| match written {
-            Ok(0) => Err(io::ErrorKind::WriteZero.into()),
-            Ok(count) => {
-                out.bytes.advance(count.min(out.bytes.len()));
-                Ok(())
+    /// Encodes queued requests while the buffer has room.
+    fn fill(&self, out: &mut WriteBuffer) {
+        while out.has_room() {
+            let Some(Outgoing { corr, requests, route }) = self.next_out() else { return };
+            match out.push(corr, &requests, route) {
+                Ok(bytes) => _ = self.unheard_bytes.fetch_add(bytes as u64, Ordering::Relaxed),
+                Err(error) => {
+                    // Nothing was written, so the connection is still usable.
+                    log::warn!("cannot encode a request for {}: {error}", self.addr);
+                    self.deliver(std::iter::once(refused(corr, &error)));
+                }
             }
-            Err(error) => Err(error),
-        })
-    }
-
-    fn flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut &self.socket).poll_flush(context)
-    }
-
-    /// Encodes queued requests until the buffer holds `WRITE_BYTES`.
-    fn fill(&self, out: &mut Out) {
-        while out.bytes.len() < WRITE_BYTES {
-            let Some(next) = self.next_out() else { return };
-            let former = out.bytes.len();
-            if let Err(error) = next.encode(out) {
-                // Nothing was written, so the connection is still usable.
-                log::warn!("cannot encode a request for {}: {error}", self.addr);
-                self.deliver(std::iter::once(refused(next.corr, &error)));
-            }
-            let bytes = u64::try_from(out.bytes.len() - former).unwrap_or(u64::MAX);
-            self.unheard_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 

@@ -10,6 +10,7 @@ mod merging;
 mod pacing;
 pub(super) mod pool;
 pub(crate) mod tls_failure;
+mod write_buffer;
 
 use std::future::poll_fn;
 use std::io;
