@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::join_all;
 
 use crate::client::call::driver;
@@ -266,10 +267,8 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] contains the job's id. It is safe to submit the job again with that id.
     pub async fn submit(&self, job: impl Into<Job>) -> Result<Submitted, Error> {
-        let job = job.into().into_new()?;
-        let Reply::Submitted(submitted) = self.ask(Request::SubmitJob(job)).await? else {
-            return Err(misplaced());
-        };
+        let call = self.ask(Request::SubmitJob(job.into().into_new()?));
+        let Reply::Submitted(submitted) = call.await? else { return Err(misplaced()) };
         Ok(submitted)
     }
 
@@ -669,36 +668,48 @@ impl Client {
         }
     }
 
-    pub(super) async fn ask(&self, request: Request) -> Result<Reply, Error> {
-        self.call_until(request, None, clock::now().after(self.request_timeout)).await
+    pub(super) fn ask(&self, request: Request) -> impl Future<Output = Result<Reply, Error>> {
+        self.call_until(request, None, clock::now().after(self.request_timeout))
     }
 
-    pub(crate) async fn call_until(
+    /// Not an `async fn`, because its future would hold a second copy of the request.
+    pub(crate) fn call_until(
         &self,
+        request: impl Into<Arc<Request>>,
+        only: Option<Addr>,
+        deadline: Moment,
+    ) -> impl Future<Output = Result<Reply, Error>> {
+        match &self.pass {
+            None => driver::call(&self.pool, request.into(), only, true, deadline).left_future(),
+            Some(pass) => {
+                let request = Arc::unwrap_or_clone(request.into());
+                Box::pin(self.call_with_pass(pass, request, only, deadline)).right_future()
+            }
+        }
+    }
+
+    async fn call_with_pass(
+        &self,
+        pass: &Pass,
         request: Request,
         only: Option<Addr>,
         deadline: Moment,
     ) -> Result<Reply, Error> {
-        let Some(pass) = &self.pass else {
-            return driver::call(&self.pool, request, only, true, deadline).await;
-        };
         let refused =
             |refusal| Error::Refused { refusal: Box::new(refusal), story: Box::default() };
         rights::check(pass, &request).map_err(refused)?;
-        let reply =
-            match driver::call(&self.pool, rights::signed(pass, request), only, false, deadline)
-                .await
+        let request = Arc::new(rights::signed(pass, request));
+        let reply = match driver::call(&self.pool, request, only, false, deadline).await {
+            // No request was sent. The other nodes rejected this node's credentials, not the
+            // caller's.
+            Err(Error::Refused { refusal, story })
+                if story.attempts == 0 && refusal.code == Code::Unauthenticated =>
             {
-                // No request was sent. The other nodes rejected this node's credentials, not the
-                // caller's.
-                Err(Error::Refused { refusal, story })
-                    if story.attempts == 0 && refusal.code == Code::Unauthenticated =>
-                {
-                    let text = format!("this node cannot reach the leader: {}", refusal.message);
-                    return Err(refused(Refusal::unavailable(text)));
-                }
-                reply => rights::shown(pass, reply?),
-            };
+                let text = format!("this node cannot reach the leader: {}", refusal.message);
+                return Err(refused(Refusal::unavailable(text)));
+            }
+            reply => rights::shown(pass, reply?),
+        };
         if let Reply::Refused(refusal) = reply { Err(refused(refusal)) } else { Ok(reply) }
     }
 }

@@ -129,6 +129,30 @@ impl Call {
         deadline: Moment,
     ) -> Self {
         cluster.count_call();
+        Self::uncounted(request, only, cluster, now, deadline)
+    }
+
+    /// Continues a call whose first try went to `addr` at `began`. The driver has already counted
+    /// the call, and must now report the outcome of that try.
+    pub(super) fn after_first_try(
+        request: Arc<Request>,
+        addr: &Addr,
+        cluster: &mut Cluster,
+        began: Moment,
+        deadline: Moment,
+    ) -> Self {
+        let mut call = Self::uncounted(request, None, cluster, began, deadline);
+        call.record_try(addr, began);
+        call
+    }
+
+    fn uncounted(
+        request: Arc<Request>,
+        only: Option<Addr>,
+        cluster: &mut Cluster,
+        now: Moment,
+        deadline: Moment,
+    ) -> Self {
         Self {
             request,
             only,
@@ -201,6 +225,11 @@ impl Call {
             self.next = Some(leader.clone());
             return Reached::Elsewhere;
         }
+        self.record_try(addr, now);
+        Reached::Send { until: try_deadline(&self.request, now).min(self.deadline) }
+    }
+
+    fn record_try(&mut self, addr: &Addr, now: Moment) {
         self.attempts = self.attempts.saturating_add(1);
         self.tried = now;
         self.asked.retain(|asked| asked != addr);
@@ -208,12 +237,6 @@ impl Call {
             self.asked.remove(0);
         }
         self.asked.push(addr.clone());
-        let patience = match wait_ms(&self.request) {
-            Some(wait_ms) => ANSWER_TIME.saturating_add(Duration::from_millis(wait_ms)),
-            None if matches!(self.request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIME,
-            None => ANSWER_TIME,
-        };
-        Reached::Send { until: now.after(patience).min(self.deadline) }
     }
 
     /// Makes the next step the last one.
@@ -424,6 +447,15 @@ impl Call {
             LastAttempt::Lost(_) => Error::Timeout(story),
         }
     }
+}
+
+/// Returns when a try that starts at `now` times out.
+pub(super) fn try_deadline(request: &Request, now: Moment) -> Moment {
+    now.after(match wait_ms(request) {
+        Some(wait_ms) => ANSWER_TIME.saturating_add(Duration::from_millis(wait_ms)),
+        None if matches!(request.plain(), Request::Heartbeat { .. }) => HEARTBEAT_TIME,
+        None => ANSWER_TIME,
+    })
 }
 
 /// Returns whether this rejection is final even if an earlier try had an unknown outcome. A

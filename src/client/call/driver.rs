@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::call::decisions::{Call, Reached, Step};
+use crate::client::call::decisions::{Call, Reached, Step, try_deadline};
 use crate::client::call::forwarding::Forwarding;
 use crate::client::call::known_nodes::Addr;
-use crate::client::call::request_info::needs_leader;
+use crate::client::call::request_info::{expects, needs_leader};
 use crate::client::clock;
 use crate::client::connection::dial_errors::DialErrorKind;
 use crate::client::connection::in_flight::Lost;
@@ -34,52 +34,53 @@ const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
 /// Sends a request, with retries. With `only`, no other node is tried. `may_forward` is false for a
 /// request that a node is already relaying, to prevent loops.
+///
+/// Most calls succeed with one try on the open connection to the leader. The state for retries is
+/// several times larger than that of a try, so it is created only when it is needed.
 pub(in crate::client) async fn call(
     pool: &Arc<Pool>,
-    request: Request,
+    request: Arc<Request>,
     only: Option<Addr>,
     may_forward: bool,
     deadline: Moment,
 ) -> Result<Reply, Error> {
     let began = clock::now();
-    if matches!(&request, Request::RegisterWorker(new) if new.serves == Serves::Commands) {
+    if matches!(&*request, Request::RegisterWorker(new) if new.serves == Serves::Commands) {
         // A built-in worker gets its jobs from its node's log, so it must not use forwarding. If
         // the node lost contact with the leader, forwarded heartbeats would keep the worker
         // registered, but its jobs would never start.
         *pool.forwarding() = Forwarding::Disabled;
     }
-    let may_forward = may_forward && only.is_none() && !matches!(request, Request::By { .. });
-    let call = Call::new(Arc::new(request), only.clone(), &mut pool.cluster(), began, deadline);
-    let mut driver = Driver {
-        pool,
-        call,
-        only,
-        may_forward,
-        began,
-        rejected_at: None,
-        unreached_leader: None,
-        is_not_forwarded: false,
+    let may_forward = may_forward && only.is_none() && !matches!(*request, Request::By { .. });
+    let leader = (only.is_none() && began < deadline).then(|| pool.begin_call_to_leader());
+    let Some(leader) = leader.flatten() else {
+        let call = Call::new(request, only.clone(), &mut pool.cluster(), began, deadline);
+        return Box::pin(Driver::new(pool, call, only, may_forward, began).run(began)).await;
     };
-    let mut now = began;
-    loop {
-        if pool.is_closed() {
-            driver.call.closed();
+    let until = try_deadline(&request, began).min(deadline);
+    let retries = match leader.ask(&request, direct_route(may_forward), until).await {
+        Asked::Answered(reply)
+            if !matches!(reply, Reply::Refused(_)) && expects(&request, &reply) =>
+        {
+            return Ok(reply);
         }
-        if driver.is_not_forwarded && deadline.since(now) < LAST_ATTEMPT {
-            driver.call.end();
-        }
-        let step = driver.call.step(&mut pool.cluster(), now);
-        match step {
-            Step::Reach(addrs) => {
-                if let Some(result) = driver.attempt(addrs, now).await {
-                    return result;
-                }
+        asked @ (Asked::Answered(_) | Asked::Lost(_) | Asked::Late { .. }) => {
+            let call =
+                Call::after_first_try(request, leader.addr(), &mut pool.cluster(), began, deadline);
+            let mut driver = Driver::new(pool, call, None, may_forward, began);
+            if let Some(result) = driver.handle_outcome(&leader, asked) {
+                return result;
             }
-            Step::Wait { until } => Box::pin(clock::sleep_until(until)).await,
-            Step::Fail(error) => return Err(driver.give_up(error, now)),
+            Box::pin(driver.run(clock::now()))
         }
-        now = clock::now();
-    }
+    };
+    drop(leader);
+    retries.await
+}
+
+/// A node relays for many callers, and each counts separately towards the leader's limit.
+fn direct_route(may_forward: bool) -> Route {
+    if may_forward { Route::Mergeable } else { Route::Alone }
 }
 
 struct Driver<'a> {
@@ -96,7 +97,50 @@ struct Driver<'a> {
     is_not_forwarded: bool,
 }
 
-impl Driver<'_> {
+impl<'a> Driver<'a> {
+    fn new(
+        pool: &'a Arc<Pool>,
+        call: Call,
+        only: Option<Addr>,
+        may_forward: bool,
+        began: Moment,
+    ) -> Self {
+        Self {
+            pool,
+            call,
+            only,
+            may_forward,
+            began,
+            rejected_at: None,
+            unreached_leader: None,
+            is_not_forwarded: false,
+        }
+    }
+
+    /// Performs the call's steps until it is decided.
+    async fn run(mut self, mut now: Moment) -> Result<Reply, Error> {
+        let deadline = self.call.deadline();
+        loop {
+            if self.pool.is_closed() {
+                self.call.closed();
+            }
+            if self.is_not_forwarded && deadline.since(now) < LAST_ATTEMPT {
+                self.call.end();
+            }
+            let step = self.call.step(&mut self.pool.cluster(), now);
+            match step {
+                Step::Reach(addrs) => {
+                    if let Some(result) = self.attempt(addrs, now).await {
+                        return result;
+                    }
+                }
+                Step::Wait { until } => clock::sleep_until(until).await,
+                Step::Fail(error) => return Err(self.give_up(error, now)),
+            }
+            now = clock::now();
+        }
+    }
+
     /// Sends the request to one of the nodes. Returns the result of the call once it is decided.
     async fn attempt(
         &mut self,
@@ -108,9 +152,7 @@ impl Driver<'_> {
         let connection = match addrs.first().and_then(|addr| pool.up(addr)) {
             Some(connection) => connection,
             None => {
-                // Boxed, because every call copies its future and few calls get here.
-                let reaching = Box::pin(clock::within(self.call.deadline(), pool.reach(&addrs)));
-                let reached = reaching.await;
+                let reached = clock::within(self.call.deadline(), pool.reach(&addrs)).await;
                 now = clock::now();
                 match reached {
                     Some(Ok(connection)) => connection,
@@ -130,30 +172,36 @@ impl Driver<'_> {
         let request = Arc::clone(self.call.request());
         let forward =
             is_forwarding && needs_leader(&request) && pool.forwarding().next_request(now);
-        // A node relays for many callers, and each counts separately towards the leader's limit.
-        let direct = if self.may_forward { Route::Mergeable } else { Route::Alone };
-        let route = if forward { Route::Forwarded } else { direct };
+        let route = if forward { Route::Forwarded } else { direct_route(self.may_forward) };
         let asked = connection.ask(&request, route, until).await;
-        let now = clock::now();
-        self.unreached_leader = None;
-        match asked {
-            Asked::Answered(reply) => {
-                if let Some(result) = self.answered(&connection, reply, now) {
-                    return Some(result);
-                }
-            }
-            Asked::Lost(Lost { was_sent, why }) => {
-                self.call.lost(&mut pool.cluster(), addr, was_sent, why.as_ref(), now);
-            }
-            Asked::Late { was_sent } => {
-                self.call.unanswered(&mut pool.cluster(), addr, was_sent, now);
-            }
+        if let Some(result) = self.handle_outcome(&connection, asked) {
+            return Some(result);
         }
         self.is_not_forwarded = forward && self.unreached_leader.is_some();
         if is_forwarding {
             // During forwarding, calls prefer open connections. Only this code tries the other
             // addresses.
             pool.dial_in_background(&addrs);
+        }
+        None
+    }
+
+    /// Records the outcome of a try. Returns the result of the call once it is decided.
+    fn handle_outcome(
+        &mut self,
+        connection: &Connection,
+        asked: Asked,
+    ) -> Option<Result<Reply, Error>> {
+        let (addr, now) = (connection.addr(), clock::now());
+        self.unreached_leader = None;
+        match asked {
+            Asked::Answered(reply) => return self.answered(connection, reply, now),
+            Asked::Lost(Lost { was_sent, why }) => {
+                self.call.lost(&mut self.pool.cluster(), addr, was_sent, why.as_ref(), now);
+            }
+            Asked::Late { was_sent } => {
+                self.call.unanswered(&mut self.pool.cluster(), addr, was_sent, now);
+            }
         }
         None
     }

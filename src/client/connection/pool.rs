@@ -65,7 +65,8 @@ impl Pool {
         Self::new(cluster, Arc::clone(&self.settings))
     }
 
-    /// Locks the cluster state. Never hold the lock across an await.
+    /// Locks the cluster state. Never hold the lock across an await, and never take it while the
+    /// slots are locked.
     pub(crate) fn cluster(&self) -> MutexGuard<'_, Cluster> {
         self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -195,6 +196,18 @@ impl Pool {
             Some(Slot::Up(connection)) if !connection.is_broken() => Some(connection.clone()),
             Some(Slot::Up(_) | Slot::Dialing(_)) | None => None,
         }
+    }
+
+    /// Returns the connection to the known leader if it is usable and requests are not forwarded.
+    /// In that case, also credits the retry budget for one call.
+    pub(crate) fn begin_call_to_leader(&self) -> Option<Connection> {
+        if self.is_closed() || self.forwarding().unreached_leader().is_some() {
+            return None;
+        }
+        let mut cluster = self.cluster();
+        let connection = self.up(cluster.leader()?)?;
+        cluster.count_call();
+        Some(connection)
     }
 
     /// Returns a connection to the first node that accepts, or every node's error.

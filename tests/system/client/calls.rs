@@ -23,7 +23,7 @@ use raftq::wire::message::{ClusterStatus, Code, Filter, Refusal, Reply, Request,
 use crate::support::harness::until;
 use crate::support::repeat::repeat;
 use crate::support::scripted_node::{
-    CLUSTER, LONG, Line, Node, encoded, hint, nobody, silent, take,
+    CLUSTER, LONG, Line, Node, Seen, encoded, hint, nobody, silent, take,
 };
 
 /// A timeout that the test waits out, long enough to send the request despite a stall.
@@ -225,6 +225,52 @@ fn submit_whose_answer_is_lost_is_sent_again_with_the_same_id() {
     let requests = seen.requests();
     assert_eq!(requests.len(), 2);
     assert_eq!(requests[0], requests[1], "unchanged, with its id");
+}
+
+/// Returns a client that is connected to a leader. `script` gets the submits.
+fn connected(
+    mut script: impl FnMut(&Line, u32, Request) + Send + 'static,
+    request_timeout: Duration,
+) -> (Client, Seen) {
+    let mut node = Node::bind();
+    node.welcome.leader = Some(hint(&node.addr, 1));
+    let client = hasty(&[&node.addr], request_timeout);
+    let seen = node.serve(move |line, corr, request| match request {
+        Request::ListWorkers => line.reply(corr, Reply::Workers(Vec::new())),
+        _ => script(line, corr, request),
+    });
+    until("a connection", || run(client.workers()).ok());
+    (client, seen)
+}
+
+#[test]
+fn failed_first_try_on_an_open_connection_is_retried() {
+    let failures: [fn(&Line, u32); 3] = [
+        |line, _| line.close(),
+        |line, corr| line.reply(corr, Reply::Refused(Refusal::exhausted("full", 1))),
+        |line, corr| {
+            let other = Submitted { id: JobId([8; 16]), created: true, index: None };
+            line.reply(corr, Reply::Submitted(other));
+        },
+    ];
+    for fail in failures {
+        let mut fail = Some(fail);
+        let script = move |line: &Line, corr, request| match fail.take() {
+            Some(fail) => fail(line, corr),
+            None => take(line, corr, request),
+        };
+        let (client, seen) = connected(script, LONG);
+        assert_eq!(run(client.submit(job())).unwrap().id, JobId([7; 16]));
+        assert!(seen.requests().iter().filter(|it| it.is_change()).count() >= 2);
+    }
+}
+
+#[test]
+fn unanswered_first_try_on_an_open_connection_is_counted_and_unknown() {
+    let (client, _seen) = connected(|_, _, _| {}, SHORT);
+    let error = run(client.submit(job())).unwrap_err();
+    let Error::Unknown(story) = error else { panic!("{error:?}") };
+    assert_eq!((story.attempts, story.asked.len()), (1, 1));
 }
 
 #[test]
