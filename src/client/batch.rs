@@ -1,5 +1,6 @@
 //! Submits many jobs, either split into ordered requests or atomically in one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::call::decisions::SUBMIT_REPEATED_MAX;
@@ -20,6 +21,8 @@ const BATCH_BYTES: usize = 512 << 10;
 
 /// Minimum pause before temporarily rejected jobs are resent. A node may request a longer pause.
 const ITEMS_PAUSE: Duration = Duration::from_millis(50);
+
+type Results = Vec<Result<Submitted, Refusal>>;
 
 impl Client {
     /// Submits jobs in order, in as few requests as possible, and returns a result for each.
@@ -44,18 +47,7 @@ impl Client {
         jobs: impl IntoIterator<Item = J>,
         rejected: &mut RejectedGroups<Refusal>,
     ) -> Result<Vec<Result<Submitted, Refusal>>, Error> {
-        let jobs: Vec<_> = jobs.into_iter().map(|job| job.into().into_new()).collect();
-        let mut results = Vec::with_capacity(jobs.len());
-        let mut valid = Vec::with_capacity(jobs.len());
-        for job in jobs {
-            results.push(Err(match job {
-                Ok(job) => {
-                    valid.push((results.len(), job));
-                    Refusal::unavailable("not sent")
-                }
-                Err(error) => Refusal::from(&error),
-            }));
-        }
+        let (valid, mut results) = validate(jobs.into_iter());
         let mut first_error = None;
         let mut any_succeeded = valid.is_empty();
         for mut chunk in chunks(valid) {
@@ -125,13 +117,21 @@ impl Client {
         let deadline = clock::now().after(self.request_timeout.min(SUBMIT_REPEATED_MAX));
         let mut is_first = true;
         loop {
-            let request = Request::SubmitBatch(chunk.iter().map(|(_, job)| job.clone()).collect());
-            let answered = match self.call_until(request, None, deadline).await {
-                Ok(Reply::SubmittedBatch(answered)) => answered,
-                Ok(_) => return Err(misplaced()),
+            let (places, jobs): (Vec<usize>, Vec<NewJob>) = chunk.into_iter().unzip();
+            let request = Arc::new(Request::SubmitBatch(jobs));
+            let reply = self.call_until(Arc::clone(&request), None, deadline).await;
+            let answered = reply.and_then(|reply| {
+                if let Reply::SubmittedBatch(answered) = reply {
+                    Ok(answered)
+                } else {
+                    Err(misplaced())
+                }
+            });
+            let answered = match answered {
+                Ok(answered) => answered,
                 // Keep the results of earlier tries, unless this try's outcome is unknown.
                 Err(error) => {
-                    for (at, _) in &chunk {
+                    for at in &places {
                         if let Some(result) = results.get_mut(*at)
                             && (is_first || !error.is_definite())
                         {
@@ -144,13 +144,14 @@ impl Client {
             is_first = false;
             let mut pause = ITEMS_PAUSE;
             let mut again = Vec::new();
-            for ((at, job), result) in chunk.into_iter().zip(answered) {
+            let Request::SubmitBatch(jobs) = &*request else { unreachable!("it was built above") };
+            for ((at, job), result) in places.into_iter().zip(jobs).zip(answered) {
                 if let Err(refusal) = &result
                     && (refusal.is_retryable() || refusal.unknown)
                 {
                     let asked = Duration::from_millis(refusal.retry_after_ms.unwrap_or(0));
                     pause = pause.max(asked);
-                    again.push((at, job));
+                    again.push((at, job.clone()));
                 }
                 if let Some(place) = results.get_mut(at) {
                     *place = keep_unknown(place, result);
@@ -164,6 +165,24 @@ impl Client {
             chunk = again;
         }
     }
+}
+
+/// Returns the valid jobs with their positions, and a result for every job. The result of a valid
+/// job is a placeholder, which is replaced when the job is sent or withheld.
+fn validate<J: Into<Job>>(jobs: impl Iterator<Item = J>) -> (Vec<(usize, NewJob)>, Results) {
+    let (count, _) = jobs.size_hint();
+    let (mut valid, mut results) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    for job in jobs {
+        let queue = valid.last().map(|(_, job): &(usize, NewJob)| &job.queue);
+        results.push(Err(match job.into().into_new_sharing(queue) {
+            Ok(job) => {
+                valid.push((results.len(), job));
+                Refusal::unavailable(String::new())
+            }
+            Err(error) => Refusal::from(&error),
+        }));
+    }
+    (valid, results)
 }
 
 fn has_group(job: &NewJob) -> bool {
@@ -195,6 +214,10 @@ fn withhold(
 /// Splits jobs into requests of at most [`BATCH_JOBS_MAX`] jobs and [`BATCH_BYTES`] bytes. A larger
 /// job gets its own request.
 fn chunks(jobs: Vec<(usize, NewJob)>) -> Vec<Vec<(usize, NewJob)>> {
+    let total_bytes: usize = jobs.iter().map(|(_, job)| job_bytes_max(job)).sum();
+    if (1..=BATCH_JOBS_MAX).contains(&jobs.len()) && total_bytes <= BATCH_BYTES {
+        return vec![jobs];
+    }
     let mut chunks = Vec::new();
     let mut chunk = Vec::new();
     let mut bytes = 0;

@@ -294,9 +294,14 @@ impl Job {
     /// - The command is empty.
     /// - The body is too large.
     /// - An option is out of range.
-    pub fn into_new(mut self) -> Result<NewJob, Error> {
+    pub fn into_new(self) -> Result<NewJob, Error> {
+        self.into_new_sharing(None)
+    }
+
+    /// Like [`Job::into_new`], but reuses the name `known` if it is the job's queue.
+    pub(super) fn into_new_sharing(mut self, known: Option<&QueueName>) -> Result<NewJob, Error> {
         let queue = match &self.queue {
-            Some(text) => QueueName::new(text)
+            Some(text) => QueueName::new_or_shared(text, known)
                 .map_err(|error| Error::Invalid(format!("invalid queue name {text:?}: {error}")))?,
             None => QueueName::default(),
         };
