@@ -356,15 +356,18 @@ fn unexpected(said: Result<crate::wire::frame::Frame, FrameError>) -> io::Error 
 }
 
 async fn send(ctx: &Ctx, frames: &mut Frames, items: Vec<Item>) -> io::Result<()> {
-    let mut messages = Vec::with_capacity(items.len());
+    let (buffer, codec) = (frames.write_buffer_mut(), FrameCodec::new(BODY_BYTES_MAX));
     for item in items {
         match item {
-            Item::Message(message) => messages.push(message),
-            Item::Rest(bytes) => frames.write_buffer_mut().extend_from_slice(&bytes),
+            Item::Message(message) => {
+                if let Err(error) = message.encode(&codec, buffer) {
+                    log::error!("message not sent: {error}");
+                }
+            }
+            Item::Rest(bytes) => buffer.extend_from_slice(&bytes),
         }
     }
-    let encoded = messages.iter().map(PeerMessage::to_frame);
-    connection::write(frames, encoded, ctx.config.patience.write).await
+    connection::write(frames, [], ctx.config.patience.write).await
 }
 
 #[cfg(test)]
