@@ -46,7 +46,8 @@ pub fn schedule(
 ) -> Vec<Pair> {
     let most = max.min(usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX));
     let mut pairs = Vec::new();
-    if machine.registry.offers().is_empty() {
+    let has_no_jobs = machine.indexes.fronts().is_empty() && machine.indexes.wide().is_empty();
+    if has_no_jobs || machine.registry.offers().is_empty() {
         return pairs;
     }
     let mut run = Round::new(machine, alive, proposed);
