@@ -1,9 +1,10 @@
 //! Opening, handshaking, framing and closing TCP connections, at both ends.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{Shutdown, ToSocketAddrs};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_std::future::timeout;
@@ -26,6 +27,7 @@ use crate::net::permits::Place;
 use crate::net::shared::{Ctx, FULL, WORKER_AGENT};
 use crate::replica::capacity::memory::Scarce;
 use crate::transport::connect::reach;
+use crate::transport::frame_reader::poll_frame;
 use crate::transport::local_auth;
 use crate::transport::stream::Stream;
 use crate::transport::tls::node_in;
@@ -41,7 +43,7 @@ pub type Frames = Framed<Compat<Stream>, GuardedCodec>;
 const BACKLOG: i32 = 4096;
 
 /// Bytes buffered before a write, so that one write carries hundreds of responses.
-const WRITE_BYTES: usize = 64 << 10;
+pub(super) const WRITE_BYTES: usize = 64 << 10;
 
 /// Before closing a connection, the node discards at most this many bytes of unread input.
 const LINGER_BYTES_MAX: usize = 4 << 20;
@@ -424,6 +426,25 @@ async fn judge(
 /// Waits for the next frame. End of stream is an error.
 pub async fn next(frames: &mut Frames) -> Result<Frame, FrameError> {
     frames.next().await.unwrap_or_else(|| Err(FrameError::Io(io::ErrorKind::UnexpectedEof.into())))
+}
+
+/// Like [`next`], but cheaper. The restriction of [`poll_next`] applies.
+pub(super) async fn next_on_link(frames: &mut Frames) -> Result<Frame, FrameError> {
+    let frame = poll_fn(|cx| poll_next(frames, cx)).await?;
+    frame.ok_or_else(|| FrameError::Io(io::ErrorKind::UnexpectedEof.into()))
+}
+
+/// Returns the next frame, or `None` at the end of the stream. After this call, do not use [`next`]
+/// or read `frames` as a `Stream`. Both would overlook the frames that this function has buffered.
+pub(super) fn poll_next(
+    frames: &mut Frames,
+    cx: &mut Context<'_>,
+) -> Poll<Result<Option<Frame>, FrameError>> {
+    let mut buffer = std::mem::take(frames.read_buffer_mut());
+    let mut codec = frames.codec_mut().take();
+    let polled = poll_frame(frames.get_ref().get_ref(), &mut buffer, &mut codec, cx);
+    (*frames.read_buffer_mut(), *frames.codec_mut()) = (buffer, codec);
+    polled
 }
 
 #[must_use]

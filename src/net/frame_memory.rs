@@ -40,6 +40,12 @@ impl GuardedCodec {
         self.hold = None;
     }
 
+    /// Moves the codec out, so that it can be used while the stream beside it is borrowed. The
+    /// caller must put it back.
+    pub(super) fn take(&mut self) -> Self {
+        Self { codec: self.codec.clone(), budget: self.budget.take(), hold: self.hold.take() }
+    }
+
     /// Charges a partial frame to the budget.
     fn count(&mut self, bytes: usize) -> Result<(), FrameError> {
         let Some(budget) = &self.budget else { return Ok(()) };

@@ -11,6 +11,7 @@ pub mod dns;
 mod encryption;
 #[cfg(feature = "server")]
 pub(crate) mod expiry;
+pub(crate) mod frame_reader;
 #[cfg(feature = "server")]
 pub(crate) mod inspection;
 pub(crate) mod local_auth;

@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use async_std::future::timeout;
 use async_std::net::TcpStream;
+use bytes::BytesMut;
 use futures::future::BoxFuture;
-use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, StreamExt};
-use tokio_util::codec::{Encoder, FramedRead};
-use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
+use futures::{AsyncReadExt, AsyncWriteExt, FutureExt};
+use tokio_util::codec::Encoder;
 
 use crate::client::call::known_nodes::{Addr, Cluster};
 use crate::client::clock;
@@ -37,13 +37,16 @@ use crate::jobs::access::Secret;
 use crate::tasks;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
+use crate::transport::frame_reader::poll_frame;
 use crate::transport::local_auth::{self, Proof};
 use crate::transport::plaintext::is_here;
 use crate::transport::stream::{self, Stream};
 use crate::transport::tls::Connector;
 use crate::types::NodeId;
 use crate::wire::calls::Lane;
-use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, HELLO_BYTES_MAX, PREAMBLE};
+use crate::wire::frame::{
+    BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HELLO_BYTES_MAX, PREAMBLE,
+};
 use crate::wire::hello::{Greeting, Reject};
 use crate::wire::hello::{Hello, Nodes};
 use crate::wire::kind;
@@ -51,6 +54,9 @@ use crate::wire::message::{Code, Refusal, Reply, Request};
 
 /// Maximum number of frames read before the task delivers them and yields.
 const FRAMES_PER_TURN: usize = 256;
+
+/// Initial size of the read buffer. Small responses share one allocation of this size.
+const READ_BUFFER_BYTES: usize = 8 << 10;
 
 /// If requests are in flight and the node is silent for this long, the client pings the node.
 const SILENCE_STEP: Duration = Duration::from_millis(500);
@@ -175,8 +181,8 @@ impl Connection {
         }
         let frame_bytes_max =
             usize::try_from(welcome.frame_bytes_max).unwrap_or(usize::MAX).min(BODY_BYTES_MAX);
-        frames.decoder_mut().set_body_bytes_max(frame_bytes_max);
-        let socket = frames.get_ref().get_ref().clone();
+        frames.codec.set_body_bytes_max(frame_bytes_max);
+        let socket = frames.stream.clone();
         let source = socket.event_source();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
         tasks::spawn_reader(source, drive(Arc::clone(&shared), cluster, frames));
@@ -255,7 +261,18 @@ impl Connection {
     }
 }
 
-type Reader = FramedRead<Compat<Stream>, FrameCodec>;
+/// The receiving side of a connection.
+struct Reader {
+    stream: Stream,
+    buffer: BytesMut,
+    codec: FrameCodec,
+}
+
+impl Reader {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame>, FrameError>> {
+        poll_frame(&self.stream, &mut self.buffer, &mut self.codec, context)
+    }
+}
 
 /// Connects, sends `HELLO` and reads the response.
 async fn greet(
@@ -274,7 +291,7 @@ async fn greet(
     let is_read = !is_here(addr) && socket.plain().is_some();
     let token = hello.token.clone().filter(|_| !is_read);
     let hello = Hello { token, ..hello.clone() };
-    let mut first = bytes::BytesMut::from(PREAMBLE.as_slice());
+    let mut first = BytesMut::from(PREAMBLE.as_slice());
     FrameCodec::new(HELLO_BYTES_MAX)
         .encode(hello.to_frame(0), &mut first)
         .map_err(io::Error::other)?;
@@ -286,11 +303,11 @@ async fn greet(
     if preamble != PREAMBLE {
         return Err(io::Error::other("the server at this address is not raftq"));
     }
-    let mut frames = FramedRead::new(socket.compat(), FrameCodec::new(HELLO_BYTES_MAX));
-    let frame = match frames.next().await {
-        Some(frame) => frame.map_err(io::Error::other)?,
-        None => return Err(io::Error::other(HANDSHAKE_CUT)),
-    };
+    let codec = FrameCodec::new(HELLO_BYTES_MAX);
+    let buffer = BytesMut::with_capacity(READ_BUFFER_BYTES);
+    let mut frames = Reader { stream: socket, buffer, codec };
+    let frame = poll_fn(|context| frames.poll_next(context)).await.map_err(io::Error::other)?;
+    let frame = frame.ok_or_else(|| io::Error::other(HANDSHAKE_CUT))?;
     let greeting = Greeting::from_frame(&frame).map_err(io::Error::other)?;
     Ok((frames, greeting))
 }
@@ -350,8 +367,8 @@ impl Driver {
 
     /// Reads available frames into `heard`. Returns the reason if the connection has ended.
     fn read(&mut self, context: &mut Context<'_>) -> Option<String> {
-        while let Poll::Ready(read) = self.frames.poll_next_unpin(context) {
-            match read {
+        while let Poll::Ready(read) = self.frames.poll_next(context) {
+            match read.transpose() {
                 Some(Ok(frame)) if frame.kind == kind::REJECT => {
                     let reject = Reject::from_frame(&frame);
                     return Some(reject.map_or_else(|error| error.to_string(), |no| no.message));

@@ -29,7 +29,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
                 log::debug!("closing the link from node {node}, which reconnected or was removed");
                 return;
             }
-            next = connection::next(&mut frames).fuse() => next,
+            next = connection::next_on_link(&mut frames).fuse() => next,
         };
         let message = match next {
             Ok(frame) => PeerMessage::from_frame(&frame),

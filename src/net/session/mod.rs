@@ -228,16 +228,16 @@ impl Reader {
     fn poll_frames(&mut self, cx: &mut Context<'_>, turn: &mut Turn) {
         let mut bytes = 0;
         while turn.frames.len() < FRAMES_PER_TURN && bytes < BYTES_PER_TURN {
-            match self.frames.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(frame))) => {
+            match connection::poll_next(&mut self.frames, cx) {
+                Poll::Ready(Ok(Some(frame))) => {
                     bytes += frame.wire_bytes();
                     turn.frames.push(frame);
                 }
-                Poll::Ready(Some(Err(error))) => {
+                Poll::Ready(Err(error)) => {
                     self.end = Some(End::Broken(error));
                     return;
                 }
-                Poll::Ready(None) => {
+                Poll::Ready(Ok(None)) => {
                     self.end = Some(End::Closed);
                     return;
                 }
