@@ -78,7 +78,8 @@ pub(in crate::client) async fn call(
     retries.await
 }
 
-/// A node relays for many callers, and each counts separately towards the leader's limit.
+/// Returns the route of a request that is not forwarded. A node does not merge the requests that it
+/// relays, because each of its callers counts separately towards the leader's limit.
 fn direct_route(may_forward: bool) -> Route {
     if may_forward { Route::Mergeable } else { Route::Alone }
 }

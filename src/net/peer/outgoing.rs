@@ -324,7 +324,7 @@ async fn use_link(
     let ended = loop {
         let sent = futures::select_biased! {
             why = distrusted => Err(why),
-            said = connection::next(&mut frames).fuse() => Err(unexpected(said)),
+            said = connection::next_on_link(&mut frames).fuse() => Err(unexpected(said)),
             batch = outbox.batch().fuse() => match batch {
                 Some(Batch { items, bytes }) => {
                     let sent = send(ctx, &mut frames, items).await;
@@ -356,18 +356,22 @@ fn unexpected(said: Result<crate::wire::frame::Frame, FrameError>) -> io::Error 
 }
 
 async fn send(ctx: &Ctx, frames: &mut Frames, items: Vec<Item>) -> io::Result<()> {
-    let (buffer, codec) = (frames.write_buffer_mut(), FrameCodec::new(BODY_BYTES_MAX));
+    let (codec, patience) = (FrameCodec::new(BODY_BYTES_MAX), ctx.config.patience.write);
     for item in items {
+        // Each part gets its own timeout, so that a long queue does not break a slow link.
+        if frames.write_buffer().len() >= connection::WRITE_BYTES {
+            connection::write(frames, [], patience).await?;
+        }
         match item {
             Item::Message(message) => {
-                if let Err(error) = message.encode(&codec, buffer) {
+                if let Err(error) = message.encode(&codec, frames.write_buffer_mut()) {
                     log::error!("message not sent: {error}");
                 }
             }
-            Item::Rest(bytes) => buffer.extend_from_slice(&bytes),
+            Item::Rest(bytes) => frames.write_buffer_mut().extend_from_slice(&bytes),
         }
     }
-    connection::write(frames, [], ctx.config.patience.write).await
+    connection::write(frames, [], patience).await
 }
 
 #[cfg(test)]
