@@ -51,7 +51,7 @@ mod tests {
     use std::io;
     use std::task::Waker;
 
-    use futures::io::AllowStdIo;
+    use futures::io::Cursor;
     use tokio_util::codec::Encoder;
 
     use super::*;
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn stream_that_ends_inside_a_frame_is_an_error() {
         let (_, bytes) = frames(1);
-        let (mut stream, mut buffer) = (AllowStdIo::new(&bytes[..32]), BytesMut::new());
+        let (mut stream, mut buffer) = (Cursor::new(&bytes[..32]), BytesMut::new());
         assert!(matches!(poll(&mut stream, &mut buffer), Poll::Ready(Ok(Some(_)))));
         let end = poll(&mut stream, &mut buffer);
         assert!(matches!(end, Poll::Ready(Err(FrameError::Truncated { missing: 1 }))), "{end:?}");
