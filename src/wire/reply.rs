@@ -15,13 +15,13 @@ use crate::types::{GroupName, JobId, NodeId, Term};
 use crate::wire::bodies::{HoldBody, Nothing};
 use crate::wire::crons::CRON_BYTES;
 use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
-use crate::wire::fast_path;
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError};
 use crate::wire::message::{
     ATOMIC_JOBS_MAX, Code, LogLine, QueueView, Refusal, Reply, WAIT_JOBS_MAX, Withdrawn, WorkerView,
 };
 use crate::wire::reasons::{self, REASON_BYTES_MAX};
 use crate::wire::request::body_bytes_max;
+use crate::wire::{fast_path, worker_fast_path};
 use crate::wire::{kind, named, reads};
 
 /// Upper bound on the fixed part of a list item: its keys, names and numbers.
@@ -228,7 +228,9 @@ impl Reply {
                     Self::HeartbeatAck { term, intake, withdrawn }
                 })
             }
-            kind::UPDATED => done(name, body).map(Self::Updated),
+            kind::UPDATED => worker_fast_path::updated(body)
+                .map_or_else(|| done(name, body), Ok)
+                .map(Self::Updated),
             kind::RETRIED => done(name, body).map(Self::Retried),
             kind::PURGED => done(name, body).map(Self::Purged),
             kind::QUEUES => named::decode(name, body)
@@ -244,9 +246,9 @@ impl Reply {
             kind::RELEASED => {
                 named::decode(name, body).map(|CountBody { count }| Self::Released { count })
             }
-            kind::RESERVED => {
-                named::decode(name, body).map(|Assignments { jobs }| Self::Reserved(jobs))
-            }
+            kind::RESERVED => worker_fast_path::reserved(body)
+                .map_or_else(|| assignments(name, body), Ok)
+                .map(Self::Reserved),
             kind::JOB => named::decode(name, body).map(Self::Job),
             kind::JOBS => named::decode(name, body)
                 .map(|JobsBody { jobs, more, after }| Self::Jobs { jobs, more, after }),
@@ -327,7 +329,8 @@ impl Reply {
                 named::encode(&AckBody { term, intake, withdrawn })
             }
             Self::Updated(results) | Self::Retried(results) | Self::Purged(results) => {
-                encode_results(results, |()| Nothing {})
+                worker_fast_path::encode_updated(results)
+                    .unwrap_or_else(|| encode_results(results, |()| Nothing {}))
             }
             Self::Queues { queues, more } => named::encode(&QueuesOut { queues, more: *more }),
             Self::QueueChanged(changed) => named::encode(changed),
@@ -336,7 +339,7 @@ impl Reply {
             Self::CronChanged(changed) => named::encode(changed),
             Self::Crons { crons, more } => named::encode(&CronsOut { crons, more: *more }),
             Self::Released { count } => named::encode(&CountBody { count: *count }),
-            Self::Reserved(jobs) => named::encode(&List { key: "jobs", items: jobs }),
+            Self::Reserved(jobs) => worker_fast_path::encode_reserved(jobs),
             Self::Job(job) => named::encode(job),
             Self::Jobs { jobs, more, after } => {
                 named::encode(&JobsOut { jobs, more: *more, after: *after })
@@ -531,8 +534,12 @@ pub(super) fn results<T: DeserializeOwned>(
     Ok(results.collect())
 }
 
+pub(super) fn assignments(name: &'static str, body: &[u8]) -> Result<Vec<Assignment>, WireError> {
+    named::decode(name, body).map(|Assignments { jobs }| jobs)
+}
+
 /// Decodes results whose `ok` is empty.
-fn done(name: &'static str, body: &[u8]) -> Result<Vec<Result<(), Refusal>>, WireError> {
+pub(super) fn done(name: &'static str, body: &[u8]) -> Result<Vec<Result<(), Refusal>>, WireError> {
     let results: Vec<Result<Nothing, Refusal>> = results(name, body)?;
     Ok(results.into_iter().map(|item| item.map(|Nothing {}| ())).collect())
 }
