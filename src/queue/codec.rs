@@ -337,6 +337,10 @@ impl<'de> Visitor<'de> for BodyVisitor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::command::{Pair, StatusUpdate};
+    use crate::jobs::job::Verdict;
+    use crate::jobs::output_layout::Layout;
+    use crate::types::{Fence, Incarnation};
     use proptest::prelude::*;
 
     fn submits() -> impl Strategy<Value = Stamped> {
@@ -360,10 +364,50 @@ mod tests {
             .prop_map(|(now, jobs)| Stamped { now: Millis(now), command: Command::SubmitJob(jobs) })
     }
 
+    fn assignments() -> impl Strategy<Value = Command> {
+        let pair = (any::<[u8; 16]>(), "[a-l]", any::<u64>()).prop_map(|(id, name, number)| Pair {
+            job: JobId(id),
+            worker: name.parse().unwrap(),
+            incarnation: Incarnation(number),
+        });
+        proptest::collection::vec(pair, 0..20).prop_map(Command::AssignJob)
+    }
+
+    fn reports() -> impl Strategy<Value = Command> {
+        let exit_code = proptest::option::of(-1..300);
+        let error = proptest::option::weighted(0.1, "[a-c]{0,3}");
+        let fields = (any::<([u8; 16], u64, bool, bool)>(), exit_code, any::<Vec<u8>>(), error);
+        let update =
+            fields.prop_map(|((id, fence, completed, output_cut), exit_code, output, error)| {
+                let (output, layout) = (output.into(), Layout::NONE);
+                let verdict = Verdict { completed, exit_code, output, output_cut, error, layout };
+                StatusUpdate { job: JobId(id), fence: Fence(fence), verdict }
+            });
+        proptest::collection::vec(update, 0..5).prop_map(Command::BatchUpdateJobStatus)
+    }
+
     proptest! {
         #[test]
-        fn plain_submits_have_the_same_bytes_and_meaning(
-            stamped in submits(),
+        fn fast_path_reads_assignments_and_reports_without_an_error(
+            command in prop_oneof![assignments(), reports()],
+        ) {
+            let is_rare = |it: &StatusUpdate| {
+                it.verdict.error.is_some() || it.verdict.exit_code == Some(-1)
+            };
+            let is_left =
+                matches!(&command, Command::BatchUpdateJobStatus(all) if all.iter().any(is_rare));
+            let stamped = Stamped { now: Millis(7), command };
+            let read = codec_fast_path::decode(&encode(&stamped));
+            prop_assert_eq!(read, (!is_left).then_some(stamped));
+        }
+
+        #[test]
+        fn fast_path_agrees_with_serde_on_changed_entries(
+            stamped in prop_oneof![
+                submits(),
+                prop_oneof![assignments(), reports()]
+                    .prop_map(|command| Stamped { now: Millis(7), command }),
+            ],
             change in any::<(prop::sample::Index, u8)>(),
         ) {
             let bytes = encode(&stamped);

@@ -1,17 +1,27 @@
-//! Encodes and decodes the most common entry without serde. That entry submits payloads that have
-//! no options. The decoder also accepts jobs whose only option is a group.
+//! Encodes and decodes the most common entries without serde.
+//!
+//! The encoder handles submits of payloads that have no options. The decoder also accepts jobs
+//! whose only option is a group, assignments, and batches of reports that have no error or layout.
 //! [`crate::queue::codec`] produces the same bytes, and handles all other entries.
 
 use bytes::{Bytes, BytesMut};
 
-use crate::jobs::command::{Command, Stamped};
+use crate::jobs::command::{Command, Pair, Stamped, StatusUpdate};
 use crate::jobs::groups::decode_group_option;
-use crate::jobs::job::{Body, NewJob};
+use crate::jobs::job::{Body, NewJob, Verdict};
+use crate::jobs::output_layout::Layout;
 use crate::msgpack::unpack::bears;
 use crate::msgpack::{Reader, put};
-use crate::types::{JobId, Millis, QueueName};
+use crate::types::{Fence, Incarnation, JobId, Millis, QueueName, WorkerId};
 
+/// The codes of the commands in `jobs/command.rs`.
 const SUBMIT: u64 = 1;
+const ASSIGN: u64 = 2;
+const REPORT_BATCH: u64 = 5;
+
+/// An assignment shares its worker's name with one of this many previous assignments. Free workers
+/// take turns, so the previous assignment alone rarely matches.
+const RECENT_PAIRS: usize = 8;
 
 /// The maximum encoded size of a job's id and MessagePack headers.
 const JOB_BYTES: usize = 26;
@@ -47,32 +57,76 @@ pub(super) fn encode(stamped: &Stamped) -> Option<Bytes> {
 /// `bytes`. Consecutive jobs in the same queue share the queue name.
 pub(super) fn decode(bytes: &Bytes) -> Option<Stamped> {
     let mut reader = Reader::new(bytes);
-    if reader.array_head().ok()? != 3 {
-        return None;
-    }
+    fields(&mut reader, 3)?;
     let now = Millis(reader.unsigned().ok()?);
-    if reader.unsigned().ok()? != SUBMIT {
-        return None;
-    }
-    let count = reader.array_head().ok()?;
-    if !bears::<NewJob>(bytes.len(), count) {
-        return None;
-    }
-    let mut jobs: Vec<NewJob> = Vec::with_capacity(count);
+    let command = match reader.unsigned().ok()? {
+        SUBMIT => Command::SubmitJob(list(reader, |reader, jobs| job(reader, jobs, bytes))?),
+        ASSIGN => Command::AssignJob(list(reader, pair)?),
+        REPORT_BATCH => Command::BatchUpdateJobStatus(list(reader, |reader, _| report(reader))?),
+        _ => return None,
+    };
+    Some(Stamped { now, command })
+}
+
+/// Decodes a list that ends the entry. `item` also receives the previous items.
+fn list<T>(
+    mut reader: Reader<'_>,
+    item: impl Fn(&mut Reader<'_>, &[T]) -> Option<T>,
+) -> Option<Vec<T>> {
+    let count = reader.array_head().ok().filter(|count| bears::<T>(reader.left(), *count))?;
+    let mut items = Vec::with_capacity(count);
     for _ in 0..count {
-        let fields = reader.array_head().ok().filter(|fields| matches!(fields, 3 | 4))?;
-        let id = JobId(reader.bytes().ok()?.try_into().ok()?);
-        let former = jobs.last().map(|job| &job.queue);
-        let queue = QueueName::new_or_shared(reader.str().ok()?, former).ok()?;
-        let payload = bytes.slice_ref(reader.bytes().ok()?);
-        let mut options = None;
-        if fields == 4 {
-            let former = jobs.last().and_then(|job| job.options.as_ref());
-            let (group, rest) = decode_group_option(reader.rest(), former)?;
-            (options, reader) = (Some(group), Reader::new(rest));
-        }
-        jobs.push(NewJob { id, queue, body: Body::Payload(payload), options });
+        items.push(item(&mut reader, &items)?);
     }
-    reader.finish().ok()?;
-    Some(Stamped { now, command: Command::SubmitJob(jobs) })
+    reader.finish().ok().map(|()| items)
+}
+
+/// Reads the header of a struct that has exactly `count` fields.
+fn fields(reader: &mut Reader<'_>, count: usize) -> Option<()> {
+    (reader.array_head().ok()? == count).then_some(())
+}
+
+fn id(reader: &mut Reader<'_>) -> Option<JobId> {
+    reader.bytes().ok()?.try_into().ok().map(JobId)
+}
+
+fn job(reader: &mut Reader<'_>, previous: &[NewJob], entry: &Bytes) -> Option<NewJob> {
+    let fields = reader.array_head().ok().filter(|fields| matches!(fields, 3 | 4))?;
+    let (id, former) = (id(reader)?, previous.last());
+    let queue = QueueName::new_or_shared(reader.str().ok()?, former.map(|it| &it.queue)).ok()?;
+    let payload = entry.slice_ref(reader.bytes().ok()?);
+    let mut options = None;
+    if fields == 4 {
+        let former = former.and_then(|job| job.options.as_ref());
+        let (group, rest) = decode_group_option(reader.rest(), former)?;
+        (options, *reader) = (Some(group), Reader::new(rest));
+    }
+    Some(NewJob { id, queue, body: Body::Payload(payload), options })
+}
+
+fn pair(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair> {
+    fields(reader, 3)?;
+    let (job, name) = (id(reader)?, reader.str().ok()?);
+    let mut recent = previous.iter().rev().take(RECENT_PAIRS).map(|pair| &pair.worker);
+    let worker = match recent.find(|worker| worker.as_str() == name) {
+        Some(worker) => worker.clone(),
+        None => WorkerId::new(name).ok()?,
+    };
+    Some(Pair { job, worker, incarnation: Incarnation(reader.unsigned().ok()?) })
+}
+
+fn report(reader: &mut Reader<'_>) -> Option<StatusUpdate> {
+    fields(reader, 3)?;
+    let (job, fence) = (id(reader)?, Fence(reader.unsigned().ok()?));
+    fields(reader, 5)?;
+    let completed = reader.boolean().ok()?;
+    let exit_code = match reader.nil().ok()? {
+        true => None,
+        false => Some(reader.unsigned().ok()?.try_into().ok()?),
+    };
+    let (output, output_cut) = (reader.bytes().ok()?, reader.boolean().ok()?);
+    let output = reader.nil().ok()?.then(|| Bytes::copy_from_slice(output))?;
+    let verdict =
+        Verdict { completed, exit_code, output, output_cut, error: None, layout: Layout::NONE };
+    Some(StatusUpdate { job, fence, verdict })
 }
