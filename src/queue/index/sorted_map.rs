@@ -6,7 +6,8 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::sync::Arc;
+
+use triomphe::Arc;
 
 /// Maximum number of keys per leaf or children per branch. Wider nodes flatten the tree. Narrower
 /// nodes are cheaper to copy on the first write after a clone.
