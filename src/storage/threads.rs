@@ -590,7 +590,7 @@ impl<D: Disk> LogThread<D> {
         self.stats.sync_micros.fetch_add(micros, Ordering::Relaxed);
         self.stats.written_bytes.fetch_add(cost.bytes, Ordering::Relaxed);
         self.stats.log_bytes.store(self.log.used_bytes(), Ordering::Relaxed);
-        self.background.set_filled(self.log.filled());
+        self.background.appended(cost.bytes, self.log.filled());
         self.background.prepare(self.log.segment() + 1, self.log.parked());
         let persisted = Event::Persisted { seq: batch.seq, sync: cost.sync };
         let left = match &self.inline {

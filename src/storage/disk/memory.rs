@@ -439,6 +439,10 @@ impl DiskFile for MemoryFile {
         Ok(state.contents.get(&self.content).map_or(0, |content| content.now.len() as u64))
     }
 
+    fn allocate(&self, bytes: u64) -> io::Result<bool> {
+        self.set_len(bytes).map(|()| true)
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         self.disk.change(

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use rustix::io::Errno;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::{Errno, retry_on_intr};
 
 use crate::storage::damage::{Damage, DataFile};
 
@@ -116,6 +117,12 @@ pub trait DiskFile: Send + Sync + fmt::Debug + 'static {
     fn size(&self) -> io::Result<u64>;
 
     fn set_len(&self, bytes: u64) -> io::Result<()>;
+
+    /// Extends an empty file and reserves its blocks without writing them. They read as zeroes.
+    /// Returns `false` if the file system cannot do this. Durable after [`DiskFile::sync`].
+    fn allocate(&self, _bytes: u64) -> io::Result<bool> {
+        Ok(false)
+    }
 }
 
 /// The number of file descriptors that a [`Directory`] holds in reserve. If the process or the
@@ -280,6 +287,15 @@ impl DiskFile for File {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         Self::set_len(self, bytes)
     }
+
+    fn allocate(&self, bytes: u64) -> io::Result<bool> {
+        match retry_on_intr(|| fallocate(self, FallocateFlags::empty(), 0, bytes)) {
+            Ok(()) => Ok(true),
+            // A seccomp filter may deny the call with `EPERM`.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => Ok(false),
+            Err(errno) => Err(errno.into()),
+        }
+    }
 }
 
 /// Reads `len` bytes at `offset`, or fewer if the file ends first.
@@ -288,4 +304,29 @@ pub(super) fn read_up_to(file: &impl DiskFile, offset: u64, len: usize) -> io::R
     let read = file.read_at(&mut bytes, offset)?;
     bytes.truncate(read);
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+
+    use super::*;
+
+    fn empty_file() -> File {
+        memfd_create("segment", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING).unwrap().into()
+    }
+
+    #[test]
+    fn allocated_file_has_its_size_and_reads_as_zeroes() {
+        let file = empty_file();
+        assert!(file.allocate(10_000).unwrap());
+        assert_eq!(read_up_to(&file, 0, 20_000).unwrap(), [0; 10_000]);
+    }
+
+    #[test]
+    fn denied_allocation_is_reported_as_unsupported() {
+        let file = empty_file();
+        fcntl_add_seals(&file, SealFlags::GROW).unwrap();
+        assert!(!file.allocate(10_000).unwrap());
+    }
 }

@@ -1,22 +1,39 @@
 //! The thread that prepares the log's next segment.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{io, mem};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::storage::disk::{Disk, DiskFile};
-use crate::storage::log::{Pace, Parked, Segments, make_segment};
+use crate::storage::log::{Pace, Parked, Segments, aside_name, make_segment};
+
+/// If a segment's appends have at least this average size, new segments are only allocated, not
+/// filled with zeroes. Zeroes save a journal commit per sync, but double the bytes written. On ext4
+/// and XFS, the two costs are about equal at this size.
+const BULK_APPEND_BYTES: u64 = 64 << 10;
+
+/// Asks the thread for a segment.
+struct Request<F> {
+    number: u64,
+    parked: Option<Parked<F>>,
+    is_bulk: bool,
+}
 
 pub(in crate::storage) struct Background<F> {
-    asks: Sender<(u64, Option<Parked<F>>)>,
+    asks: Sender<Request<F>>,
     made: Receiver<io::Result<F>>,
     /// The segment that was requested and not yet collected.
     asked: Option<u64>,
     spare: Option<F>,
     /// The bytes used in the current segment ([`Pace::Ahead`]).
     filled: Arc<AtomicU64>,
+    /// The number and total size of this process's appends to the current segment.
+    appends: u64,
+    appended_bytes: u64,
+    /// The previous segment was filled by large appends.
+    is_bulk: bool,
 }
 
 impl<F: DiskFile> Background<F> {
@@ -27,32 +44,51 @@ impl<F: DiskFile> Background<F> {
         spare: Option<F>,
         life: impl Send + 'static,
     ) -> io::Result<Self> {
-        let (asks, asked) = bounded::<(u64, Option<Parked<F>>)>(1);
+        let (asks, asked) = bounded::<Request<F>>(1);
         let (hand, made) = bounded(1);
         let filled = Arc::new(AtomicU64::new(0));
         let seen = Arc::clone(&filled);
         D::spawn("disk-prepare", move || {
             let _alive = life;
-            for (number, parked) in asked {
-                let made = make_segment(&disk, number, bytes, Pace::Ahead(&seen), parked);
+            for Request { number, parked, is_bulk } in asked {
+                let file = match parked {
+                    None if is_bulk => allocate(&disk, number, bytes),
+                    parked => Ok(parked),
+                };
+                let made = file
+                    .and_then(|file| make_segment(&disk, number, bytes, Pace::Ahead(&seen), file));
                 if hand.send(made).is_err() {
                     return;
                 }
             }
         })?;
-        Ok(Self { asks, made, asked: None, spare, filled })
+        Ok(Self {
+            asks,
+            made,
+            asked: None,
+            spare,
+            filled,
+            appends: 0,
+            appended_bytes: 0,
+            is_bulk: false,
+        })
     }
 
-    /// Records how many bytes of the current segment are used.
-    pub(in crate::storage) fn set_filled(&self, bytes: u64) {
-        self.filled.store(bytes, Ordering::Relaxed);
+    /// Records an append of `bytes`, after which `filled` bytes of the current segment are used.
+    pub(in crate::storage) fn appended(&mut self, bytes: u64, filled: u64) {
+        self.appends += 1;
+        self.appended_bytes += bytes;
+        self.filled.store(filled, Ordering::Relaxed);
     }
 
     /// Requests a segment unless one is ready or being prepared. Reuses a parked file if possible.
     pub(in crate::storage) fn prepare(&mut self, number: u64, parked: &mut Vec<Parked<F>>) {
         if self.spare.is_none()
             && self.asked.is_none()
-            && self.asks.try_send((number, parked.pop())).is_ok()
+            && self
+                .asks
+                .try_send(Request { number, parked: parked.pop(), is_bulk: self.is_bulk })
+                .is_ok()
         {
             self.asked = Some(number);
         }
@@ -61,6 +97,8 @@ impl<F: DiskFile> Background<F> {
 
 impl<F: DiskFile> Segments<F> for Background<F> {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
+        let average = mem::take(&mut self.appended_bytes).checked_div(mem::take(&mut self.appends));
+        self.is_bulk = average.is_some_and(|bytes| bytes >= BULK_APPEND_BYTES);
         if let Some(file) = self.spare.take() {
             return Ok(file);
         }
@@ -68,5 +106,46 @@ impl<F: DiskFile> Segments<F> for Background<F> {
         self.prepare(number, parked);
         self.asked = None;
         self.made.recv().map_err(io::Error::other)?
+    }
+}
+
+/// Creates a segment's file without writing to it. Returns `None` if the file system cannot do so.
+fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Parked<D::File>>> {
+    let name = aside_name(number);
+    let file = disk.create(&name)?;
+    if !file.allocate(bytes)? {
+        return Ok(None);
+    }
+    file.sync()?;
+    Ok(Some(Parked { name, file }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::disk::memory::Memory;
+    use crate::storage::log::{ZEROES_BYTES, segment_name};
+
+    const SEGMENT_BYTES: u64 = 4 << 20;
+
+    /// Fills one segment with appends of each size. Returns whether each next one was zeroed.
+    fn zeroed_after(sizes: &[u64]) -> Vec<bool> {
+        let disk = Memory::default();
+        let mut background = Background::start(disk.clone(), SEGMENT_BYTES, None, ()).unwrap();
+        let each = (1..).zip(sizes).map(|(number, size)| {
+            (1..=SEGMENT_BYTES / size).for_each(|count| background.appended(*size, count * size));
+            let calls = disk.calls();
+            background.next(number, &mut Vec::new()).unwrap();
+            let durable = disk.after_power_cut().bytes_of(&segment_name(number)).unwrap();
+            assert_eq!(durable.len() as u64, SEGMENT_BYTES);
+            disk.calls() - calls >= SEGMENT_BYTES / ZEROES_BYTES as u64
+        });
+        each.collect()
+    }
+
+    #[test]
+    fn segments_are_zeroed_unless_the_previous_one_had_large_appends() {
+        let sizes = [BULK_APPEND_BYTES - 1, BULK_APPEND_BYTES, 1 << 20, 1 << 10];
+        assert_eq!(zeroed_after(&sizes), [true, false, false, true]);
     }
 }
