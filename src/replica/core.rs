@@ -80,6 +80,8 @@ pub(super) struct Step {
     /// Set if any input has arrived. Disk syncs and peer messages do not count.
     pub(super) has_new_work: bool,
     pub(super) cycle_searches: CycleSearchBudget,
+    /// Set if one of Raft's timers is due in this turn, such as the leader's heartbeat.
+    pub(super) is_raft_due: bool,
     incoming: Option<Incoming>,
     ended_jobs: Vec<JobId>,
     assigned_workers: BTreeSet<WorkerId>,
@@ -242,7 +244,8 @@ impl<W> Replica<W> {
         for input in inputs {
             self.take(input);
         }
-        if elapsed > idle {
+        self.step.is_raft_due = elapsed > idle;
+        if self.step.is_raft_due {
             self.raft.tick(Ticks(elapsed - idle));
         }
         self.follow_leadership();

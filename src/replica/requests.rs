@@ -28,6 +28,9 @@ impl<W> Replica<W> {
             }
             Request::Heartbeat { worker, incarnation, draining, held } => {
                 if let Some(waiter) = self.admit(waiter, arrived) {
+                    if held.is_empty() && !draining && self.is_routine(&worker, incarnation) {
+                        self.reads.routine_count += 1;
+                    }
                     self.reads.arriving.push(Read::Heartbeat {
                         waiter,
                         worker,

@@ -2,6 +2,7 @@
 //! the log.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::queue::index::workers::WorkerState;
 use crate::queue::machine::Machine;
@@ -15,6 +16,9 @@ pub const LOST_TICKS: u64 = 300;
 /// when a node dies, its jobs could be reassigned to workers that died at the same time. The jobs
 /// would then wait for a second lease to expire.
 pub const DOUBTED_TICKS: u64 = 150;
+
+/// A heartbeat is on schedule if it arrives this long after the previous one: 0.8 to 1.3 s.
+const ON_SCHEDULE_TICKS: Range<u64> = 80..DOUBTED_TICKS - 20;
 
 /// A leader that stalled for this long renews all leases, because heartbeats may still be waiting
 /// in its sockets (etcd issue 15247).
@@ -105,6 +109,18 @@ impl Liveness {
                 && !heard.draining
                 && now.0.saturating_sub(heard.at.0) < DOUBTED_TICKS
         })
+    }
+
+    /// Returns whether a heartbeat that arrives now only renews a lease that has time to spare. An
+    /// early heartbeat asks for news, and a late one is urgent.
+    pub(in crate::replica) fn is_on_schedule(
+        &self,
+        worker: &WorkerId,
+        incarnation: Incarnation,
+        now: Ticks,
+    ) -> bool {
+        let is_due = |it: &WorkerLease| ON_SCHEDULE_TICKS.contains(&now.0.saturating_sub(it.at.0));
+        self.takes_jobs(worker, incarnation, now) && self.heard.get(worker).is_some_and(is_due)
     }
 
     /// Returns up to `max` workers whose leases have expired, and marks them as `judged`. Together,

@@ -20,8 +20,11 @@ use crate::wire::message::Request;
 /// The reads in progress, and the history for watches and point-in-time reads.
 #[derive(Debug)]
 pub(super) struct Reads<W> {
-    /// The reads that arrived in this turn. One round of heartbeats confirms all of them.
+    /// The reads that have no round yet. One round of heartbeats confirms all of them.
     pub(super) arriving: Vec<Read<W>>,
+    /// How many of `arriving` are routine heartbeats of idle workers. If there are no other reads,
+    /// these wait for Raft's next heartbeat instead of causing a round of their own.
+    pub(super) routine_count: usize,
     pub(super) rounds: Rounds<W>,
     pub(super) parked: Lot<W>,
     old_entries: OldEntries<W>,
@@ -33,6 +36,7 @@ impl<W> Reads<W> {
     pub(super) fn new(machine: &Machine, history_bytes_max: u64) -> Self {
         Self {
             arriving: Vec::new(),
+            routine_count: 0,
             rounds: Rounds::default(),
             parked: Lot::default(),
             old_entries: OldEntries::default(),
@@ -84,8 +88,8 @@ struct Round<W> {
     reads: Vec<Read<W>>,
 }
 
-/// Pending reads, grouped into rounds. All reads that arrive in one turn form one round, identified
-/// by a token.
+/// Pending reads, grouped into rounds. Reads that arrive together form one round, identified by a
+/// token.
 #[derive(Debug)]
 pub struct Rounds<W> {
     next_token: u64,

@@ -13,7 +13,7 @@ use crate::replica::reads::from_image;
 use crate::replica::reads::from_image::RESERVE_BYTES_MAX;
 use crate::replica::reads::{Parked, Read};
 use crate::replica::view::Answer;
-use crate::types::{JobId, TICK_MS, Ticks};
+use crate::types::{Incarnation, JobId, TICK_MS, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_MS_MAX, Watch, Watched};
 use crate::wire::reads::Consistency;
 
@@ -26,12 +26,30 @@ const BODY_HERE_BYTES_MAX: usize = 16 << 10;
 /// `RESOURCE_EXHAUSTED`. The limit exists because every turn scans all rounds.
 const ROUNDS_MAX: usize = 1024;
 
+/// Maximum number of heartbeats that wait for Raft's next heartbeat. One more starts a round.
+const ROUTINE_HEARTBEATS_MAX: usize = 256;
+
 impl<W> Replica<W> {
-    /// Requests one read index for all reads that arrived in this turn.
+    /// Returns whether a heartbeat from this worker may wait for Raft's next heartbeat. A worker
+    /// with jobs never waits, because it needs its whole lease to outlast an election.
+    pub(in crate::replica) fn is_routine(
+        &self,
+        worker: &WorkerId,
+        incarnation: Incarnation,
+    ) -> bool {
+        let Some(leader) = &self.leader else { return false };
+        self.reads.routine_count < ROUTINE_HEARTBEATS_MAX
+            && self.machine.worker(worker).is_some_and(|it| it.running.is_empty())
+            && leader.liveness.is_on_schedule(worker, incarnation, self.lease_clock())
+    }
+
+    /// Requests one read index for all reads that have arrived, unless all of them may wait.
     pub(in crate::replica) fn ask_reads(&mut self) {
-        if self.reads.arriving.is_empty() {
+        let may_wait = self.leader.is_some() && !self.step.is_raft_due;
+        if self.reads.arriving.len() == if may_wait { self.reads.routine_count } else { 0 } {
             return;
         }
+        self.reads.routine_count = 0;
         let reads = std::mem::take(&mut self.reads.arriving);
         let token = self.reads.rounds.open(reads, self.now);
         self.raft.read(token);

@@ -7,6 +7,7 @@ mod placing;
 mod reads;
 mod refill;
 mod timers;
+mod worker_heartbeats;
 
 use bytes::Bytes;
 use raftq::jobs::change::{Position, What};
@@ -65,6 +66,8 @@ struct World {
     waiting: Vec<Input<u64>>,
     unwritten: Option<u64>,
     answers: Vec<(u64, Answer)>,
+    /// The number of `AppendEntries` messages that were sent.
+    appends: usize,
     view: Option<View>,
 }
 
@@ -138,6 +141,7 @@ impl World {
             waiting: (2..=count).map(|id| met(NodeId(id))).collect(),
             unwritten: None,
             answers: Vec::new(),
+            appends: 0,
             view: None,
         }
     }
@@ -187,6 +191,8 @@ impl World {
             }
             for (to, message) in output.send.into_iter().filter(|(to, _)| !self.silent.contains(to))
             {
+                self.appends +=
+                    usize::from(matches!(message.message, Message::AppendEntries { .. }));
                 inputs.extend(self.reply(message.message).map(|message| self.said(to, message)));
             }
             if inputs.is_empty() && !output.again {
