@@ -119,33 +119,3 @@ fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Par
     file.sync()?;
     Ok(Some(Parked { name, file }))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::storage::disk::memory::Memory;
-    use crate::storage::log::{ZEROES_BYTES, segment_name};
-
-    const SEGMENT_BYTES: u64 = 4 << 20;
-
-    /// Fills one segment with appends of each size. Returns whether each next one was zeroed.
-    fn zeroed_after(sizes: &[u64]) -> Vec<bool> {
-        let disk = Memory::default();
-        let mut background = Background::start(disk.clone(), SEGMENT_BYTES, None, ()).unwrap();
-        let each = (1..).zip(sizes).map(|(number, size)| {
-            (1..=SEGMENT_BYTES / size).for_each(|count| background.appended(*size, count * size));
-            let calls = disk.calls();
-            background.next(number, &mut Vec::new()).unwrap();
-            let durable = disk.after_power_cut().bytes_of(&segment_name(number)).unwrap();
-            assert_eq!(durable.len() as u64, SEGMENT_BYTES);
-            disk.calls() - calls >= SEGMENT_BYTES / ZEROES_BYTES as u64
-        });
-        each.collect()
-    }
-
-    #[test]
-    fn segments_are_zeroed_unless_the_previous_one_had_large_appends() {
-        let sizes = [BULK_APPEND_BYTES - 1, BULK_APPEND_BYTES, 1 << 20, 1 << 10];
-        assert_eq!(zeroed_after(&sizes), [true, false, false, true]);
-    }
-}

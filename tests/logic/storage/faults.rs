@@ -23,11 +23,15 @@ type Started = (Opened<Memory>, Receiver<Event>);
 
 /// Like `open`, but on an in-memory disk.
 fn start(disk: &Memory) -> Result<Started, OpenError> {
+    start_with(disk, &options())
+}
+
+fn start_with(disk: &Memory, options: &Options) -> Result<Started, OpenError> {
     use raftq::storage::disk::Disk as _;
     let known = disk.list().unwrap().iter().any(|name| name == "identity");
     let identity = if known { identity::load(disk)? } else { identity::make(disk, NODE)? };
     let (out, events) = bounded(64);
-    open_on(disk.clone(), identity, None, &options(), out).map(|opened| (opened, events))
+    open_on(disk.clone(), identity, None, options, out).map(|opened| (opened, events))
 }
 
 fn entry(index: u64) -> Entry {
@@ -45,7 +49,15 @@ fn meta(index: u64) -> SnapshotMeta {
 }
 
 /// Persists batches in sequence. Returns the number acknowledged and the failure, if any.
-fn fill((opened, events): &Started, count: u64) -> (u64, Option<String>) {
+fn fill(started: &Started, count: u64) -> (u64, Option<String>) {
+    fill_with(started, count, batch)
+}
+
+fn fill_with(
+    (opened, events): &Started,
+    count: u64,
+    batch: impl Fn(u64) -> Persist,
+) -> (u64, Option<String>) {
     for seq in 1..=count {
         opened.storage.persist(batch(seq));
         match events.recv().unwrap() {
@@ -94,6 +106,50 @@ fn disk_that_fails_is_heard_once_and_nothing_is_acknowledged_after() {
             }
         }
         assert!(failures > 40, "{fault:?}: {failures} failures");
+    }
+}
+
+/// From this average append size on, new segments are allocated instead of zeroed.
+const BULK_BYTES: usize = 64 << 10;
+
+fn batch_of(bytes: usize) -> impl Fn(u64) -> Persist {
+    let data = Bytes::from(vec![7; bytes]);
+    move |seq| Persist { entries: vec![Entry { data: data.clone(), ..entry(seq) }], ..batch(seq) }
+}
+
+#[test]
+fn segments_are_zeroed_unless_appends_are_large() {
+    // Zeroing a segment of 4 MiB takes 16 writes. The log needs eight more segments.
+    let calls_for_segments = |bytes| {
+        let (disk, count) = (Memory::default(), 520);
+        let started = start_with(&disk, &Options { segment_bytes: 4 << 20, ..options() }).unwrap();
+        let before = disk.calls();
+        assert_eq!(fill_with(&started, count, batch_of(bytes)), (count, None));
+        stop(started);
+        disk.calls() - before - 2 * count
+    };
+    assert!(calls_for_segments(BULK_BYTES - 200) > 8 * 16);
+    assert!(calls_for_segments(BULK_BYTES) < 8 * 16);
+}
+
+#[test]
+fn allocated_segments_keep_acknowledged_entries_through_any_fault() {
+    let options = Options { segment_bytes: 3 * BULK_BYTES as u64, ..options() };
+    for fault in [Fault::Cut, Fault::Full] {
+        let mut failures = 0;
+        for call in 0..30 {
+            let disk = Memory::default();
+            let started = start_with(&disk, &options).unwrap();
+            disk.fail_at(call, fault);
+            let (acknowledged, failure) = fill_with(&started, 8, batch_of(BULK_BYTES));
+            failures += usize::from(failure.is_some());
+            stop(started);
+            let again = start_with(&disk.after_torn_power_cut(call), &options).unwrap();
+            let found = again.0.recovered.last_index.0;
+            assert!(found == acknowledged || found == acknowledged + 1, "{fault:?} at {call}");
+            stop(again);
+        }
+        assert!(failures > 20, "{fault:?}: {failures} failures");
     }
 }
 
