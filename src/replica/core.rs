@@ -80,7 +80,7 @@ pub(super) struct Step {
     /// Set if any input has arrived. Disk syncs and peer messages do not count.
     pub(super) has_new_work: bool,
     pub(super) cycle_searches: CycleSearchBudget,
-    /// Set if one of Raft's timers is due in this turn, such as the leader's heartbeat.
+    /// Set if a Raft timer, such as the heartbeat timer, expires in this turn.
     pub(super) is_raft_due: bool,
     incoming: Option<Incoming>,
     ended_jobs: Vec<JobId>,

@@ -21,8 +21,7 @@ use crate::wire::message::{
 };
 use crate::wire::reasons::{self, REASON_BYTES_MAX};
 use crate::wire::request::body_bytes_max;
-use crate::wire::{fast_path, worker_fast_path};
-use crate::wire::{kind, named, reads};
+use crate::wire::{fast_path, kind, named, reads, worker_fast_path};
 
 /// Upper bound on the fixed part of a list item: its keys, names and numbers.
 const ITEM_OVERHEAD_BYTES: usize = 512;

@@ -17,7 +17,7 @@ pub const LOST_TICKS: u64 = 300;
 /// would then wait for a second lease to expire.
 pub const DOUBTED_TICKS: u64 = 150;
 
-/// A heartbeat is on schedule if it arrives this long after the previous one: 0.8 to 1.3 s.
+/// The lease age at which a periodic renewal is expected: 0.8 to 1.3 s.
 const ON_SCHEDULE_TICKS: Range<u64> = 80..DOUBTED_TICKS - 20;
 
 /// A leader that stalled for this long renews all leases, because heartbeats may still be waiting
@@ -111,8 +111,9 @@ impl Liveness {
         })
     }
 
-    /// Returns whether a heartbeat that arrives now only renews a lease that has time to spare. An
-    /// early heartbeat asks for news, and a late one is urgent.
+    /// Returns whether a renewal at `now` is periodic, so that its response can be delayed. A
+    /// worker renews early to check for withdrawn jobs. Delaying a late renewal could exceed
+    /// [`DOUBTED_TICKS`].
     pub(in crate::replica) fn is_on_schedule(
         &self,
         worker: &WorkerId,
