@@ -1,8 +1,8 @@
 //! Tracks a connection's requests in flight. The callers and the connection's task share this
 //! state.
 //!
-//! When no other request is in flight, a caller writes its request directly to avoid waking the
-//! task. Otherwise the task writes the requests in batches.
+//! A connection's only caller writes its request directly to avoid waking the task. With several
+//! callers, the task writes the requests in batches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -89,6 +89,9 @@ struct State {
     /// The sum of [`Waiting::merged`].
     merged: usize,
     writer: Writer,
+    /// The latest responses went to several callers, which will probably send requests together.
+    /// Writing the first request directly would give it a commit of its own, and delay the others.
+    expects_burst: bool,
     /// When the task next checks for timeouts. This is no later than any request's deadline.
     /// `None` if the last check found no requests.
     look_at: Option<Moment>,
@@ -178,6 +181,7 @@ impl Shared {
             outbox: VecDeque::new(),
             merged: 0,
             writer: Writer::Nobody,
+            expects_burst: false,
             look_at: None,
             broken: None,
         };
@@ -287,7 +291,7 @@ impl Shared {
         let is_sooner = state.schedule_check(until);
         let former = state.writer;
         if former == Writer::Nobody {
-            let is_alone = state.waiting.len() == 1;
+            let is_alone = state.waiting.len() == 1 && !state.expects_burst;
             state.writer = if is_alone { Writer::Caller } else { Writer::Task };
         }
         let writer = state.writer;
@@ -350,6 +354,9 @@ impl Shared {
             if let Some(waiting) = state.remove(frame.corr) {
                 answered.push((waiting.callers, frame));
             }
+        }
+        if let [(callers, _), others @ ..] = answered.as_slice() {
+            state.expects_burst = callers.len() > 1 || !others.is_empty();
         }
         drop(state);
         for (callers, frame) in answered {
@@ -553,4 +560,50 @@ fn free_corr(state: &State) -> u32 {
 /// Builds the rejection that a node would send for an oversized request.
 fn refused(corr: u32, error: &FrameError) -> Frame {
     Reply::Refused(Refusal::invalid(format!("cannot send the request: {error}"))).to_frame(corr)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::types::{ClusterId, DirId, Level, NodeId};
+    use crate::wire::frame::BODY_BYTES_MAX;
+
+    /// Returns a connection without a task, so that only callers and the test write to it.
+    fn connect(node: &TcpListener) -> Shared {
+        let socket = TcpStream::connect(node.local_addr().unwrap()).unwrap();
+        let welcome = Welcome {
+            version: 1,
+            cluster: ClusterId([1; 16]),
+            node: NodeId(1),
+            dir: DirId([1; 16]),
+            leader: None,
+            nodes: Vec::new(),
+            frame_bytes_max: 1024,
+            in_flight_max: 8,
+            log: None,
+            level: Level::NEWEST,
+            level_max: Level::NEWEST,
+        };
+        let stream = async_std::net::TcpStream::from(socket).into();
+        Shared::new(Addr::from("node:1"), welcome, stream, BODY_BYTES_MAX)
+    }
+
+    #[test]
+    fn caller_writes_directly_unless_the_last_responses_went_to_several_callers() {
+        let node = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (shared, request) = (connect(&node), Arc::new(Request::ListWorkers));
+        let direct_writes = [1, 2, 2, 1, 1].map(|callers| {
+            let enqueue = |_| shared.enqueue(&request, Route::Alone, Moment::NEVER).unwrap();
+            let _outcomes: Vec<_> = (0..callers).map(enqueue).collect();
+            let written = callers - shared.state().outbox.len();
+            assert_eq!(shared.write_on(&mut Context::from_waker(Waker::noop())), None);
+            assert!(shared.state().outbox.is_empty());
+            let sent: Vec<u32> = shared.state().waiting.keys().copied().collect();
+            shared.deliver(sent.into_iter().map(|corr| Reply::Workers(Vec::new()).to_frame(corr)));
+            written
+        });
+        assert_eq!(direct_writes, [1, 1, 0, 0, 1]);
+    }
 }
