@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::Waker;
+use std::task::{Wake, Waker};
 
 use async_std::channel;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
@@ -251,7 +251,8 @@ pub enum Calls {
 /// Wakes the Raft thread for the lanes of reports, controls and proposals.
 ///
 /// A sender enqueues and then reads `calls`. The Raft thread sets `calls` and then checks the
-/// lanes. At least one side therefore sees the other's write, and no wakeup is lost.
+/// lanes. At least one side therefore sees the other's write, and no wakeup is lost. A runner that
+/// defers a wakeup must later either drain the lanes or use [`Outlets::announcer`].
 #[derive(Clone, Debug)]
 struct Notifier {
     ring: Sender<()>,
@@ -292,6 +293,13 @@ impl Notifier {
     }
 }
 
+impl Wake for Notifier {
+    fn wake(self: Arc<Self>) {
+        // Reports wake the Raft thread whenever any other write does.
+        self.tell(Lane::Reports, 1);
+    }
+}
+
 /// The sessions' ends of the lanes.
 #[derive(Clone, Debug)]
 pub struct Inbox {
@@ -314,6 +322,12 @@ pub trait InlineRunner: Debug + Send + Sync {
 
     /// Returns `None` if the request was handled. Its response may already have been sent.
     fn ask(&self, ask: Ask) -> Option<Ask>;
+
+    /// Called after a write was queued on an idle node. Returns `true` if the runner will start a
+    /// turn once the calling thread has queued its other writes. Otherwise the Raft thread wakes.
+    fn defer_writes(&self) -> bool {
+        false
+    }
 }
 
 /// The Raft thread's ends of the lanes.
@@ -373,6 +387,11 @@ impl Outlets {
     /// Sets a waker, which is called after `rung` or an urgent lane has received a message.
     pub(crate) fn set_waker(&self, waker: Waker) {
         self.bell.waker.get_or_init(|| waker);
+    }
+
+    /// Returns a waker that announces queued writes, unless they should wait for the disk.
+    pub(crate) fn announcer(&self) -> Waker {
+        Arc::new(self.bell.clone()).into()
     }
 
     /// Wakes the Raft thread for work that is not queued in a lane.
@@ -436,8 +455,8 @@ impl From<TrySendError<Ask>> for NotTaken {
 }
 
 impl Inbox {
-    /// Installs the inline runner. The runner is offered only the last message of a burst. Later
-    /// calls have no effect.
+    /// Installs the inline runner. The runner is offered only the last message of a burst, but may
+    /// defer the wakeup for any write. Later calls have no effect.
     pub fn set_inline(&self, runner: Box<dyn InlineRunner>) {
         if self.inline.set(runner).is_err() {
             log::debug!("an inline runner is already installed");
@@ -465,7 +484,13 @@ impl Inbox {
             Lane::Reads => &self.reads,
         };
         asks.try_send(ask)?;
-        self.bell.tell(lane, asks.len());
+        let waiting = asks.len();
+        let starts_commit = lane != Lane::Reads
+            && waiting < GATHERED_MAX
+            && self.bell.calls.load(Ordering::SeqCst) == Calls::All as u8;
+        if !(starts_commit && self.inline.get().is_some_and(|runner| runner.defer_writes())) {
+            self.bell.tell(lane, waiting);
+        }
         Ok(())
     }
 

@@ -5,12 +5,14 @@
 //! every event, and then polls on a timer for 10 ms. It still serves handshakes, HTTP, most
 //! timeouts and writes to full sockets.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::Waker;
 use std::time::Duration;
 
 use async_task::{Runnable, Task};
@@ -40,6 +42,10 @@ static LOOPS: OnceLock<io::Result<Vec<&'static EventLoop>>> = OnceLock::new();
 
 thread_local! {
     static CURRENT: Cell<Option<&'static EventLoop>> = const { Cell::new(None) };
+    /// A pass runs the tasks that were ready after one wait. This counts those that have not run.
+    static TASKS_LEFT: Cell<usize> = const { Cell::new(0) };
+    /// The distinct wakers to call after the current pass: at most one per node.
+    static AFTER_PASS: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
 }
 
 #[derive(Debug)]
@@ -83,6 +89,24 @@ impl EventLoop {
     /// Returns the loop that runs on the calling thread.
     pub(super) fn current() -> Option<&'static Self> {
         CURRENT.get()
+    }
+
+    /// Returns whether the calling thread is a loop with more tasks to run in its current pass.
+    pub(crate) fn has_more_tasks() -> bool {
+        TASKS_LEFT.get() > 0
+    }
+
+    /// Calls `waker` once after the current pass. Returns `false` if the caller is not on a loop.
+    pub(crate) fn wake_after_pass(waker: &Waker) -> bool {
+        if Self::current().is_none() {
+            return false;
+        }
+        AFTER_PASS.with_borrow_mut(|wakers| {
+            if !wakers.iter().any(|other| other.will_wake(waker)) {
+                wakers.push(waker.clone());
+            }
+        });
+        true
     }
 
     /// Waits until every task that was cancelled before this call has released its resources.
@@ -191,8 +215,15 @@ impl EventLoop {
             drop(sockets);
             self.timers.fire(clock::monotonic());
             std::mem::swap(&mut tasks, &mut lock(&self.queue).tasks);
-            for task in tasks.drain(..) {
+            while let Some(task) = tasks.pop_front() {
+                TASKS_LEFT.set(tasks.len());
                 task.run();
+            }
+            while let Some(waker) = AFTER_PASS.with_borrow_mut(Vec::pop) {
+                // Like a panic in a task, this must not stop the loop's other tasks.
+                if catch_unwind(|| waker.wake()).is_err() {
+                    log::error!("deferred work panicked on an event loop");
+                }
             }
         }
     }
@@ -220,6 +251,8 @@ impl Drop for Registration {
 mod tests {
     use std::io::{Read, Write};
     use std::net::{Shutdown, TcpListener, TcpStream};
+    use std::sync::mpsc;
+    use std::task::Wake;
 
     use async_std::future::timeout;
     use async_std::task::block_on;
@@ -316,6 +349,30 @@ mod tests {
         far.write_all(b"a").unwrap();
         assert_eq!(block_on(timeout(PATIENCE, result.recv())), Ok(Ok(Some(1))));
         assert_eq!(far.read(&mut [0]).unwrap(), 0, "the socket closes with its task");
+    }
+
+    #[test]
+    fn deferred_waker_is_called_once_after_all_ready_tasks() {
+        struct Recorder(mpsc::Sender<&'static str>);
+        impl Wake for Recorder {
+            fn wake(self: Arc<Self>) {
+                self.0.send("woken").unwrap();
+            }
+        }
+        let (event_loop, (record, recorded)) = (EventLoop::start().unwrap(), mpsc::channel());
+        let waker = Waker::from(Arc::new(Recorder(record.clone())));
+        assert!(!EventLoop::wake_after_pass(&waker), "this thread has no loop");
+        block_on(event_loop.spawn(async move {
+            for _ in 0..3 {
+                let (waker, record) = (waker.clone(), record.clone());
+                tasks::spawn_nearby(async move {
+                    assert!(EventLoop::wake_after_pass(&waker));
+                    record.send(if EventLoop::has_more_tasks() { "more" } else { "last" }).unwrap();
+                });
+            }
+        }));
+        let all: Vec<_> = std::iter::from_fn(|| recorded.recv_timeout(PATIENCE).ok()).collect();
+        assert_eq!(all, ["more", "more", "last", "woken"]);
     }
 
     #[test]

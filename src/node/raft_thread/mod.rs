@@ -2,12 +2,12 @@
 //!
 //! If nothing urgent is queued, any thread that delivers an input runs the turn inline.
 
+mod inline;
 mod scheduling;
 mod stopwatch;
 mod wakeup;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,13 +18,14 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 
 use crate::clock;
 use crate::jobs::job::NewJob;
-use crate::net::inbox::{Ask, Calls, InlineRunner, Outlets, PeerEvent, ReplyTo};
+use crate::net::inbox::{Ask, Calls, Outlets, PeerEvent, ReplyTo};
 use crate::net::metrics::Metrics;
 use crate::net::server::Net;
 use crate::net::shared::Shared;
 use crate::node::command_credentials;
 use crate::node::fatal_errors::{Stop, spawn};
 use crate::node::memory::{ResourceSample, too_little};
+use crate::node::raft_thread::inline::InlineHandle;
 use crate::node::raft_thread::scheduling::{Alarm, Backlog, FollowUp, Trigger};
 use crate::node::raft_thread::stopwatch::Stopwatch;
 use crate::node::repair::Repairs;
@@ -41,7 +42,6 @@ use crate::replica::view::{Notice, View};
 use crate::storage::healing::ASIDE;
 use crate::storage::threads::{Event, Storage};
 use crate::types::{Incarnation, Index, NodeId, TICK_MS, Term, WorkerId};
-use crate::wire::calls::Lane;
 use crate::wire::message::Request;
 
 pub(super) use wakeup::Wakeup;
@@ -146,9 +146,9 @@ impl RaftThread {
             alarm: Alarm::default(),
         };
         let slot = TurnSlot::new();
-        let caller = InlineHandle(slot.clone());
-        self.storage.set_inline(Box::new(move |event| caller.persisted(event)));
-        self.shared.inbox.set_inline(Box::new(InlineHandle(slot.clone())));
+        let inline = InlineHandle::new(slot.clone(), self.outlets.announcer());
+        self.shared.inbox.set_inline(Box::new(inline.clone()));
+        self.storage.set_inline(Box::new(move |event| inline.persisted(event)));
         receivers.serve(&slot, Box::new(Runner { thread: self, state }))
     }
 
@@ -495,34 +495,6 @@ impl Runner {
         }
         self.run_inline(trigger, |state| add(state, input));
         None
-    }
-}
-
-/// Runs a turn on the caller's thread if the slot is free and the Raft thread has no work.
-#[derive(Clone)]
-struct InlineHandle(TurnSlot<Runner>);
-
-impl fmt::Debug for InlineHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("InlineHandle")
-    }
-}
-
-impl InlineHandle {
-    /// Runs on the disk thread, and sends the responses for a durable batch.
-    fn persisted(&self, event: Event) -> Option<Event> {
-        self.0.run_inline(event, |runner, it| runner.offer(Trigger::Disk, it, LoopState::storage))
-    }
-}
-
-impl InlineRunner for InlineHandle {
-    fn peer(&self, event: PeerEvent) -> Option<PeerEvent> {
-        self.0.run_inline(event, |runner, it| runner.offer(Trigger::Peer, it, LoopState::peer))
-    }
-
-    fn ask(&self, ask: Ask) -> Option<Ask> {
-        let trigger = if ask.lane() == Lane::Reads { Trigger::Read } else { Trigger::Change };
-        self.0.run_inline(ask, |runner, it| runner.offer(trigger, it, LoopState::ask))
     }
 }
 

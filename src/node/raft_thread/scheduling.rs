@@ -72,6 +72,8 @@ pub(super) enum Trigger {
     Peer,
     Read,
     Change,
+    /// An event loop has queued all changes that it has read.
+    Queued,
 }
 
 /// The work that is waiting for the Raft thread.
@@ -102,10 +104,12 @@ pub(super) fn wake_for(has_room: bool, is_batching: bool) -> Calls {
 }
 
 pub(super) fn may_run_inline(trigger: Trigger, calls: Calls, backlog: Backlog) -> bool {
-    let is_alone = calls == Calls::All && !backlog.has_changes;
-    !backlog.has_urgent
-        && backlog.uncommitted_entries <= INLINE_UNCOMMITTED_MAX
-        && (trigger != Trigger::Change || is_alone)
+    let is_due = match trigger {
+        Trigger::Change => calls == Calls::All && !backlog.has_changes,
+        Trigger::Queued => calls == Calls::All,
+        Trigger::Disk | Trigger::Peer | Trigger::Read => true,
+    };
+    !backlog.has_urgent && backlog.uncommitted_entries <= INLINE_UNCOMMITTED_MAX && is_due
 }
 
 /// Returns whether a turn includes the queued changes. `is_due` is true after a finished write,
@@ -189,6 +193,19 @@ mod tests {
         assert_eq!(inline(Calls::All, behind), only_changes_wait);
         assert_eq!(inline(wake_for(true, true), Backlog::default()), only_changes_wait);
         assert_eq!(inline(wake_for(false, false), Backlog::default()), only_changes_wait);
+    }
+
+    #[test]
+    fn queued_changes_run_inline_only_on_an_idle_node() {
+        let queued = Backlog { has_changes: true, ..Backlog::default() };
+        let runs = |calls| may_run_inline(Trigger::Queued, calls, queued);
+        assert_eq!([Calls::All, Calls::Many, Calls::Reports].map(runs), [true, false, false]);
+        let uncommitted_entries = INLINE_UNCOMMITTED_MAX + 1;
+        for busy in
+            [Backlog { has_urgent: true, ..queued }, Backlog { uncommitted_entries, ..queued }]
+        {
+            assert!(!may_run_inline(Trigger::Queued, Calls::All, busy));
+        }
     }
 
     #[test]
