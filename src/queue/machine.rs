@@ -8,7 +8,7 @@ use imbl::OrdMap;
 
 use crate::jobs::access::By;
 use crate::jobs::change::Change;
-use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped, StatusUpdate};
+use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::queue::apply::cron_outcomes::EndedCronJob;
@@ -216,23 +216,6 @@ impl Machine {
         self.take_digest();
         self.assert_invariants();
         Applied { outcome, events, changes: std::mem::take(&mut self.changes) }
-    }
-
-    /// Returns the expected state at `now`, once these reports are applied. The result is only for
-    /// scheduling: it has no index or digest of its own, and no job is purged.
-    pub(crate) fn predict<'a>(
-        &self,
-        now: Millis,
-        reports: impl Iterator<Item = &'a StatusUpdate>,
-    ) -> Self {
-        let (mut predicted, mut events) = (self.clone(), Vec::new());
-        predicted.now = self.now.max(now);
-        predicted.fire(&mut events);
-        for report in reports {
-            predicted.report(report, NextStep::Usual, &mut events);
-        }
-        predicted.settle(&mut events);
-        predicted
     }
 
     fn carry_out(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {

@@ -12,6 +12,7 @@ mod groups;
 mod intake_and_progress;
 pub(super) mod job_changes;
 mod jobs;
+mod prediction;
 mod queue_rules;
 pub(super) mod results;
 mod retention;

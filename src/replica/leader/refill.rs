@@ -1,9 +1,9 @@
 //! Assigns the next jobs directly behind the reports that free their slots.
 //!
 //! The reports and the assignments are then written together, so a slot is empty for one commit
-//! instead of two. The leader applies the reports to a copy of the state and runs the ordinary
-//! scheduler on that copy. Limits, priorities, groups, retries and dependents therefore need no
-//! special handling, and the state machine validates each assignment again.
+//! instead of two. The leader predicts the state after the reports, and runs the ordinary
+//! scheduler on that copy. Limits, priorities, groups, retries and dependents therefore apply as
+//! usual, and the state machine validates each assignment again.
 //!
 //! The copy lacks all other unapplied entries. A job is not assigned early if one of those entries
 //! could put another job ahead of it. A submit of the same priority does not count: its queue or

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftq::jobs::dependencies::JobIds;
 use raftq::jobs::groups::GroupRuleChange;
 use raftq::jobs::intake::Intake;
-use raftq::jobs::options::Options;
+use raftq::jobs::options::{Options, UniqueUntil};
 use raftq::jobs::queue_rules::QueueChange;
 
 use super::*;
@@ -76,11 +76,52 @@ fn each_report_refills_one_slot_even_if_it_is_repeated() {
 }
 
 #[test]
+fn report_with_the_fence_of_another_job_frees_no_slot() {
+    let mut world = World::with_backlog(2, Vec::new(), (1..=3).map(job).collect());
+    let fence = world.job(job(2).id).2.unwrap();
+    let stale = StatusUpdate { job: job(1).id, fence, verdict: done(b"") };
+    assert_eq!(world.assigned_behind(world.ask(8, Request::UpdateJobStatus(stale))), [0; 0]);
+    assert_eq!(world.running_after_commit(), [1, 2]);
+}
+
+#[test]
+fn success_and_failure_of_one_attempt_free_one_slot() {
+    for completes_first in [true, false] {
+        let mut world = World::with_backlog(1, Vec::new(), (1..=3).map(job).collect());
+        assert_eq!(world.assigned_behind(world.report_of(1, completes_first)), [2]);
+        assert_eq!(world.assigned_behind(world.report_of(1, !completes_first)), [0; 0]);
+        assert_eq!(world.running_after_commit(), [2]);
+    }
+}
+
+#[test]
 fn dependent_with_a_higher_priority_gets_the_slot_of_its_prerequisite() {
     let urgent = Options { priority: 9, after: JobIds::new([job(1).id]), ..Options::default() };
     let mut world = World::with_backlog(1, Vec::new(), vec![job(1), job(2), with(3, urgent)]);
     assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
     assert_eq!(world.running_after_commit(), [3]);
+}
+
+#[test]
+fn urgent_callback_gets_the_slot_of_the_last_job_in_its_batch() {
+    let callback = with(3, Options { priority: 9, hold: true, ..Options::default() });
+    let member = with(1, Options { batch: Some(callback.id), ..Options::default() });
+    let mut world = World::with_backlog(1, Vec::new(), vec![callback, member, job(2)]);
+    world.turn(vec![world.ask(9, Request::CloseBatch { id: job(3).id })]);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
+    assert_eq!(world.running_after_commit(), [3]);
+}
+
+#[test]
+fn job_that_waits_for_a_unique_key_gets_the_slot_of_its_predecessor() {
+    let mut world = level::leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
+    world.turns(6_600);
+    let (unique, unique_until) = ("key".parse().ok(), UniqueUntil::Started);
+    let keyed = Options { unique, unique_until, ..Options::default() };
+    let jobs = vec![with(1, keyed.clone()), with(2, keyed), job(3)];
+    let mut world = world.backlogged(1, Vec::new(), jobs);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [2]);
+    assert_eq!(world.running_after_commit(), [2]);
 }
 
 #[test]
