@@ -81,8 +81,18 @@ impl Lease {
     }
 }
 
+/// An attempt's state, in one allocation so that a [`Context`] is cheap to clone.
 #[derive(Debug)]
 struct SharedState {
+    id: JobId,
+    queue: QueueName,
+    attempt: u32,
+    fence: Fence,
+    timeout: Option<Duration>,
+    details: JobDetails,
+    inputs: InputSource,
+    /// Completes when the worker drops its `ContextHandle`.
+    over: Shared<oneshot::Receiver<()>>,
     /// The numeric code of an [`Abandoned`] reason, or 0 if the attempt was not abandoned.
     abandoned: AtomicU8,
     lease: Lease,
@@ -118,22 +128,13 @@ impl SharedState {
 /// In a unit test, [`TestAttempt`](crate::TestAttempt) provides a context.
 #[derive(Clone, Debug)]
 pub struct Context {
-    id: JobId,
-    queue: QueueName,
-    attempt: u32,
-    fence: Fence,
-    timeout: Option<Duration>,
-    details: JobDetails,
-    inputs: InputSource,
-    ties: Arc<SharedState>,
-    /// Completes when the worker drops its `ContextHandle`.
-    over: Shared<oneshot::Receiver<()>>,
+    state: Arc<SharedState>,
 }
 
 /// The worker's end of a [`Context`].
 #[derive(Debug)]
 pub(crate) struct ContextHandle {
-    ties: Arc<SharedState>,
+    state: Arc<SharedState>,
     /// Dropping this wakes the callers of `Context::cancelled`.
     _over: oneshot::Sender<()>,
 }
@@ -151,21 +152,21 @@ impl WeakHandle {
 
 impl ContextHandle {
     pub(crate) fn remnant(&self) -> WeakHandle {
-        WeakHandle(Arc::downgrade(&self.ties))
+        WeakHandle(Arc::downgrade(&self.state))
     }
 
     pub(crate) fn take_updates(&self) -> PendingUpdates {
-        std::mem::take(&mut self.ties.said().0)
+        std::mem::take(&mut self.state.said().0)
     }
 
     /// Returns whether the attempt is marked as abandoned.
     pub(crate) fn is_let_go(&self) -> bool {
-        self.ties.abandoned.load(Ordering::Acquire) != 0
+        self.state.abandoned.load(Ordering::Acquire) != 0
     }
 
     /// Abandons the attempt, so that the handler's result is ignored. The first reason is kept.
     pub(crate) fn let_go(&self, why: Abandoned) {
-        self.ties.abandon(why);
+        self.state.abandon(why);
     }
 }
 
@@ -177,12 +178,8 @@ impl Context {
         lease: Lease,
         wake: mpsc::Sender<()>,
     ) -> (Self, ContextHandle) {
-        let said = Mutex::new((PendingUpdates::default(), wake));
-        let log = Mutex::default();
-        let ties = Arc::new(SharedState { abandoned: AtomicU8::new(0), lease, said, log });
         let (sender, over) = oneshot::channel();
-        let hold = ContextHandle { ties: Arc::clone(&ties), _over: sender };
-        let context = Self {
+        let state = Arc::new(SharedState {
             id: assignment.id,
             queue: assignment.queue.clone(),
             attempt: assignment.attempt,
@@ -190,73 +187,76 @@ impl Context {
             timeout: assignment.timeout_ms.map(Duration::from_millis),
             details: assignment.details().clone(),
             inputs,
-            ties,
             over: over.shared(),
-        };
-        (context, hold)
+            abandoned: AtomicU8::new(0),
+            lease,
+            said: Mutex::new((PendingUpdates::default(), wake)),
+            log: Mutex::default(),
+        });
+        (Self { state: Arc::clone(&state) }, ContextHandle { state, _over: sender })
     }
 
     /// Returns the job's id.
     #[must_use]
     pub fn id(&self) -> JobId {
-        self.id
+        self.state.id
     }
 
     /// Returns the job's queue.
     #[must_use]
     pub fn queue(&self) -> &QueueName {
-        &self.queue
+        &self.state.queue
     }
 
     /// Returns the job's group, if it has one.
     #[must_use]
     pub fn group(&self) -> Option<&GroupName> {
-        self.details.group.as_ref()
+        self.state.details.group.as_ref()
     }
 
     /// Returns the job's `retries` option. Nodes of earlier releases always report 0.
     #[must_use]
     pub fn retries(&self) -> u32 {
-        self.details.retries
+        self.state.details.retries
     }
 
     /// Returns how many retries remain if this attempt fails. If it is 0, an ordinary failure fails
     /// the job. Nodes of earlier releases always report 0.
     #[must_use]
     pub fn retries_left(&self) -> u32 {
-        self.details.retries_left
+        self.state.details.retries_left
     }
 
     /// Returns the job's metadata.
     #[must_use]
     pub fn meta(&self) -> &Metadata {
-        &self.details.meta
+        &self.state.details.meta
     }
 
     /// Returns the cron and the scheduled time, if a cron submitted the job.
     #[must_use]
     pub fn cron(&self) -> Option<&CronOrigin> {
-        self.details.cron.as_deref()
+        self.state.details.cron.as_deref()
     }
 
     /// Returns the maximum size of the handler's result. See [`crate::Job::keep_output`].
     #[must_use]
     pub fn result_bytes_max(&self) -> usize {
-        output_limit(self.details.keep_output)
+        output_limit(self.state.details.keep_output)
     }
 
     /// Returns a reader for the results of the job's prerequisites and batch members. It works
     /// while the attempt is running, and needs only the worker's token.
     #[must_use]
     pub fn inputs(&self) -> InputReader {
-        InputReader::new(self.inputs.clone(), self.id, Some(self.fence))
+        InputReader::new(self.state.inputs.clone(), self.state.id, Some(self.state.fence))
     }
 
     /// Returns the attempt number, starting at 1. A higher number means that an earlier attempt
     /// failed or lost its worker.
     #[must_use]
     pub fn attempt(&self) -> u32 {
-        self.attempt
+        self.state.attempt
     }
 
     /// Returns the attempt's fencing token, which is higher than that of any earlier attempt.
@@ -265,13 +265,13 @@ impl Context {
     /// write whose token is lower than the highest token they have seen.
     #[must_use]
     pub fn fence(&self) -> Fence {
-        self.fence
+        self.state.fence
     }
 
     /// Returns the attempt's timeout, if the job has one. See also [`Context::extend`].
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {
-        self.timeout
+        self.state.timeout
     }
 
     /// Reports progress, which `raftq get` and `raftq list` show. Does not block.
@@ -280,7 +280,7 @@ impl Context {
     /// often: the worker sends only the latest value, at most once a second.
     pub fn progress(&self, percent: u8, note: impl AsRef<str>) {
         let note = cut(note.as_ref(), NOTE_BYTES_MAX).to_owned();
-        self.ties.say(|said| said.progress = Some((percent.min(PERCENT_MAX), note)));
+        self.state.say(|said| said.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
     /// Adds a line to the job's log, which `raftq logs` shows once the handler has returned or
@@ -290,21 +290,21 @@ impl Context {
     /// as every job of `Job::json` does.
     pub fn log(&self, line: impl AsRef<str>) {
         let line = line.as_ref();
-        self.ties.log().push_line(line);
+        self.state.log().push_line(line);
     }
 
     /// Moves the log into the attempt's verdict.
     pub(super) fn add_log_to(&self, verdict: &mut Verdict) {
         // An old cluster would merge the log into the result. `keep_output` proves level 7.
-        if !verdict.completed || self.details.keep_output.is_some() {
-            std::mem::take(&mut *self.ties.log()).add_to(verdict, self.result_bytes_max());
+        if !verdict.completed || self.state.details.keep_output.is_some() {
+            std::mem::take(&mut *self.state.log()).add_to(verdict, self.result_bytes_max());
         }
     }
 
     /// Extends the attempt's timeout by `more`. Has no effect if the job has no timeout or has
     /// already timed out.
     pub fn extend(&self, more: Duration) {
-        self.ties.say(|said| said.more = said.more.saturating_add(more));
+        self.state.say(|said| said.more = said.more.saturating_add(more));
     }
 
     /// Returns `true` if the attempt was abandoned, in which case its result will be ignored.
@@ -319,10 +319,10 @@ impl Context {
     /// Returns why the attempt was abandoned, or `None` if it was not.
     #[must_use]
     pub fn why_abandoned(&self) -> Option<Abandoned> {
-        if self.ties.lease.is_over() {
-            self.ties.abandon(Abandoned::TakenAway);
+        if self.state.lease.is_over() {
+            self.state.abandon(Abandoned::TakenAway);
         }
-        Abandoned::from_code(self.ties.abandoned.load(Ordering::Acquire))
+        Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire))
     }
 
     /// Returns `true` if the job was cancelled. A worker learns of this within about a second.
@@ -337,7 +337,7 @@ impl Context {
     /// blocking handlers and for tasks that a handler has spawned.
     pub async fn cancelled(&self) -> Abandoned {
         // The sender never sends; it is only dropped.
-        let _gone = self.over.clone().await.is_err();
+        let _gone = self.state.over.clone().await.is_err();
         self.why_abandoned().unwrap_or(Abandoned::TakenAway)
     }
 }
@@ -384,9 +384,9 @@ mod tests {
     fn handler_that_wakes_after_the_lease_knows_it_before_its_worker_does() {
         let (context, hold, _woken) = context();
         assert!(!context.is_abandoned() && !hold.is_let_go());
-        context.ties.lease.set(clock::now());
+        context.state.lease.set(clock::now());
         assert_eq!(context.why_abandoned(), Some(Abandoned::TakenAway));
-        context.ties.lease.set(Moment::NEVER);
+        context.state.lease.set(Moment::NEVER);
         assert!(context.is_abandoned() && hold.is_let_go(), "a late answer does not take it back");
     }
 
