@@ -375,8 +375,22 @@ fn hex(digit: &u8) -> Option<u8> {
 macro_rules! name {
     ($(#[$meta:meta])* $name:ident, $check:path) => {
         $(#[$meta])*
-        #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+        #[derive(Clone, Debug, Eq)]
         pub struct $name(Arc<str>);
+
+        /// `Arc<str>` would compare the text even if the allocation is shared.
+        impl PartialEq for $name {
+            #[inline]
+            fn eq(&self, other: &Self) -> bool {
+                Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+            }
+        }
+
+        impl std::hash::Hash for $name {
+            fn hash<H: std::hash::Hasher>(&self, into: &mut H) {
+                self.0.hash(into);
+            }
+        }
 
         /// The order of the text. Equal names usually share their allocation.
         impl Ord for $name {
