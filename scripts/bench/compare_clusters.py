@@ -420,7 +420,14 @@ class Rabbit(Cluster):
     @staticmethod
     def version(_programs):
         script = 'io:put_chars(erlang:system_info(otp_release)), halt().'
-        return f"RabbitMQ {said(Rabbit.program('rabbitmqctl'), 'version').strip()}, Erlang {said('erl', '-noshell', '-eval', script)}"
+        # rabbitmqctl starts epmd as a daemon, which would outlive the comparison.
+        mark = f"version-{secrets.token_hex(8)}"
+        env = {**os.environ, "ERL_EPMD_ADDRESS": "127.0.0.1", "ERL_EPMD_PORT": str(Ports().take(1)[0]), MARK: mark}
+        try:
+            rabbit = said(Rabbit.program("rabbitmqctl"), "version", env=env).strip()
+        finally:
+            end_marked(mark)
+        return f"RabbitMQ {rabbit}, Erlang {said('erl', '-noshell', '-eval', script)}"
 
 
 class Floor(Cluster):

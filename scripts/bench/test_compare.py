@@ -7,7 +7,7 @@ from unittest import mock
 
 import compare
 import compare_python
-from compare_clusters import Failed, Raftq
+from compare_clusters import Failed, Rabbit, Raftq, marked
 from compare_goals import paths_section, ratios_section
 from compare_paths import expect_completed, initial_rate, timed
 from compare_report import Results, engine_sections
@@ -116,6 +116,23 @@ class Verification(unittest.TestCase):
         for calls in ([1, 2], [1, 2, 3, 4]):
             with mock.patch.object(compare_python, "calls", calls), self.assertRaises(SystemExit):
                 compare_python.work_rate(lambda _jobs: None, 3)
+
+
+class Cleanup(unittest.TestCase):
+    def test_the_version_query_leaves_no_daemon(self):
+        with tempfile.TemporaryDirectory() as folder:
+            control = Path(folder, "rabbitmqctl")
+            control.write_text(
+                "#!/bin/sh\n"
+                f"export RAFTQ_COMPARE=${{RAFTQ_COMPARE:-{folder}}}\n"
+                "sleep 30 >/dev/null 2>&1 &\n"
+                'echo "$RAFTQ_COMPARE"\n'
+            )
+            control.chmod(0o755)
+            with mock.patch.object(Rabbit, "program", return_value=str(control)):
+                mark = Rabbit.version({}).removeprefix("RabbitMQ ").partition(",")[0]
+        self.assertNotEqual(mark, "")
+        self.assertEqual(marked(mark), [])
 
 
 class Selection(unittest.TestCase):
