@@ -23,6 +23,8 @@ impl Machine {
         for report in reports {
             match self.frees_only_a_slot(report) {
                 Some(run) => freed.push(run),
+                // The state machine will reject a second report for a completed attempt.
+                None if freed.iter().any(|run| run.fence == report.fence) => {}
                 None => _ = predicted.report(report, NextStep::Usual, &mut events),
             }
         }

@@ -95,6 +95,16 @@ fn success_and_failure_of_one_attempt_free_one_slot() {
 }
 
 #[test]
+fn failure_after_a_success_is_not_predicted_as_a_retry() {
+    let retried = with(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
+    let mut world = World::with_backlog(2, Vec::new(), vec![retried, job(2), job(3), job(4)]);
+    assert_eq!(world.assigned_behind(world.report_of(1, true)), [3]);
+    assert_eq!(world.assigned_behind(world.report_of(1, false)), [0; 0]);
+    assert_eq!(world.assigned_behind(world.report_of(2, true)), [4]);
+    assert_eq!(world.running_after_commit(), [3, 4]);
+}
+
+#[test]
 fn dependent_with_a_higher_priority_gets_the_slot_of_its_prerequisite() {
     let urgent = Options { priority: 9, after: JobIds::new([job(1).id]), ..Options::default() };
     let mut world = World::with_backlog(1, Vec::new(), vec![job(1), job(2), with(3, urgent)]);
