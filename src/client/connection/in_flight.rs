@@ -1,8 +1,8 @@
 //! Tracks a connection's requests in flight. The callers and the connection's task share this
 //! state.
 //!
-//! A connection's only caller writes its request directly to avoid waking the task. With several
-//! callers, the task writes the requests in batches.
+//! A caller writes its request directly if no other request is in flight and the last responses
+//! went to one caller. That saves waking the task. Otherwise the task writes requests in batches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
