@@ -7,12 +7,13 @@ pub(super) mod stopwatch;
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::storage::damage::{Damage, DataFile};
@@ -123,6 +124,10 @@ pub trait DiskFile: Send + Sync + fmt::Debug + 'static {
     fn allocate(&self, _bytes: u64) -> io::Result<bool> {
         Ok(false)
     }
+
+    /// Advises the kernel to drop the file's first `bytes` from the page cache. The data must be
+    /// durable. Reads return the same data afterwards, so a failure is ignored.
+    fn evict(&self, _bytes: NonZeroU64) {}
 }
 
 /// The number of file descriptors that a [`Directory`] holds in reserve. If the process or the
@@ -294,6 +299,12 @@ impl DiskFile for File {
             // A seccomp filter may deny the call with `EPERM`.
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => Ok(false),
             Err(errno) => Err(errno.into()),
+        }
+    }
+
+    fn evict(&self, bytes: NonZeroU64) {
+        if let Err(error) = fadvise(self, 0, Some(bytes), Advice::DontNeed) {
+            log::debug!("cannot drop a file from the page cache: {error}");
         }
     }
 }

@@ -2,6 +2,7 @@
 //! segments are reused.
 
 pub mod blocks;
+mod eviction;
 pub(super) mod next_segment;
 pub mod payloads;
 pub(crate) mod scrub;
@@ -153,6 +154,11 @@ pub fn write_zeroes<F: DiskFile>(file: &F, from: u64, to: u64, pace: Pace<'_>) -
 pub trait Segments<F> {
     /// Returns an empty segment of at least the usual size. It may reuse a parked file.
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F>;
+
+    /// Returns whether large appends filled the segment that preceded the last `next`.
+    fn is_bulk(&self) -> bool {
+        false
+    }
 }
 
 /// Creates each segment on demand.
@@ -390,6 +396,9 @@ impl<D: Disk> Log<D> {
         let closed = former.and_then(|(file, _)| file.take());
         drop(catalogue);
         drop(closed);
+        if segments.is_bulk() {
+            self.evict_old_segment();
+        }
         Ok(())
     }
 

@@ -14,6 +14,9 @@ use crate::storage::log::{Pace, Parked, Segments, aside_name, make_segment};
 /// and XFS, the two costs are about equal at this size.
 const BULK_APPEND_BYTES: u64 = 64 << 10;
 
+/// The size of each read that brings a reused file into the page cache.
+const PRELOAD_BYTES: usize = 256 << 10;
+
 /// Asks the thread for a segment.
 struct Request<F> {
     number: u64,
@@ -53,6 +56,10 @@ impl<F: DiskFile> Background<F> {
             for Request { number, parked, is_bulk } in asked {
                 let file = match parked {
                     None if is_bulk => allocate(&disk, number, bytes),
+                    Some(parked) if !is_bulk => {
+                        preload(&parked.file, bytes, &seen);
+                        Ok(Some(parked))
+                    }
                     parked => Ok(parked),
                 };
                 let made = file
@@ -107,6 +114,24 @@ impl<F: DiskFile> Segments<F> for Background<F> {
         self.asked = None;
         self.made.recv().map_err(io::Error::other)?
     }
+
+    fn is_bulk(&self) -> bool {
+        self.is_bulk
+    }
+}
+
+/// Reads a file that a bulk load or a scrub may have dropped from the page cache. Otherwise each
+/// small append would first have to read its last block from the disk. Stops if the log is waiting.
+fn preload(file: &impl DiskFile, bytes: u64, filled: &AtomicU64) {
+    let mut chunk = vec![0; PRELOAD_BYTES];
+    for offset in (0..bytes).step_by(PRELOAD_BYTES) {
+        if filled.load(Ordering::Relaxed) == u64::MAX {
+            return;
+        }
+        if let Err(error) = file.read_at(&mut chunk, offset) {
+            return log::debug!("cannot preload a log segment: {error}");
+        }
+    }
 }
 
 /// Creates a segment's file without writing to it. Returns `None` if the file system cannot do so.
@@ -118,4 +143,35 @@ fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Par
     }
     file.sync()?;
     Ok(Some(Parked { name, file }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::disk::memory::{Memory, MemoryFile};
+
+    const SEGMENT_BYTES: u64 = 600 << 10;
+
+    /// Prepares a segment from an evicted file, and returns how much of it is still evicted.
+    fn evicted_after_reuse(set_up: impl FnOnce(&mut Background<MemoryFile>)) -> u64 {
+        let disk = Memory::default();
+        let parked = allocate(&disk, 0, SEGMENT_BYTES).unwrap().unwrap();
+        parked.file.evict(SEGMENT_BYTES.try_into().unwrap());
+        let mut background = Background::start(disk, SEGMENT_BYTES, None, ()).unwrap();
+        set_up(&mut background);
+        background.prepare(5, &mut vec![parked]);
+        background.made.recv().unwrap().unwrap().evicted_bytes()
+    }
+
+    #[test]
+    fn reused_file_is_preloaded_for_small_appends() {
+        assert_eq!(evicted_after_reuse(|_| {}), 0);
+    }
+
+    #[test]
+    fn preloading_delays_neither_a_bulk_load_nor_a_waiting_log() {
+        assert_eq!(evicted_after_reuse(|it| it.is_bulk = true), SEGMENT_BYTES);
+        let is_waiting = |it: &mut Background<_>| it.filled.store(u64::MAX, Ordering::Relaxed);
+        assert_eq!(evicted_after_reuse(is_waiting), SEGMENT_BYTES);
+    }
 }
