@@ -37,6 +37,8 @@ impl<D: Disk> Log<D> {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use bytes::Bytes;
 
     use super::*;
@@ -44,85 +46,85 @@ mod tests {
     use crate::raft::effects::Persist;
     use crate::raft::message::{Entry, EntryKind};
     use crate::storage::disk::memory::{Memory, MemoryFile};
-    use crate::storage::log::next_segment::Background;
-    use crate::storage::log::{Options, segment_name};
+    use crate::storage::log::{MakeNow, Options, Parked, Segments, segment_name};
     use crate::storage::recover::recover;
     use crate::types::{Index, Term};
 
-    const SEGMENT_BYTES: u64 = 256 << 10;
-    const BULK_BYTES: usize = 100 << 10;
+    const SEGMENT_BYTES: u64 = 32 << 10;
+    const ENTRY_BYTES: usize = 10 << 10;
 
-    /// Appends as the log thread does.
-    struct Appender {
-        log: Log<Memory>,
-        segments: Background<MemoryFile>,
-        last: Index,
+    /// Creates segments on demand, for a load of the given kind.
+    struct Load {
+        disk: Memory,
+        is_bulk: bool,
     }
 
-    impl Appender {
-        fn new() -> Self {
-            let disk = Memory::default();
-            let options = Options { segment_bytes: SEGMENT_BYTES, log_keep_bytes: 0 };
-            let recovery = recover(&disk, 1, &options).unwrap();
-            let segments = Background::start(disk, SEGMENT_BYTES, recovery.spare, ()).unwrap();
-            Self { log: recovery.log, segments, last: Index(0) }
+    impl Segments<MemoryFile> for Load {
+        fn next(
+            &mut self,
+            number: u64,
+            parked: &mut Vec<Parked<MemoryFile>>,
+        ) -> io::Result<MemoryFile> {
+            MakeNow { disk: &self.disk, bytes: SEGMENT_BYTES }.next(number, parked)
         }
 
-        /// Appends entries of `bytes` until `segment` has begun.
-        fn fill_until(&mut self, segment: u64, bytes: usize) {
-            while self.log.segment() < segment {
-                self.last = self.last.next();
-                let data = Bytes::from(vec![7; bytes]);
-                let entry =
-                    Entry { index: self.last, term: Term(1), kind: EntryKind::Command, data };
-                let batch = Persist { entries: vec![entry], ..Persist::default() };
-                let cost = self.log.append(&batch, &mut self.segments).unwrap();
-                self.segments.appended(cost.bytes, self.log.filled());
-                self.segments.prepare(self.log.segment() + 1, self.log.parked());
-            }
+        fn is_bulk(&self) -> bool {
+            self.is_bulk
         }
+    }
 
-        fn evicted(&self) -> Vec<u64> {
-            let numbers: Vec<u64> = lock(&self.log.shared).segments.keys().copied().collect();
-            let file = |number| self.log.disk.open(&segment_name(number)).unwrap();
-            numbers.into_iter().filter(|it| file(*it).evicted_bytes() == SEGMENT_BYTES).collect()
+    fn new_log() -> Log<Memory> {
+        let options = Options { segment_bytes: SEGMENT_BYTES, log_keep_bytes: 0 };
+        recover(&Memory::default(), 1, &options).unwrap().log
+    }
+
+    /// Appends entries until `segment` has begun, and returns the last index.
+    fn fill_until(log: &mut Log<Memory>, segment: u64, is_bulk: bool) -> Index {
+        let mut load = Load { disk: log.disk.clone(), is_bulk };
+        let mut index = lock(&log.shared).blocks.last_index();
+        while log.segment() < segment {
+            index = index.next();
+            let data = Bytes::from(vec![7; ENTRY_BYTES]);
+            let entries = vec![Entry { index, term: Term(1), kind: EntryKind::Command, data }];
+            log.append(&Persist { entries, ..Persist::default() }, &mut load).unwrap();
         }
+        index
+    }
+
+    fn evicted(log: &Log<Memory>) -> Vec<u64> {
+        let numbers: Vec<u64> = lock(&log.shared).segments.keys().copied().collect();
+        let file = |number| log.disk.open(&segment_name(number)).unwrap();
+        numbers.into_iter().filter(|it| file(*it).evicted_bytes() == SEGMENT_BYTES).collect()
     }
 
     #[test]
-    fn bulk_load_evicts_all_but_the_two_newest_segments() {
-        let mut appender = Appender::new();
-        appender.fill_until(4, BULK_BYTES);
-        assert_eq!(appender.evicted(), [0, 1, 2]);
-    }
-
-    #[test]
-    fn small_appends_evict_nothing() {
-        let mut appender = Appender::new();
-        appender.fill_until(4, 8 << 10);
-        assert!(appender.evicted().is_empty());
+    fn only_a_bulk_load_evicts_all_but_the_two_newest_segments() {
+        let mut log = new_log();
+        fill_until(&mut log, 3, false);
+        fill_until(&mut log, 6, true);
+        assert_eq!(evicted(&log), [2, 3, 4]);
     }
 
     #[test]
     fn segment_with_a_large_payload_stays_cached() {
-        let mut appender = Appender::new();
-        appender.fill_until(1, BULK_BYTES);
-        let Kept::Stored(body) = Kept::payload(&vec![7; BULK_BYTES].into()) else { panic!() };
-        let payload = InEntry { index: appender.last, term: Term(1), at: 0, body };
-        lock(&appender.log.shared).keep(&[payload]);
-        appender.fill_until(5, BULK_BYTES);
-        assert_eq!(appender.evicted(), [2, 3]);
+        let mut log = new_log();
+        let index = fill_until(&mut log, 1, true);
+        let payload = vec![7; ENTRY_BYTES].into();
+        let Kept::Stored(body) = Kept::payload(&payload) else { panic!("the payload is large") };
+        lock(&log.shared).keep(&[InEntry { index, term: Term(1), at: 0, body }]);
+        fill_until(&mut log, 5, true);
+        assert_eq!(evicted(&log), [2, 3]);
     }
 
     #[test]
     fn log_evicts_nothing_while_it_has_files_to_reuse() {
-        let mut appender = Appender::new();
-        appender.fill_until(5, 8 << 10);
-        while appender.log.release_oldest(appender.last).unwrap() {}
-        // Segment 6 was prepared before the release, and the five parked files become 7 to 11.
-        appender.fill_until(10, BULK_BYTES);
-        assert!(appender.evicted().is_empty());
-        appender.fill_until(12, BULK_BYTES);
-        assert_eq!(appender.evicted(), [9, 10]);
+        let mut log = new_log();
+        let last = fill_until(&mut log, 5, false);
+        while log.release_oldest(last).unwrap() {}
+        // The five parked files become the segments 6 to 10.
+        fill_until(&mut log, 9, true);
+        assert!(evicted(&log).is_empty());
+        fill_until(&mut log, 11, true);
+        assert_eq!(evicted(&log), [8, 9]);
     }
 }

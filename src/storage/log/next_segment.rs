@@ -24,6 +24,22 @@ struct Request<F> {
     is_bulk: bool,
 }
 
+impl<F: DiskFile> Request<F> {
+    /// Creates the segment. `filled` is the number of bytes used in the current segment.
+    fn make<D: Disk<File = F>>(self, disk: &D, bytes: u64, filled: &AtomicU64) -> io::Result<F> {
+        let Self { number, parked, is_bulk } = self;
+        let file = match parked {
+            None if is_bulk => allocate(disk, number, bytes)?,
+            Some(parked) if !is_bulk => {
+                preload(&parked.file, bytes, filled);
+                Some(parked)
+            }
+            parked => parked,
+        };
+        make_segment(disk, number, bytes, Pace::Ahead(filled), file)
+    }
+}
+
 pub(in crate::storage) struct Background<F> {
     asks: Sender<Request<F>>,
     made: Receiver<io::Result<F>>,
@@ -53,18 +69,8 @@ impl<F: DiskFile> Background<F> {
         let seen = Arc::clone(&filled);
         D::spawn("disk-prepare", move || {
             let _alive = life;
-            for Request { number, parked, is_bulk } in asked {
-                let file = match parked {
-                    None if is_bulk => allocate(&disk, number, bytes),
-                    Some(parked) if !is_bulk => {
-                        preload(&parked.file, bytes, &seen);
-                        Ok(Some(parked))
-                    }
-                    parked => Ok(parked),
-                };
-                let made = file
-                    .and_then(|file| make_segment(&disk, number, bytes, Pace::Ahead(&seen), file));
-                if hand.send(made).is_err() {
+            for request in asked {
+                if hand.send(request.make(&disk, bytes, &seen)).is_err() {
                     return;
                 }
             }
@@ -148,30 +154,27 @@ fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Par
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::disk::memory::{Memory, MemoryFile};
+    use crate::storage::disk::memory::Memory;
 
     const SEGMENT_BYTES: u64 = 600 << 10;
 
-    /// Prepares a segment from an evicted file, and returns how much of it is still evicted.
-    fn evicted_after_reuse(set_up: impl FnOnce(&mut Background<MemoryFile>)) -> u64 {
+    /// Makes a segment from an evicted file, and returns how much of it is still evicted.
+    fn evicted_after_reuse(is_bulk: bool, filled: u64) -> u64 {
         let disk = Memory::default();
         let parked = allocate(&disk, 0, SEGMENT_BYTES).unwrap().unwrap();
         parked.file.evict(SEGMENT_BYTES.try_into().unwrap());
-        let mut background = Background::start(disk, SEGMENT_BYTES, None, ()).unwrap();
-        set_up(&mut background);
-        background.prepare(5, &mut vec![parked]);
-        background.made.recv().unwrap().unwrap().evicted_bytes()
+        let request = Request { number: 5, parked: Some(parked), is_bulk };
+        request.make(&disk, SEGMENT_BYTES, &filled.into()).unwrap().evicted_bytes()
     }
 
     #[test]
     fn reused_file_is_preloaded_for_small_appends() {
-        assert_eq!(evicted_after_reuse(|_| {}), 0);
+        assert_eq!(evicted_after_reuse(false, 0), 0);
     }
 
     #[test]
     fn preloading_delays_neither_a_bulk_load_nor_a_waiting_log() {
-        assert_eq!(evicted_after_reuse(|it| it.is_bulk = true), SEGMENT_BYTES);
-        let is_waiting = |it: &mut Background<_>| it.filled.store(u64::MAX, Ordering::Relaxed);
-        assert_eq!(evicted_after_reuse(is_waiting), SEGMENT_BYTES);
+        assert_eq!(evicted_after_reuse(true, 0), SEGMENT_BYTES);
+        assert_eq!(evicted_after_reuse(false, u64::MAX), SEGMENT_BYTES);
     }
 }
