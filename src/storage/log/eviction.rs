@@ -78,7 +78,7 @@ mod tests {
         recover(&Memory::default(), 1, &options).unwrap().log
     }
 
-    /// Appends entries until `segment` has begun, and returns the last index.
+    /// Appends entries until `segment` has started, and returns the last index.
     fn fill_until(log: &mut Log<Memory>, segment: u64, is_bulk: bool) -> Index {
         let mut load = Load { disk: log.disk.clone(), is_bulk };
         let mut index = lock(&log.shared).blocks.last_index();
