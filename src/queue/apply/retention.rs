@@ -18,6 +18,13 @@ use crate::types::{JobId, Level, Millis, QueueName};
 /// finishing. When a limit is lowered, the excess is purged over several entries.
 pub(in crate::queue) const FORGOTTEN_PER_ENTRY_MAX: usize = 64;
 
+/// An idle cluster may keep this many expired ids, and as many expired unique keys. They are not
+/// worth a write, and later entries drop them.
+const EXPIRED_KEPT_MAX: usize = 1024;
+
+/// Records that expire within this time of each other share the entries that drop them.
+const CLEANUP_DELAY_MS: u64 = 1000;
+
 /// Maximum number of finished jobs that [`Machine::ended_beyond`] examines.
 const LOOKED_AT_MAX: usize = 4096;
 
@@ -73,6 +80,15 @@ impl Machine {
                 break;
             }
         }
+    }
+
+    /// Returns when an idle cluster needs an entry to drop expired ids and unique keys. They count
+    /// against the resident limit until an entry drops them.
+    pub(super) fn cleanup_ms(&self) -> Option<Millis> {
+        let ids = self.forgotten.first_expiry_beyond(EXPIRED_KEPT_MAX);
+        let keys = self.uniques.first_expiry_beyond(EXPIRED_KEPT_MAX);
+        let first = ids.into_iter().chain(keys).min()?;
+        Some(Millis(first.0.saturating_add(CLEANUP_DELAY_MS)))
     }
 
     /// Purges the oldest finished job if a limit requires it. Returns whether it did.

@@ -23,7 +23,7 @@ impl Machine {
             return Some(self.now);
         }
         let timer = self.indexes.timers().get_min().map(|((at, _), ())| *at);
-        timer.into_iter().chain(self.groups_wake_ms()).min()
+        timer.into_iter().chain(self.groups_wake_ms()).chain(self.cleanup_ms()).min()
     }
 
     /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.

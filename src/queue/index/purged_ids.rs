@@ -73,6 +73,11 @@ impl ForgottenIds {
         self.expiries.insert((forgotten.expires_ms, id), ());
     }
 
+    /// Returns the earliest expiry if more than `count` ids are remembered.
+    pub(in crate::queue) fn first_expiry_beyond(&self, count: usize) -> Option<Millis> {
+        (self.expiries.len() > count).then(|| self.expiries.get_min())?.map(|((at, _), ())| *at)
+    }
+
     /// Drops the earliest id if it has expired. Returns whether it did.
     pub fn drop_expired(&mut self, now: Millis) -> bool {
         let Some((key, ())) = self.expiries.get_min() else { return false };

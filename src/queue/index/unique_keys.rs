@@ -116,6 +116,11 @@ impl Uniques {
         }
     }
 
+    /// Returns the earliest expiry if more than `count` locks are timed.
+    pub(in crate::queue) fn first_expiry_beyond(&self, count: usize) -> Option<Millis> {
+        (self.expiries.len() > count).then(|| self.expiries.get_min())?.map(|((at, _), ())| *at)
+    }
+
     /// Drops the earliest lock if it has expired. Returns whether it did.
     pub fn drop_expired(&mut self, now: Millis) -> bool {
         let Some(((until, place), ())) = self.expiries.get_min() else { return false };

@@ -216,3 +216,18 @@ fn key_held_for_a_time_is_taken_from_a_failed_job_and_not_from_a_completed_one()
         assert_eq!(restored(&rig.machine).digest(), rig.machine.digest());
     }
 }
+
+#[test]
+fn expired_keys_need_an_entry_only_while_there_are_more_than_1024() {
+    let mut rig = Rig::new();
+    let job = |number: u64| unique_for(number, &number.to_string(), 5_000);
+    rig.apply(Command::SubmitJob((1..=1024).map(job).collect()));
+    assert_eq!(rig.machine.next_wake_ms(), None);
+    rig.submit(job(1025));
+    rig.now += 5_000 + 1_000;
+    assert_eq!(rig.machine.next_wake_ms().map(|at| at.0), Some(rig.now));
+    let before = rig.machine.resident_bytes();
+    rig.apply(Command::Tick);
+    assert!(rig.machine.resident_bytes() < before);
+    assert_eq!(rig.machine.next_wake_ms(), None);
+}

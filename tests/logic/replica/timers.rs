@@ -39,3 +39,25 @@ fn election_timeout_starts_when_the_heartbeat_arrives() {
     }
     assert_eq!(timeouts.iter().min(), Some(&ELECTION_TICKS_MIN));
 }
+
+#[test]
+fn idle_leader_frees_the_room_of_expired_ids() {
+    let limits = Limits { finished_count_max: 0, id_kept_ms: 5_000, ..Limits::default() };
+    let mut world = World::with(1, Vec::new(), limits);
+    world.turns(300);
+    for first in (0..3000).step_by(100) {
+        let jobs: Vec<NewJob> = (first..first + 100).map(job).collect();
+        let ids = jobs.iter().map(|job| job.id).collect();
+        for request in [Request::SubmitBatch(jobs), Request::CancelJobs { ids }] {
+            world.turn(vec![world.ask(1, request)]);
+            world.turns(2);
+        }
+    }
+    assert_eq!(world.replica.machine().counts().forgotten, 3000);
+    world.turns(800);
+    let left = world.replica.machine().counts().forgotten;
+    assert!(left <= 1024, "{left} expired ids are left");
+    let index = world.replica.machine().applied_index();
+    world.turns(800);
+    assert_eq!(world.replica.machine().applied_index(), index, "the leader is idle again");
+}
