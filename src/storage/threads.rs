@@ -629,14 +629,14 @@ fn read_thread<F: DiskFile>(
     }
 }
 
-/// Writing an image of millions of jobs takes seconds of CPU time. That work must not delay the
-/// Raft thread.
-const SNAPSHOT_NICENESS: i32 = 10;
+/// Background work must not delay the Raft thread. For example, writing an image of millions of
+/// jobs takes seconds of CPU time.
+const BACKGROUND_NICENESS: i32 = 10;
 
 /// Lowers the priority of this thread only. Linux keeps a niceness for each thread.
-fn step_back() {
-    if let Err(error) = rustix::process::setpriority_process(None, SNAPSHOT_NICENESS) {
-        log::debug!("cannot lower the snapshot thread's priority: {error}");
+pub(crate) fn lower_priority() {
+    if let Err(error) = rustix::process::setpriority_process(None, BACKGROUND_NICENESS) {
+        log::debug!("cannot lower a background thread's priority: {error}");
     }
 }
 
@@ -647,7 +647,7 @@ pub fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let working = std::thread::Builder::new().name(name.into()).spawn(|| {
-        step_back();
+        lower_priority();
         work()
     })?;
     working.join().map_err(|_panic| io::Error::other(format!("the thread {name} panicked")))
@@ -659,7 +659,7 @@ fn snapshot_thread<D: Disk>(
     tasks: Receiver<SnapshotTask>,
     life: &ThreadGuard,
 ) {
-    step_back();
+    lower_priority();
     for task in tasks {
         let (meta, source) = match task {
             SnapshotTask::Write(meta, source) => (meta, source),

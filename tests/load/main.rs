@@ -21,4 +21,5 @@ mod limit;
 mod machine;
 mod net;
 mod overload;
+mod prefault;
 mod trial;

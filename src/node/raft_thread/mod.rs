@@ -25,6 +25,7 @@ use crate::net::shared::Shared;
 use crate::node::command_credentials;
 use crate::node::fatal_errors::{Stop, spawn};
 use crate::node::memory::{ResourceSample, too_little};
+use crate::node::prefault::Prefaulter;
 use crate::node::raft_thread::inline::InlineHandle;
 use crate::node::raft_thread::scheduling::{Alarm, Backlog, FollowUp, Trigger};
 use crate::node::raft_thread::stopwatch::Stopwatch;
@@ -111,6 +112,7 @@ struct LoopState {
     /// Notices are suppressed until the resend, so that the worker gets jobs in fence order.
     has_gap: bool,
     discard: Sender<Machine>,
+    prefaulter: Prefaulter,
     credentials: CredentialWatch,
     failed: Option<Stop>,
     alarm: Alarm,
@@ -141,6 +143,7 @@ impl RaftThread {
             resync: false,
             has_gap: false,
             discard,
+            prefaulter: Prefaulter::start()?,
             credentials: CredentialWatch::new(),
             failed: None,
             alarm: Alarm::default(),
@@ -270,6 +273,7 @@ impl RaftThread {
             self.shared.auth.publish_with(keys, freshness);
         }
         self.carry_out(state, output);
+        state.prefaulter.observe_queue(self.replica.machine().memory_bytes(), turn.now);
         stopwatch.record(&self.shared.metrics, turn.now);
         self.publish_metrics(&self.shared.metrics);
         again
@@ -569,6 +573,7 @@ impl LoopState {
     fn memory(&mut self, memory: Memory, is_starting: bool) {
         self.metrics.memory_limit_bytes.set(memory.limit_bytes);
         self.metrics.memory_free_bytes.set(memory.free_bytes);
+        self.prefaulter.observe_memory(&memory);
         if memory.is_at_the_brink() && is_starting {
             self.failed = Some(Stop::Fault(too_little(&memory, None)));
             return;

@@ -1,4 +1,4 @@
-//! Starts a process with one `clone` and one `execve`. This is the only module with `unsafe`.
+//! Starts a process with one `clone` and one `execve`.
 //!
 //! `posix_spawn` cannot set a parent-death signal or a limit, and a `pre_exec` hook makes the
 //! standard library copy the guard's page tables. This module does what `posix_spawn` does in glibc
