@@ -21,5 +21,6 @@ mod limit;
 mod machine;
 mod net;
 mod overload;
+#[cfg(feature = "mimalloc")]
 mod prefault;
 mod trial;

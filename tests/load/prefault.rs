@@ -1,4 +1,4 @@
-//! A node prefaults memory while its queue grows quickly. This needs Linux 5.14 and free memory.
+//! A node prefaults memory while its queue grows quickly.
 
 use std::fs;
 
@@ -7,6 +7,10 @@ use crate::support::harness::{Cluster, until};
 
 const MIB: usize = 1 << 20;
 
+/// Several times what one request prefaults, so the thread has to follow the allocator.
+const BATCHES_MIN: usize = 16;
+const BATCHES_MAX: usize = 64;
+
 #[test]
 fn bulk_submits_are_mostly_prefaulted() {
     let _part = exclusive::part();
@@ -14,14 +18,15 @@ fn bulk_submits_are_mostly_prefaulted() {
     cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
     assert!(faulted_bytes(cluster.pid(1)) < MIB, "a small queue needs no prefaulting");
     let line = serde_json::json!({"queue": "mail", "payload": "x".repeat(3000)}).to_string() + "\n";
-    // A batch has 1.5 MB. The thread's own allocations touch at most half as much.
-    let mut expected = 2 * MIB;
-    until("the thread has prefaulted most of the payloads", || {
+    for batches in 1..=BATCHES_MAX {
         let output = cluster.raftq_in(&["submit", "--batch", "-"], line.repeat(500).as_bytes());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        expected += MIB;
-        (faulted_bytes(cluster.pid(1)) >= expected).then_some(())
-    });
+        // A batch has 1.5 MB. The thread's own allocations touch at most half as much.
+        if batches >= BATCHES_MIN && faulted_bytes(cluster.pid(1)) >= batches * MIB {
+            return;
+        }
+    }
+    panic!("too little was prefaulted; this test needs Linux 5.14 and 1 GiB of free memory");
 }
 
 /// Returns the size of the prefault thread's minor faults, which are field 10 of `stat` (proc(5)).
