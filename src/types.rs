@@ -115,8 +115,11 @@ impl Level {
     /// unfinished job are retained. Crons know their jobs.
     pub const RESULTS: Self = Self::ACCESS;
 
+    /// The level after that of version 0.2.0. `docs/upgrades.md` lists what it changes.
+    pub const RESILIENCE: Self = Self(8);
+
     /// The highest level that this version supports.
-    pub const NEWEST: Self = Self::ACCESS;
+    pub const NEWEST: Self = Self::RESILIENCE;
 
     /// Returns the next level.
     #[must_use]
