@@ -52,9 +52,6 @@ struct Content {
     /// sync then succeeds but writes nothing.
     dirty: BTreeSet<usize>,
     is_unreadable: bool,
-    /// The part that was evicted, and has not been read in order since.
-    #[cfg(test)]
-    evicted: std::ops::Range<u64>,
 }
 
 impl Content {
@@ -390,26 +387,8 @@ impl Disk for Memory {
     }
 }
 
-#[cfg(test)]
-impl MemoryFile {
-    pub(in crate::storage) fn evicted_bytes(&self) -> u64 {
-        let evicted = self.disk.state().contents[&self.content].evicted.clone();
-        evicted.end.saturating_sub(evicted.start)
-    }
-
-    fn cache(&self, offset: u64, bytes: usize) {
-        if let Some(content) = self.disk.state().contents.get_mut(&self.content)
-            && content.evicted.start == offset
-        {
-            content.evicted.start += bytes as u64;
-        }
-    }
-}
-
 impl DiskFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        #[cfg(test)]
-        self.cache(offset, buffer.len());
         let state = self.disk.state();
         let content = state.contents.get(&self.content);
         if content.is_some_and(|content| content.is_unreadable) {
@@ -462,14 +441,6 @@ impl DiskFile for MemoryFile {
 
     fn allocate(&self, bytes: u64) -> io::Result<bool> {
         self.set_len(bytes).map(|()| true)
-    }
-
-    #[cfg(test)]
-    fn evict(&self, bytes: std::num::NonZeroU64) {
-        let mut state = self.disk.state();
-        let content = state.contents.get_mut(&self.content).expect("the file exists");
-        assert!(content.dirty.is_empty(), "the kernel cannot drop unsynced data");
-        content.evicted = 0..bytes.get();
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

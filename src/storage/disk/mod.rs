@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::storage::damage::{Damage, DataFile};
@@ -125,8 +125,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug + 'static {
         Ok(false)
     }
 
-    /// Advises the kernel to drop the file's first `bytes` from the page cache. The data must be
-    /// durable. Reads return the same data afterwards, so a failure is ignored.
+    /// Does nothing, and is never called. Programs written for 0.2.0 may use it.
     fn evict(&self, _bytes: NonZeroU64) {}
 }
 
@@ -299,12 +298,6 @@ impl DiskFile for File {
             // A seccomp filter may deny the call with `EPERM`.
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => Ok(false),
             Err(errno) => Err(errno.into()),
-        }
-    }
-
-    fn evict(&self, bytes: NonZeroU64) {
-        if let Err(error) = fadvise(self, 0, Some(bytes), Advice::DontNeed) {
-            log::debug!("cannot drop a file from the page cache: {error}");
         }
     }
 }

@@ -2,7 +2,6 @@
 //! segments are reused.
 
 pub mod blocks;
-mod eviction;
 pub(super) mod next_segment;
 pub mod payloads;
 pub(crate) mod scrub;
@@ -155,7 +154,7 @@ pub trait Segments<F> {
     /// Returns an empty segment of at least the usual size. It may reuse a parked file.
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F>;
 
-    /// Returns whether large appends filled the segment that preceded the last `next`.
+    /// Never called. Programs written for 0.2.0 may use it.
     fn is_bulk(&self) -> bool {
         false
     }
@@ -396,9 +395,6 @@ impl<D: Disk> Log<D> {
         let closed = former.and_then(|(file, _)| file.take());
         drop(catalogue);
         drop(closed);
-        if segments.is_bulk() {
-            self.evict_old_segment();
-        }
         Ok(())
     }
 

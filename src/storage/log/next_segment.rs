@@ -14,30 +14,11 @@ use crate::storage::log::{Pace, Parked, Segments, aside_name, make_segment};
 /// and XFS, the two costs are about equal at this size.
 const BULK_APPEND_BYTES: u64 = 64 << 10;
 
-/// The size of each read that brings a reused file into the page cache.
-const PRELOAD_BYTES: usize = 256 << 10;
-
 /// Asks the thread for a segment.
 struct Request<F> {
     number: u64,
     parked: Option<Parked<F>>,
     is_bulk: bool,
-}
-
-impl<F: DiskFile> Request<F> {
-    /// Creates the segment. `filled` is the number of bytes used in the current segment.
-    fn make<D: Disk<File = F>>(self, disk: &D, bytes: u64, filled: &AtomicU64) -> io::Result<F> {
-        let Self { number, parked, is_bulk } = self;
-        let file = match parked {
-            None if is_bulk => allocate(disk, number, bytes)?,
-            Some(parked) if !is_bulk => {
-                preload(&parked.file, bytes, filled);
-                Some(parked)
-            }
-            parked => parked,
-        };
-        make_segment(disk, number, bytes, Pace::Ahead(filled), file)
-    }
 }
 
 pub(in crate::storage) struct Background<F> {
@@ -69,8 +50,14 @@ impl<F: DiskFile> Background<F> {
         let seen = Arc::clone(&filled);
         D::spawn("disk-prepare", move || {
             let _alive = life;
-            for request in asked {
-                if hand.send(request.make(&disk, bytes, &seen)).is_err() {
+            for Request { number, parked, is_bulk } in asked {
+                let file = match parked {
+                    None if is_bulk => allocate(&disk, number, bytes),
+                    parked => Ok(parked),
+                };
+                let made = file
+                    .and_then(|file| make_segment(&disk, number, bytes, Pace::Ahead(&seen), file));
+                if hand.send(made).is_err() {
                     return;
                 }
             }
@@ -120,24 +107,6 @@ impl<F: DiskFile> Segments<F> for Background<F> {
         self.asked = None;
         self.made.recv().map_err(io::Error::other)?
     }
-
-    fn is_bulk(&self) -> bool {
-        self.is_bulk
-    }
-}
-
-/// Reads a file that a bulk load or a scrub may have dropped from the page cache. Otherwise each
-/// small append would first have to read its last block from the disk. Stops if the log is waiting.
-fn preload(file: &impl DiskFile, bytes: u64, filled: &AtomicU64) {
-    let mut chunk = vec![0; PRELOAD_BYTES];
-    for offset in (0..bytes).step_by(PRELOAD_BYTES) {
-        if filled.load(Ordering::Relaxed) == u64::MAX {
-            return;
-        }
-        if let Err(error) = file.read_at(&mut chunk, offset) {
-            return log::debug!("cannot preload a log segment: {error}");
-        }
-    }
 }
 
 /// Creates a segment's file without writing to it. Returns `None` if the file system cannot do so.
@@ -149,32 +118,4 @@ fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Par
     }
     file.sync()?;
     Ok(Some(Parked { name, file }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::storage::disk::memory::Memory;
-
-    const SEGMENT_BYTES: u64 = 600 << 10;
-
-    /// Makes a segment from an evicted file, and returns how much of it is still evicted.
-    fn evicted_after_reuse(is_bulk: bool, filled: u64) -> u64 {
-        let disk = Memory::default();
-        let parked = allocate(&disk, 0, SEGMENT_BYTES).unwrap().unwrap();
-        parked.file.evict(SEGMENT_BYTES.try_into().unwrap());
-        let request = Request { number: 5, parked: Some(parked), is_bulk };
-        request.make(&disk, SEGMENT_BYTES, &filled.into()).unwrap().evicted_bytes()
-    }
-
-    #[test]
-    fn reused_file_is_preloaded_for_small_appends() {
-        assert_eq!(evicted_after_reuse(false, 0), 0);
-    }
-
-    #[test]
-    fn preloading_delays_neither_a_bulk_load_nor_a_waiting_log() {
-        assert_eq!(evicted_after_reuse(true, 0), SEGMENT_BYTES);
-        assert_eq!(evicted_after_reuse(false, u64::MAX), SEGMENT_BYTES);
-    }
 }

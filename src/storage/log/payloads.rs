@@ -75,11 +75,6 @@ impl Payloads {
         self.holds.get(&segment).is_some_and(|guard| guard.strong_count() > 0)
     }
 
-    /// Returns whether an applied payload is stored in this segment or in a later one.
-    pub(super) fn are_stored_from(&self, segment: u64) -> bool {
-        self.shelf.as_ref().is_some_and(|(newest, _)| *newest >= segment)
-    }
-
     /// Drops the entries in segments below `segment`.
     pub fn release(&mut self, segment: u64) {
         while self.entries.pop_front_if(|large| large.segment < segment).is_some() {}

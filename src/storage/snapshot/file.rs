@@ -10,7 +10,6 @@
 //! All numbers are little-endian. The checksums are zlib's CRC-32.
 
 use std::io;
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use crate::msgpack::PackError;
@@ -46,10 +45,6 @@ const RECORD_BYTES_MAX: u32 = 16 << 20;
 /// many syncs.
 pub(in crate::storage) const SYNC_BYTES: u64 = 256 << 10;
 
-/// A file is dropped from the page cache in steps of this size. Rounding down keeps the partly
-/// written last page cached, which the next write would otherwise have to read back.
-const EVICT_BYTES: u64 = 2 << 20;
-
 const META_BYTES_MAX: u32 = 64 << 10;
 
 const READ_BYTES: usize = 1 << 20;
@@ -60,13 +55,12 @@ pub(in crate::storage) struct Writer<'a, F> {
     at: u64,
     count: u64,
     crc: crc32fast::Hasher,
-    evicted_bytes: u64,
 }
 
 impl<'a, F: DiskFile> Writer<'a, F> {
     pub(in crate::storage) fn new(file: &'a F) -> Self {
         let crc = crc32fast::Hasher::new();
-        Self { file, buffer: Vec::new(), at: 0, count: 0, crc, evicted_bytes: 0 }
+        Self { file, buffer: Vec::new(), at: 0, count: 0, crc }
     }
 
     pub(in crate::storage) fn head(
@@ -84,15 +78,6 @@ impl<'a, F: DiskFile> Writer<'a, F> {
     /// Returns how many bytes have been flushed to the file.
     pub(super) fn readable(&self) -> u64 {
         self.at
-    }
-
-    /// Drops the synced records from the page cache, so that later writes can reuse their pages.
-    pub(super) fn evict_synced(&mut self) {
-        let end = self.at - self.at % EVICT_BYTES;
-        if let Some(bytes) = NonZeroU64::new(end).filter(|_| end > self.evicted_bytes) {
-            self.file.evict(bytes);
-            self.evicted_bytes = end;
-        }
     }
 
     /// Writes a record, and returns the offset of its data.

@@ -168,10 +168,6 @@ struct Moving {
 }
 
 impl Moving {
-    fn is_empty(&self) -> bool {
-        self.bodies.is_empty() && self.moved.is_empty()
-    }
-
     fn take(&mut self, at: u64, record_bytes: usize, bodies: Vec<InRecord>) {
         let end = at + record_bytes as u64;
         self.bodies.extend(bodies.into_iter().map(|it| (end, at + it.at as u64, it.body)));
@@ -293,10 +289,6 @@ impl<D: Disk> Snapshots<D> {
             Ok(at) => {
                 moving.take(at, record.len(), bodies);
                 moving.settle(writer.readable());
-                // Workers will read large payloads from this file, so those must stay cached.
-                if moving.is_empty() {
-                    writer.evict_synced();
-                }
                 true
             }
             Err(error) => {
@@ -600,46 +592,5 @@ impl<F: DiskFile> Incoming<F> {
             self.synced = self.at;
         }
         Ok(self.at)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::queue::payload_store::{Kept, STORED_BYTES_MIN};
-    use crate::raft::message::Configuration;
-    use crate::storage::disk::memory::Memory;
-    use crate::types::Term;
-
-    /// An image of 5 MiB. If it has a large payload, that is in its first record.
-    struct Records(Option<InRecord>);
-
-    impl Image for Records {
-        fn hand_out(mut self: Box<Self>, take: &mut Take<'_>) -> Result<(), String> {
-            let record = vec![7; 64 << 10];
-            assert!((0..80).all(|_| take(&record, self.0.take().into_iter().collect())));
-            Ok(())
-        }
-    }
-
-    fn evicted_bytes(image: Records) -> u64 {
-        let disk = Memory::default();
-        let snapshots = Snapshots::open(&disk).unwrap();
-        let configuration = Configuration::default();
-        let meta = SnapshotMeta { index: Index(1), term: Term(1), configuration };
-        snapshots.write(&meta, Box::new(image)).unwrap();
-        disk.open(&name_of(&snapshots.newest().unwrap())).unwrap().evicted_bytes()
-    }
-
-    #[test]
-    fn snapshot_leaves_the_page_cache_in_whole_steps() {
-        assert_eq!(evicted_bytes(Records(None)), 4 << 20);
-    }
-
-    #[test]
-    fn snapshot_with_a_large_payload_stays_cached() {
-        let payload = vec![7; STORED_BYTES_MIN].into();
-        let Kept::Stored(body) = Kept::payload(&payload) else { panic!("the payload is large") };
-        assert_eq!(evicted_bytes(Records(Some(InRecord { at: 0, body }))), 0);
     }
 }
