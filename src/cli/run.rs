@@ -11,8 +11,8 @@ use clap::{CommandFactory, FromArgMatches};
 use crate::cli::config::flags;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
+use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
-use crate::cli::support::{container_init, partial_grammar};
 use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help, progress_and_result};
 
 /// Runs the program with these arguments (the first is its own name).
@@ -72,10 +72,7 @@ fn limit_executor(verb: &Verb) {
 
 /// Parses a command line. The flag is true for `result --partial`.
 fn parse(args: Vec<OsString>) -> Result<(Cli, bool), clap::Error> {
-    let mut matches = match partial_grammar::parse(&args) {
-        Some(matches) => matches,
-        None => help::grouped(Cli::command(), &GROUPS).try_get_matches_from(args)?,
-    };
+    let mut matches = help::grouped(Cli::command(), &GROUPS).try_get_matches_from(args)?;
     let partial = progress_and_result::wants_partial(&matches);
     let cli = Cli::from_arg_matches_mut(&mut matches);
     Ok((cli.map_err(|error| error.format(&mut Cli::command()))?, partial))

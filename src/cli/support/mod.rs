@@ -12,7 +12,6 @@ pub mod output;
 pub(in crate::cli) mod own_attempt;
 #[cfg(feature = "tls")]
 pub(super) mod owned_files;
-pub(super) mod partial_grammar;
 pub mod progress_line;
 pub(super) mod queue_advice;
 pub mod read_options;
