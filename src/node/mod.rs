@@ -9,7 +9,6 @@ mod file_limit;
 mod job_output;
 pub mod membership;
 pub mod memory;
-mod prefault;
 pub(crate) mod prerequisites;
 pub mod process;
 mod raft_thread;

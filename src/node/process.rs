@@ -31,7 +31,6 @@ use crate::node::file_limit;
 use crate::node::job_output::LiveOutputs;
 use crate::node::membership::{Finding, Place, boot, first_view};
 use crate::node::memory::{self, Lookout};
-use crate::node::prefault;
 use crate::node::raft_thread::{Control, RaftThread, Wakeup};
 use crate::node::repair::Repairs;
 use crate::node::snapshots::{Files, load};
@@ -85,7 +84,6 @@ pub(crate) fn run_with(config: Config, requires_token: bool) -> i32 {
     let notifier = Notifier::start();
     let files = file_limit::raise_limit();
     huge_pages::turn_off();
-    prefault::allow();
     start_executor();
     let started = file_limit::connections_max(
         files,

@@ -22,5 +22,4 @@ mod machine;
 mod net;
 mod overload;
 #[cfg(feature = "mimalloc")]
-mod prefault;
 mod trial;

@@ -246,14 +246,14 @@ fn nothing_unfinished_or_silenced_is_left() {
 }
 
 #[test]
-fn unsafe_code_stays_in_the_listed_modules() {
+fn only_the_spawn_module_is_unsafe() {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     let manifest = fs::read_to_string(manifest).unwrap();
     assert!(manifest.contains(r#"unsafe_code = "deny""#));
     let exempt = sources().into_iter().filter(|source| source.text.contains("unsafe_code"));
     let mut exempt: Vec<_> = exempt.map(|source| source.path).collect();
     exempt.sort();
-    assert_eq!(exempt, ["node/prefault.rs", "worker/guard/spawn.rs"].map(Path::new));
+    assert_eq!(exempt, [Path::new("worker/guard/spawn.rs")]);
 }
 
 #[test]

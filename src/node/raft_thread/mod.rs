@@ -25,7 +25,6 @@ use crate::net::shared::Shared;
 use crate::node::command_credentials;
 use crate::node::fatal_errors::{Stop, spawn};
 use crate::node::memory::{ResourceSample, too_little};
-use crate::node::prefault::Prefaulter;
 use crate::node::raft_thread::inline::InlineHandle;
 use crate::node::raft_thread::scheduling::{Alarm, Backlog, FollowUp, Trigger};
 use crate::node::raft_thread::stopwatch::Stopwatch;
@@ -112,7 +111,6 @@ struct LoopState {
     /// Notices are suppressed until the resend, so that the worker gets jobs in fence order.
     has_gap: bool,
     discard: Sender<Machine>,
-    prefaulter: Prefaulter,
     credentials: CredentialWatch,
     failed: Option<Stop>,
     alarm: Alarm,
@@ -143,7 +141,6 @@ impl RaftThread {
             resync: false,
             has_gap: false,
             discard,
-            prefaulter: Prefaulter::start()?,
             credentials: CredentialWatch::new(),
             failed: None,
             alarm: Alarm::default(),
@@ -273,7 +270,6 @@ impl RaftThread {
             self.shared.auth.publish_with(keys, freshness);
         }
         self.carry_out(state, output);
-        state.prefaulter.observe_queue(self.replica.machine().memory_bytes(), turn.now);
         stopwatch.record(&self.shared.metrics, turn.now);
         self.publish_metrics(&self.shared.metrics);
         again
@@ -573,7 +569,6 @@ impl LoopState {
     fn memory(&mut self, memory: Memory, is_starting: bool) {
         self.metrics.memory_limit_bytes.set(memory.limit_bytes);
         self.metrics.memory_free_bytes.set(memory.free_bytes);
-        self.prefaulter.observe_memory(&memory);
         if memory.is_at_the_brink() && is_starting {
             self.failed = Some(Stop::Fault(too_little(&memory, None)));
             return;
