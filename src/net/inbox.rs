@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Wake, Waker};
+use std::task::Waker;
 
 use async_std::channel;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
@@ -45,7 +45,7 @@ pub const READS_MAX: usize = 1024;
 pub const PEER_MESSAGES_MAX: usize = 4096;
 
 /// A lane of this length wakes the Raft thread without waiting for the next poll.
-const GATHERED_MAX: usize = 64;
+const BATCH_REQUESTS_MAX: usize = 64;
 
 /// Up to this many submits from one connection can share a slot in the proposal lane.
 pub const SUBMITS_SHARED_MAX: usize = 256;
@@ -251,30 +251,29 @@ pub enum Calls {
 /// Wakes the Raft thread for the lanes of reports, controls and proposals.
 ///
 /// A sender enqueues and then reads `calls`. The Raft thread sets `calls` and then checks the
-/// lanes. At least one side therefore sees the other's write, and no wakeup is lost. A runner that
-/// defers a wakeup must later either drain the lanes or use [`Outlets::announcer`].
+/// lanes. At least one side therefore sees the other's write, and no wakeup is lost.
 #[derive(Clone, Debug)]
 struct Notifier {
     ring: Sender<()>,
     calls: Arc<AtomicU8>,
-    /// For a Raft thread that does not block on the channels themselves.
+    /// Unparks the Raft thread.
     waker: Arc<OnceLock<Waker>>,
 }
 
 impl Notifier {
     /// Wakes the Raft thread if necessary after an enqueue. `waiting` is the lane's new length.
-    fn tell(&self, lane: Lane, waiting: usize) {
+    fn notify(&self, lane: Lane, waiting: usize) {
         let calls = self.calls.load(Ordering::SeqCst);
-        let is_to_ring = match lane {
+        let should_wake = match lane {
             // The Raft thread checks this lane itself, so `rung` needs no message.
             Lane::Reads => return self.wake(),
             Lane::Reports if calls == Calls::Reports as u8 => true,
             Lane::Controls | Lane::Proposals if calls == Calls::Reports as u8 => false,
             Lane::Reports | Lane::Controls | Lane::Proposals => {
-                calls == Calls::All as u8 || waiting >= GATHERED_MAX
+                calls == Calls::All as u8 || waiting >= BATCH_REQUESTS_MAX
             }
         };
-        if is_to_ring {
+        if should_wake {
             self.ring();
         }
     }
@@ -293,13 +292,6 @@ impl Notifier {
     }
 }
 
-impl Wake for Notifier {
-    fn wake(self: Arc<Self>) {
-        // Reports wake the Raft thread whenever any other write does.
-        self.tell(Lane::Reports, 1);
-    }
-}
-
 /// The sessions' ends of the lanes.
 #[derive(Clone, Debug)]
 pub struct Inbox {
@@ -309,25 +301,9 @@ pub struct Inbox {
     reads: Sender<Ask>,
     peers: Sender<PeerEvent>,
     events: Sender<PeerEvent>,
-    bell: Notifier,
+    notifier: Notifier,
     pending: Arc<AtomicUsize>,
     inline: Arc<OnceLock<Box<dyn InlineRunner>>>,
-}
-
-/// Runs turns on the caller's thread while the Raft thread is idle. Most turns cost less than
-/// waking the Raft thread. A runner never blocks. It returns any message that it cannot handle.
-pub trait InlineRunner: Debug + Send + Sync {
-    /// Returns `None` if the message was handled.
-    fn peer(&self, event: PeerEvent) -> Option<PeerEvent>;
-
-    /// Returns `None` if the request was handled. Its response may already have been sent.
-    fn ask(&self, ask: Ask) -> Option<Ask>;
-
-    /// Called after a write was queued on an idle node. Returns `true` if the runner will start a
-    /// turn once the calling thread has queued its other writes. Otherwise the Raft thread wakes.
-    fn defer_writes(&self) -> bool {
-        false
-    }
 }
 
 /// The Raft thread's ends of the lanes.
@@ -345,7 +321,7 @@ pub struct Outlets {
     pub proposals: Receiver<Ask>,
     /// Signals that a report, control request or proposal is waiting.
     pub rung: Receiver<()>,
-    bell: Notifier,
+    notifier: Notifier,
 }
 
 impl Outlets {
@@ -370,7 +346,7 @@ impl Outlets {
     /// Sets which writes wake the Raft thread. Wakes the thread now if such a write is already
     /// queued.
     pub fn call_for(&self, calls: Calls) {
-        self.bell.calls.store(calls as u8, Ordering::SeqCst);
+        self.notifier.calls.store(calls as u8, Ordering::SeqCst);
         let lanes = [
             (Lane::Reports, &self.reports),
             (Lane::Controls, &self.controls),
@@ -379,24 +355,19 @@ impl Outlets {
         for (lane, asks) in lanes {
             let waiting = asks.len();
             if waiting > 0 {
-                self.bell.tell(lane, waiting);
+                self.notifier.notify(lane, waiting);
             }
         }
     }
 
     /// Sets a waker, which is called after `rung` or an urgent lane has received a message.
     pub(crate) fn set_waker(&self, waker: Waker) {
-        self.bell.waker.get_or_init(|| waker);
-    }
-
-    /// Returns a waker that announces queued writes, unless they should wait for the disk.
-    pub(crate) fn announcer(&self) -> Waker {
-        Arc::new(self.bell.clone()).into()
+        self.notifier.waker.get_or_init(|| waker);
     }
 
     /// Wakes the Raft thread for work that is not queued in a lane.
     pub fn ring(&self) {
-        self.bell.ring();
+        self.notifier.ring();
     }
 }
 
@@ -410,7 +381,7 @@ pub fn lanes() -> (Inbox, Outlets) {
     let (events, events_out) = bounded(PEER_MESSAGES_MAX);
     let (ring, rung) = bounded(1);
     let calls = Arc::new(AtomicU8::new(Calls::All as u8));
-    let bell = Notifier { ring, calls, waker: Arc::default() };
+    let notifier = Notifier { ring, calls, waker: Arc::default() };
     (
         Inbox {
             proposals,
@@ -419,7 +390,7 @@ pub fn lanes() -> (Inbox, Outlets) {
             reads,
             peers,
             events,
-            bell: bell.clone(),
+            notifier: notifier.clone(),
             pending: Arc::default(),
             inline: Arc::default(),
         },
@@ -431,7 +402,7 @@ pub fn lanes() -> (Inbox, Outlets) {
             controls: controls_out,
             proposals: proposals_out,
             rung,
-            bell,
+            notifier,
         },
     )
 }
@@ -455,24 +426,6 @@ impl From<TrySendError<Ask>> for NotTaken {
 }
 
 impl Inbox {
-    /// Installs the inline runner. The runner is offered only the last message of a burst, but may
-    /// defer the wakeup for any write. Later calls have no effect.
-    pub fn set_inline(&self, runner: Box<dyn InlineRunner>) {
-        if self.inline.set(runner).is_err() {
-            log::debug!("an inline runner is already installed");
-        }
-    }
-
-    /// Offers a single request to the inline runner, and enqueues it if the runner declines.
-    #[expect(clippy::result_large_err, reason = "the ask is handed back as it came")]
-    pub fn ask_alone(&self, ask: Ask) -> Result<(), NotTaken> {
-        let left = match self.inline.get() {
-            Some(runner) => runner.ask(ask),
-            None => Some(ask),
-        };
-        left.map_or(Ok(()), |ask| self.ask(ask))
-    }
-
     /// Enqueues a request in its lane without blocking.
     #[expect(clippy::result_large_err, reason = "the ask is handed back as it came")]
     pub fn ask(&self, ask: Ask) -> Result<(), NotTaken> {
@@ -484,26 +437,8 @@ impl Inbox {
             Lane::Reads => &self.reads,
         };
         asks.try_send(ask)?;
-        let waiting = asks.len();
-        let starts_commit = lane != Lane::Reads
-            && waiting < GATHERED_MAX
-            && self.bell.calls.load(Ordering::SeqCst) == Calls::All as u8;
-        if !(starts_commit && self.inline.get().is_some_and(|runner| runner.defer_writes())) {
-            self.bell.tell(lane, waiting);
-        }
+        self.notifier.notify(lane, asks.len());
         Ok(())
-    }
-
-    /// Offers the last available message from a peer to the inline runner. Falls back to
-    /// [`Inbox::peer_message`].
-    #[must_use]
-    pub fn last_peer_message(&self, from: NodeId, dir: DirId, message: PeerMessage) -> bool {
-        let event = PeerEvent::Message { from, dir, message };
-        let left = match self.inline.get() {
-            Some(runner) => runner.peer(event),
-            None => Some(event),
-        };
-        left.is_none_or(|event| self.send_urgent(&self.peers, event))
     }
 
     /// Enqueues a peer's message. Returns `false` and drops the message if the lane is full.
@@ -520,9 +455,14 @@ impl Inbox {
         self.send_urgent(&self.events, event)
     }
 
+    /// Wakes the Raft thread for a message on a channel other than the lanes.
+    pub(crate) fn wake_raft_thread(&self) {
+        self.notifier.wake();
+    }
+
     fn send_urgent(&self, lane: &Sender<PeerEvent>, event: PeerEvent) -> bool {
         let is_sent = lane.try_send(event).is_ok();
-        self.bell.wake();
+        self.notifier.wake();
         is_sent
     }
 
@@ -544,5 +484,51 @@ impl Inbox {
     #[must_use]
     pub fn proposals_waiting(&self) -> usize {
         self.proposals.len()
+    }
+}
+
+/// Lets a program that embeds the network layer intercept messages, without blocking. It exists only
+/// for compatibility: a node installs no runner, so all of its messages pass through the lanes.
+pub trait InlineRunner: Debug + Send + Sync {
+    /// Returns `None` if the message was handled.
+    fn peer(&self, event: PeerEvent) -> Option<PeerEvent>;
+
+    /// Returns `None` if the request was handled. Its response may already have been sent.
+    fn ask(&self, ask: Ask) -> Option<Ask>;
+
+    /// Never called: a queued write needs no help from the runner.
+    fn defer_writes(&self) -> bool {
+        false
+    }
+}
+
+impl Inbox {
+    /// Installs a runner, which is offered the last message of a burst. Later calls have no effect.
+    pub fn set_inline(&self, runner: Box<dyn InlineRunner>) {
+        if self.inline.set(runner).is_err() {
+            log::debug!("an inline runner is already installed");
+        }
+    }
+
+    /// Offers a single request to the inline runner, and enqueues it if the runner declines.
+    #[expect(clippy::result_large_err, reason = "the ask is handed back as it came")]
+    pub fn ask_alone(&self, ask: Ask) -> Result<(), NotTaken> {
+        let left = match self.inline.get() {
+            Some(runner) => runner.ask(ask),
+            None => Some(ask),
+        };
+        left.map_or(Ok(()), |ask| self.ask(ask))
+    }
+
+    /// Offers the last available message from a peer to the inline runner. Falls back to
+    /// [`Inbox::peer_message`].
+    #[must_use]
+    pub fn last_peer_message(&self, from: NodeId, dir: DirId, message: PeerMessage) -> bool {
+        let event = PeerEvent::Message { from, dir, message };
+        let left = match self.inline.get() {
+            Some(runner) => runner.peer(event),
+            None => Some(event),
+        };
+        left.is_none_or(|event| self.send_urgent(&self.peers, event))
     }
 }

@@ -15,7 +15,6 @@ mod raft_thread;
 mod repair;
 pub(crate) mod snapshots;
 mod systemd;
-mod turn_slot;
 pub(crate) mod worker_host;
 
 pub use crate::compat::node::*;

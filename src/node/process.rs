@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Waker;
 use std::time::Duration;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
@@ -31,7 +30,7 @@ use crate::node::file_limit;
 use crate::node::job_output::LiveOutputs;
 use crate::node::membership::{Finding, Place, boot, first_view};
 use crate::node::memory::{self, Lookout};
-use crate::node::raft_thread::{Control, RaftThread, Wakeup};
+use crate::node::raft_thread::{Control, RaftThread};
 use crate::node::repair::Repairs;
 use crate::node::snapshots::{Files, load};
 use crate::node::systemd::Notifier;
@@ -238,8 +237,6 @@ struct Node {
     net: Arc<Net>,
     shared: Arc<Shared>,
     control: Sender<Control>,
-    /// Wakes the Raft thread for a message on `control`.
-    waker: Waker,
     /// The Raft thread's result. The channel closes when the thread exits.
     ended: Receiver<Result<(), Stop>>,
     signals: ReceivedSignals,
@@ -306,8 +303,6 @@ impl Node {
         config.backups.start(net.ctx())?;
         site.start_sampling(net.ctx());
         let (control, control_out) = bounded(8);
-        let wakeup = Wakeup::new().map_err(|error| format!("cannot create a timer: {error}"))?;
-        let wakeup = Arc::new(wakeup);
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
         let raft_thread = RaftThread {
             replica,
@@ -318,8 +313,7 @@ impl Node {
             net: Arc::clone(&net),
             shared: Arc::clone(&shared),
             control: control_out,
-            wakeup: Arc::clone(&wakeup),
-            looks: memory::watch(lookout, config.data.clone())?,
+            resource_samples: memory::watch(lookout, config.data.clone())?,
             notices: (config.slots > 0).then_some(notices),
         };
         let ended = spawn_raft(raft_thread)?;
@@ -334,7 +328,6 @@ impl Node {
             net,
             shared,
             control,
-            waker: wakeup.into(),
             ended,
             signals,
             worker,
@@ -459,7 +452,7 @@ impl Node {
         if self.control.send_timeout(control, CLOSING).is_err() {
             log::warn!("the Raft thread is not responding");
         }
-        self.waker.wake_by_ref();
+        self.shared.inbox.wake_raft_thread();
     }
 }
 

@@ -1,9 +1,9 @@
 //! Uses shuttle to test thousands of interleavings of the sessions, the Raft thread and the disk
 //! threads.
 //!
-//! The test compiles `src/storage`, `src/net/inbox.rs` and `src/node/turn_slot.rs` unchanged. Their
-//! imports of `crossbeam_channel` and `async_std::channel` resolve to `lanes`, in which every call
-//! is a scheduling point.
+//! The test compiles `src/storage` and `src/net/inbox.rs` unchanged. Their imports of
+//! `crossbeam_channel` and `async_std::channel` resolve to `lanes`, in which every call is a
+//! scheduling point.
 
 #![expect(clippy::unwrap_used, reason = "a search that meets the unexpected should stop there")]
 
@@ -26,8 +26,6 @@ mod disk;
 #[expect(dead_code, unreachable_pub, reason = "only a part of it is called from here")]
 mod inbox;
 mod lanes;
-#[path = "../../src/node/turn_slot.rs"]
-mod room;
 mod sessions;
 #[path = "../../src/storage/mod.rs"]
 #[expect(
@@ -37,4 +35,3 @@ mod sessions;
     reason = "only a part of it is called from here"
 )]
 mod storage;
-mod turn_slot;

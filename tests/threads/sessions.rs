@@ -1,18 +1,13 @@
 //! Each request from a session to the Raft thread has exactly one outcome: it is rejected
 //! immediately, it gets one response, or the session learns that the node has stopped.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use raftq::replica::view::Answer;
 use raftq::types::Ticks;
 use raftq::wire::message::{Reply, Request};
 use shuttle::rand::{Rng, thread_rng};
 use shuttle::thread;
 
-use crate::inbox::{
-    Ask, Calls, Inbox, InlineRunner, NotTaken, Outlets, PROPOSALS_MAX, PeerEvent, ReplyTo, lanes,
-};
+use crate::inbox::{Ask, Calls, Inbox, NotTaken, Outlets, PROPOSALS_MAX, ReplyTo, lanes};
 use crate::lanes::channel;
 use crate::{Receiver, bounded};
 
@@ -86,31 +81,12 @@ fn every_order_of_asks_and_an_end_gives_each_ask_one_end() {
     );
 }
 
-/// A runner that defers every write, and records that it owes a turn.
-#[derive(Debug)]
-struct Deferring(Arc<AtomicBool>);
-
-impl InlineRunner for Deferring {
-    fn peer(&self, event: PeerEvent) -> Option<PeerEvent> {
-        Some(event)
-    }
-
-    fn ask(&self, ask: Ask) -> Option<Ask> {
-        Some(ask)
-    }
-
-    fn defer_writes(&self) -> bool {
-        self.0.store(true, Ordering::SeqCst);
-        true
-    }
-}
-
 #[test]
-fn deferred_writes_wake_the_raft_thread_once_64_are_queued() {
+fn batched_writes_wake_the_raft_thread_once_64_are_queued() {
     shuttle::check_random(
         || {
             let (inbox, outlets) = lanes();
-            inbox.set_inline(Box::new(Deferring(Arc::default())));
+            outlets.call_for(Calls::Many);
             for queued in 1..=64 {
                 inbox.ask(Ask::Submits { jobs: Vec::new(), arrived: Ticks(0) }).unwrap();
                 assert_eq!(outlets.rung.is_empty(), queued < 64, "{queued}");
@@ -121,22 +97,15 @@ fn deferred_writes_wake_the_raft_thread_once_64_are_queued() {
 }
 
 /// The Raft thread changes its wakeup condition while submits arrive, and checks their channel only
-/// when woken. No submit may be missed, even if its wakeup is deferred.
+/// when woken. No submit may be missed.
 #[test]
 fn every_order_of_submits_and_calls_leaves_none_behind() {
     shuttle::check_random(
         || {
             let (inbox, outlets) = lanes();
-            let (is_owed, announcer) = (Arc::<AtomicBool>::default(), outlets.announcer());
-            if thread_rng().gen_bool(0.5) {
-                inbox.set_inline(Box::new(Deferring(Arc::clone(&is_owed))));
-            }
             let submits = thread::spawn(move || {
                 for _ in 0..ASKS {
                     inbox.ask(Ask::Submits { jobs: Vec::new(), arrived: Ticks(0) }).unwrap();
-                }
-                if is_owed.load(Ordering::SeqCst) {
-                    announcer.wake();
                 }
             });
             let mut taken = 0;

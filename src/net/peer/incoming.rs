@@ -12,10 +12,6 @@ use crate::wire::peer::PeerMessage;
 /// Messages read from one link before yielding to other tasks.
 const MESSAGES_PER_TURN: u32 = 256;
 
-/// The weight of the last buffered message when deciding to yield. That message may run a whole
-/// turn inline.
-const LAST_MESSAGE_COUNTS: u32 = 16;
-
 /// Passes a peer's messages to the Raft thread. Stops when the connection closes, a newer
 /// connection replaces it, or a frame is invalid. The handshake identifies the sender, so a message
 /// cannot forge its origin.
@@ -55,7 +51,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
                 return;
             }
         }
-        since_yield += if is_last { LAST_MESSAGE_COUNTS } else { 1 };
+        since_yield += 1;
         if since_yield >= MESSAGES_PER_TURN {
             since_yield = 0;
             async_std::task::yield_now().await;
@@ -63,7 +59,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
     }
 }
 
-/// Only the last buffered message may run inline. The Raft thread handles the others in one turn.
+/// Queues a message for the Raft thread. `is_last` matters only to an embedder's `InlineRunner`.
 fn deliver(ctx: &Ctx, node: NodeId, dir: DirId, message: PeerMessage, is_last: bool) {
     ctx.metrics().peer_messages_received.raise();
     let inbox = &ctx.shared.inbox;

@@ -251,27 +251,6 @@ fn all_nodes_killed_at_once_keep_every_acknowledged_job() {
     cluster.wait_digests(0);
 }
 
-fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    let answer = cluster.text(node, "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
-    let value = answer.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.unwrap_or_else(|| panic!("no {name} in {answer}"))
-}
-
-#[test]
-fn turns_of_a_quiet_cluster_are_taken_by_those_who_bring_something() {
-    let cluster = Cluster::start("visits", 3, &["--slots", "0"]);
-    (0..20).for_each(|_| drop(cluster.ok(&["submit", "--", "true"])));
-    for node in cluster.ids() {
-        // A job usually causes an inline turn, for an append or for a finished sync. A node that
-        // is busy or lags has fewer, so allow more jobs.
-        let visited = || metric(&cluster, node, "raftq_turns_visited_total");
-        for _ in (0..80).take_while(|_| visited() < 20) {
-            cluster.ok(&["submit", "--", "true"]);
-        }
-        assert!(visited() >= 20, "{} visits on node {node}", visited());
-    }
-}
-
 #[test]
 fn every_node_finds_a_job_right_after_its_submit() {
     let cluster = Cluster::start("read", 5, &["--slots", "0"]);

@@ -1,0 +1,123 @@
+//! Hands a turn's output to the disk, the peers, the built-in worker and the clients, without
+//! blocking.
+
+use std::sync::atomic::Ordering;
+
+use crate::clock;
+use crate::net::inbox::ReplyTo;
+use crate::node::command_credentials;
+use crate::node::raft_thread::{LoopState, RaftThread};
+use crate::replica::input::Output;
+use crate::replica::view::{Notice, View};
+
+impl RaftThread {
+    pub(super) fn dispatch(&self, state: &mut LoopState, output: Output<ReplyTo>) {
+        state.has_work = output.again;
+        if let Some(view) = &output.view {
+            self.shared.auth.publish_members(&view.configuration);
+        }
+        if let Some((tokens, freshness)) = state.credentials.poll(&self.replica) {
+            self.shared.auth.publish_with(tokens, freshness);
+        }
+        if let Some(batch) = output.persist {
+            self.storage.persist(batch);
+        }
+        let mut notices = output.notices;
+        if let Some(view) = output.view {
+            if view.ready && state.announced_term != view.term {
+                state.announced_term = view.term;
+                notices.push(Notice::Leader);
+            }
+            if state.log_leader_change(&view) {
+                self.shared.leaders.note(clock::wall(), &view);
+            }
+            self.shared.view.set(view);
+            self.net.follow(&self.shared.view.load());
+        }
+        for (to, message) in output.send {
+            if !self.net.send(to, message) {
+                log::trace!("a message to node {to} was dropped: its link is full or down");
+            }
+        }
+        for read in output.read_log {
+            // Applied entries are read only for peers and clients, so a failed read is not fatal.
+            let is_optional = read.from <= self.replica.machine().applied_index();
+            self.storage.read_entries(read, is_optional);
+        }
+        if let Some((meta, machine)) = output.write_snapshot {
+            // The thread that writes the snapshot also drops this copy of the state machine.
+            self.storage.write_snapshot(meta, Box::new(machine));
+        }
+        if !output.payloads.is_empty() {
+            self.storage.keep(&output.payloads);
+        }
+        if let Some(index) = output.release {
+            self.storage.release(index);
+        }
+        for id in output.abort_snapshots {
+            self.net.abort_snapshot(id);
+        }
+        for send in output.send_snapshot {
+            self.net.send_snapshot(send.to, send.term, send.index_min);
+        }
+        for (from, index, offer) in output.offers {
+            if state.offers.get(&from).is_some_and(|(offered, _)| *offered == index)
+                && let Some((_, verdict)) = state.offers.remove(&from)
+                && verdict.try_send(offer).is_err()
+            {
+                log::debug!("node {from} has abandoned its snapshot offer");
+            }
+        }
+        for mut notice in notices {
+            command_credentials::attach(&mut notice, &self.shared.auth, self.net.local_addr());
+            state.has_gap &= !matches!(notice, Notice::Held { .. });
+            if let Some(notices) = self.notices.as_ref().filter(|_| !state.has_gap)
+                && notices.try_send(notice).is_err()
+            {
+                (state.needs_resend, state.has_gap) = (true, true);
+            }
+        }
+        ReplyTo::answer_all(output.answers);
+        for machine in output.discard {
+            if state.discard.try_send(machine).is_err() {
+                log::debug!("dropped a state copy on the Raft thread: the discard queue is full");
+            }
+        }
+        self.publish_metrics();
+    }
+
+    fn publish_metrics(&self) {
+        let metrics = &self.shared.metrics;
+        metrics.observe(self.replica.raft(), self.replica.machine());
+        metrics.memory_is_short.set(u64::from(self.replica.is_short()));
+        metrics.disk_is_short.set(u64::from(self.replica.is_disk_short()));
+        if self.replica.is_short() || self.replica.is_disk_short() {
+            self.net.report_shortage();
+        }
+        metrics.stored_bytes.set(self.replica.machine().stored_bytes());
+        metrics.stale_reports.set(self.replica.stale_reports());
+        metrics.snapshot_bytes.set(self.replica.snapshot_bytes());
+        if let Some(status) = self.shared.snapshots.status() {
+            status.memory_snapshot_index.set(self.replica.memory_snapshot_index().0);
+        }
+        metrics.log_disk_bytes.set(self.storage.log_bytes());
+        let stats = self.storage.stats();
+        metrics.log_written_bytes.set(stats.written_bytes.load(Ordering::Relaxed));
+    }
+}
+
+impl LoopState {
+    /// Logs a leader change, and returns whether there was one.
+    fn log_leader_change(&mut self, view: &View) -> bool {
+        let leader = view.leader.as_ref().map(|leader| leader.id);
+        if std::mem::replace(&mut self.logged_leader, leader) == leader {
+            return false;
+        }
+        match leader {
+            Some(id) if id == view.node => log::info!("this node leads, in term {}", view.term),
+            Some(id) => log::info!("node {id} leads, in term {}", view.term),
+            None => log::info!("no leader is known in term {}", view.term),
+        }
+        true
+    }
+}
