@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, select};
 use crate::net::bulk::receiving;
 use crate::net::connection;
 use crate::net::connection::{Greeted, within};
+use crate::net::executors::{HANDSHAKES, HTTP};
 use crate::net::first_byte::{FirstByte, Silent};
 use crate::net::handshake::Entry;
 use crate::net::inbox::PeerEvent;
@@ -27,19 +28,24 @@ use crate::net::shared::{Ctx, FULL, RESERVED_FIRST_BYTE};
 use crate::net::text::session as text_session;
 use crate::net::tls::Tls;
 use crate::tasks;
-use crate::tasks::event_loop::EventLoop;
 use crate::transport::stream::Stream;
 
 /// Pause after a failed accept. If file descriptors have run out, the node can only wait. The
 /// kernel queues connections meanwhile.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
+/// The listener yields this often, so that a burst of connections cannot delay the Raft links.
+const ACCEPTS_PER_YIELD: u32 = 64;
+
 /// Accepts connections until the node starts to shut down. Every connection's task holds a clone of
 /// `alive`.
 pub async fn run(ctx: Arc<Ctx>, listener: TcpListener, alive: Sender<()>) {
     let draining = ctx.stop.draining();
     let silent = Arc::new(Silent::new());
-    loop {
+    for count in (1..=ACCEPTS_PER_YIELD).cycle() {
+        if count == ACCEPTS_PER_YIELD {
+            task::yield_now().await;
+        }
         let accepted = futures::select_biased! {
             _ = draining.recv().fuse() => return,
             accepted = listener.accept().fuse() => accepted,
@@ -139,13 +145,25 @@ async fn dispatch(ctx: &Arc<Ctx>, stream: Stream, first: FirstByte, is_reserved:
     match protocol_detection::opening(first.byte) {
         // The futures are boxed, so that a silent connection does not reserve memory for a session.
         Opening::Frames => Box::pin(frames(ctx, stream, is_reserved)).await,
-        Opening::Text if first.is_typed => Box::pin(text_session::serve_typed(ctx, stream)).await,
-        Opening::Text if !is_reserved => Box::pin(text_session::serve(ctx, stream, false)).await,
-        Opening::Text => match ctx.text_reserved.take() {
-            Some(_place) => Box::pin(text_session::serve(ctx, stream, true)).await,
-            None => Box::pin(text_session::refuse(ctx, stream, FULL, RESERVED_FIRST_BYTE)).await,
-        },
+        Opening::Text => {
+            let serving = text_or_http(Arc::clone(ctx), stream, first, is_reserved).boxed();
+            if let Err(error) = HTTP.run(serving).await {
+                log::error!("closing a connection that cannot be served: {error}");
+            }
+        }
         Opening::Tls | Opening::Noise => noise(ctx, first.byte),
+    }
+}
+
+async fn text_or_http(ctx: Arc<Ctx>, stream: Stream, first: FirstByte, is_reserved: bool) {
+    if first.is_typed {
+        text_session::serve_typed(&ctx, stream).await;
+    } else if !is_reserved {
+        text_session::serve(&ctx, stream, false).await;
+    } else if let Some(_permit) = ctx.text_reserved.take() {
+        text_session::serve(&ctx, stream, true).await;
+    } else {
+        text_session::refuse(&ctx, stream, FULL, RESERVED_FIRST_BYTE).await;
     }
 }
 
@@ -181,7 +199,11 @@ async fn first_byte(
 /// Performs the handshake, and serves the caller according to its role.
 async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
     let from = stream.socket().peer_addr().map(|addr| addr.ip().to_canonical().to_string());
-    let greeted = match connection::greet(ctx, stream, is_reserved).await {
+    let handshake = {
+        let ctx = Arc::clone(ctx);
+        async move { connection::greet(&ctx, stream, is_reserved).await }.boxed()
+    };
+    let greeted = match HANDSHAKES.run(handshake).await.flatten() {
         Ok(welcome) => welcome,
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             if ctx.turned_away.may_say(&error.to_string(), (ctx.shared.clock)()) {
@@ -192,34 +214,15 @@ async fn frames(ctx: &Arc<Ctx>, stream: Stream, is_reserved: bool) {
         Err(error) => return log::debug!("a handshake was not finished: {error}"),
     };
     let Greeted { frames, guest, place: _place, claim: _claim, pass, ended } = greeted;
-    let stream = frames.get_ref().get_ref().clone();
     match guest.entry {
-        Entry::Client => {
-            let ctx = Arc::clone(ctx);
-            let serving = async move { session::serve(ctx, frames, &guest, pass, ended).await };
-            on_event_loop(stream, serving.boxed()).await;
-        }
-        Entry::Raft { node, dir } => {
-            let ctx = Arc::clone(ctx);
-            let serving = async move { incoming::serve(&ctx, frames, node, dir).await };
-            on_event_loop(stream, until(ended, serving).boxed()).await;
-        }
+        Entry::Client => session::serve(Arc::clone(ctx), frames, &guest, pass, ended).await,
+        Entry::Raft { node, dir } => until(ended, incoming::serve(ctx, frames, node, dir)).await,
         Entry::Short { node, of } => {
             if !ctx.shared.inbox.peer_event(PeerEvent::Short(node, of)) {
                 log::debug!("cannot notify the Raft thread of the shortage on node {node}");
             }
         }
         Entry::Bulk { node, dir } => until(ended, receiving::serve(ctx, frames, node, dir)).await,
-    }
-}
-
-/// Moves an established connection to an event loop, and waits until it ends. The future is boxed,
-/// because every enclosing future would otherwise reserve room for a copy.
-async fn on_event_loop(stream: Stream, serving: BoxFuture<'static, ()>) {
-    match EventLoop::next().and_then(|event_loop| event_loop.serve(stream.event_source(), serving))
-    {
-        Ok(task) => task.await,
-        Err(error) => log::error!("closing a connection that cannot be served: {error}"),
     }
 }
 

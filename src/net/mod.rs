@@ -10,6 +10,7 @@
 pub mod auth;
 pub mod bulk;
 pub mod connection;
+mod executors;
 mod first_byte;
 pub mod frame_memory;
 pub mod handshake;

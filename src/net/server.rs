@@ -14,6 +14,7 @@ use futures::FutureExt;
 
 use crate::net::bulk::sending;
 use crate::net::connection;
+use crate::net::executors;
 use crate::net::inbox::PeerEvent;
 use crate::net::listener;
 use crate::net::peer::outgoing;
@@ -24,7 +25,6 @@ use crate::net::shared::{Ctx, Lane, NetConfig, Shared, Verdict};
 use crate::replica::membership::routes::Route;
 use crate::replica::view::View;
 use crate::tasks;
-use crate::tasks::event_loop::EventLoop;
 use crate::transport::dns::Names;
 use crate::types::{Index, NodeId, Term};
 use crate::wire::peer::PeerMessage;
@@ -42,8 +42,6 @@ pub struct Net {
     ctx: Arc<Ctx>,
     local_addr: SocketAddr,
     links: Mutex<BTreeMap<NodeId, Link>>,
-    /// Runs the tasks of the outgoing links.
-    event_loop: &'static EventLoop,
     shortage: Sender<()>,
     /// Every task holds a clone, so the channel closes when the last task ends. The field is `None`
     /// once shutdown has started.
@@ -64,7 +62,7 @@ pub fn start(config: NetConfig, shared: Arc<Shared>) -> io::Result<Net> {
 
 /// Like [`start`], with a custom name resolver.
 pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::Result<Net> {
-    let event_loop = EventLoop::next()?;
+    executors::start()?;
     let (first, mut others) = connection::listen_all(&config.listen)?;
     let local_addr = first.local_addr()?;
     let is_local = |listener: &std::net::TcpListener| {
@@ -90,7 +88,6 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
         ctx,
         local_addr,
         links: Mutex::default(),
-        event_loop,
         shortage,
         alive: Mutex::new(Some(alive)),
         ended,
@@ -138,7 +135,7 @@ impl Net {
             let link = kept.unwrap_or_else(|| {
                 let (target, (queue, outbox)) = (Arc::new(Target::new(wanted)), outgoing::queue());
                 let link = outgoing::keep_link(Arc::clone(ctx), id, Arc::clone(&target), outbox);
-                spawn(ctx, &alive, self.event_loop.spawn(link));
+                spawn(ctx, &alive, link);
                 Link { target, queue }
             });
             links.insert(id, link);
@@ -235,8 +232,7 @@ impl Net {
             log::info!("aborting {sessions} sessions and {} HTTP connections", ctx.http.taken());
         }
         ctx.stop.cut();
-        let ended = self.ended.recv().then(|_closed| EventLoop::flush_all());
-        if timeout(CUT, ended).await.is_err() {
+        if timeout(CUT, self.ended.recv()).await.is_err() {
             log::warn!("some connections did not end in time");
         }
     }

@@ -3,19 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
-use std::thread;
 use std::time::Duration;
 
 use async_std::net::TcpStream;
 use async_std::{channel, io};
-use futures::channel::oneshot;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
 
 use crate::clock;
+use crate::net::executors::HANDSHAKES;
 use crate::net::metrics::Metrics;
-use crate::tasks;
 use crate::transport::dns::Names;
 use crate::transport::expiry::Expiry;
 use crate::transport::inspection::expiry_at;
@@ -100,51 +96,9 @@ struct Held {
 #[derive(Debug)]
 pub(crate) struct CaVersion(channel::Receiver<()>);
 
-/// Maximum handshakes queued for their thread. Further callers wait to enqueue.
-const WAITING_MAX: usize = 1024;
-
-/// Runs handshakes on a dedicated thread. A handshake costs as much as a thousand requests. On a
-/// shared thread, a burst of handshakes would delay the peer links.
-#[derive(Debug)]
-struct Handshakes(channel::Sender<BoxFuture<'static, ()>>);
-
-impl Handshakes {
-    fn new() -> io::Result<Self> {
-        let (begin, waiting) = channel::bounded(WAITING_MAX);
-        let run = async move {
-            let mut running = FuturesUnordered::new();
-            loop {
-                futures::select! {
-                    next = waiting.recv().fuse() => match next {
-                        Ok(next) => running.push(next),
-                        Err(_nobody_is_left) => return,
-                    },
-                    () = running.select_next_some() => {}
-                }
-            }
-        };
-        thread::Builder::new().name("handshakes".into()).spawn(|| tasks::block_on(run))?;
-        Ok(Self(begin))
-    }
-
-    async fn run<T: Send + 'static>(
-        &self,
-        handshake: impl Future<Output = io::Result<T>> + Send + 'static,
-    ) -> io::Result<T> {
-        let (done, result) = oneshot::channel();
-        let handshake = async move {
-            let _nobody_waits = done.send(handshake.await).is_err();
-        };
-        let gone = || io::Error::other("the TLS handshake thread has stopped");
-        self.0.send(handshake.boxed()).await.map_err(|_closed| gone())?;
-        result.await.map_err(|_canceled| gone())?
-    }
-}
-
 /// The certificates in use.
 #[derive(Debug)]
 pub struct Tls {
-    handshakes: Handshakes,
     node: NodeId,
     dir: PathBuf,
     held: RwLock<Arc<Held>>,
@@ -185,10 +139,7 @@ impl Tls {
     pub fn load(dir: &Path, node: NodeId, or_plain: OrPlain) -> Result<Self, String> {
         let (held, mut connector) = build(Files::read(dir)?, dir, node)?;
         connector.allow_plain(or_plain);
-        let handshakes =
-            Handshakes::new().map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(Self {
-            handshakes,
             node,
             dir: dir.to_owned(),
             held: RwLock::new(Arc::new(held)),
@@ -240,7 +191,7 @@ impl Tls {
             let (held, session) = (self.held(), Arc::clone(session));
             // All connections wake together, and each costs a signature check.
             let verify = async move { held.ca.verify_peer(&session).map_err(io::Error::other) };
-            if let Err(why) = self.handshakes.run(verify).await {
+            if let Err(why) = HANDSHAKES.run(verify.boxed()).await.flatten() {
                 let text =
                     format!("the other end's certificate is not valid under the new ca.crt: {why}");
                 return io::Error::new(io::ErrorKind::PermissionDenied, text);
@@ -295,7 +246,7 @@ impl Tls {
         let held = self.held();
         let handshake =
             async move { io::timeout(patience, Stream::accept(&held.acceptor, socket)).await };
-        self.handshakes.run(handshake).await
+        HANDSHAKES.run(handshake.boxed()).await?
     }
 
     /// Performs the TLS handshake with another node.

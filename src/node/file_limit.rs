@@ -19,8 +19,8 @@ const FILES_MAX: usize = 65_536;
 /// The node assumes this many inherited descriptors if it cannot count them.
 const INHERITED_FILES: usize = 3;
 
-/// Descriptors for the executor, the event loops, the Raft thread's wakeup, signals, the listeners,
-/// and the data directory with its lock.
+/// Descriptors for the executor, signals, the listeners, and the data directory with its lock. The
+/// number includes a margin for libraries.
 const PROCESS_FILES: usize = 18;
 
 /// Descriptors for the guard. They cover its two pipes, a restart, and reading `/proc` after its

@@ -24,7 +24,6 @@ use rustls::{
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-use crate::tasks::readiness::{Readiness, Socket};
 use crate::transport::plaintext::{Duplex, OrPlain};
 use crate::types::NodeId;
 
@@ -65,7 +64,7 @@ pub struct Session {
 }
 
 struct State {
-    stream: TlsStream<Socket>,
+    stream: TlsStream<TcpStream>,
     /// A peeked byte.
     ahead: Option<u8>,
 }
@@ -77,7 +76,7 @@ impl std::fmt::Debug for Session {
 }
 
 impl Session {
-    fn new(stream: TlsStream<Socket>) -> Self {
+    fn new(stream: TlsStream<TcpStream>) -> Self {
         let certificates = stream.get_ref().1.peer_certificates();
         let proven = certificates.and_then(<[_]>::first).map(names).unwrap_or_default();
         Self { state: Mutex::new(State { stream, ahead: None }), proven }
@@ -101,10 +100,6 @@ impl Session {
     #[cfg(feature = "server")]
     pub(in crate::transport) fn is_client(&self) -> bool {
         matches!(self.state().stream, TlsStream::Client(_))
-    }
-
-    pub(in crate::transport) fn readiness(&self) -> Arc<Readiness> {
-        Arc::clone(&self.state().stream.get_ref().0.readiness)
     }
 
     pub(in crate::transport) fn put_back(&self, byte: Option<u8>) {
@@ -288,7 +283,7 @@ impl Connector {
     /// Performs the client handshake with a node. `host` is a name or an IP address.
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Session> {
         let connector = TlsConnector::from(self.config());
-        let session = connector.connect(server_name(host)?, Socket::from(socket)).await;
+        let session = connector.connect(server_name(host)?, socket).await;
         Ok(Session::new(session.map_err(explained)?.into()))
     }
 
@@ -335,7 +330,7 @@ impl Acceptor {
 
     /// Performs the server handshake.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<Session> {
-        Ok(Session::new(self.0.accept(Socket::from(socket)).await?.into()))
+        Ok(Session::new(self.0.accept(socket).await?.into()))
     }
 }
 

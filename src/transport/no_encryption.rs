@@ -2,12 +2,10 @@
 
 use std::io;
 use std::net::{self, SocketAddr};
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use async_std::net::TcpStream;
 
-use crate::tasks::readiness::Readiness;
 #[cfg(feature = "server")]
 use crate::transport::expiry::Expiry;
 use crate::transport::plaintext::{Duplex, OrPlain};
@@ -20,10 +18,6 @@ pub enum Session {}
 
 impl Session {
     pub(in crate::transport) fn proven(&self) -> &[String] {
-        match *self {}
-    }
-
-    pub(in crate::transport) fn readiness(&self) -> Arc<Readiness> {
         match *self {}
     }
 

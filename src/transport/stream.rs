@@ -9,7 +9,6 @@ use std::task::{Context, Poll, ready};
 use async_std::net::TcpStream;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::tasks::readiness::{Readiness, Socket};
 use crate::transport::plaintext::is_hung_up;
 use crate::transport::tls::{Acceptor, Connector, Session};
 
@@ -18,12 +17,11 @@ use crate::transport::tls::{Acceptor, Connector, Session};
 pub struct Stream {
     socket: TcpStream,
     tls: Option<Arc<Session>>,
-    readiness: Arc<Readiness>,
 }
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Self {
-        Self { socket, tls: None, readiness: Arc::default() }
+        Self { socket, tls: None }
     }
 }
 
@@ -49,13 +47,13 @@ impl Stream {
     /// Performs the client handshake with a node. `host` is a name or an IP address.
     pub async fn encrypt(tls: &Connector, host: &str, socket: TcpStream) -> io::Result<Self> {
         let session = tls.connect(host, socket.clone()).await?;
-        Ok(Self { socket, readiness: session.readiness(), tls: Some(Arc::new(session)) })
+        Ok(Self { socket, tls: Some(Arc::new(session)) })
     }
 
     /// Performs the server handshake.
     pub async fn accept(tls: &Acceptor, socket: TcpStream) -> io::Result<Self> {
         let session = tls.accept(socket.clone()).await?;
-        Ok(Self { socket, readiness: session.readiness(), tls: Some(Arc::new(session)) })
+        Ok(Self { socket, tls: Some(Arc::new(session)) })
     }
 
     /// Returns the underlying socket, for its addresses and options. Writing to it bypasses TLS.
@@ -81,11 +79,6 @@ impl Stream {
     #[cfg(feature = "server")]
     pub(crate) fn session(&self) -> Option<&Arc<Session>> {
         self.tls.as_ref()
-    }
-
-    /// Returns the socket for an event loop to watch.
-    pub(crate) fn event_source(&self) -> Socket {
-        Socket { stream: self.socket.clone(), readiness: Arc::clone(&self.readiness) }
     }
 
     /// Peeks at the first byte. Returns `None` at the end of the stream.
@@ -119,7 +112,7 @@ impl AsyncRead for &Stream {
         into: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         match &self.tls {
-            None => self.readiness.poll_read(&self.socket, cx, into),
+            None => Pin::new(&mut &self.socket).poll_read(cx, into),
             Some(tls) => tls.poll_read(cx, into),
         }
     }

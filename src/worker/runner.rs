@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use async_std::channel::{self, Receiver, Sender};
 use async_std::task::JoinHandle;
-use async_task::Task;
 use futures::FutureExt;
-use futures::future::{BoxFuture, Fuse, FusedFuture};
+use futures::future::{BoxFuture, Fuse, FusedFuture, RemoteHandle};
 use rustix::process::{getpid, set_child_subreaper};
 
 use crate::client::clock;
@@ -22,7 +21,6 @@ use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
 use crate::replica::view::Notice;
 use crate::tasks;
-use crate::tasks::event_loop::EventLoop;
 use crate::types::{Incarnation, QueueName, WorkerId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -81,8 +79,8 @@ pub enum Jobs {
     },
 }
 
-/// The program that embeds a worker: a node, or `raftq worker --exec`. Its methods run on an event
-/// loop, so they must not block for long.
+/// The program that embeds a worker: a node, or `raftq worker --exec`. Its methods run on a socket
+/// thread, so they must not block for long.
 pub trait Host: Send + 'static {
     /// Sends a request to the leader. The future is ready within `timeout`.
     fn call(&self, request: Request, timeout: Duration)
@@ -105,7 +103,7 @@ pub struct Runner {
     inbox: Sender<Message>,
     shown: Arc<Shown>,
     grace: Duration,
-    task: Task<Option<StopReport>>,
+    task: RemoteHandle<Option<StopReport>>,
 }
 
 /// Worker state that other threads can read.
@@ -133,12 +131,11 @@ impl Runner {
         if config.adopts {
             set_child_subreaper(Some(getpid()))?;
         }
-        let event_loop = EventLoop::next()?;
         let (inbox, messages) = channel::bounded(INBOX_MAX);
         let link = open_link(&config, 0, inbox.clone())?;
         let (serves, source, exec) = match jobs {
             Jobs::Commands(notices) => {
-                event_loop.spawn(forward(notices, inbox.clone()).boxed()).detach();
+                tasks::spawn(forward(notices, inbox.clone()));
                 (Serves::Commands, Source::Replica, None)
             }
             Jobs::Payloads { queues, exec } => {
@@ -159,7 +156,8 @@ impl Runner {
             generation: 0,
             keeping: None,
         };
-        let task = event_loop.spawn(driver.run(messages, Arc::clone(&shown)));
+        let (run, task) = driver.run(messages, Arc::clone(&shown)).remote_handle();
+        tasks::spawn(run);
         Ok(Self { inbox, shown, grace, task })
     }
 
@@ -317,7 +315,7 @@ impl Driver {
     /// Awaits `message` in a separate task and sends it to the inbox.
     fn later(&self, message: impl Future<Output = Message> + Send + 'static) {
         let inbox = self.inbox.clone();
-        tasks::spawn_nearby(async move { deliver(&inbox, message.await).await });
+        tasks::spawn(async move { deliver(&inbox, message.await).await });
     }
 
     /// Writes or removes the saved reports in the background, after any earlier write.

@@ -19,8 +19,7 @@ const LAYERS: [&[&str]; 10] = [
 ];
 
 /// The imports that are allowed within a layer.
-const SAME_LAYER: [(&str, &str); 7] = [
-    ("tasks", "clock"),
+const SAME_LAYER: [(&str, &str); 6] = [
     ("net", "transport"),
     ("client", "transport"),
     ("raft", "msgpack"),

@@ -183,9 +183,8 @@ impl Connection {
             usize::try_from(welcome.frame_bytes_max).unwrap_or(usize::MAX).min(BODY_BYTES_MAX);
         frames.codec.set_body_bytes_max(frame_bytes_max);
         let socket = frames.stream.clone();
-        let source = socket.event_source();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
-        tasks::spawn_reader(source, drive(Arc::clone(&shared), cluster, frames));
+        tasks::spawn(drive(Arc::clone(&shared), cluster, frames));
         Ok(Self { handle: Arc::new(Handle { shared, token }) })
     }
 

@@ -258,7 +258,7 @@ impl Pool {
         let slot = Slot::Dialing(dial.shared());
         slots.insert(addr.clone(), slot.clone());
         drop(slots);
-        tasks::spawn_nearby(dial_into(Arc::downgrade(self), addr.clone(), done));
+        tasks::spawn(dial_into(Arc::downgrade(self), addr.clone(), done));
         slot
     }
 

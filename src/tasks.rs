@@ -1,27 +1,17 @@
-//! Runs futures and blocking work on async-std, or on one of the server's event loops.
+//! Runs futures and blocking work on async-std.
 //!
 //! async-std compiles its whole task machinery again for each type of future or closure. These
 //! functions pass it trait objects instead, which costs one or two allocations per task.
-
-#[cfg(feature = "server")]
-pub(crate) mod event_loop;
-pub(crate) mod readiness;
-#[cfg(feature = "server")]
-mod timers;
 
 use std::any::Any;
 use std::marker::PhantomData;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
+pub(crate) use async_std::task::sleep;
 use async_std::task::{self, JoinHandle};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-
-#[cfg(feature = "server")]
-use crate::tasks::event_loop::EventLoop;
-use crate::tasks::readiness::Socket;
 
 /// Runs a future in the background. Dropping the handle does not cancel it.
 pub(crate) fn spawn<T: Send + 'static>(
@@ -33,35 +23,6 @@ pub(crate) fn spawn<T: Send + 'static>(
 /// Like [`spawn`], for a future that is already boxed.
 pub(crate) fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> JoinHandle<T> {
     task::spawn(future)
-}
-
-/// Like [`spawn`], but uses the caller's event loop if it has one. The two tasks can then wake each
-/// other without a thread switch.
-pub(crate) fn spawn_nearby(future: impl Future<Output = ()> + Send + 'static) {
-    let future = future.boxed();
-    #[cfg(feature = "server")]
-    if let Some(event_loop) = EventLoop::current() {
-        return event_loop.spawn(future).detach();
-    }
-    spawn_boxed(future);
-}
-
-/// Like [`spawn_nearby`], for the only task that will read `socket` from now on.
-pub(crate) fn spawn_reader(socket: Socket, future: impl Future<Output = ()> + Send + 'static) {
-    // If the loop cannot watch the socket, async-std still does.
-    #[cfg(feature = "server")]
-    let socket = EventLoop::current().map(|event_loop| event_loop.register(socket));
-    spawn_nearby(future.map(move |()| drop(socket)));
-}
-
-/// Sleeps on the caller's event loop if it has one, and on async-std otherwise.
-pub(crate) async fn sleep(duration: Duration) {
-    #[cfg(feature = "server")]
-    if let Some(event_loop) = EventLoop::current() {
-        let deadline = crate::clock::monotonic().saturating_add(duration);
-        return event_loop.timers.sleep_until(deadline).await;
-    }
-    task::sleep(duration).await;
 }
 
 /// Starts `work` immediately on a thread that may block.
@@ -104,6 +65,7 @@ impl<T: 'static> Future for BlockingTask<T> {
 mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::sync::mpsc;
+    use std::time::Duration;
 
     use super::*;
 
