@@ -15,7 +15,7 @@ export RAFTQ_PYTHON=$tools/python/bin/python
 export RAFTQ_REQUIRE_TOOLS=1
 
 # The commits that count as released, the latest first.
-releases=(04e96b8 43d448b)
+releases=(8e84b4f 04e96b8 43d448b)
 
 step() { printf '\n== %s (after %d s)\n' "$*" "$SECONDS"; }
 

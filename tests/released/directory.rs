@@ -140,12 +140,12 @@ impl World {
     }
 
     /// Compares the tokens, and the payloads that stay on disk. 43d448b has neither.
-    fn check_tokens_and_large_payloads(&self) {
+    fn check_tokens_and_large_payloads(&self, large_jobs: usize) {
         let expected = |name: &str| {
             rows(&fs::read(self.dir.join(format!("expected/{name}.jsonl"))).unwrap(), "id")
         };
         let (tokens, jobs) = (expected("tokens"), expected("large"));
-        assert_eq!((tokens.len(), jobs.len()), (2, 2));
+        assert_eq!((tokens.len(), jobs.len()), (2, large_jobs));
         let found = rows(&self.stdout(&["token", "list", "--json"]), "id");
         assert!(found.keys().eq(tokens.keys()), "{found:?}");
         for (id, token) in &tokens {
@@ -237,28 +237,48 @@ fn directory_opens_whole_and_stays_so() {
 
 #[test]
 fn directory_of_04e96b8_opens_intact_across_restarts() {
-    let mut world = World::new("04e96b8", "released directory");
+    check_across_restarts("04e96b8", 2);
+}
+
+#[test]
+fn directory_of_8e84b4f_opens_intact_across_restarts() {
+    check_across_restarts("8e84b4f", 3);
+}
+
+fn check_across_restarts(release: &str, large_jobs: usize) {
+    let mut world = World::new(release, "released directory");
     for _ in 0..2 {
         world.start();
         world.check();
-        world.check_tokens_and_large_payloads();
+        world.check_tokens_and_large_payloads(large_jobs);
         world.stop();
     }
 }
 
 #[test]
 fn backup_of_04e96b8_is_restored_intact() {
-    let mut world = World::new("04e96b8", "released backup");
+    let summary =
+        serde_json::json!({"index": 91, "level": 6, "jobs": 4021, "crons": 3, "tokens": 2});
+    check_backup("04e96b8", &summary, 2);
+}
+
+#[test]
+fn backup_of_8e84b4f_is_restored_intact() {
+    let summary =
+        serde_json::json!({"index": 109, "level": 7, "jobs": 4031, "crons": 4, "tokens": 2});
+    check_backup("8e84b4f", &summary, 3);
+}
+
+fn check_backup(release: &str, expected: &Value, large_jobs: usize) {
+    let mut world = World::new(release, "released backup");
     let backup = world.dir.join("backup");
     let summary = world.stdout(&["backup", "inspect", "--json", backup.to_str().unwrap()]);
     let summary: Value = serde_json::from_slice(&summary).unwrap();
-    let expected =
-        serde_json::json!({"index": 91, "level": 6, "jobs": 4021, "crons": 3, "tokens": 2});
-    assert!(holds(&summary, &expected), "{summary}");
+    assert!(holds(&summary, expected), "{summary}");
     world.restore();
     world.start();
     world.check();
-    world.check_tokens_and_large_payloads();
+    world.check_tokens_and_large_payloads(large_jobs);
     world.stop();
 }
 
@@ -270,6 +290,11 @@ fn directory_is_healthy_to_the_doctor() {
 #[test]
 fn directory_of_04e96b8_is_healthy_to_the_doctor() {
     check_with_doctor("04e96b8", (71, 92));
+}
+
+#[test]
+fn directory_of_8e84b4f_is_healthy_to_the_doctor() {
+    check_with_doctor("8e84b4f", (87, 110));
 }
 
 /// Checks that `doctor` finds a healthy log with these first and last indexes, and changes nothing.

@@ -1,9 +1,12 @@
-//! The Python file of each release, and a program written against the first, run against this node.
+//! The Python files and task packages of each release run against this node, and programs written
+//! for them run with today's Python code.
 
+use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::needs::{PYTHON, Test, python, python_path, tests};
-use crate::support::harness::Cluster;
+use crate::needs::{NODE_JS, PYTHON, Test, python, python_path, tests};
+use crate::support::harness::{Cluster, scratch};
 use crate::support::released::{release_dir, text};
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -11,9 +14,16 @@ pub(crate) fn tests() -> Vec<Test> {
         [PYTHON] => {
             python_file_of_43d448b_works_at_this_node,
             python_file_of_04e96b8_works_at_this_node,
+            python_file_of_8e84b4f_works_at_this_node,
             python_program_of_43d448b_works_with_the_file_of_today,
             python_command_line_of_43d448b_works_at_this_node,
             python_command_line_of_04e96b8_works_at_this_node,
+            python_command_line_of_8e84b4f_works_at_this_node,
+            python_package_of_8e84b4f_runs_tasks,
+            python_tasks_of_8e84b4f_run_with_the_current_package,
+        }
+        [NODE_JS] => {
+            nodejs_package_of_8e84b4f_runs_tasks,
         }
     }
 }
@@ -53,6 +63,10 @@ fn python_file_of_04e96b8_works_at_this_node() {
     run_program("released python", release_dir("04e96b8").to_str().unwrap());
 }
 
+fn python_file_of_8e84b4f_works_at_this_node() {
+    run_program("released python", release_dir("8e84b4f").to_str().unwrap());
+}
+
 fn python_program_of_43d448b_works_with_the_file_of_today() {
     run_program("released program", python_path());
 }
@@ -63,6 +77,10 @@ fn python_command_line_of_43d448b_works_at_this_node() {
 
 fn python_command_line_of_04e96b8_works_at_this_node() {
     run_subcommands("04e96b8");
+}
+
+fn python_command_line_of_8e84b4f_works_at_this_node() {
+    run_subcommands("8e84b4f");
 }
 
 /// Runs the subcommands of a release's `raftq.py`.
@@ -99,4 +117,51 @@ fn run_subcommands(release: &str) {
         assert!(code == Some(0) && told.contains(part), "{args:?}: {told}");
     }
     assert_eq!(run(&["get", &"0".repeat(32)]).0, Some(3));
+}
+
+fn python_package_of_8e84b4f_runs_tasks() {
+    run_tasks(|packages| python_tasks(&packages.join("python")));
+}
+
+fn python_tasks_of_8e84b4f_run_with_the_current_package() {
+    run_tasks(|_| python_tasks(&Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python")));
+}
+
+fn nodejs_package_of_8e84b4f_runs_tasks() {
+    run_tasks(|packages| {
+        let mut node = Command::new("node");
+        node.arg(release_dir("8e84b4f").join("tasks.cjs"));
+        node.env("NODE_PATH", packages.join("node_modules"));
+        node
+    });
+}
+
+fn python_tasks(search_path: &Path) -> Command {
+    let source = fs::read_to_string(release_dir("8e84b4f").join("tasks.py")).unwrap();
+    let mut python = interpreter();
+    python.arg("-c").arg(source).env("PYTHONPATH", search_path);
+    python
+}
+
+/// Runs a task program as a worker and as a submitter. `program` receives the directory of the
+/// released packages.
+fn run_tasks(program: impl Fn(&Path) -> Command) {
+    let (cluster, dir) = (started("released tasks"), scratch("released packages"));
+    let archive = release_dir("8e84b4f").join("packages.tar.gz");
+    let unpacked = Command::new("tar").arg("xzf").arg(archive).arg("-C").arg(&dir).status();
+    assert!(unpacked.unwrap().success());
+    let command = |role: &str| {
+        let mut command = program(&dir);
+        command.arg(role).env("RAFTQ_ADDRS", cluster.addrs());
+        command
+    };
+    let log = File::create(dir.join("worker.log")).unwrap();
+    let mut worker = command("work").stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+    let output = command("submit").output();
+    worker.kill().unwrap();
+    worker.wait().unwrap();
+    let log = fs::read_to_string(dir.join("worker.log")).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    let (code, text) = said(&output.unwrap());
+    assert!(code == Some(0) && text.contains("round passed"), "{text}\n--- the worker\n{log}");
 }
