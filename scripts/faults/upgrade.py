@@ -22,9 +22,10 @@ from pathlib import Path
 from typing import Any, Dict, Iterator, List, Optional, Sequence, Tuple
 
 from disk_world import CANNOT_RUN, HERE, CannotLook, Cluster, Lost, die, end_on_signals, free_ports, held_by, program, say, until
+from upgrade_packages import LEVEL_MIN, ROUND_S, Packages, missing_tool
 
-# What counts as released when nothing else is said.
-RELEASED = "04e96b8"
+# The commit of the latest release, 0.2.0.
+RELEASED = "8e84b4f"
 
 NODES = 3
 ORDERS = list(itertools.permutations(range(1, NODES + 1)))
@@ -61,6 +62,9 @@ TOO_NEW = 9
 # The exit code of a client whose token is rejected.
 DENIED = 7
 
+# The exit code by which scripts/proof.sh recognizes a missing tool.
+MISSING_TOOL = 3
+
 HELP = """
 Three real nodes run the older program under load, and are replaced by the newer one, in each of the six orders, and
 then go back. Everything that was acknowledged must be there and must have ended as it should, and the digests of all
@@ -68,10 +72,11 @@ nodes must be equal at all times. Then the newer program stays, and the level of
 in the middle of that, at another moment in each run. In the end the older program must refuse the data directories, and
 leave them as they are.
 
-Clients and workers of both versions run throughout, with tokens if the older version has tokens.
+Clients and workers of both versions run throughout, with tokens if the older version has tokens. From 0.2.0 on, so do
+the Python and Node.js packages of 0.2.0, which need Node.js and msgpack (RAFTQ_PYTHON selects the interpreter).
 
 The older binary is the one given with --old, or else the one in the environment variable RAFTQ_OLD_<COMMIT> (for example
-RAFTQ_OLD_04e96b8). Without either, it is built from its commit.
+RAFTQ_OLD_8e84b4f). Without either, it is built from its commit.
 """
 
 
@@ -332,6 +337,7 @@ class Run:
         self.load: Optional[Load] = None
         self.witness: Optional[Witness] = None
         self.workers: Dict[str, subprocess.Popen[bytes]] = {}
+        self.packages = Packages(folder)
         self.replaced = 0
         self.seed = seed
         self.first_level = 1
@@ -351,7 +357,20 @@ class Run:
         for client, name in ((self.older, "older"), (self.newer, "newer")):
             token = self.cluster.add_token(name, "--role", "worker", "--queue", "mail")
             self.workers[name] = self.cluster.start_worker(client, name, token)
+        if runs_packages(self.older):
+            self.packages.start(",".join(self.cluster.addrs.values()))
+            self.wait_for_tasks(1)
         self.load, self.witness = Load(self.cluster, self.seed, self.token), Witness(self.cluster)
+
+    def wait_for_tasks(self, rounds: int) -> None:
+        """Waits until each released package has completed this many more rounds."""
+        before = self.packages.rounds()
+
+        def has_advanced() -> bool:
+            self.packages.check()
+            return all(now >= then + rounds for then, now in zip(before, self.packages.rounds()))
+
+        until("tasks of the released packages", has_advanced, ROUND_S)
 
     def highest_level(self) -> Optional[int]:
         """Returns the cluster's level if it is the highest one that the older version knows."""
@@ -370,6 +389,8 @@ class Run:
     def check_clients(self) -> None:
         """Checks clients and workers of both versions against a cluster whose level has risen."""
         cluster = self.cluster
+        # The current round may have started below the new level.
+        self.wait_for_tasks(2)
         # Tokens are revoked in a different way from level 7 on, so try one of each kind.
         revoked = [self.revoked_token, self.add_revoked_token("revoked-after")]
         for client, worker in itertools.product((self.older, self.newer), self.workers):
@@ -393,6 +414,7 @@ class Run:
     def tend(self) -> None:
         """Raises what a thread has found, or a node or worker that has ended by itself."""
         assert self.load and self.witness
+        self.packages.check()
         for name, worker in self.workers.items():
             if worker.poll() is not None:
                 raise Lost(f"the worker of the {name} program has ended with {worker.returncode}")
@@ -413,6 +435,7 @@ class Run:
         say(f"  node {node} runs the {cluster.name(node)} program after {took_s:.1f} s{how}")
         enough = self.load.count() + ACKS_BETWEEN
         until("jobs acknowledged after a node was replaced", lambda: self.has_acked(enough))
+        self.wait_for_tasks(1)
 
     def swap(self, node: int, newer: bool) -> None:
         """Ends a node, and starts a program on its data directory."""
@@ -473,6 +496,7 @@ class Run:
         assert self.load and self.witness
         cluster, load = self.cluster, self.load
         load.stop()
+        self.packages.finish()
         cluster.done(self.older, "cron", "pause", "tick")
         until("the end of all jobs", self._are_ended, ENDED_S)
         cluster.settle(self.tend)
@@ -493,6 +517,7 @@ class Run:
         for worker in self.workers.values():
             worker.kill()
             worker.wait()
+        self.packages.kill()
         self.cluster.kill_all()
         for thread in (self.load, self.witness):
             if thread:
@@ -585,7 +610,7 @@ def raise_level(run: Run, order: Sequence[int], moment: Optional[Moment], is_fro
         kill_leader(run, began, moment, is_frozen)
     until("the level rises", run.has_risen, READY_S)
     risen_s = time.monotonic() - began
-    say(f"  level {run.first_level + 1} after {risen_s:.1f} s")
+    say(f"  the level rose after {risen_s:.1f} s")
     run.wait_served(order[-1])
     run.check_clients()
     return run.finish(), risen_s
@@ -656,7 +681,13 @@ def knows_levels(raftq: str) -> bool:
     return has_subcommand(raftq, "cluster", "level")
 
 
-def released(commit: str) -> str:
+def runs_packages(raftq: str) -> bool:
+    """Returns whether a binary supports the task packages. Releases before 0.2.0 do not print their level."""
+    level = re.search(r"highest level (\d+)", subprocess.check_output([raftq, "--version"], text=True))
+    return level is not None and int(level[1]) >= LEVEL_MIN
+
+
+def released(commit: str, profile: str = "release") -> str:
     """Returns the program of a commit. It is built once, in a directory of its own: a release with other settings shares
     no dependencies with target/release, and would replace the program there."""
     found = git("rev-parse", "--verify", "--quiet", "--short=7", f"{commit}^{{commit}}")
@@ -665,7 +696,7 @@ def released(commit: str) -> str:
         die(code, f"upgrade.sh: {what_to_do}")
     name = found.stdout.strip()
     target = Path(os.environ.get("CARGO_TARGET_DIR", HERE / "target")).resolve() / "released"
-    kept, source = target / name / "raftq", target / name / "source"
+    kept, source = target / name / f"raftq-{profile}", target / name / "source"
     if kept.exists():
         return str(kept)
     say(f"building the program of {name}, once, as {kept}")
@@ -675,9 +706,9 @@ def released(commit: str) -> str:
     remove_source(source)
     try:
         subprocess.run(["git", "worktree", "add", "--quiet", "--force", "--detach", str(source), name], cwd=HERE, check=True)
-        subprocess.run(["cargo", "build", "--release", "--locked", "--quiet", "--bin", "raftq"], cwd=source, env=env, check=True)
+        subprocess.run(["cargo", "build", "--profile", profile, "--locked", "--quiet", "--bin", "raftq"], cwd=source, env=env, check=True)
         aside = kept.with_suffix(".new")
-        shutil.copy2(target / "build" / "release" / "raftq", aside)
+        shutil.copy2(target / "build" / profile / "raftq", aside)
         aside.rename(kept)
     finally:
         remove_source(source)
@@ -780,6 +811,8 @@ def main() -> None:
     given = options.old or os.environ.get(f"RAFTQ_OLD_{options.commit}")
     older = raftq_at(given) if given else released(options.commit)
     newer = raftq_at(options.new or program())
+    if runs_packages(older) and (tool := missing_tool()):
+        die(MISSING_TOOL, f"upgrade.sh: CANNOT RUN: the released packages need {tool}")
     folder = Path(tempfile.mkdtemp(prefix="raftq-upgrade-", dir=options.dir))
     try:
         came_to = play(options, older, newer, folder)
