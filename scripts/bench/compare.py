@@ -1,4 +1,4 @@
-"""Measures raftq beside xargs, Dramatiq, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
+"""Measures raftq beside release 0.2.0, xargs, Dramatiq, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
 
 import argparse
 import contextlib
@@ -17,15 +17,19 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent / "faults"))
 
 from compare_clusters import CTL_S, MARK, SYSTEMS, Failed, Ports, end_marked, found, said
-from compare_goals import GOALS, paths_section, ratios_section
 from compare_paths import PATHS, Setup, peer_version
+from compare_paths_report import paths_section
 from compare_report import Results, disturbed, failure, render
 from disk_world import CANNOT_RUN, HERE, end_on_signals, program
+from upgrade import RELEASED, released
+from upgrade_packages import RELEASE, unpack
 
 # The cells: what the driver is asked for, in this order.
 CELLS = {
     "submit-1": ("submit", {"in-flight": 1}),
     "submit-64": ("submit", {"in-flight": 64}),
+    # Jobs as the task libraries send them. The other systems get the same load as in submit-64.
+    "submit-tasks": ("submit", {"in-flight": 64, "tasks": 1}),
     "submit-apart": ("submit", {"in-flight": 64, "connections": 64}),
     # A leader accepts 256 pending proposals, so with 1,024 in flight the rest wait in the client.
     "submit-256": ("submit", {"in-flight": 256}),
@@ -40,7 +44,6 @@ GROUPS = {
     "paths": list(PATHS),
     "engine": list(CELLS),
     "submit": [cell for cell in CELLS if cell.startswith("submit")],
-    "goals": list(dict.fromkeys(goal.cell for goal in GOALS)),
 }
 NAMES = [*SYSTEMS, "xargs", "dramatiq"]
 
@@ -77,12 +80,17 @@ It runs a cluster of three nodes of each system on 127.0.0.1, one system at a ti
 clients with a connection each; 100 jobs a request with 16 in flight (raftq, etcd,
 floor); the whole cycle of a job with 4 workers; and how soon a job is acknowledged and delivered while workers are
 idle. The floor is no product: a leader and two followers that write, sync and count a majority, and nothing else.
+In submit-tasks, raftq's jobs have metadata, keep_output and retries, as those of the task libraries do. In the other
+cells they have no options, so the client merges concurrent submits.
 
-The report ends with the ratios that have a goal. A cell that fails in any repeat shows FAILED instead of its figures.
+The system `before` is release 0.2.0 with its own Python code. Its binary comes from --before or $RAFTQ_OLD_8e84b4f, or is
+built from its commit.
+
+A cell that fails in any repeat shows FAILED instead of its figures.
 
 Examples:
   scripts/compare.sh --cells commands,wait --repeats 1 --raftq target/release/raftq
-  scripts/compare.sh --cells goals --before ./raftq-old --before-py tests/released/04e96b8/raftq.py
+  scripts/compare.sh --only raftq,before --cells commands,app,submit-tasks
 
 Servers on PATH are preferred, and valkey-server is preferred to redis-server.
 Missing systems are installed from Debian's packages, which needs root, and stay installed; no service is started.
@@ -148,12 +156,8 @@ def plan(names, selectors):
     """Returns the systems to measure for each selected cell that has any."""
     chosen = {}
     for cell in [*PATHS, *CELLS]:
-        wanted = set()
-        if any(cell in GROUPS.get(word, [word]) for word in selectors if word != "goals"):
-            wanted.update(names)
-        if "goals" in selectors:
-            wanted.update(name for goal in GOALS if goal.cell == cell for name in ("before", "raftq", goal.peer))
-        if systems := [name for name in names if name in wanted and can_measure(name, cell)]:
+        systems = [name for name in names if can_measure(name, cell)]
+        if systems and any(cell in GROUPS.get(word, [word]) for word in selectors):
             chosen[cell] = systems
     return chosen
 
@@ -167,24 +171,22 @@ def parse():
     parser.add_argument("--tries", type=at_least_1, default=3, help="maximum tries of a cell that other programs disturb (default 3)")
     parser.add_argument("--only", type=listed(NAMES), metavar="NAME,...", help=f"of {', '.join(NAMES)}")
     parser.add_argument("--cells", type=listed(selectors), default=["paths", "engine"], metavar="CELL,...",
-                        help=f"of {', '.join(selectors)}; goals measures only what the table of ratios needs")
+                        help=f"of {', '.join(selectors)}")
     parser.add_argument("--raftq", type=executable, default=os.environ.get("RAFTQ") or None, metavar="BINARY",
                         help="the binary under test (default: $RAFTQ, or a build of this checkout)")
     parser.add_argument("--driver", type=executable, metavar="BINARY",
                         help="a build of tests/compare, which contains raftq's client library (default: build it)")
-    parser.add_argument("--before", type=executable, metavar="BINARY", help="a second raftq, measured in turns with the first")
-    parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: this checkout's)")
+    parser.add_argument("--before", type=executable, metavar="BINARY", help="the raftq to compare with (default: 0.2.0)")
+    parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: that of 0.2.0)")
     parser.add_argument("--before-driver", type=executable, metavar="BINARY", help="the driver for --before (default: the same)")
     parser.add_argument("--python", type=executable, metavar="BINARY",
                         help="an interpreter with msgpack, dramatiq and redis (default: a virtual environment that pip fills)")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="write the tables there, too")
     parser.add_argument("--keep-json", type=Path, metavar="FILE", help="append every result there, a line of JSON each")
     args = parser.parse_args()
-    if not args.before and (args.before_py or args.before_driver or "before" in (args.only or [])):
-        parser.error("--before-py, --before-driver and --only before need --before BINARY")
-    names = args.only or [name for name in NAMES if args.before or name != "before"]
-    if args.before and "before" not in names:
-        parser.error("--before is given, but --only omits it: add `before` to --only")
+    names = args.only or NAMES
+    if (args.before or args.before_py or args.before_driver) and "before" not in names:
+        parser.error("a --before option is given, but --only omits that system: add `before` to --only")
     args.plan = plan(names, args.cells)
     if not args.plan:
         parser.error(f"{', '.join(names)} cannot do {', '.join(args.cells)}")
@@ -263,6 +265,11 @@ def build(args):
     target.mkdir(parents=True, exist_ok=True)
     os.environ["CARGO_TARGET_DIR"] = str(target)
     programs = {"raftq": args.raftq, "driver": args.driver, "raftq.py": str(HERE / "scripts" / "raftq.py")}
+    programs["package"] = str(HERE / "clients" / "python" / "raftq")
+    if "before" in args.only:
+        with contextlib.redirect_stdout(sys.stderr):
+            before = args.before or os.environ.get(f"RAFTQ_OLD_{RELEASED}") or released(RELEASED, "dist")
+        programs["before"] = str(Path(before).absolute())
     if "python" in args.plan or "app" in args.plan:
         programs["python"] = python_for(args, target)
     if builds_raftq:
@@ -312,8 +319,13 @@ class Run:
     def programs_of(self, name):
         if name != "before":
             return self.programs
-        given = {"raftq": self.args.before, "raftq.py": self.args.before_py, "driver": self.args.before_driver}
-        return {**self.programs, **{kind: path for kind, path in given.items() if path}}
+        return {
+            **self.programs,
+            "raftq": self.programs["before"],
+            "raftq.py": self.args.before_py or str(RELEASE / "raftq.py"),
+            "package": str(self.folder / "python" / "raftq"),
+            "driver": self.args.before_driver or self.programs["driver"],
+        }
 
     def version(self, name):
         programs = self.programs_of(name)
@@ -321,7 +333,7 @@ class Run:
             return peer_version(name, programs)
         parts = [SYSTEMS[name].version(programs)]
         if name == "before" and "python" in self.args.plan:
-            parts.append("its own raftq.py" if self.args.before_py else "the raftq.py of this checkout")
+            parts.append("its own raftq.py" if self.args.before_py else "the raftq.py of 0.2.0")
         if name == "before" and any(cell in CELLS for cell in self.args.plan):
             parts.append("its own driver" if self.args.before_driver else "the same driver and client library as raftq")
         return "; ".join(parts)
@@ -452,13 +464,14 @@ def main():
         about = machine(args, folder)
         if about["disk"] in IN_MEMORY:
             cannot_run(f"{target} is in memory ({about['disk']}), where a sync costs nothing: set CARGO_TARGET_DIR to a disk's")
+        unpack(folder)
         run = Run(args, programs, folder)
         versions = {name: run.version(name) for name in args.only}
         run.all()
     finally:
         clean(folder)
     results = Results(run.records)
-    text = render(results, about, versions, paths_section(results), ratios_section(results))
+    text = render(results, about, versions, paths_section(results))
     print(text, end="", flush=True)
     if args.markdown:
         args.markdown.write_text(text)

@@ -29,8 +29,6 @@ BACKLOG = 30_000
 PYTHON_JOBS = 5_000
 WAIT_SAMPLES = 15
 
-PYTHON_PACKAGE = Path(__file__).resolve().parents[2] / "clients/python/raftq"
-
 # Lets the previous command finish, so that each sample finds the cluster idle.
 SAMPLE_PAUSE_S = 0.02
 
@@ -51,7 +49,7 @@ class Setup:
     # A directory that does not exist yet.
     folder: Path
     ports: Ports
-    # The paths of "raftq", "raftq.py" and "python".
+    # The paths of "raftq", "raftq.py", "python" and the Python "package".
     programs: dict[str, str]
     secs: int
 
@@ -241,7 +239,7 @@ def raftq_python_rates(setup: Setup) -> Figures:
 
 def raftq_app_rates(setup: Setup) -> Figures:
     with raftq_cluster(setup) as cluster:
-        shutil.copytree(PYTHON_PACKAGE, setup.folder / "raftq")
+        shutil.copytree(setup.programs["package"], setup.folder / "raftq")
         figures = python_rates(setup, "app", ",".join(cluster.addrs))
         expect_completed(cluster, PYTHON_JOBS)
         return figures
@@ -304,6 +302,6 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
         "before": raftq_python_rates,
         "dramatiq": dramatiq_rates,
     },
-    "app": {"raftq": raftq_app_rates, "dramatiq": dramatiq_rates},
+    "app": {"raftq": raftq_app_rates, "before": raftq_app_rates, "dramatiq": dramatiq_rates},
     "idle": {"raftq": idle_cpu, "before": idle_cpu},
 }

@@ -95,9 +95,6 @@ class Results:
         self.systems = list(dict.fromkeys(record["system"] for record in records))
         self.systems.sort(key=ORDER.index)
 
-    def undisturbed(self) -> Results:
-        return Results([record for record in self.records if not disturbed(record)])
-
     def systems_of(self, cell: str) -> set[str]:
         return {record["system"] for record in self.records if record["cell"] == cell}
 
@@ -118,7 +115,7 @@ class Results:
     def values(self, cell: str, system: str, path: str) -> list[float]:
         return list(self.by_repeat(cell, system, path).values())
 
-    def ratio(self, cell, system, path):
+    def ratio(self, cell: str, system: str, path: str) -> list[float]:
         ours, theirs = (self.by_repeat(cell, one, path) for one in (OURS, system))
         return [ours[repeat] / theirs[repeat] for repeat in ours if theirs.get(repeat)]
 
@@ -162,6 +159,7 @@ def submit_columns(what, per):
 SECTIONS = [
     ("submit-1", "Submits, 1 in flight", submit_columns("submits/s", "")),
     ("submit-64", "Submits, 64 in flight", submit_columns("submits/s", "")),
+    ("submit-tasks", "Submits of tasks (raftq's have metadata, keep_output and retries), 64 in flight", submit_columns("submits/s", "")),
     ("submit-apart", "Submits, 64 connections with 1 in flight on each", submit_columns("submits/s", "")),
     ("submit-256", "Submits, 256 in flight", submit_columns("submits/s", "")),
     ("submit-1024", "Submits, 1024 in flight", submit_columns("submits/s", "")),
@@ -179,8 +177,8 @@ SECTIONS = [
 
 # What stands in the first table: its columns, each a cell.
 SHORT_CELLS = {
-    "submit-1": "1 in flight", "submit-64": "64 in flight", "submit-apart": "1 on each of 64 connections",
-    "submit-256": "256 in flight",
+    "submit-1": "1 in flight", "submit-64": "64 in flight", "submit-tasks": "tasks, 64 in flight",
+    "submit-apart": "1 on each of 64 connections", "submit-256": "256 in flight",
     "submit-1024": "1024 in flight",
     "batch": "100 a request, 16 in flight", "cycle": "whole cycle",
 }
@@ -213,6 +211,7 @@ def short(results, cores):
     rows += row("p99 ms", own("latency.p99_ms")) + row("p99 / p50", tail)
     rows += row("share of the floor", to("floor"), percent)
     rows += row("p50, as a multiple of the floor's", to("floor", "latency.p50_ms"))
+    rows += row("jobs/s, as a multiple of the earlier raftq's", to("before"))
     for system, remark in (("etcd", ""), ("rabbitmq", ""), ("nats", ", which syncs nothing")):
         rows += row(f"jobs/s, as a multiple of {system}'s{remark}", to(system))
     rows += row("server CPU µs a job", own("server_us_per_job"))
@@ -228,8 +227,8 @@ def short_latency(results):
     return [f"raftq with 50 jobs a second and idle workers, p50: {', '.join(told)}."] if told else []
 
 
-def render(results, machine, versions, opening, closing):
-    """Returns the whole report as Markdown, with the given paragraphs before and after the engine's tables."""
+def render(results, machine, versions, opening):
+    """Returns the whole report as Markdown, with the given paragraphs before the engine's tables."""
     records = results.records
     loads = [record["load"] for record in records]
     load = f"{min(loads):.1f} - {max(loads):.1f}, median {statistics.median(loads):.1f}"
@@ -249,7 +248,7 @@ def render(results, machine, versions, opening, closing):
                  for record in records if (why := explain(record))]
         if lines:
             parts += [f"### {title}", "\n".join(lines)]
-    return "\n\n".join([*parts, *closing]) + "\n"
+    return "\n\n".join(parts) + "\n"
 
 
 def engine_sections(results, machine):

@@ -8,8 +8,8 @@ from unittest import mock
 import compare
 import compare_python
 from compare_clusters import Failed, Rabbit, Raftq, marked
-from compare_goals import paths_section, ratios_section
 from compare_paths import expect_completed, initial_rate, timed
+from compare_paths_report import paths_section
 from compare_report import Results, engine_sections
 
 
@@ -36,39 +36,13 @@ class Report(unittest.TestCase):
             for system in rates
             for repeat, rate in enumerate(rates[system])
         ]
-        expected = ["0.15 [0.10 - 0.20]", "0.60 [0.60 - 0.60]", "at least 0.6", "yes"]
-        self.assertEqual(rows(ratios_section(Results(records))), [expected])
+        expected = ["4.50 [3.00 - 6.00]", "0.60 [0.60 - 0.60]"]
+        self.assertEqual(rows(paths_section(Results(records)))[0][-2:], expected)
 
-    def test_an_upper_bound_is_met_at_its_value_but_not_above(self):
-        for wait_ms, verdict in ((25, "yes"), (26, "no")):
-            results = Results([record("raftq", "wait", submit_ms=10, wait_ms=wait_ms)])
-            self.assertEqual(rows(ratios_section(results))[0][-1], verdict)
-
-    def test_repeats_on_both_sides_of_a_goal_are_inconclusive(self):
-        for shares, verdict in (
-            ((0.3, 0.4, 0.5), "yes"),
-            ((0.3, 0.4, 0.6), "inconclusive"),
-            ((0.4, 0.6, 0.7), "inconclusive"),
-            ((0.6, 0.7, 0.8), "no"),
-        ):
-            records = [record("raftq", "idle", n, mean_percent=it) for n, it in enumerate(shares)]
-            self.assertEqual(rows(ratios_section(Results(records)))[0][-1], verdict, shares)
-
-    def test_a_disturbed_repeat_does_not_decide_a_goal(self):
-        def repeat(number, rate, disturbed=None):
-            return [
-                record(name, "commands", number, jobs_per_s=it, other_cores=int(name == disturbed))
-                for name, it in (("before", 100), ("raftq", rate), ("xargs", 1000))
-            ]
-
-        for records, verdict in (
-            (repeat(0, 990, "xargs") + repeat(1, 490) + repeat(2, 500), "no"),
-            (repeat(0, 100, "raftq") + repeat(1, 700) + repeat(2, 800), "yes"),
-            (repeat(0, 100, "raftq") + repeat(1, 700), "inconclusive"),
-            (repeat(0, 990, "xargs"), "inconclusive"),
-            (repeat(0, 700, "before"), "yes"),
-        ):
-            self.assertEqual(rows(ratios_section(Results(records)))[0][-1], verdict, records)
+    def test_every_engine_cell_is_reported(self):
+        for cell in compare.CELLS:
+            results = Results([record("raftq", cell, server_us_per_job=777)])
+            self.assertIn("777", "\n".join(engine_sections(results, {"cores": 2})), cell)
 
     def test_one_failed_repeat_hides_the_figures_of_the_others(self):
         for failing, figures in (("raftq", ["FAILED", "900"]), ("xargs", ["700", "FAILED"])):
@@ -78,8 +52,7 @@ class Report(unittest.TestCase):
                 {"system": failing, "cell": "commands", "repeat": 1, "error": "lost"},
             ]
             results = Results(records)
-            self.assertEqual(rows(paths_section(results)), [figures])
-            self.assertEqual(rows(ratios_section(results)), [["FAILED", "at least 0.6", "-"]])
+            self.assertEqual(rows(paths_section(results)), [[*figures, "-"]])
 
     def test_failed_requests_hide_the_rate_of_the_engine(self):
         results = Results([record("raftq", "batch", jobs_per_s=777, failed=1)])
@@ -136,11 +109,12 @@ class Cleanup(unittest.TestCase):
 
 
 class Selection(unittest.TestCase):
-    def test_goals_select_only_the_references_that_they_need(self):
-        plan = compare.plan(compare.NAMES, ["goals"])
-        self.assertEqual(plan["cycle"], ["before", "raftq", "nats"])
-        self.assertEqual(plan["submit-64"], ["before", "raftq", "floor"])
-        self.assertNotIn("latency", plan)
+    def test_every_cell_measures_the_latest_release_by_default(self):
+        with mock.patch("sys.argv", ["compare.sh"]), mock.patch.dict("os.environ", RAFTQ=""):
+            plan = compare.parse().plan
+        self.assertEqual(list(plan), [*compare.PATHS, *compare.CELLS])
+        for systems in plan.values():
+            self.assertEqual(systems[:2], ["before", "raftq"])
 
     def test_cells_that_no_selected_system_supports_are_omitted(self):
         self.assertEqual(compare.plan(["xargs"], ["paths", "engine"]), {"commands": ["xargs"]})

@@ -21,9 +21,10 @@ use crate::load::{Load, Res, System};
 
 const USAGE: &str = "\
 usage: raftq-compare CELL SYSTEM --endpoints A,B,C [--pids P,...] [--in-flight N] [--batch N] [--secs S] [--warm-up S]
-                     [--connections N]
+                     [--connections N] [--tasks 1]
 CELL is prepare, submit, cycle or latency; SYSTEM is raftq, etcd, rabbitmq, nats or floor. With --connections the callers
-have so many connections of their own; without, those that are best for the system.";
+have so many connections of their own; without, those that are best for the system. With --tasks 1, raftq's jobs have
+metadata, keep_output and retries.";
 
 /// Timeout for connecting and preparing.
 const BEGIN_TIME: Duration = Duration::from_secs(30);
@@ -107,11 +108,12 @@ async fn drive(cell: &str, system: &str, options: &Options) -> Res<Value> {
     let (load, endpoints) = (options.load()?, options.list("endpoints"));
     let (to, in_flight) = (endpoints.as_slice(), load.in_flight);
     let apart = options.number("connections", 0)? as usize;
+    let sends_tasks = options.number("tasks", 0)? > 0;
     if apart > 0 {
         return match system {
             "raftq" => {
-                measure(Apart::connect(apart, async || raftq::Raftq::new(to)).await, cell, &load)
-                    .await
+                let connect = async || raftq::Raftq::new(to, sends_tasks);
+                measure(Apart::connect(apart, connect).await, cell, &load).await
             }
             "etcd" => {
                 let connect = async || within(etcd::Etcd::connect(to, 1)).await;
@@ -133,7 +135,7 @@ async fn drive(cell: &str, system: &str, options: &Options) -> Res<Value> {
         };
     }
     match system {
-        "raftq" => measure(raftq::Raftq::new(to), cell, &load).await,
+        "raftq" => measure(raftq::Raftq::new(to, sends_tasks), cell, &load).await,
         "etcd" => measure(within(etcd::Etcd::connect(to, in_flight)).await, cell, &load).await,
         "rabbitmq" => {
             measure(within(rabbit::Rabbit::connect(to, in_flight)).await, cell, &load).await

@@ -25,23 +25,33 @@ const METRICS_TIME: Duration = Duration::from_secs(5);
 
 const QUEUE: &str = "jobs";
 
+/// The `keep_output` of the task libraries.
+const RESULT_BYTES_MAX: usize = 1 << 20;
+
 pub struct Raftq {
     nodes: Vec<String>,
     /// All submits share one connection to the leader.
     client: Client,
     /// The id of job 0. Ids are consecutive, so a retried submit keeps its id.
     base: u128,
+    /// Whether jobs have the options that the task libraries send.
+    sends_tasks: bool,
 }
 
 impl Raftq {
-    pub fn new(nodes: &[String]) -> Res<Self> {
+    pub fn new(nodes: &[String], sends_tasks: bool) -> Res<Self> {
         let base = u128::from_be_bytes(new_id().0) & !u128::from(u64::MAX);
-        Ok(Self { nodes: nodes.to_vec(), client: client(nodes)?, base })
+        Ok(Self { nodes: nodes.to_vec(), client: client(nodes)?, base, sends_tasks })
     }
 
     fn job(&self, number: u64, body: Bytes) -> Job {
         let id = JobId((self.base | u128::from(number)).to_be_bytes());
-        Job::payload(QUEUE, body).id(id)
+        let job = Job::payload(QUEUE, body).id(id);
+        if self.sends_tasks {
+            job.meta("task", "send_mail").keep_output(RESULT_BYTES_MAX).retries(3)
+        } else {
+            job
+        }
     }
 }
 

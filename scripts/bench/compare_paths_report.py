@@ -1,0 +1,54 @@
+"""The table of the paths that users take, which opens the report of compare.py."""
+
+from __future__ import annotations
+
+from compare_paths import BACKLOG, COMMANDS, PYTHON_JOBS, SLOTS, WAIT_SAMPLES
+from compare_report import FAILED, ORDER, OURS, Results, plain, spread, table
+
+# The title, cell and figure of each row of the table.
+PATH_ROWS = [
+    ("`submit -- true`, ms", "wait", "submit_ms"),
+    ("`submit --wait -- true`, ms", "wait", "wait_ms"),
+    (f"commands/s, {COMMANDS:,} x `true`", "commands", "jobs_per_s"),
+    (f"commands/s, {COMMANDS:,} queued", "backlog", "short_per_s"),
+    (f"commands/s, {BACKLOG:,} queued", "backlog", "long_per_s"),
+    ("Python worker, jobs/s", "python", "work_per_s"),
+    ("Python submits/s", "python", "submit_per_s"),
+    ("`raftq.App` worker, jobs/s", "app", "work_per_s"),
+    ("`raftq.App` submits/s", "app", "submit_per_s"),
+    ("idle node, % of a core", "idle", "mean_percent"),
+    ("idle leader, % of a core", "idle", "leader_percent"),
+    ("idle follower, % of a core", "idle", "follower_percent"),
+]
+
+METHOD = f"""\
+Each figure is the median of the repeats [lowest - highest], on a new cluster of three nodes with
+{SLOTS} slots each. A latency is the median of {WAIT_SAMPLES} runs of the command line. The first \
+command rate times
+all of `submit --wait --batch`. The other two fill a paused queue with that command, and time the
+first {COMMANDS:,} completions. Python submits {PYTHON_JOBS:,} jobs one at a time, and then one \
+worker process with 8
+slots or threads runs an empty handler. Dramatiq uses one server with `appendfsync always`, which is
+durable but not replicated. An idle node has default flags and includes its guard process."""
+
+
+def _text(values: list[float], has_failed: bool) -> str:
+    return FAILED if has_failed else spread(values, plain)
+
+
+def paths_section(results: Results) -> list[str]:
+    """Returns the paragraphs with the figures, and the ratios within each repeat."""
+    rows = [row for row in PATH_ROWS if results.systems_of(row[1])]
+    if not rows:
+        return []
+    measured = {system for _, cell, _ in rows for system in results.systems_of(cell)}
+    systems = [system for system in ORDER if system in measured]
+    others = systems[1:] if OURS in systems else []
+    lines = []
+    for title, cell, figure in rows:
+        failed = {system for system in systems if results.has_failed(cell, system)}
+        values = [_text(results.values(cell, it, figure), it in failed) for it in systems]
+        ratios = [spread(results.ratio(cell, it, figure), plain) for it in others]
+        lines.append([title, *values, *ratios])
+    head = ["", *systems, *(f"{OURS} / {system}" for system in others)]
+    return ["### The paths that users take", table(head, lines), METHOD]
