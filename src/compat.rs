@@ -26,6 +26,9 @@ pub(crate) mod cli {
     pub mod args {
         pub use crate::cli::{Cli, GlobalArgs, GuardArgs, Verb};
     }
+    pub mod asks {
+        pub use crate::format::job_options::Span;
+    }
     pub use crate::format::catch_up as behind;
     pub use crate::format::times;
     pub use crate::format::values;
@@ -102,8 +105,12 @@ pub(crate) mod jobs {
         pub use crate::queue::cron_slots;
         pub use crate::queue::digest;
         pub use crate::queue::index::crons;
-        pub use crate::queue::index::dependencies as afters;
-        pub use crate::queue::index::jobs as books;
+        pub mod afters {
+            pub use crate::queue::index::dependencies::{Dependencies as Afters, *};
+        }
+        pub mod books {
+            pub use crate::queue::index::jobs::{Indexes as Books, *};
+        }
         pub use crate::queue::index::purged_ids as forgotten;
         pub use crate::queue::index::ready_lines as lane;
         pub use crate::queue::index::sorted_map as ordered;
@@ -137,7 +144,9 @@ pub(crate) mod net {
     pub use crate::net::auth::peer_user;
     pub use crate::net::connection as conn;
     pub use crate::net::session::admission as gate;
-    pub use crate::net::session::in_flight as flights;
+    pub mod flights {
+        pub use crate::net::session::in_flight::{InFlight as Flights, *};
+    }
     pub mod guard {
         pub use crate::net::frame_memory::*;
         pub use crate::net::shared::PARTIAL_BYTES_MAX;
@@ -234,6 +243,9 @@ pub(crate) mod sim {
     pub use crate::sim::checks::holders;
     pub use crate::sim::checks::reference;
     pub use crate::sim::checks::rereads;
+    pub mod shadow {
+        pub use crate::sim::checks::reference::Reference as Shadow;
+    }
     pub use crate::sim::cluster::disk;
     pub use crate::sim::history::generate;
     pub use crate::sim::history::job_model;
@@ -342,4 +354,5 @@ pub(crate) mod sim_checks {
 #[cfg(feature = "server")]
 pub(crate) mod worker_runner {
     pub use crate::client::worker_protocol::StopReport;
+    pub use crate::worker::runner::{Config as BuiltInConfig, Runner as BuiltIn};
 }

@@ -5,6 +5,15 @@
 include!("04e96b8/paths.rs");
 include!("43d448b/paths.rs");
 
+// Paths of 43d448b that the next two releases lacked.
+const _: () = {
+    use raftq::cli::asks::Span;
+    use raftq::jobs::{afters::Afters, books::Books};
+    use raftq::net::flights::Flights;
+    use raftq::sim::shadow::Shadow;
+    use raftq::worker::runner::{BuiltIn, BuiltInConfig};
+};
+
 #[test]
 fn old_path_names_the_same_type_as_the_new_one() {
     use std::any::TypeId;
