@@ -68,8 +68,8 @@
 //! and results (`Task`, `Job::json`, `Client::submit_fan_in`) to the feature `client`.
 //! `docs/rust.md` shows a complete application.
 //!
-//! Modules that are hidden from this documentation are internal to the server. `docs/design.md`
-//! describes them.
+//! This documentation shows the supported API. `docs/design.md` describes the hidden modules, and
+//! `docs/contributing.md` states the compatibility rules for both.
 
 #![cfg_attr(
     not(feature = "server"),
