@@ -249,7 +249,7 @@ fn leader_short_of_memory_refuses_new_jobs_and_drains() {
 }
 
 #[test]
-fn failed_jobs_that_a_shortage_drops_are_counted() {
+fn shortage_purges_no_failed_job() {
     let mut one = One::new();
     let options = Options::shared(Options { ttl_ms: Some(100), ..Options::default() });
     for _ in 0..15 {
@@ -258,11 +258,14 @@ fn failed_jobs_that_a_shortage_drops_are_counted() {
     }
     (0..100).for_each(|_| one.pass(1));
     assert_eq!(one.replica.machine().counts().failed, 15);
-    one.look(7);
-    one.pass(1);
-    let counts = one.replica.machine().counts();
-    assert!(counts.failed < 15, "{counts:?}");
-    assert_eq!(counts.dead_dropped, 15 - counts.failed);
+    for shortage in [Input::PeerShort(NodeId(1)), Input::Memory(memory(Bound::Group, 64, 7))] {
+        one.turns(vec![shortage]);
+        one.pass(1);
+        let counts = one.replica.machine().counts();
+        assert_eq!((counts.failed, counts.dead_dropped), (15, 0));
+    }
+    let job = one.job(10);
+    assert!(one.submit(job).unwrap_err().message.contains("purge failed jobs"));
 }
 
 #[test]

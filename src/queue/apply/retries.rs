@@ -306,13 +306,17 @@ impl Machine {
         }
     }
 
-    /// Purges a job to free memory or disk space, unless it is the input of an unfinished job. A
-    /// failed job is counted as dropped.
+    /// Purges a job to free memory or disk space, unless it is retained as an input. Below
+    /// [`Level::RESILIENCE`], a failed job is purged too, and counted as dropped.
     pub(in crate::queue) fn drop_job(&mut self, id: JobId) -> PurgeOutcome {
+        let is_dead = self.jobs.get(&id).is_some_and(|job| job.status == Status::Failed);
+        // A cancelled job may have been retried and have failed since the leader chose it.
+        if is_dead && self.level >= Level::RESILIENCE {
+            return PurgeOutcome::Open(Status::Failed);
+        }
         if self.retain_for_reader(id) {
             return PurgeOutcome::Open(Status::Pending);
         }
-        let is_dead = self.jobs.get(&id).is_some_and(|job| job.status == Status::Failed);
         self.dead_dropped += u64::from(is_dead);
         self.purge(id)
     }

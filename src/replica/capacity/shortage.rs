@@ -1,5 +1,5 @@
 //! Handles a memory shortage. Every replica drops its caches. The leader also rejects new jobs and
-//! purges finished jobs.
+//! purges completed and cancelled jobs. Failed jobs are work still to be done, so they stay.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,6 @@ const CLOCK_TICKS: u64 = 1_000 / TICK_MS;
 /// During a memory shortage, completed and cancelled jobs may use 1/16 of the queue's memory. A
 /// queue that has drained can then accept jobs again soon.
 const FINISHED_PART: u64 = 16;
-
-/// Failed jobs may use 1/4 of the queue's memory, because users may want to inspect them. The
-/// cluster's limits use the same share.
-const DEAD_PART: u64 = 4;
 
 /// While disk space is low, the node keeps this many bytes of completed and cancelled jobs.
 const FINISHED_BYTES_KEPT: u64 = 32 << 20;
@@ -55,9 +51,8 @@ impl ShortPeers {
 pub(in crate::replica) struct Shortage {
     room: Room,
     pub(in crate::replica) peers: ShortPeers,
-    /// The queue's size when this leader's shortage began. The shares above are fractions of this
-    /// size. If the shares used the current size, each purge would shrink them until no job was
-    /// left.
+    /// The queue's size when this leader's shortage began. [`FINISHED_PART`] is a fraction of this
+    /// size. If it used the current size, each purge would shrink the share until no job was left.
     began_bytes: Option<u64>,
     /// The last entry that purged jobs because of a shortage.
     forgotten_at: Option<Index>,
@@ -106,8 +101,8 @@ impl<W> Replica<W> {
             (None, None) => return None,
         };
         let text = format!(
-            "{text} to accept more jobs: retry when some jobs have finished, cancel jobs, or add \
-             memory"
+            "{text} to accept more jobs: retry when some jobs have finished, cancel jobs, purge \
+             failed jobs, or add memory"
         );
         Some(Refusal::exhausted(text, RETRY_AFTER_MS))
     }
@@ -122,7 +117,7 @@ impl<W> Replica<W> {
         self.no_room().filter(|_| self.machine.is_new(job))
     }
 
-    /// Proposes purges of finished jobs while memory or disk space is low.
+    /// Proposes purges of completed and cancelled jobs while memory or disk space is low.
     pub(in crate::replica) fn make_room(&mut self) {
         if self.no_memory().is_none() {
             self.capacity.memory.began_bytes = None;
@@ -136,7 +131,7 @@ impl<W> Replica<W> {
         if self.is_forgetting() {
             return;
         }
-        let ids = self.machine.ended_beyond(room / FINISHED_PART, room / DEAD_PART, FORGOTTEN_MAX);
+        let ids = self.machine.ended_beyond(room / FINISHED_PART, u64::MAX, FORGOTTEN_MAX);
         self.forget_ended(ids, "memory");
     }
 
@@ -147,7 +142,7 @@ impl<W> Replica<W> {
 
     fn forget_ended(&mut self, ids: Vec<JobId>, scarce: &str) {
         if !ids.is_empty() {
-            log::info!("low on {scarce}: purging {} finished jobs", ids.len());
+            log::info!("low on {scarce}: purging {} completed or cancelled jobs", ids.len());
             let command = match self.machine.level() >= Level::ORDERING {
                 true => Command::DropJob(ids),
                 false => Command::PurgeJob(ids),
