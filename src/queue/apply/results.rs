@@ -1,9 +1,12 @@
 //! Keeps large results and the output of failed attempts, and retains the inputs of unfinished
-//! jobs.
+//! and failed jobs.
 //!
 //! Inputs are retained lazily. When retention reaches a job that has a reader, the job leaves the
 //! retention indexes instead of being purged. It returns to them after the reader has finished.
 //! Each entry moves a bounded number of jobs, so a batch may have any size.
+//!
+//! From [`Level::RESILIENCE`] on, a failed reader keeps its inputs until it is purged. That can
+//! take months, so those inputs are *evicted* if an unfinished reader needs their space.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -13,6 +16,8 @@ use bytes::Bytes;
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::job::{OUTPUT_BYTES_MAX, Status, Verdict};
 use crate::jobs::output_layout::Layout;
+use crate::queue::index::relations::InputUse;
+use crate::queue::index::results::Results;
 use crate::queue::job::{Ending, Job};
 use crate::queue::kept_output::KeptOutput;
 use crate::queue::machine::Machine;
@@ -21,7 +26,7 @@ use crate::types::{JobId, Level};
 /// The part of a job's state that the indexes of related jobs depend on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::queue) struct ReaderState {
-    is_reader: bool,
+    usage: InputUse,
     retained_for: Option<JobId>,
 }
 
@@ -29,8 +34,8 @@ impl ReaderState {
     #[inline]
     pub(in crate::queue) fn of(job: &Job) -> Option<Self> {
         job.extra.as_ref()?;
-        let (is_reader, retained_for) = (job.is_reader(), job.retained_for());
-        (is_reader || retained_for.is_some()).then_some(Self { is_reader, retained_for })
+        let (usage, retained_for) = (InputUse::of(job), job.retained_for());
+        (usage != InputUse::Done || retained_for.is_some()).then_some(Self { usage, retained_for })
     }
 }
 
@@ -42,7 +47,12 @@ impl Job {
 
     /// Returns whether the job is unfinished and may have inputs.
     pub(crate) fn is_reader(&self) -> bool {
-        !self.status.is_final() && self.asked().is_some_and(|it| it.hold || !it.after.is_empty())
+        !self.status.is_final() && self.has_inputs()
+    }
+
+    /// Returns whether the job is a dependent or a callback.
+    pub(crate) fn has_inputs(&self) -> bool {
+        self.asked().is_some_and(|it| it.hold || !it.after.is_empty())
     }
 
     pub(in crate::queue) fn drop_kept_output(&mut self) {
@@ -117,27 +127,78 @@ impl Machine {
     }
 
     /// Retains a finished job if it has a reader and the budget allows it. Returns whether the job
-    /// must not be purged.
+    /// must not be purged yet. To make room, one call evicts at most one job, and the caller comes
+    /// back to this job later.
     pub(super) fn retain_for_reader(&mut self, id: JobId) -> bool {
         let job = self.jobs.get(&id).filter(|job| job.status.is_final());
         let Some(job) = job.filter(|_| self.level >= Level::RESULTS) else { return false };
+        let unfinished = self.reader_of(job, InputUse::Unfinished);
+        let failed = || self.reader_of(job, InputUse::Failed).filter(|_| self.keeps_for_retries());
+        let Some(reader) = unfinished.or_else(failed) else { return false };
+        if self.indexes.results().can_retain(job, &self.limits) {
+            self.set_retained_for(id, Some(reader));
+            return true;
+        }
+        unfinished.is_some() && Results::can_retain_alone(job, &self.limits) && self.evict_input()
+    }
+
+    /// Returns whether failed jobs keep their inputs.
+    fn keeps_for_retries(&self) -> bool {
+        self.level >= Level::RESILIENCE
+    }
+
+    /// Returns a job with this use that has `job` as an input.
+    fn reader_of(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let callback = job.batch().and_then(|(callback, _)| self.jobs.get(&callback));
         let callback = callback.filter(|it| {
-            it.sequence < job.sequence && it.members().is_some() && !it.status.is_final()
+            it.sequence < job.sequence && it.members().is_some() && InputUse::of(it) == usage
         });
-        let reader = callback.map(|it| it.id).or_else(|| self.relations.last_dependent(job));
-        let reader = reader.filter(|_| self.indexes.results().can_retain(job, &self.limits));
-        let Some(reader) = reader else { return false };
-        self.set_retained_for(id, Some(reader));
+        callback.map(|it| it.id).or_else(|| self.relations.last_dependent(job, usage))
+    }
+
+    /// Returns a job that is retained for a failed reader.
+    fn evictable_input(&self) -> Option<&Arc<Job>> {
+        let reader = self.relations.first_failed_reader().filter(|_| self.keeps_for_retries())?;
+        self.jobs.get(&self.indexes.results().first_retained_for(reader)?)
+    }
+
+    /// Purges an input of a failed reader, or passes it on to an unfinished reader. Returns `false`
+    /// if there is no such input.
+    fn evict_input(&mut self) -> bool {
+        let Some(job) = self.evictable_input() else { return false };
+        let (id, is_dead) = (job.id, job.status == Status::Failed);
+        if let reader @ Some(_) = self.reader_of(job, InputUse::Unfinished) {
+            self.set_retained_for(id, reader);
+        } else {
+            self.forget(id);
+            self.dead_dropped += u64::from(is_dead);
+        }
         true
     }
 
-    /// Returns at most `most` jobs whose readers have finished to the retention indexes.
+    /// Returns a reader that no longer needs the jobs that are retained for it.
+    fn finished_reader(&self) -> Option<JobId> {
+        let failed = self.relations.first_failed_reader().filter(|_| !self.keeps_for_retries());
+        failed.into_iter().chain(self.relations.first_finished_reader()).min()
+    }
+
+    /// Returns whether [`Machine::release_retained`] has work to do.
+    pub(in crate::queue) fn has_inputs_to_release(&self) -> bool {
+        self.finished_reader().is_some()
+            || self.indexes.results().exceeds_budget(&self.limits)
+                && self.evictable_input().is_some()
+    }
+
+    /// Returns jobs whose readers have finished to the retention indexes, and then evicts inputs
+    /// that exceed a lowered budget. Handles at most `most` jobs.
     pub(super) fn release_retained(&mut self, most: usize) {
         for _ in 0..most {
-            let Some(reader) = self.relations.first_finished_reader() else { return };
-            let id = self.indexes.results().first_retained_for(reader);
-            self.set_retained_for(id.expect("a listed reader has a retained job"), None);
+            if let Some(reader) = self.finished_reader() {
+                let id = self.indexes.results().first_retained_for(reader);
+                self.set_retained_for(id.expect("a listed reader has a retained job"), None);
+            } else if !(self.indexes.results().exceeds_budget(&self.limits) && self.evict_input()) {
+                return;
+            }
         }
     }
 
@@ -154,9 +215,9 @@ impl Machine {
     ) {
         let readers = [before, now].into_iter().flatten().filter_map(|state| state.retained_for);
         for reader in readers.chain([id]) {
-            let is_listed = self.indexes.results().first_retained_for(reader).is_some()
-                && !self.jobs.get(&reader).is_some_and(|job| job.is_reader());
-            self.relations.set_finished_reader(reader, is_listed);
+            let has_retained = self.indexes.results().first_retained_for(reader).is_some();
+            let usage = || self.jobs.get(&reader).map_or(InputUse::Done, |job| InputUse::of(job));
+            self.relations.set_reader(reader, has_retained.then(usage));
         }
     }
 }

@@ -98,7 +98,7 @@ impl Machine {
         true
     }
 
-    /// Purges a job that is beyond a limit, unless it is the input of an unfinished job.
+    /// Purges a job that is beyond a limit, unless it is retained as an input.
     fn expire_job(&mut self, id: JobId, is_dead: bool) {
         if !self.retain_for_reader(id) {
             self.forget(id);

@@ -17,7 +17,7 @@ impl Machine {
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<Millis> {
         if self.dependencies.is_due()
-            || self.relations.first_finished_reader().is_some()
+            || self.has_inputs_to_release()
             || self.beyond_limits().is_some()
         {
             return Some(self.now);

@@ -1,25 +1,53 @@
 //! The indexes of related jobs: the members of each batch, the jobs of each cron, and the readers
 //! of each result.
 
+use crate::jobs::job::Status;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;
 use crate::types::{CronName, JobId};
 
-/// A *reader* is an unfinished job that has inputs: a dependent or a callback.
+/// Whether a job still needs its inputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::queue) enum InputUse {
+    /// The job is pending or running.
+    Unfinished,
+    /// The job has failed, and needs its inputs if it is retried.
+    Failed,
+    /// The job has no inputs, or is done with them.
+    Done,
+}
+
+impl InputUse {
+    /// A failed job that is past its own retention limit keeps no inputs. Otherwise failed jobs
+    /// could retain each other forever.
+    pub(in crate::queue) fn of(job: &Job) -> Self {
+        match job.status {
+            _ if !job.has_inputs() => Self::Done,
+            Status::Pending | Status::Running => Self::Unfinished,
+            Status::Failed if job.retained_for().is_none() => Self::Failed,
+            Status::Failed | Status::Completed | Status::Cancelled => Self::Done,
+        }
+    }
+}
+
+/// A *reader* is a job that has inputs: a dependent or a callback. These indexes do not depend on
+/// the level, so a rise of the level needs no rebuild.
 ///
 /// - `members` has every job with the `batch` option, by callback and sequence number.
 ///   `member_counts` counts them.
 /// - `cron_jobs` has every job with the `cron` option.
 /// - `dependents` has every unfinished job once for each prerequisite, by prerequisite and sequence
-///   number.
-/// - `finished_readers` has the ids that are no longer readers, but for which jobs are still
-///   retained.
+///   number. `failed_dependents` has the same for [`InputUse::Failed`].
+/// - `failed_readers` and `finished_readers` have the ids for which jobs are retained, if their use
+///   is [`InputUse::Failed`] and [`InputUse::Done`] respectively.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Relations {
     members: Ordered<(JobId, u64), JobId>,
     member_counts: Ordered<JobId, u64>,
     cron_jobs: Ordered<(CronName, JobId), ()>,
     dependents: Ordered<(JobId, u64), JobId>,
+    failed_dependents: Ordered<(JobId, u64), JobId>,
+    failed_readers: Ordered<JobId, ()>,
     finished_readers: Ordered<JobId, ()>,
 }
 
@@ -32,7 +60,7 @@ impl Relations {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.insert((cron.name.clone(), job.id), ());
         }
-        if !job.status.is_final() {
+        if InputUse::of(job) != InputUse::Done {
             self.update_dependent(job);
         }
     }
@@ -49,23 +77,31 @@ impl Relations {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.remove(&(cron.name.clone(), job.id));
         }
+        self.set_dependent(job, InputUse::Done);
     }
 
-    /// Updates `dependents` after a job has finished or was retried.
+    /// Updates the dependents after a job's [`InputUse`] has changed.
     pub(in crate::queue) fn update_dependent(&mut self, job: &Job) {
+        self.set_dependent(job, InputUse::of(job));
+    }
+
+    fn set_dependent(&mut self, job: &Job, usage: InputUse) {
         for id in job.options().after.as_slice() {
-            match job.status.is_final() {
-                true => self.dependents.remove(&(*id, job.sequence)),
-                false => self.dependents.insert((*id, job.sequence), job.id),
-            };
+            let key = (*id, job.sequence);
+            set(&mut self.dependents, key, (usage == InputUse::Unfinished).then_some(job.id));
+            set(&mut self.failed_dependents, key, (usage == InputUse::Failed).then_some(job.id));
         }
     }
 
-    /// Returns the newest unfinished job that has `job` as a prerequisite. A dependent that is
+    /// Returns the newest job with this use that has `job` as a prerequisite. A dependent that is
     /// older than `job` refers to a purged job with the same id.
-    pub(in crate::queue) fn last_dependent(&self, job: &Job) -> Option<JobId> {
-        let ((id, sequence), dependent) =
-            self.dependents.below(Some(&(job.id, u64::MAX))).next()?;
+    pub(in crate::queue) fn last_dependent(&self, job: &Job, usage: InputUse) -> Option<JobId> {
+        let dependents = match usage {
+            InputUse::Unfinished => &self.dependents,
+            InputUse::Failed => &self.failed_dependents,
+            InputUse::Done => return None,
+        };
+        let ((id, sequence), dependent) = dependents.below(Some(&(job.id, u64::MAX))).next()?;
         (*id == job.id && *sequence > job.sequence).then_some(*dependent)
     }
 
@@ -112,14 +148,26 @@ impl Relations {
         first.into_iter().chain(rest)
     }
 
-    pub(in crate::queue) fn set_finished_reader(&mut self, reader: JobId, is_listed: bool) {
-        match is_listed {
-            true => self.finished_readers.insert(reader, ()),
-            false => self.finished_readers.remove(&reader),
-        };
+    /// Records a reader's use of the jobs that are retained for it, or `None` if there are none.
+    pub(in crate::queue) fn set_reader(&mut self, reader: JobId, usage: Option<InputUse>) {
+        set(&mut self.failed_readers, reader, (usage == Some(InputUse::Failed)).then_some(()));
+        set(&mut self.finished_readers, reader, (usage == Some(InputUse::Done)).then_some(()));
+    }
+
+    pub(in crate::queue) fn first_failed_reader(&self) -> Option<JobId> {
+        self.failed_readers.get_min().map(|(id, ())| *id)
     }
 
     pub(in crate::queue) fn first_finished_reader(&self) -> Option<JobId> {
         self.finished_readers.get_min().map(|(id, ())| *id)
+    }
+}
+
+/// Inserts a key if it has a value, and removes it otherwise.
+fn set<K: Ord + Clone, V: Clone>(map: &mut Ordered<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => drop(map.insert(key, value)),
+        None if map.is_empty() => {}
+        None => drop(map.remove(&key)),
     }
 }

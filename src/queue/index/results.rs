@@ -8,7 +8,7 @@ use crate::queue::job::Job;
 use crate::queue::queues::QueueCounts;
 use crate::types::{JobId, QueueName};
 
-/// A *retained* job is past its retention limit, but is the input of an unfinished job, its reader.
+/// A *retained* job is past its retention limit, but is the input of another job, its reader.
 /// Retained jobs do not count toward the retention limits, but have a budget of their own.
 ///
 /// - `outputs` has the jobs with a [`crate::queue::kept_output::KeptOutput`].
@@ -38,6 +38,11 @@ impl RetainedSize {
             memory_bytes: job.weight() - job.stored_bytes(),
             disk_output_bytes: job.stored_output_len() as u64,
         }
+    }
+
+    fn fits(self, limits: &Limits) -> bool {
+        self.memory_bytes <= limits.ended_memory_bytes_max()
+            && self.disk_output_bytes <= limits.resident_bytes_max
     }
 }
 
@@ -87,9 +92,21 @@ impl Results {
     /// so without a budget the results of one large batch could fill every node's memory or disk.
     pub(in crate::queue) fn can_retain(&self, job: &Job, limits: &Limits) -> bool {
         let (used, size) = (self.retained_size, RetainedSize::of(job));
-        let has_memory = used.memory_bytes + size.memory_bytes <= limits.ended_memory_bytes_max();
-        let has_disk = used.disk_output_bytes + size.disk_output_bytes <= limits.resident_bytes_max;
-        job.retained_for().is_some() || has_memory && has_disk
+        let total = RetainedSize {
+            memory_bytes: used.memory_bytes + size.memory_bytes,
+            disk_output_bytes: used.disk_output_bytes + size.disk_output_bytes,
+        };
+        job.retained_for().is_some() || total.fits(limits)
+    }
+
+    /// Returns whether the budget would have room for `job` if no other job were retained.
+    pub(in crate::queue) fn can_retain_alone(job: &Job, limits: &Limits) -> bool {
+        RetainedSize::of(job).fits(limits)
+    }
+
+    /// Returns whether the budget was lowered below the size of the retained jobs.
+    pub(in crate::queue) fn exceeds_budget(&self, limits: &Limits) -> bool {
+        !self.retained_size.fits(limits)
     }
 
     /// Iterates over (reader, retained job).

@@ -177,10 +177,12 @@ impl Machine {
                 self.list_ids(filter, ids)
             }
             (Some(Status::Completed | Status::Cancelled), _)
-                if self.indexes.finished().len() < COLLECTED_MAX.min(self.jobs.len() / 8)
-                    && self.indexes.results().retained_len() == 0 =>
+                if self.indexes.finished().len() + self.indexes.results().retained_len()
+                    < COLLECTED_MAX.min(self.jobs.len() / 8) =>
             {
-                self.list_ids(filter, self.indexes.finished().values().copied().collect())
+                let retained = self.indexes.results().retained().map(|(_, id)| id);
+                let ids = self.indexes.finished().values().copied().chain(retained);
+                self.list_ids(filter, ids.collect())
             }
             (Some(Status::Failed), _) => {
                 self.page_of(filter, filter.rest(self.indexes.dead_ids()).map(|(id, ())| *id))

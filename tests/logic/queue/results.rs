@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftq::jobs::command::{AddCron, Command, Limits, StatusUpdate, SubmitOutcome};
 use raftq::jobs::cron::{CronChange, Missed, NewCron, Placing};
-use raftq::jobs::dependencies::JobIds;
 use raftq::jobs::dependencies::inputs::{InputPage, ReadInputs};
+use raftq::jobs::dependencies::{AfterFailed, JobIds};
 use raftq::jobs::job::{Body, JobView, NewJob, Status, Verdict};
 use raftq::jobs::options::Options;
 use raftq::jobs::queue_rules::{QueueChange, Retain};
@@ -17,6 +17,7 @@ use raftq::types::{CronName, Fence, JobId, Level, Millis, QueueName};
 use raftq::wire::message::{Code, Reply, Request};
 
 use super::crons::cron;
+use super::level::raise;
 use super::support::{Rig, command, id, verdict};
 
 fn rig(limits: Limits) -> Rig {
@@ -231,6 +232,111 @@ fn retained_inputs_have_a_budget_in_memory_and_on_disk() {
         request.partial = true;
         assert_eq!(read(&rig, request).unwrap().purged, 8 - kept);
     }
+}
+
+/// Lets retention finish its work, with a snapshot after every entry.
+fn finish_purging(rig: &mut Rig) {
+    rig.pass(10_000);
+    for _ in 0..20 {
+        restore(rig);
+        if rig.machine.next_wake_ms().is_none_or(|at| at.0 > rig.now) {
+            return;
+        }
+        rig.apply(Command::Tick);
+    }
+    panic!("retention does not come to rest");
+}
+
+#[test]
+fn failed_job_keeps_its_inputs_also_if_it_failed_before_level_8() {
+    let rule = QueueChange::Retain(Some(Retain { count: Some(0), ..Retain::default() }));
+    for change in [
+        Command::SetLimits(Limits { finished_count_max: 0, ..Limits::default() }),
+        Command::ChangeQueue(QueueName::default(), rule),
+        Command::DropJob(vec![id(2), id(5)]),
+    ] {
+        for (level, kept) in [(Level::RESULTS, 0), (Level::RESILIENCE, 2)] {
+            let mut rig = rig(Limits::default());
+            rig.submit_commands([5]);
+            submit(
+                &mut rig,
+                1,
+                Options { hold: true, after_failed: Some(AfterFailed::Fail), ..after(&[5]) },
+            );
+            submit(&mut rig, 2, member());
+            submit(&mut rig, 3, member());
+            rig.apply(Command::CloseBatch(id(1)));
+            for number in [5, 2, 3] {
+                run(&mut rig, number, number != 3, number.to_string());
+            }
+            raise(&mut rig, level);
+            rig.apply(change.clone());
+            finish_purging(&mut rig);
+            assert_eq!(rig.machine.counts().completed, kept);
+            if kept > 0 {
+                rig.apply(Command::RetryJob(vec![id(1), id(3)]));
+                run(&mut rig, 3, true, "3");
+                finish_purging(&mut rig);
+                assert_eq!(results(&rig, 1), ["5", "2", "3"]);
+            }
+        }
+    }
+}
+
+#[test]
+fn level_can_rise_while_the_inputs_of_a_failed_job_are_being_released() {
+    let mut rig = rig(Limits { finished_count_max: 0, ..Limits::default() });
+    submit(&mut rig, 1, Options { hold: true, ..Options::default() });
+    for number in 100..170 {
+        submit(&mut rig, number, member());
+        run(&mut rig, number, true, "");
+    }
+    rig.apply(Command::CloseBatch(id(1)));
+    run(&mut rig, 1, false, "");
+    raise(&mut rig, Level::RESILIENCE);
+    restore(&mut rig);
+    rig.apply(Command::DropJob(vec![id(1)]));
+    finish_purging(&mut rig);
+    assert_eq!(rig.machine.counts().completed, 4);
+    rig.apply(Command::PurgeJob(vec![id(1)]));
+    assert_eq!(listed(&rig, Filter::default()), []);
+}
+
+#[test]
+fn inputs_of_failed_jobs_yield_to_unfinished_jobs_and_to_a_lower_budget() {
+    // The budget has room for six of these results.
+    let limits = Limits { finished_count_max: 0, resident_bytes_max: 400_000, ..Limits::default() };
+    let mut rig = rig(limits);
+    raise(&mut rig, Level::RESILIENCE);
+    rig.submit_commands(10..18);
+    submit(&mut rig, 1, after(&[10, 11, 12, 13, 14, 15]));
+    (10..16).for_each(|number| run(&mut rig, number, true, vec![0; 15_000]));
+    run(&mut rig, 1, false, "");
+    submit(&mut rig, 2, after(&[10, 16, 17]));
+    (16..18).for_each(|number| run(&mut rig, number, true, vec![0; 15_000]));
+    finish_purging(&mut rig);
+    assert_eq!(listed(&rig, Filter::default()), [1, 2, 10, 13, 14, 15, 16, 17].map(id));
+    rig.apply(Command::SetLimits(Limits { resident_bytes_max: 100_000, ..limits }));
+    finish_purging(&mut rig);
+    assert_eq!(listed(&rig, Filter::default()), [1, 2, 10, 16, 17].map(id));
+}
+
+#[test]
+fn failed_jobs_that_are_inputs_of_each_other_expire() {
+    let mut rig = rig(Limits { dead_age_ms_max: 1000, ..Limits::default() });
+    raise(&mut rig, Level::RESILIENCE);
+    submit(
+        &mut rig,
+        1,
+        Options { hold: true, after_failed: Some(AfterFailed::Fail), ..after(&[]) },
+    );
+    submit(&mut rig, 2, Options { ttl_ms: Some(10), ..after(&[1]) });
+    rig.pass(20);
+    submit(&mut rig, 3, Options { batch: Some(id(1)), ..after(&[2]) });
+    rig.apply(Command::CloseBatch(id(1)));
+    assert_eq!(rig.machine.counts().failed, 3);
+    finish_purging(&mut rig);
+    assert_eq!(rig.machine.counts().dead_dropped, 3);
 }
 
 #[test]
