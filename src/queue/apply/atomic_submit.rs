@@ -32,11 +32,15 @@ impl Machine {
             // created.
             let replaces = job.options.as_ref().filter(|options| options.replace);
             let holder = replaces.and_then(|options| self.holder_of(&job.queue, options));
-            let alone =
-                match holder.filter(|holder| *holder != job.id && places.contains_key(holder)) {
-                    Some(holder) => SubmitOutcome::Taken(holder),
-                    None => self.submit(job, &together, events),
-                };
+            let user = replaces.and_then(|options| self.user_to_replace(&job.queue, options));
+            let is_sibling = |other: &JobId| *other != job.id && places.contains_key(other);
+            let alone = match holder
+                .filter(is_sibling)
+                .or_else(|| user.filter(is_sibling).filter(|_| !self.is_known(job.id)))
+            {
+                Some(holder) => SubmitOutcome::Taken(holder),
+                None => self.submit(job, &together, events),
+            };
             let outcome = match alone {
                 taken @ (SubmitOutcome::Created | SubmitOutcome::Known) => {
                     created.push(taken == SubmitOutcome::Created);

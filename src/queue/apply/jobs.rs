@@ -97,7 +97,7 @@ impl Machine {
             Some(_) => return SubmitOutcome::AlreadyExists,
             None => {}
         }
-        let replaced = match options.map_or(Ok(None), |options| self.to_replace(new, options)) {
+        let replaced = match options.map_or(Ok([None; 2]), |it| self.to_replace(new, it)) {
             Ok(replaced) => replaced,
             Err(outcome) => return outcome,
         };
@@ -112,8 +112,8 @@ impl Machine {
             Ok(tie) => tie,
             Err(refused) => return refused,
         };
-        // The new job can no longer be rejected, so it is now safe to cancel the old job.
-        if let Some(old) = replaced {
+        // The new job can no longer be rejected, so it is now safe to cancel the old jobs.
+        for old in replaced.into_iter().flatten() {
             let reason = format!("replaced by job {}", new.id);
             self.end(old, End::decided(Status::Cancelled, &reason), events);
         }

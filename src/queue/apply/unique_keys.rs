@@ -47,9 +47,44 @@ impl Machine {
         self.uniques.set_released(place, id);
     }
 
-    /// Checks whether a new job may take its unique key. Returns the pending job to replace, if
-    /// any.
+    /// Checks whether a new job may take its unique key. Returns the pending jobs to replace: the
+    /// key's holder, and its user.
     pub(in crate::queue) fn to_replace(
+        &self,
+        new: &NewJob,
+        options: &Options,
+    ) -> Result<[Option<JobId>; 2], SubmitOutcome> {
+        let holder = self.holder_to_replace(new, options)?;
+        match self.user_to_replace(&new.queue, options).filter(|user| Some(*user) != holder) {
+            Some(user) if self.is_tied_to_others(user) => {
+                match self.is_same_but_for_replace(user, new, options) {
+                    true => Ok([holder, None]),
+                    false => Err(SubmitOutcome::Untied(Untied::HolderAwaited(user))),
+                }
+            }
+            user => Ok([holder, user]),
+        }
+    }
+
+    /// Returns the key's user if it waits for another attempt and a new job asks to replace it. A
+    /// job that names the user as a prerequisite asks to run after it instead.
+    pub(super) fn user_to_replace(&self, queue: &QueueName, options: &Options) -> Option<JobId> {
+        if !options.replace || self.level < Level::RESILIENCE {
+            return None;
+        }
+        let user = self.uniques.released_by(&(queue.clone(), options.unique.clone()?))?;
+        let is_pending = self.status_of(user) == Some(Status::Pending);
+        (is_pending && !options.after.contains(user)).then_some(user)
+    }
+
+    /// Returns whether cancelling a job would affect its dependents or its batch. Such a job is not
+    /// replaced.
+    fn is_tied_to_others(&self, id: JobId) -> bool {
+        self.dependencies.is_awaited(id)
+            || self.jobs.get(&id).is_some_and(|job| job.options().hold || job.batch().is_some())
+    }
+
+    fn holder_to_replace(
         &self,
         new: &NewJob,
         options: &Options,
@@ -61,14 +96,7 @@ impl Machine {
             }
             return Err(SubmitOutcome::Taken(holder));
         }
-        // A job with dependents is not replaced, because cancelling it would affect the dependents
-        // too.
-        let is_awaited = self.dependencies.is_awaited(holder)
-            || options.after.contains(holder)
-            || self
-                .jobs
-                .get(&holder)
-                .is_some_and(|job| job.options().hold || job.batch().is_some());
+        let is_awaited = self.is_tied_to_others(holder) || options.after.contains(holder);
         let why = match self.status_of(holder) {
             Some(Status::Pending) if is_awaited => Untied::HolderAwaited(holder),
             Some(Status::Pending) => return Ok(Some(holder)),

@@ -18,6 +18,7 @@ mod options;
 mod ordering;
 mod properties;
 mod queues;
+mod replace_started;
 mod replay;
 mod results;
 mod retention;
