@@ -484,7 +484,7 @@ fn workers(look: &Look, limit: usize) -> String {
         table.row(vec![
             worker.id.to_string(),
             worker.intake.beside(worker.state.as_str()),
-            worker.running.len().to_string(),
+            look.machine.occupied_slots(worker).to_string(),
             worker.slots.to_string(),
             serves,
             option((!worker.tags.is_empty()).then(|| worker.tags.joined())),

@@ -225,7 +225,7 @@ impl Machine {
         let class = job.class();
         let fits = job.is_ready()
             && worker.incarnation == pair.incarnation
-            && worker.is_free()
+            && self.is_worker_free(worker)
             && worker.takes(&class)
             && self.indexes.ruled_queue(&job.queue).is_none_or(|it| it.room(self.now) > 0)
             && self.group_admits(job);

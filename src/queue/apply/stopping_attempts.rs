@@ -3,7 +3,8 @@
 //! From [`Level::ORDERING`] on, such an attempt still counts toward the limits of its queue and
 //! group, holds its unique key and blocks its dependents. The attempt ends when its worker confirms
 //! the stop or goes away. The leader can also expire the attempt. The record is separate from the
-//! job, which may be retried or purged meanwhile.
+//! job, which may be retried or purged meanwhile. From [`Level::RESILIENCE`] on, the attempt also
+//! occupies its worker's slot.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use crate::jobs::job::Status;
 use crate::queue::apply::timeouts::grace_ms;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::unique_keys::Place;
+use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -75,6 +77,8 @@ pub(crate) struct Stopping {
     attempts: OrdMap<JobId, StoppingAttempt>,
     by_deadline: OrdMap<(Millis, JobId), ()>,
     by_worker: OrdMap<(WorkerId, Millis, JobId), ()>,
+    /// The number of attempts of each incarnation. No count is 0.
+    counts: OrdMap<(WorkerId, Incarnation), u32>,
     by_key: OrdMap<(Place, JobId), ()>,
     by_batch: OrdMap<(JobId, JobId), ()>,
     sum: Sum,
@@ -139,6 +143,7 @@ impl Stopping {
         self.sum.add(attempt.record());
         self.by_deadline.insert((attempt.deadline_ms, job), ());
         self.by_worker.insert((attempt.worker.clone(), attempt.deadline_ms, job), ());
+        *self.counts.entry((attempt.worker.clone(), attempt.incarnation)).or_default() += 1;
         self.by_key.extend(attempt.place().map(|place| ((place, job), ())));
         self.by_batch.extend(attempt.batch.map(|callback| ((callback, job), ())));
         let former = self.attempts.insert(job, attempt);
@@ -150,6 +155,10 @@ impl Stopping {
         self.sum.take(attempt.record());
         self.by_deadline.remove(&(attempt.deadline_ms, job));
         self.by_worker.remove(&(attempt.worker.clone(), attempt.deadline_ms, job));
+        let owner = (attempt.worker.clone(), attempt.incarnation);
+        if let Some(count @ 2..) = self.counts.remove(&owner) {
+            self.counts.insert(owner, count - 1);
+        }
         if let Some(place) = attempt.place() {
             self.by_key.remove(&(place, job));
         }
@@ -163,6 +172,29 @@ impl Stopping {
 impl Machine {
     pub(crate) fn stopping(&self) -> &Stopping {
         &self.stopping
+    }
+
+    /// Returns how many of a worker's slots are occupied by stopping attempts.
+    pub(in crate::queue) fn stopping_slots(&self, worker: &Worker) -> u32 {
+        if self.stopping.is_empty()
+            || self.level < Level::RESILIENCE
+            || worker.state != WorkerState::Live
+        {
+            return 0;
+        }
+        self.stopping.counts.get(&(worker.id.clone(), worker.incarnation)).copied().unwrap_or(0)
+    }
+
+    /// Returns how many of a worker's slots are occupied by running or stopping attempts. Just
+    /// after the level has risen, there may be more attempts than slots.
+    pub(crate) fn occupied_slots(&self, worker: &Worker) -> u32 {
+        let running = u32::try_from(worker.running.len()).unwrap_or(u32::MAX);
+        running.saturating_add(self.stopping_slots(worker)).min(worker.slots)
+    }
+
+    /// Like [`Worker::is_free`], but also counts stopping attempts.
+    pub(in crate::queue) fn is_worker_free(&self, worker: &Worker) -> bool {
+        worker.is_free() && self.occupied_slots(worker) < worker.slots
     }
 
     /// Records the withdrawal of a running job's attempt.

@@ -46,9 +46,10 @@ impl Machine {
         if self.level < Level::ORDERING || is_planted(Bug::TimeoutUnenforced) {
             return None;
         }
-        // A stopping attempt may still occupy the worker slot that this job needs.
+        // Below `Level::RESILIENCE`, a stopping attempt may occupy the slot that this job needs.
         let slot_free = self.stopping.of_worker(&run.worker).next().map(|it| it.deadline_ms);
-        let start = slot_free.unwrap_or_default().max(self.now);
+        let start =
+            slot_free.filter(|_| self.level < Level::RESILIENCE).unwrap_or_default().max(self.now);
         let delay_ms = if job.attempt >= PROBATION_ATTEMPT { PROBATION_DELAY_MS_MAX } else { 0 };
         let allowed_ms = timeout_ms.saturating_add(grace_ms(job.options()) + delay_ms);
         Some(Millis(start.0.saturating_add(allowed_ms)))

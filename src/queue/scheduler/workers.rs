@@ -47,7 +47,7 @@ pub(super) struct Workers<'a> {
     alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &'a Proposed,
     pools: Vec<Pool<'a>>,
-    /// Unexamined workers, ranked without proposals.
+    /// Unexamined workers, ranked without proposals and stopping attempts.
     rest: Peekable<Box<dyn Iterator<Item = &'a Place> + 'a>>,
     /// Examined workers.
     candidates: BTreeMap<WorkerId, Candidate>,
@@ -85,7 +85,7 @@ impl<'a> Workers<'a> {
         loop {
             self.renew(pool);
             let best = self.pools.get(pool)?.workers.peek().map(|it| &it.0);
-            // Proposals can only worsen an unexamined worker's rank.
+            // Proposals and stopping attempts can only worsen an unexamined worker's rank.
             let unseen_is_no_better = match (best, self.rest.peek()) {
                 (_, None) => true,
                 (None, Some(_)) => false,
@@ -122,6 +122,7 @@ impl<'a> Workers<'a> {
             return;
         }
         let mut standing = standing_without_proposals(place);
+        standing.load.running = self.machine.occupied_slots(worker);
         if let Some(taken) = self.proposed.of_worker(&worker.id, worker.incarnation) {
             standing.load.running += taken.slots;
             standing.chosen = Chosen::Proposed(taken.number);

@@ -47,9 +47,7 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
     match request {
         Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
         Request::ReadInputs(read) => inputs(machine, read).unwrap_or_else(Reply::Refused),
-        Request::ListWorkers => {
-            Reply::Workers(machine.workers().map(|worker| worker_view(worker)).collect())
-        }
+        Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
         Request::ListQueues(filter) => list_queues(machine, filter),
         Request::ListGroups { queues, limit } => {
             let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
@@ -264,6 +262,13 @@ pub fn job_filter(filter: &Filter) -> JobFilter {
         previews: filter.previews,
         limit: if asked == 0 { LIST_JOBS_DEFAULT } else { asked.min(LIST_JOBS_MAX) },
     }
+}
+
+/// Describes all workers. Stopping attempts count as running, because they occupy slots.
+pub(crate) fn worker_views(machine: &Machine) -> impl Iterator<Item = WorkerView> {
+    machine
+        .workers()
+        .map(|it| WorkerView { running: machine.occupied_slots(it), ..worker_view(it) })
 }
 
 #[must_use]

@@ -29,7 +29,7 @@ use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::queue_rules::in_words;
 use crate::net::replica_queries;
-use crate::replica::reads::from_image::worker_view;
+use crate::replica::reads::from_image::worker_views;
 use crate::types::{
     CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
 };
@@ -63,7 +63,7 @@ pub(super) async fn list(mut call: Call) -> Result<Read<WorkersShape>, Refusal> 
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, |machine| {
-        let views = machine.workers().map(|worker| worker_view(worker));
+        let views = worker_views(machine);
         let workers: Vec<WorkerShape> = views.map(|view| WorkerShape::from(&view)).collect();
         Ok(WorkersShape { workers, index: Number(machine.applied_index().0) })
     })

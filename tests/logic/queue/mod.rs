@@ -24,6 +24,7 @@ mod results;
 mod retention;
 mod saying;
 mod scheduling;
+mod stopping_slots;
 mod support;
 mod unique;
 mod why;
