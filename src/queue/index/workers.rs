@@ -219,6 +219,7 @@ pub struct Place {
 /// - `free` holds the ranks of exactly the workers that are live, open and have a free slot.
 /// - `offers` counts the workers in `free` per kind of job. No count is 0.
 /// - `free_tags` counts the workers in `free` per tag. No count is 0.
+/// - `tagged` has each live worker once for each of its tags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registry {
     workers: OrdMap<WorkerId, Arc<Worker>>,
@@ -226,6 +227,7 @@ pub struct Registry {
     free: OrdMap<Place, ()>,
     offers: OrdMap<Work, u64>,
     free_tags: OrdMap<Tag, u64>,
+    tagged: OrdMap<(Tag, Option<WorkerId>), ()>,
     slots_live: u64,
     bytes: u64,
     sum: Sum,
@@ -288,6 +290,16 @@ impl Registry {
         &self.free_tags
     }
 
+    /// Iterates over the live workers that have a tag.
+    pub(in crate::queue) fn with_tag<'a>(
+        &'a self,
+        tag: &'a Tag,
+    ) -> impl Iterator<Item = &'a Arc<Worker>> {
+        // `None` sorts before every worker.
+        let rest = self.tagged.range((tag.clone(), None)..).map(|(key, ())| key);
+        rest.take_while(move |(other, _)| other == tag).filter_map(|(_, id)| self.get(id.as_ref()?))
+    }
+
     pub fn put(&mut self, worker: Worker) {
         self.remove(&worker.id);
         self.sum.add(worker.record());
@@ -295,6 +307,9 @@ impl Registry {
         self.bytes += worker.weight();
         if worker.state == WorkerState::Live {
             self.slots_live += u64::from(worker.slots);
+            for tag in worker.tags.as_slice() {
+                self.tagged.insert((tag.clone(), Some(worker.id.clone())), ());
+            }
         } else {
             self.gone.insert((worker.since_ms, worker.id.clone()), ());
         }
@@ -312,6 +327,9 @@ impl Registry {
         self.bytes -= worker.weight();
         if worker.state == WorkerState::Live {
             self.slots_live -= u64::from(worker.slots);
+            for tag in worker.tags.as_slice() {
+                self.tagged.remove(&(tag.clone(), Some(worker.id.clone())));
+            }
         } else {
             self.gone.remove(&(worker.since_ms, worker.id.clone()));
         }

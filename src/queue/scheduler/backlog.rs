@@ -106,7 +106,7 @@ impl<'a> OpenLine<'a> {
             }
             let Some(first) = self.groups.first_entry() else { return };
             let (name, sequence) = (first.get().0, first.key().1);
-            if quota.admits(name, sequence) {
+            if quota.admits(name, self.lane, sequence) {
                 return;
             }
             quota.skip(name);
@@ -188,6 +188,7 @@ impl<'a> Backlog<'a> {
         }
         self.lines.retain_mut(|line| {
             line.worker = line.has_jobs().then(|| workers.best(line.pool)).flatten();
+            line.worker.take_if(|_| quota.withholds_from(line.lane));
             if line.worker.is_some() {
                 line.find_group(quota, self.proposed);
             }

@@ -1,6 +1,7 @@
 //! Assigns jobs to workers. The scheduler is a pure function that the leader calls.
 
 mod backlog;
+mod last_slot;
 mod proposed;
 mod quota;
 mod workers;
@@ -21,6 +22,7 @@ use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::Workers;
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, QueueName, WorkerId};
 
+pub(in crate::queue) use crate::queue::scheduler::last_slot::LastSlots;
 pub use crate::queue::scheduler::proposed::Proposed;
 
 /// Chooses workers for at most `max` pending jobs. The result always fits in one entry.
@@ -29,9 +31,9 @@ pub use crate::queue::scheduler::proposed::Proposed;
 /// take turns, and the jobs without a group count as one group. Each group starts its oldest job.
 ///
 /// A job is skipped if its queue or group is blocked, or if no suitable live worker has a free
-/// slot. A skipped job blocks other jobs only in an ordered group. Each job goes to the least
-/// loaded suitable worker, counting proposed assignments. Ties go to the least recently chosen
-/// worker, and then are broken by name.
+/// slot. A skipped job blocks other jobs only in an ordered group, or if the last slot of a limit
+/// is reserved for it. Each job goes to the least loaded suitable worker, counting proposed
+/// assignments. Ties go to the least recently chosen worker, and then are broken by name.
 ///
 /// A round without ready jobs or free slots costs a few index lookups. Otherwise each proposed job
 /// costs about one lookup, as does each class that a worker can accept now. Each new assignment
@@ -121,6 +123,7 @@ struct OpenQueue<'a> {
 /// One run of the scheduler.
 struct Round<'a> {
     machine: &'a Machine,
+    alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &'a Proposed,
     workers: Workers<'a>,
     /// The unexamined lines of each pool, in turn order. Wide queues are opened at the start.
@@ -152,6 +155,7 @@ impl<'a> Round<'a> {
         }
         let mut round = Self {
             machine,
+            alive,
             proposed,
             workers: Workers::new(machine, alive, proposed, classes.iter().map(|(it, _)| *it)),
             fronts: classes.iter().map(|&(_, lines)| Some(lines?.iter())).collect(),
@@ -185,7 +189,7 @@ impl<'a> Round<'a> {
     ) {
         let (machine, proposed, (rank, _)) = (self.machine, self.proposed, key);
         let queue = self.queues.entry(name).or_insert_with(|| OpenQueue {
-            quota: Quota::new(machine, proposed, name),
+            quota: Quota::new(machine, proposed, name, LastSlots::new(machine, self.alive)),
             backlogs: Vec::with_capacity(1),
         });
         if !queue.quota.is_exhausted() && queue.backlogs.iter().all(|(open, _)| *open != rank) {

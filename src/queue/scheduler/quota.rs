@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use crate::jobs::groups::GroupRules;
 use crate::queue::index::group_key::GroupKey;
 use crate::queue::index::groups::Group;
+use crate::queue::index::ready_lines::Lane;
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::machine::Machine;
+use crate::queue::scheduler::last_slot::LastSlots;
 use crate::queue::scheduler::proposed::Proposed;
 use crate::types::{GroupName, JobId, QueueName};
 
@@ -20,6 +22,9 @@ pub(super) struct Quota<'a> {
     proposed: &'a Proposed,
     queue: &'a QueueName,
     room: u64,
+    /// What remains of the concurrency limit alone, without the rate.
+    slots: u64,
+    last_slots: LastSlots<'a>,
     is_limited: bool,
     rules: GroupRules,
     /// The groups that this round has examined.
@@ -31,6 +36,8 @@ pub(super) struct Quota<'a> {
 struct GroupQuota<'a> {
     group: &'a Group,
     room: u64,
+    /// See [`Quota::slots`].
+    slots: u64,
     /// Set if the group is ordered.
     order: Option<Order<'a>>,
 }
@@ -50,17 +57,34 @@ impl Order<'_> {
 }
 
 impl<'a> Quota<'a> {
-    pub(super) fn new(machine: &'a Machine, proposed: &'a Proposed, queue: &'a QueueName) -> Self {
+    pub(super) fn new(
+        machine: &'a Machine,
+        proposed: &'a Proposed,
+        queue: &'a QueueName,
+        last_slots: LastSlots<'a>,
+    ) -> Self {
         let known = machine.indexes.queues().get(queue);
-        let (room, rules) = match known.and_then(|it| Some((it, it.rules.as_ref()?))) {
+        let (room, slots, rules) = match known.and_then(|it| Some((it, it.rules.as_ref()?))) {
             Some((known, rules)) => {
                 let room = known.room(machine.now()).saturating_sub(proposed.in_queue(queue));
-                (room, rules.per_group)
+                let slots = slots_left(rules.limit, known.active() + proposed.in_queue(queue));
+                (room, slots, rules.per_group)
             }
-            None => (u64::MAX, GroupRules::default()),
+            None => (u64::MAX, u64::MAX, GroupRules::default()),
         };
         let (is_limited, groups) = (room != u64::MAX, BTreeMap::new());
-        Self { machine, proposed, queue, room, is_limited, rules, groups, outdated: 0 }
+        Self {
+            machine,
+            proposed,
+            queue,
+            room,
+            slots,
+            last_slots,
+            is_limited,
+            rules,
+            groups,
+            outdated: 0,
+        }
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
@@ -91,14 +115,22 @@ impl<'a> Quota<'a> {
         let mut order =
             self.rules.ordered.then(|| Order { first: None, rest: group.lines().order().iter() });
         order.iter_mut().for_each(|order| order.advance(self.proposed));
-        self.groups.insert(key, GroupQuota { group, room, order });
+        let slots = slots_left(self.rules.limit, group.active() + proposed);
+        self.groups.insert(key, GroupQuota { group, room, slots, order });
         Some(group)
     }
 
-    /// Returns whether an examined group may start the job with this sequence number.
-    pub(super) fn admits(&self, name: &GroupName, sequence: u64) -> bool {
-        self.groups.get(&GroupKey::new(name)).is_some_and(|quota| {
-            quota.room > 0 && quota.order.as_ref().is_none_or(|it| it.first == Some(sequence))
+    /// Returns whether the queue has only one slot left, and reserves it for another lane.
+    pub(super) fn withholds_from(&mut self, lane: &Lane) -> bool {
+        self.slots == 1 && self.last_slots.of_queue(lane).is_some()
+    }
+
+    /// Returns whether an examined group may start the job with this lane and sequence number.
+    pub(super) fn admits(&mut self, name: &GroupName, lane: &Lane, sequence: u64) -> bool {
+        let quota = self.groups.get(&GroupKey::new(name)).filter(|quota| quota.room > 0);
+        quota.is_some_and(|quota| match &quota.order {
+            Some(order) => order.first == Some(sequence),
+            None => quota.slots > 1 || self.last_slots.of_group(quota.group, lane).is_none(),
         })
     }
 
@@ -112,9 +144,15 @@ impl<'a> Quota<'a> {
     /// Counts a start.
     pub(super) fn take(&mut self, group: Option<&GroupName>) {
         self.room -= 1;
+        self.slots -= 1;
         if let Some(quota) = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name))) {
             quota.room -= 1;
+            quota.slots -= 1;
             quota.order.iter_mut().for_each(|order| order.advance(self.proposed));
         }
     }
+}
+
+fn slots_left(limit: Option<u32>, taken: u64) -> u64 {
+    limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(taken))
 }

@@ -11,6 +11,7 @@ mod group_properties;
 mod groups;
 mod image;
 mod keys;
+mod last_slot;
 mod level;
 mod lists;
 mod next_step;

@@ -1,0 +1,131 @@
+//! Reserves the last slot of a limited group or queue for an urgent job whose workers are busy.
+//!
+//! Such a job needs a slot of its limit and a slot of a worker at the same moment. If other jobs
+//! refilled each slot as soon as it became free, the job would wait for a whole backlog.
+//!
+//! A reservation is derived from the state in each round, so it is neither stored nor released. A
+//! job only ever waits for one with a higher priority, or for an older one with the same priority,
+//! so reservations form no cycle.
+
+use std::collections::BTreeMap;
+
+use crate::queue::index::group_lines::GroupLine;
+use crate::queue::index::groups::{Group, OFFERS_MAX};
+use crate::queue::index::ready_lines::Lane;
+use crate::queue::index::workers::{Worker, WorkerState};
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::types::{GroupName, Incarnation, JobId, Level, WorkerId};
+
+/// Maximum number of workers that are searched for suitable ones.
+const WORKERS_MAX: usize = 1024;
+
+/// Maximum number of suitable workers, of their jobs, and of rival classes to examine for one lane.
+const EXAMINED_MAX: usize = 64;
+
+/// Finds the reservations in one state.
+pub(in crate::queue) struct LastSlots<'a> {
+    machine: &'a Machine,
+    alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
+    /// The results of [`LastSlots::is_worth_waiting`].
+    known: BTreeMap<(&'a Lane, Option<&'a GroupName>), bool>,
+}
+
+impl<'a> LastSlots<'a> {
+    pub(in crate::queue) fn new(
+        machine: &'a Machine,
+        alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
+    ) -> Self {
+        Self { machine, alive, known: BTreeMap::new() }
+    }
+
+    /// Returns the job for which an unordered group withholds its last slot from the jobs of `lane`.
+    ///
+    /// Only the first group of a line reserves a slot. The other groups keep working until their
+    /// turn comes, and a round skips at most one group for each such line.
+    pub(in crate::queue) fn of_group(&mut self, group: &'a Group, lane: &Lane) -> Option<JobId> {
+        if self.machine.level() < Level::RESILIENCE || group.lines().count() < 2 {
+            return None;
+        }
+        let own = group.lines().get(lane)?.offer()?.position;
+        let lanes = group.lines().iter().take(OFFERS_MAX).map(GroupLine::lane);
+        let lines = self.machine.indexes.lines();
+        lanes.filter(|other| needs_other_workers(other, lane)).find_map(|other| {
+            let (position, front) = lines.get(other)?.groups().get_min()?;
+            let is_first = group.lines().get(other)?.offer()?.job == front.job;
+            let is_urgent =
+                *position < own && (position.rank, position.sequence) < (own.rank, own.sequence);
+            (is_first && is_urgent && self.reserves(other, Some(&front.group))).then_some(front.job)
+        })
+    }
+
+    /// Returns the job for which a queue withholds its last slot from the jobs of `lane`. Only a
+    /// higher priority counts, because a reservation would override the turns of the groups.
+    pub(in crate::queue) fn of_queue(&mut self, lane: &Lane) -> Option<JobId> {
+        if self.machine.level() < Level::RESILIENCE {
+            return None;
+        }
+        let lines = self.machine.indexes.ready().lines_of(&lane.queue).take(OFFERS_MAX);
+        let (_, line) = lines
+            .take_while(|(other, _)| other.rank < lane.rank)
+            .find(|(other, _)| needs_other_workers(other, lane) && self.reserves(other, None))?;
+        let ungrouped = line.jobs().get_min().map(|(_, job)| *job);
+        ungrouped.or_else(|| line.groups().get_min().map(|(_, front)| front.job))
+    }
+
+    fn reserves(&mut self, lane: &'a Lane, group: Option<&'a GroupName>) -> bool {
+        let known = self.known.get(&(lane, group)).copied();
+        let reserves = known.unwrap_or_else(|| self.is_worth_waiting(lane, group));
+        self.known.insert((lane, group), reserves);
+        reserves
+    }
+
+    /// Returns whether a reserved slot is both necessary and sufficient to start a job of `lane`.
+    fn is_worth_waiting(&self, lane: &Lane, group: Option<&GroupName>) -> bool {
+        let workers = self.workers_for(lane);
+        // When such a job ends, it frees both slots at once.
+        let shares_limit =
+            |job: &Job| job.queue == lane.queue && (group.is_none() || job.group() == group);
+        !workers.iter().flat_map(|it| self.jobs_of(it)).take(EXAMINED_MAX).any(shares_limit)
+            && workers.iter().any(|it| !self.is_stuck(it) && !self.has_higher_priority(it, lane))
+    }
+
+    /// Returns the workers that would take a job of `lane` if they had a free slot.
+    fn workers_for<'b>(&'b self, lane: &'b Lane) -> Vec<&'b Worker> {
+        let registry = &self.machine.registry;
+        let workers: Box<dyn Iterator<Item = _>> = match lane.class.tags.as_slice().first() {
+            Some(tag) => Box::new(registry.with_tag(tag)),
+            None => Box::new(registry.iter()),
+        };
+        let is_suitable = |worker: &&Worker| {
+            worker.state == WorkerState::Live
+                && worker.intake.is_open()
+                && worker.takes(&lane.class)
+                && !self.machine.is_worker_draining(&worker.id)
+                && (self.alive)(&worker.id, worker.incarnation)
+        };
+        workers.take(WORKERS_MAX).map(|it| &**it).filter(is_suitable).take(EXAMINED_MAX).collect()
+    }
+
+    fn jobs_of<'b>(&'b self, worker: &'b Worker) -> impl Iterator<Item = &'b Job> {
+        worker.running.values().filter_map(|id| Some(&**self.machine.job(*id)?))
+    }
+
+    /// Returns whether a worker is full of jobs that wait for other jobs. Those may need the slot.
+    fn is_stuck(&self, worker: &Worker) -> bool {
+        let waits = |job: &Job| job.constraints().awaits_job.is_some();
+        !worker.has_slot() && self.jobs_of(worker).take(EXAMINED_MAX).all(waits)
+    }
+
+    /// Returns whether a worker's next slot goes to a higher priority than that of `lane`.
+    fn has_higher_priority(&self, worker: &Worker, lane: &Lane) -> bool {
+        self.machine.indexes.fronts().iter().take(EXAMINED_MAX).any(|(class, lines)| {
+            lines.get_min().is_some_and(|(first, _)| first.rank < lane.rank) && worker.takes(class)
+        })
+    }
+}
+
+/// Returns whether a worker for `lane` may be unsuitable for `urgent`.
+fn needs_other_workers(urgent: &Lane, lane: &Lane) -> bool {
+    urgent.class.work != lane.class.work || !urgent.class.tags.are_among(&lane.class.tags)
+}
