@@ -42,15 +42,17 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
                 th { "Worker" } th { "Status" } th { "Slots in use" } th { "Queues" } th { "Tags" }
                 th .end { "Registered" } (hidden_heading("Actions"))
             } }
-            tbody data-hold { @for worker in workers.iter().take(SHOWN) { (row(frame, worker)) } }
+            tbody data-hold { @for worker in workers.iter().take(SHOWN) {
+                (row(frame, worker, seen.machine.occupied_slots(worker).into()))
+            } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
         (Equivalent::new("workers", "workers").render(frame))
     }
 }
 
-fn row(frame: &Frame, worker: &Worker) -> Markup {
-    let (target, running) = ([("worker", worker.id.as_str())], worker.running.len() as u64);
+fn row(frame: &Frame, worker: &Worker, running: u64) -> Markup {
+    let target = [("worker", worker.id.as_str())];
     let is_live = worker.state == WorkerState::Live;
     let (tone, label) = match (worker.state, worker.intake) {
         (WorkerState::Lost, _) => ("failed", "Lost"),
