@@ -147,6 +147,11 @@ impl Machine {
         self.level >= Level::RESILIENCE
     }
 
+    /// Returns whether retention spares a job's inputs, as far as the budget allows.
+    pub(crate) fn keeps_inputs_of(&self, job: &Job) -> bool {
+        job.is_reader() || InputUse::of(job) == InputUse::Failed && self.keeps_for_retries()
+    }
+
     /// Returns a job with this use that has `job` as an input.
     fn reader_of(&self, job: &Job, usage: InputUse) -> Option<JobId> {
         let callback = job.batch().and_then(|(callback, _)| self.jobs.get(&callback));

@@ -1,4 +1,4 @@
-//! Checks that retention never purges an input of an unfinished job.
+//! Checks that retention never purges an input of an unfinished or failed job.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::queue::machine::Machine;
 use crate::sim::violation::Violation;
 use crate::types::{JobId, Level};
 
-/// The unfinished jobs that have inputs, each with its sequence number and its number of purged
+/// The jobs that keep their inputs, each with its sequence number and its number of purged
 /// inputs.
 #[derive(Debug, Default)]
 pub(super) struct InputWatch(BTreeMap<JobId, (u64, u64)>);
@@ -23,14 +23,14 @@ impl InputWatch {
             return Ok(());
         }
         let state = |id: JobId| {
-            let job = machine.job(id).filter(|job| job.is_reader())?;
+            let job = machine.job(id).filter(|job| machine.keeps_inputs_of(job))?;
             Some((job.sequence, machine.purged_inputs(job)))
         };
         for (id, (sequence, purged)) in std::mem::take(&mut self.0) {
             let Some(now) = state(id) else { continue };
             // A job can expire and be retried in one entry, but retention runs only after both.
             if now.0 == sequence && now.1 > purged && !matches!(command, Command::PurgeJob(_)) {
-                return Err(format!("an input of the unfinished job {id} was purged"));
+                return Err(format!("an input of job {id} was purged while the job needed it"));
             }
             self.0.insert(id, now);
         }
