@@ -25,6 +25,7 @@ use crate::replica::membership::{ClusterKnowledge, level};
 use crate::replica::outcomes::stale_reports;
 use crate::replica::payloads;
 use crate::replica::proposal_cache::ProposalCache;
+use crate::replica::purge_log::PurgeLog;
 use crate::replica::rates::Rates;
 use crate::replica::readiness::Readiness;
 use crate::replica::reads::{Parked, Reads};
@@ -127,6 +128,7 @@ pub struct Replica<W> {
     pub(super) cluster: ClusterKnowledge,
     pub(super) compaction: Compaction,
     pub(super) rates: Rates,
+    purge_log: PurgeLog,
     pub(super) readiness: Readiness,
     pub(super) view: Option<View>,
     pub(super) stopping: bool,
@@ -174,6 +176,7 @@ impl<W> Replica<W> {
             capacity: Capacity::default(),
             cluster: ClusterKnowledge::default(),
             rates: Rates::default(),
+            purge_log: PurgeLog::default(),
             readiness: Readiness::default(),
             view: None,
             stopping: false,
@@ -285,6 +288,7 @@ impl<W> Replica<W> {
         self.compact();
         self.seek_readiness();
         self.log_bootstrap_state();
+        self.purge_log.flush(self.now, self.stopping);
         if !self.reads.arriving.is_empty() {
             self.ask_reads();
             self.flush_effects();
@@ -508,7 +512,14 @@ impl<W> Replica<W> {
                     return self.meet_unknown(entry, "its level is too high");
                 }
                 self.clock.observe(stamped.now, self.now);
+                let [dropped, _] = self.machine.totals();
                 let applied = self.machine.apply(entry.index, &stamped);
+                // A restarted node applies old entries again, and must not report them as news.
+                if self.readiness.is_ready()
+                    || self.leader.is_some() && entry.term == self.raft.term()
+                {
+                    self.purge_log.record(&self.machine, &applied, dropped, self.now);
+                }
                 self.out.payloads.extend(payloads::brought(entry, &stamped, &self.machine));
                 if !applied.events.is_empty() {
                     // Announce the commit now, because a worker or a waiting client may be

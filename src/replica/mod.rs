@@ -17,6 +17,7 @@ mod outcomes;
 pub mod payloads;
 mod peers;
 mod proposal_cache;
+mod purge_log;
 pub mod rates;
 mod readiness;
 pub mod reads;
