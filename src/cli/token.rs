@@ -89,6 +89,8 @@ pub struct AuthArgs {
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum AuthVerb {
     /// Require a token from local users other than root and the node's own user.
+    ///
+    /// A node with --insecure still admits other hosts, unless it also has --require-token.
     On,
     /// Give every user of a node's host full access without a token.
     Off,

@@ -88,13 +88,19 @@ fn a_uid_counts_on_loopback_and_not_on_the_hosts_own_address() {
         "$0" node --listen 192.0.2.1:7101 --data data --insecure &
         RAFTQ_CA= "$0" cluster ready --wait --timeout 30s >&2
         status http://192.0.2.1:7101/api/v1/jobs
-        setpriv --reuid 64124 curl -q --noproxy '*' -s -o /dev/null -w '%{http_code}' \
-            http://192.0.2.1:7101/api/v1/jobs
+        for source in 192.0.2.1 127.0.0.2; do
+            setpriv --reuid 64124 curl -q --noproxy '*' -s -o /dev/null -w '%{http_code} ' \
+                --interface $source http://192.0.2.1:7101/api/v1/jobs
+        done
     "#;
     let dir = harness::scratch("own address");
     let mut shell = Command::new("unshare");
     shell.args(["--net", "sh", "-c", script, env!("CARGO_BIN_EXE_raftq")]).current_dir(&dir);
     let ended = shell.env("XDG_CONFIG_HOME", dir.join("settings")).output().unwrap();
     fs::remove_dir_all(dir).unwrap();
-    assert_eq!(String::from_utf8_lossy(&ended.stdout), "200 200 401 401 200 200 401", "{ended:?}");
+    assert_eq!(
+        String::from_utf8_lossy(&ended.stdout),
+        "200 200 401 401 200 200 401 401 ",
+        "{ended:?}"
+    );
 }

@@ -5,6 +5,7 @@ pub mod join;
 #[cfg(feature = "tls")]
 mod ticket_address;
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -126,6 +127,8 @@ pub struct NodeArgs {
 
     /// Allow remote access without TLS or tokens: anyone who can connect can run any command as
     /// this user.
+    ///
+    /// With --require-token, this allows plain text, but callers still need a token.
     #[arg(long)]
     pub insecure: bool,
 
@@ -147,7 +150,7 @@ pub struct NodeArgs {
     #[arg(long)]
     pub trust_local: bool,
 
-    /// Do not authenticate TCP clients by their uid, not even root.
+    /// Require a credential from every TCP caller, even from root and with --insecure.
     ///
     /// Use this wherever a proxy, a tunnel or a container port forwarder reaches the node. Tokens,
     /// certificates, DATA/raftq.sock and RAFTQ_LOCAL_AUTH=1 still work.
@@ -318,7 +321,30 @@ pub(in crate::cli) fn check_access(args: &NodeArgs) -> Result<(), String> {
                 .into(),
         );
     }
+    if args.require_token && args.insecure && args.tls.is_none() {
+        let peers = args.peers.iter().flat_map(|peers| &peers.0).map(|(_, addr)| addr);
+        let own = args.advertise.as_ref().unwrap_or(&args.listen);
+        let joined = args.join.iter().flat_map(|addrs| addrs.0.iter().chain([own]));
+        check_one_host(peers.chain(joined).map(String::as_str))?;
+    }
     Ok(())
+}
+
+/// Checks that nodes at these addresses can authenticate each other without certificates under
+/// `--require-token`. They can only if they share a host.
+fn check_one_host<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+    let mut hosts = addrs.into_iter().map(|addr| {
+        let host = addr.rsplit_once(':').map_or(addr, |(host, _port)| host);
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+        if ip.is_ok_and(|ip| ip.is_loopback()) { "localhost" } else { host }
+    });
+    let first = hosts.next().unwrap_or_default();
+    let Some(other) = hosts.find(|host| *host != first) else { return Ok(()) };
+    Err(format!(
+        "--require-token overrides --insecure, so the nodes on {first} and {other} cannot \
+         authenticate each other: use --tls. To admit everybody instead, remove --require-token \
+         (in the container image, set RAFTQ_REQUIRE_TOKEN=false)"
+    ))
 }
 
 /// Runs a node until it stops, and returns the exit code. Fails if the options are invalid. Also

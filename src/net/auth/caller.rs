@@ -62,11 +62,12 @@ impl Caller {
         }
     }
 
-    /// Returns the owner of the caller's socket, if the caller connects from this host's own
-    /// address.
+    /// Returns the owner of the caller's socket, if the caller connects from loopback or from the
+    /// address that it connects to.
     pub(super) fn socket_owner(stream: &Stream) -> Option<Self> {
         let (other, own) = (stream.socket().peer_addr().ok()?, stream.socket().local_addr().ok()?);
-        let is_here = other.ip().to_canonical() == own.ip().to_canonical();
+        let ip = other.ip().to_canonical();
+        let is_here = ip.is_loopback() || ip == own.ip().to_canonical();
         is_here.then(|| peer_user::user_of(other, own).map_or(Self::Somebody, Self::User))
     }
 

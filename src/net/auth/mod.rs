@@ -3,6 +3,7 @@
 //! The rules, in order:
 //!
 //! 1. A revoked certificate, or a plaintext connection from another host, is rejected.
+//!    `--insecure` allows the plaintext connection.
 //! 2. If the caller's token could be from this cluster, the token is used and the uid is ignored.
 //! 3. Certificate holders, the node's own user, root and callers trusted by a flag are admins.
 //! 4. Other local users are admins only if the cluster requires no tokens.
@@ -80,7 +81,7 @@ pub struct Auth {
     trust: Trust,
     /// Every caller is an admin.
     is_open: bool,
-    /// No TCP caller is trusted because of its uid.
+    /// No TCP caller is trusted because of its address or the owner of its socket.
     requires_token: bool,
     /// A Raft thread keeps the state up to date.
     follows_replica: bool,
@@ -225,7 +226,7 @@ impl Auth {
             Caller::Node(_) | Caller::Certified(_) => true,
             Caller::User(user) => self.trust.local || *user == self.owner || *user == ROOT,
             Caller::Somebody => self.trust.local && !self.requires_token,
-            Caller::Remote(_) | Caller::Encrypted(_) => self.trust.remote,
+            Caller::Remote(_) | Caller::Encrypted(_) => self.trust.remote && !self.requires_token,
         }
     }
 
@@ -250,11 +251,13 @@ impl Auth {
             _ if self.is_trusted(caller) || is_open_cluster && self.is_local(caller) => {
                 return Ok(());
             }
-            Caller::Remote(_) => return Err(needs_tls()),
-            Caller::User(_) | Caller::Somebody | Caller::Encrypted(_) => format!(
-                "{name} cannot act as node {node}: run all nodes of one host as the same user, or \
+            Caller::Remote(_) if !self.trust.remote => return Err(needs_tls()),
+            Caller::Remote(_) | Caller::User(_) | Caller::Somebody | Caller::Encrypted(_) => {
+                format!(
+                    "{name} cannot act as node {node}: run all nodes of one host as the same user, or \
                  give them certificates with --tls"
-            ),
+                )
+            }
         }))
     }
 
@@ -381,7 +384,9 @@ impl Auth {
             "a token is required for {who}: ask {owner} for one (raftq token add {for_whom}), and \
              put it into ~/.config/raftq/token, RAFTQ_TOKEN or an `Authorization: Bearer` header"
         );
-        if self.requires_token && !is_user {
+        if matches!(caller, Caller::Remote(_)) {
+            text += ". raftq's own clients send a token to another host only over TLS";
+        } else if self.requires_token && !is_user {
             let variable = local_auth::VARIABLE;
             text += &format!(". On the node's host, {owner} can set {variable}=1 instead");
         } else if matches!(caller, Caller::Encrypted(_)) {
