@@ -93,7 +93,7 @@ pub struct CancelArgs {
     #[arg(long)]
     pub callback: bool,
 
-    /// Cancel only the jobs in this queue. A token that is limited to queues needs this option.
+    /// Cancel only the jobs in this queue [default: every queue that your token allows].
     #[arg(long, value_name = "Q")]
     pub queue: Option<QueueName>,
 }

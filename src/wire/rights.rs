@@ -11,7 +11,7 @@ use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::types::{JobId, QueueName};
 use crate::wire::error::WireError;
-use crate::wire::message::{Code, Refusal, Reply, Request};
+use crate::wire::message::{Code, Filter, Refusal, Reply, Request};
 use crate::wire::refusal::cut;
 use crate::wire::{named, reads};
 
@@ -77,14 +77,7 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
     if pass.role == Role::Admin {
         return Ok(());
     }
-    let needed = request.call().needs;
-    if !pass.role.has(needed) {
-        let is = pass.role.as_str();
-        let role = needed.role().map_or("any", Role::as_str);
-        let text =
-            format!("{} has the role {is}, but this request needs the role {role}", pass.name);
-        return Err(denied(text));
-    }
+    check_role(pass, request.call().needs)?;
     #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no queue")]
     match request.plain() {
         Request::SubmitJob(job) => check_job(pass, job),
@@ -101,7 +94,12 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
                 queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
             }
         },
-        Request::ListJobs(filter) => check_queue(pass, filter.queue.as_ref()),
+        Request::ListJobs(filter) => {
+            let Filter { batch, status, after, limit, newest, previews, .. } = **filter;
+            let members =
+                Filter { batch, status, after, limit, newest, previews, ..Filter::default() };
+            check_list(pass, filter.queue.as_ref(), batch.is_some() && **filter == members)
+        }
         Request::ListGroups { queues, .. } => {
             queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
         }
@@ -112,6 +110,31 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
         | Request::ListLog { .. }
         | Request::ReadInputs(ReadInputs { fence: None, .. }) => check_queue(pass, None),
         _ => Ok(()),
+    }
+}
+
+/// Checks that the role of `pass` has a right.
+pub(crate) fn check_role(pass: &Pass, needed: Right) -> Result<(), Refusal> {
+    if pass.role.has(needed) {
+        return Ok(());
+    }
+    let (is, role) = (pass.role.as_str(), needed.role().map_or("any", Role::as_str));
+    Err(denied(format!("{} has the role {is}, but this request needs the role {role}", pass.name)))
+}
+
+/// Checks that `pass` may list jobs. A plain list of a batch's members needs no queue, and the jobs
+/// of other queues are removed from its response. A search does need a queue, because its cursor
+/// would reveal whether a removed job matched.
+pub(crate) fn check_list(
+    pass: &Pass,
+    queue: Option<&QueueName>,
+    is_member_list: bool,
+) -> Result<(), Refusal> {
+    match queue {
+        None if is_member_list => Ok(()),
+        None => check_queue(pass, None)
+            .map_err(|no| denied(format!("{}: specify a queue (--queue)", no.message))),
+        Some(_) => check_queue(pass, queue),
     }
 }
 
@@ -199,6 +222,10 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
                 )
             });
             Reply::Waited(seen.collect())
+        }
+        Reply::Jobs { mut jobs, more, after } => {
+            jobs.retain(|job| pass.is_for(&job.queue));
+            Reply::Jobs { jobs, more, after }
         }
         Reply::Queues { mut queues, more } => {
             queues.retain(|queue| pass.is_for(&queue.name));

@@ -92,12 +92,15 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
     let filter = filter(&mut call.query)?;
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
-    rights::check_queue(&call.pass, filter.queue.as_ref())?;
+    let Filter { batch, status, after, limit, newest, previews, .. } = filter;
+    let members = Filter { batch, status, after, limit, newest, previews, ..Filter::default() };
+    rights::check_list(&call.pass, filter.queue.as_ref(), batch.is_some() && filter == members)?;
     Read::new(&call.ctx, consistency, move |machine| {
         if let Some(fault) = machine.cursor_fault(&filter) {
             return Err(Refusal::failed_precondition(fault));
         }
-        let page = machine.page(&filter);
+        let mut page = machine.page(&filter);
+        page.jobs.retain(|job| call.pass.is_for(&job.queue));
         Ok(PageShape {
             jobs: page.jobs.iter().map(JobShape::from).collect(),
             next: page.next.map(|id| id.to_string()),

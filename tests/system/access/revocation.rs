@@ -187,6 +187,40 @@ fn a_token_for_some_queues_cannot_refer_to_jobs_of_others() {
 }
 
 #[test]
+fn a_token_for_some_queues_lists_and_cancels_its_members_of_a_batch() {
+    let cluster = Cluster::start("own members", 1, &["--slots", "0"]);
+    let token = add_token(&cluster, "mail", &["--queue", "mail*"]);
+    let id = |args: &[&str]| cluster.ok(&[args, &["--payload", "x"]].concat()).trim().to_owned();
+    let raftq = |args: &[&str]| raftq_with(&cluster, &[("RAFTQ_TOKEN", &token)], args);
+    let http =
+        |line: String| Caller::with("mail", &token).http(cluster.addr(1), &line, "", "").unwrap();
+    for over_http in [false, true] {
+        let batch = id(&["batch", "open", "--queue", "mail"]);
+        let members = ["pay", "mail", "mail.high"]
+            .map(|queue| id(&["submit", "--queue", queue, "--in-batch", &batch]));
+        let listed = |text: &str| members.each_ref().map(|id| text.contains(id));
+        if over_http {
+            assert_eq!(
+                listed(&http(format!("GET /api/v1/jobs?batch={batch}")).1),
+                [false, true, true]
+            );
+            assert_eq!(http(format!("GET /api/v1/jobs?batch={batch}&text=x")).0, 403);
+            assert_eq!(http(format!("POST /api/v1/batches/{batch}:cancel")).0, 200);
+        } else {
+            // With a limit of 1, the first page has only the hidden job.
+            for (limit, expected) in [("1", [false, true, false]), ("9", [false, true, true])] {
+                let list = raftq(&["list", "--json", "--batch", &batch, "--limit", limit]);
+                assert_eq!(listed(&String::from_utf8_lossy(&list.stdout)), expected);
+            }
+            assert_eq!(raftq(&["list", "--batch", &batch, "--text", "x"]).status.code(), Some(7));
+            assert!(raftq(&["batch", "cancel", &batch]).status.success());
+        }
+        let cancelled = cluster.ok(&["list", "--json", "--status", "cancelled"]);
+        assert_eq!(listed(&cancelled), [false, true, true]);
+    }
+}
+
+#[test]
 fn a_removed_nodes_certificate_is_rejected_after_its_commands_have_finished() {
     let mut cluster = Cluster::start_encrypted("removed", 3, &["--grace", "30s"]);
     cluster.kill(3);
