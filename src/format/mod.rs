@@ -6,6 +6,7 @@ pub mod cron;
 pub mod crontab;
 pub mod display;
 mod fields;
+pub(crate) mod input_limits;
 pub mod job_options;
 pub mod job_references;
 pub mod json;

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_path_to_error::Segment;
 
+use crate::format::input_limits;
 use crate::format::job_options::JobOptions;
 use crate::jobs::job::{Body, NewJob};
 use crate::types::{JobId, QueueName};
@@ -36,6 +37,7 @@ pub fn read(text: &[u8]) -> Result<JobOptions, String> {
 
 /// Parses one object. `line` is the line of the file on which the object starts.
 pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
+    input_limits::check(text)?;
     serde_json::from_slice(text).or_else(|error| {
         let Some((rest, payload)) = split_payload(text) else {
             // If the payload is an object with a syntax error, report that error, not a type error.
@@ -111,7 +113,8 @@ pub fn job(
         return Err("specify `stdin` or `stdin-base64`, not both".into());
     }
     asked.resolve_milliseconds()?;
-    let options = asked.or(defaults).options()?;
+    let options =
+        asked.or(defaults).options().map_err(|why| input_limits::abridged(&why).into_owned())?;
     if let Some(fault) = options.as_ref().and_then(|options| body.misfit(options)) {
         return Err(fault);
     }
@@ -157,7 +160,8 @@ fn wrong(text: &[u8], first_line: u64, error: &serde_json::Error) -> String {
     let advice = advice.map(|(_, advice)| format!("; {advice}")).unwrap_or_default();
     let name = key_at_fault(text).filter(|name| !why.contains(&format!("`{name}`")));
     let name = name.map(|name| format!("{name}: ")).unwrap_or_default();
-    format!("{name}{why} ({line}column {}){advice}", error.column())
+    let message = format!("{name}{why} ({line}column {}){advice}", error.column());
+    input_limits::abridged(&message).into_owned()
 }
 
 /// Finds the key with the invalid value. Tracking paths is slow, so this runs only after an error.

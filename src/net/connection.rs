@@ -45,8 +45,9 @@ const BACKLOG: i32 = 4096;
 /// Bytes buffered before a write, so that one write carries hundreds of responses.
 pub(super) const WRITE_BYTES: usize = 64 << 10;
 
-/// Before closing a connection, the node discards at most this many bytes of unread input.
-const LINGER_BYTES_MAX: usize = 4 << 20;
+/// Before closing a connection, the node discards at most this many bytes of unread input. This
+/// exceeds the largest HTTP body, so a client that is rejected early can still read the response.
+const LINGER_BYTES_MAX: usize = 16 << 20;
 
 const NO_PREAMBLE: &str = "invalid connection preamble: the client speaks another protocol, or a \
                            proxy translates line endings";

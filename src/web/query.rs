@@ -3,10 +3,32 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
+use crate::format::input_limits::JOBS_MAX;
+use crate::jobs::job::BODY_BYTES_MAX;
+use crate::net::http::HEAD_BYTES_MAX;
 use crate::wire::message::Refusal;
 
 /// Maximum length of an invalid value that is echoed in an error.
 const SHOWN_BYTES_MAX: usize = 80;
+
+/// Maximum number of fields in a form: the selected jobs, and a few others.
+const FIELDS_MAX: usize = JOBS_MAX + 100;
+
+/// Maximum length of a form field's name, and of most values.
+const FIELD_BYTES_MAX: usize = 1024;
+
+/// Returns the maximum length of a form field's value.
+fn value_bytes_max(name: &str) -> usize {
+    match name {
+        // A whole job, in which JSON may escape every byte.
+        "object" => 6 * BODY_BYTES_MAX,
+        // Text areas, in which a browser doubles every line end.
+        "line" | "options" => 2 * BODY_BYTES_MAX,
+        // URLs.
+        "back" | "filter" => HEAD_BYTES_MAX,
+        _ => FIELD_BYTES_MAX,
+    }
+}
 
 /// A query string or form body. An empty value counts as absent, because forms send every field.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +47,25 @@ impl Query {
         let pairs = form_urlencoded::parse(text).into_owned();
         let (empty, left) = pairs.partition(|(_, value)| value.is_empty());
         Self { left, empty, known: Vec::new() }
+    }
+
+    /// Parses a form body. Unlike a query string, a body is large enough to need limits.
+    pub(super) fn form(body: &[u8]) -> Result<Self, Refusal> {
+        let mut form = Self::default();
+        for (count, (name, value)) in form_urlencoded::parse(body).enumerate() {
+            if count == FIELDS_MAX {
+                return Err(Refusal::invalid(format!(
+                    "the form has too many fields: select at most {JOBS_MAX} jobs"
+                )));
+            }
+            if name.len() > FIELD_BYTES_MAX || value.len() > value_bytes_max(&name) {
+                let shown: String = name.chars().take(SHOWN_BYTES_MAX).collect();
+                return Err(Refusal::invalid(format!("the field `{shown}` is too long")));
+            }
+            let fields = if value.is_empty() { &mut form.empty } else { &mut form.left };
+            fields.push((name.into_owned(), value.into_owned()));
+        }
+        Ok(form)
     }
 
     /// Fails if one of these parameters has an empty value.

@@ -1,19 +1,21 @@
 //! An HTTP request in progress, with its caller's rights and access to the cluster.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use async_std::channel::{self, Receiver, Sender};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::header::HeaderMap;
 use serde::de::DeserializeOwned;
 
 use crate::client::client::{CallOptions, Client, REQUEST_TIMEOUT};
+use crate::format::input_limits::{self, VALUES_MAX};
 use crate::jobs::access::Pass;
 use crate::net::replica_queries;
-use crate::net::shared::{Ctx, Hold};
+use crate::net::shared::{Budget, Ctx, Hold};
 use crate::tasks::spawn_blocking;
 use crate::types::{Index, JobId};
 use crate::web::query::Query;
@@ -51,6 +53,37 @@ pub struct Call {
 /// Maximum body size that is parsed inline. Larger bodies are parsed on a blocking thread.
 const PARSED_AT_ONCE: usize = 64 << 10;
 
+/// Maximum number of larger bodies that are parsed concurrently. A parser makes several copies.
+const PARSERS_MAX: usize = 2;
+
+/// A semaphore with one item per running parser.
+static PARSERS: LazyLock<(Sender<()>, Receiver<()>)> =
+    LazyLock::new(|| channel::bounded(PARSERS_MAX));
+
+/// Limits the JSON values in all long lists of jobs that are in progress. A value takes at least two
+/// bytes of a body, so any one request fits.
+static PARSED_VALUES: LazyLock<Budget> = LazyLock::new(|| Budget::new(BODY_BYTES_MAX / 2));
+
+/// A permit to parse a large body.
+struct ParserPermit;
+
+impl ParserPermit {
+    async fn acquire() -> Self {
+        PARSERS.0.send(()).await.expect("a static channel is never closed");
+        Self
+    }
+}
+
+impl Drop for ParserPermit {
+    fn drop(&mut self) {
+        PARSERS.1.try_recv().expect("each permit has an item");
+    }
+}
+
+fn busy() -> Refusal {
+    Refusal::exhausted("this node is receiving too many request bodies", 1000)
+}
+
 impl Call {
     /// Parses the first path parameter.
     pub fn name<T: std::str::FromStr<Err: std::fmt::Display>>(&self) -> Result<T, Refusal> {
@@ -78,20 +111,29 @@ impl Call {
     /// Reads the body. The frame timeout and the shared budget for partial requests both apply.
     pub async fn body(&mut self) -> Result<Bytes, Refusal> {
         let Some(mut body) = self.body.take() else { return Ok(Bytes::new()) };
+        let too_long =
+            || Refusal::invalid(format!("the body must be at most {BODY_BYTES_MAX} bytes"));
+        if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
+            return Err(too_long());
+        }
+        let declared = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
         let (ctx, holds, mut whole) = (&self.ctx, &mut self.holds, Vec::new());
         let read = async move {
             while let Some(frame) = body.frame().await {
                 let broke = |error| Refusal::invalid(format!("cannot read the body: {error}"));
                 let Ok(data) = frame.map_err(broke)?.into_data() else { continue };
-                if whole.len() + data.len() > BODY_BYTES_MAX {
-                    return Err(Refusal::invalid(format!(
-                        "the body must be at most {BODY_BYTES_MAX} bytes"
-                    )));
+                let needed = whole.len() + data.len();
+                if needed > BODY_BYTES_MAX {
+                    return Err(too_long());
                 }
-                let hold = ctx.bytes_partial.hold(data.len());
-                holds.push(hold.ok_or_else(|| {
-                    Refusal::exhausted("this node is receiving too many request bodies", 1000)
-                })?);
+                // Reserve per growth of the buffer, because a body may arrive one byte at a time.
+                if needed > whole.capacity() {
+                    let capacity = (2 * needed).min(declared.unwrap_or(BODY_BYTES_MAX)).max(needed);
+                    holds.push(
+                        ctx.bytes_partial.hold(capacity - whole.capacity()).ok_or_else(busy)?,
+                    );
+                    whole.reserve_exact(capacity - whole.len());
+                }
                 whole.extend_from_slice(&data);
             }
             Ok(Bytes::from(whole))
@@ -110,18 +152,35 @@ impl Call {
         &mut self,
         parser: fn(&[u8]) -> serde_json::Result<T>,
     ) -> Result<T, Refusal> {
+        let parsed = self.parse(move |body| {
+            let invalid = |why: String| Refusal::invalid(format!("invalid body: {why}"));
+            // serde would assign the items of a list to the fields of a struct.
+            if body.trim_ascii_start().starts_with(b"[") {
+                return Err(invalid("expected a JSON object, not a list".into()));
+            }
+            let values = input_limits::check(body).map_err(invalid)?.min(body.len() / 2);
+            let hold = PARSED_VALUES.hold(values.saturating_sub(VALUES_MAX)).ok_or_else(busy)?;
+            let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
+            Ok((parser(body).map_err(|error| invalid(error.to_string()))?, hold))
+        });
+        let (object, hold) = parsed.await?;
+        self.holds.push(hold);
+        Ok(object)
+    }
+
+    /// Reads the body, and parses it without delaying other requests.
+    pub(in crate::web) async fn parse<T: Send + 'static>(
+        &mut self,
+        parser: impl FnOnce(&[u8]) -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
         let body = self.body().await?;
-        // serde would assign the items of a list to the fields of a struct.
-        if body.trim_ascii_start().starts_with(b"[") {
-            return Err(Refusal::invalid("invalid body: expected a JSON object, not a list"));
+        if body.len() <= PARSED_AT_ONCE {
+            return parser(&body);
         }
-        let is_long = body.len() > PARSED_AT_ONCE;
-        let parse = move || {
-            let body = if body.trim_ascii().is_empty() { b"{}" } else { &*body };
-            parser(body)
-        };
-        let parsed = if is_long { spawn_blocking(parse).await } else { parse() };
-        parsed.map_err(|error| Refusal::invalid(format!("invalid body: {error}")))
+        // The blocking task owns the permit, because the caller may be cancelled.
+        let permit = ParserPermit::acquire().await;
+        let (parsed, _permit) = spawn_blocking(move || (parser(&body), permit)).await;
+        parsed
     }
 }
 

@@ -6,6 +6,7 @@ use hyper::{StatusCode, header};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::format::input_limits::abridged;
 use crate::format::number::Number;
 use crate::net::http::messages::{Response, whole};
 use crate::types::Index;
@@ -102,7 +103,7 @@ pub fn refused_with(status: StatusCode, refusal: &Refusal) -> Response {
     let retry_after_ms = retry_after_ms.or(is_later.then_some(AGAIN_MS));
     let shape = RefusalShape {
         code: code.as_str(),
-        message,
+        message: &abridged(message),
         unknown: *unknown,
         retry_after_ms: retry_after_ms.map(Number),
         item: *item,
@@ -112,6 +113,13 @@ pub fn refused_with(status: StatusCode, refusal: &Refusal) -> Response {
         // The header is in whole seconds.
         answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from(ms.div_ceil(1000)));
     }
+    answer
+}
+
+/// Closes the connection after a response. If the request's body was not read, the connection may
+/// close anyway, and the client must know not to reuse it.
+pub(super) fn closing(mut answer: Response) -> Response {
+    answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     answer
 }
 

@@ -196,7 +196,7 @@ pub(super) struct JobBody(pub(super) JobOptions);
 
 impl Input for JobBody {
     async fn read(call: &mut Call) -> Result<Self, Refusal> {
-        new_job::read(&call.body().await?).map(Self).map_err(Refusal::invalid)
+        call.parse(|body| new_job::read(body).map_err(Refusal::invalid)).await.map(Self)
     }
 }
 

@@ -4,9 +4,10 @@
 //! are not reordered. The ordinary parser then reads the body, and reports any error.
 
 use schemars::JsonSchema;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::{DeserializeOwned, Error, IgnoredAny};
 use serde_json::Value;
 
+use crate::format::input_limits;
 use crate::format::new_job::leading_value;
 use crate::web::api::handler::Input;
 use crate::web::request::{Call, parse_json};
@@ -35,21 +36,20 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for WithPayloads<T
 }
 
 fn parse_one<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
-    parse_quoted(body, |text| payload_of(text).map(|payload| vec![payload]))
-        .unwrap_or_else(|| parse_json(body))
+    let quoted = quote(body, |text| payload_of(text).map(|payload| vec![payload]));
+    let body = quoted.as_ref().map_or(body, String::as_bytes);
+    // serde buffers the flattened keys of a cron.
+    input_limits::check_tree(body).map_err(serde_json::Error::custom)?;
+    parse_json(body)
 }
 
 fn parse_many<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(body)
-        .or_else(|error| parse_quoted(body, payloads_of_jobs).unwrap_or(Err(error)))
+        .or_else(|error| parse_json(quote(body, payloads_of_jobs).ok_or(error)?.as_bytes()))
 }
 
-/// Parses `body` after quoting the values that `find` returns. They are slices of the body, in
-/// order.
-fn parse_quoted<T: DeserializeOwned>(
-    body: &[u8],
-    find: fn(&str) -> Option<Vec<&str>>,
-) -> Option<serde_json::Result<T>> {
+/// Quotes the values that `find` returns. They are slices of the body, in order.
+fn quote(body: &[u8], find: fn(&str) -> Option<Vec<&str>>) -> Option<String> {
     let text = str::from_utf8(body).ok()?;
     let (mut quoted, mut copied) = (String::with_capacity(text.len()), 0);
     for value in find(text)? {
@@ -59,7 +59,7 @@ fn parse_quoted<T: DeserializeOwned>(
         copied = at + value.len();
     }
     quoted.push_str(text.get(copied..)?);
-    Some(parse_json(quoted.as_bytes()))
+    Some(quoted)
 }
 
 fn payloads_of_jobs(body: &str) -> Option<Vec<&str>> {

@@ -2,9 +2,8 @@
 
 use futures::future::BoxFuture;
 
-use crate::jobs::access::Pass;
+use crate::jobs::access::{Pass, Right};
 use crate::net::http::messages::Response;
-use crate::types::JobId;
 use crate::web::api::operation::{Operation, Parameter};
 use crate::web::request::Call;
 use crate::wire::message::{Refusal, Request};
@@ -16,7 +15,7 @@ pub(super) struct Route {
     pub(super) path: &'static str,
     /// The operation id, from which generated clients take their method names.
     pub(super) id: &'static str,
-    pub(super) sees: Sees,
+    pub(super) access: Access,
     /// The query parameters, except for those that the handler's return type implies.
     pub(super) query: &'static [Parameter],
     pub(super) about: &'static str,
@@ -25,25 +24,29 @@ pub(super) struct Route {
     pub(super) run: fn(Call) -> BoxFuture<'static, Result<Response, Refusal>>,
 }
 
-/// The data that a route's response reveals. This data determines who may call the route.
+/// Who may call a route. This is checked before the body is read.
 #[derive(Clone, Copy)]
-pub(super) enum Sees {
-    /// No job data.
+pub(super) enum Access {
+    /// Every caller. The handler may check further.
     Any,
-    /// Jobs of particular queues. The handler checks access as soon as it knows the queue.
+    /// Readers. The handler checks access as soon as it knows the queue.
     Queue,
-    /// All queues.
+    /// Readers of all queues.
     All,
-    /// The results of forwarded requests, each of which is authorized separately.
-    Asked,
+    Submit,
+    Work,
+    Admin,
 }
 
-impl Sees {
+impl Access {
     pub(super) fn check(self, pass: &Pass) -> Result<(), Refusal> {
         match self {
-            Self::Any | Self::Asked => Ok(()),
-            Self::Queue => rights::check(pass, &Request::GetJob { id: JobId::default() }),
+            Self::Any => Ok(()),
+            Self::Queue => rights::check_role(pass, Right::Read),
             Self::All => rights::check(pass, &Request::ListWorkers),
+            Self::Submit => rights::check_role(pass, Right::Submit),
+            Self::Work => rights::check_role(pass, Right::Work),
+            Self::Admin => rights::check_role(pass, Right::Admin),
         }
     }
 }

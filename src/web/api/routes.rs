@@ -9,7 +9,7 @@ use percent_encoding::percent_decode_str;
 use crate::net::http::messages::Response;
 use crate::web::api::handler::Handler;
 use crate::web::api::responses::Description;
-use crate::web::api::route::{Route, Sees};
+use crate::web::api::route::{Access, Route};
 use crate::web::api::{
     backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, parameters, queues,
     workers,
@@ -20,13 +20,13 @@ use crate::web::site::not_allowed;
 use crate::wire::message::Refusal;
 
 macro_rules! routes {
-    ($($method:ident $path:literal $([$($query:ident),*])? => $handler:path, $sees:ident,
+    ($($method:ident $path:literal $([$($query:ident),*])? => $handler:path, $access:ident,
         $id:literal, $about:literal;)*) => {
         &[$(Route {
             method: stringify!($method),
             path: $path,
             id: $id,
-            sees: Sees::$sees,
+            access: Access::$access,
             query: &[$($(parameters::$query),*)?],
             about: $about,
             describe: |operation| Handler::describe($handler, operation),
@@ -39,9 +39,9 @@ pub(super) const ROUTES: &[Route] = routes! {
     GET "jobs" [STATUS, QUEUE, GROUP, WORKER, TAG, BATCH, CRON, META, TEXT, SINCE, UNTIL, LIMIT,
         BEFORE_JOB, AFTER_JOB] => jobs::list, Queue,
         "listJobs", "List jobs, newest first. If `after` is set, the oldest come first.";
-    POST "jobs" [WAIT] => jobs::post, Asked,
+    POST "jobs" [WAIT] => jobs::post, Submit,
         "submitJob", "Submit a job. An id is generated unless the body has one.";
-    PUT "jobs/{id}" [WAIT] => jobs::put, Asked,
+    PUT "jobs/{id}" [WAIT] => jobs::put, Submit,
         "putJob", "Submit a job with a client-chosen id. Safe to retry.";
     GET "jobs/{id}" [WAIT] => jobs::get, Queue,
         "getJob", "Get a job. If `wait` is set, first wait up to that long for it to finish.";
@@ -51,28 +51,28 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getJobOutput", "Get or stream a job's output.";
     GET "jobs/{id}/result" [PARTIAL] => jobs::result, Queue,
         "getJobResult", "Get the exact result of a completed job, or 409 if it was truncated.";
-    GET "jobs/{id}/inputs" [FENCE, CURSOR, INPUTS_LIMIT, PARTIAL_INPUTS] => fan_in::inputs, Asked,
+    GET "jobs/{id}/inputs" [FENCE, CURSOR, INPUTS_LIMIT, PARTIAL_INPUTS] => fan_in::inputs, Any,
         "listJobInputs", "List the results of a job's prerequisites and batch members.";
-    POST "jobs/{id}:progress" => jobs::progress, Asked,
+    POST "jobs/{id}:progress" => jobs::progress, Work,
         "reportProgress", "Report the progress of a running attempt.";
-    POST "jobs:batch" => batch::submit, Asked,
+    POST "jobs:batch" => batch::submit, Submit,
         "submitJobs", "Submit many jobs. If `atomic` is set, either all or none are accepted.";
-    POST "jobs:cancel" => batch::cancel, Asked,
+    POST "jobs:cancel" => batch::cancel, Submit,
         "cancelJobs", "Cancel unfinished jobs.";
-    POST "jobs:retry" => batch::retry, Asked,
+    POST "jobs:retry" => batch::retry, Submit,
         "retryJobs", "Retry failed or cancelled jobs.";
-    POST "jobs:run-now" => batch::run_now, Asked,
+    POST "jobs:run-now" => batch::run_now, Submit,
         "runJobsNow", "Skip the delay or backoff of pending jobs, and end holds on their groups.";
-    POST "jobs:purge" => batch::purge, Asked,
+    POST "jobs:purge" => batch::purge, Admin,
         "purgeJobs", "Purge finished jobs.";
 
-    POST "batches" => fan_in::post_batch, Asked,
+    POST "batches" => fan_in::post_batch, Submit,
         "openBatch", "Open a batch by submitting its callback.";
-    PUT "batches/{id}" => fan_in::put_batch, Asked,
+    PUT "batches/{id}" => fan_in::put_batch, Submit,
         "putBatch", "Open a batch with a client-chosen id. Safe to retry.";
-    POST "batches/{id}:close" => fan_in::close_batch, Asked,
+    POST "batches/{id}:close" => fan_in::close_batch, Submit,
         "closeBatch", "Close a batch. Its callback runs when all its jobs have finished.";
-    POST "batches/{id}:cancel" => fan_in::cancel_batch, Asked,
+    POST "batches/{id}:cancel" => fan_in::cancel_batch, Submit,
         "cancelBatch", "Cancel the unfinished jobs of a batch.";
 
     GET "queues" [AFTER_QUEUE] => queues::list, All,
@@ -81,35 +81,35 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getQueue", "Get a queue, or 404 if it has no jobs and no rules.";
     GET "queues/{name}/groups" [LIMIT] => queues::groups, Queue,
         "listGroups", "List the groups of a queue that have the most unfinished jobs.";
-    PATCH "queues/{name}" => queues::patch, Asked,
+    PATCH "queues/{name}" => queues::patch, Admin,
         "updateQueue", "Change a queue's rules: pause, drain or limit it.";
 
     GET "workers" => workers::list, All,
         "listWorkers", "List the workers.";
-    PATCH "workers/{name}" => workers::patch, Asked,
+    PATCH "workers/{name}" => workers::patch, Admin,
         "updateWorker", "Set whether a worker is assigned jobs.";
-    POST "workers/{name}:register" => workers::register, Asked,
+    POST "workers/{name}:register" => workers::register, Work,
         "registerWorker", "Register a worker.";
-    POST "workers/{name}:reserve" => workers::reserve, Asked,
+    POST "workers/{name}:reserve" => workers::reserve, Work,
         "reserveJobs", "Wait for jobs. The node sends the worker's heartbeats meanwhile.";
-    POST "workers/{name}:heartbeat" => workers::heartbeat, Asked,
+    POST "workers/{name}:heartbeat" => workers::heartbeat, Work,
         "sendHeartbeat", "Get the withdrawn jobs. Call this once a second while running jobs.";
-    POST "workers/{name}:report" => workers::report, Asked,
+    POST "workers/{name}:report" => workers::report, Work,
         "reportJobs", "Report finished attempts.";
-    POST "workers/{name}:release" => workers::release, Asked,
+    POST "workers/{name}:release" => workers::release, Work,
         "releaseJobs", "Release jobs back to their queues.";
 
     GET "crons" => crons::list, All,
         "listCrons", "List the crons.";
     GET "crons/{name}" => crons::get, Queue,
         "getCron", "Get a cron.";
-    PUT "crons/{name}" => crons::put, Asked,
+    PUT "crons/{name}" => crons::put, Admin,
         "putCron", "Add a cron. Adding an identical one changes nothing.";
-    PATCH "crons/{name}" => crons::patch, Asked,
+    PATCH "crons/{name}" => crons::patch, Admin,
         "updateCron", "Pause or resume a cron.";
-    DELETE "crons/{name}" => crons::remove, Asked,
+    DELETE "crons/{name}" => crons::remove, Admin,
         "deleteCron", "Remove a cron. Its submitted jobs remain.";
-    POST "crons/{name}:trigger" => crons::trigger, Asked,
+    POST "crons/{name}:trigger" => crons::trigger, Admin,
         "triggerCron", "Submit a cron's job now.";
 
     GET "events" [AFTER_POSITION, QUEUE, JOB, PROGRESS, WAIT] => events::get, Queue,
@@ -117,7 +117,7 @@ pub(super) const ROUTES: &[Route] = routes! {
 
     GET "cluster" => cluster::status, Any,
         "getCluster", "Get the status of the nodes, as the leader sees it.";
-    POST "cluster:transfer" => cluster::transfer, Asked,
+    POST "cluster:transfer" => cluster::transfer, Admin,
         "transferLeadership", "Transfer leadership to another node.";
     GET "nodes/{id}/metrics" => cluster::metrics, All,
         "getNodeMetrics", "Get a node's metrics as Prometheus text.";
@@ -125,7 +125,7 @@ pub(super) const ROUTES: &[Route] = routes! {
         "listLogEntries", "List entries of this node's log.";
     GET "rates" [QUEUE, STEP] => cluster::rates, All,
         "getRates", "Get recent job counts per time step, for all queues or for one queue.";
-    GET "backup" => backup::get, Asked,
+    GET "backup" => backup::get, Any,
         "getBackup", "Download a backup, as `raftq backup save` does. Requires the admin role.";
     GET "openapi.json" => get_openapi, Any,
         "getOpenapi", "Get this description.";
@@ -174,8 +174,8 @@ pub(in crate::web) async fn answer(mut call: Call, path: &str) -> Response {
     for route in ROUTES {
         let Some(named) = matches(route.path, path) else { continue };
         if route.method == call.method.as_str() {
-            if let Err(refusal) = route.sees.check(&call.pass) {
-                return response::refused(&refusal);
+            if let Err(refusal) = route.access.check(&call.pass) {
+                return response::closing(response::refused(&refusal));
             }
             call.named = named;
             return match (route.run)(call).await {

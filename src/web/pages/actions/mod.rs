@@ -14,6 +14,7 @@ use maud::html;
 
 use self::confirmation::Confirmation;
 pub(crate) use self::jobs::Operation;
+use crate::format::input_limits::abridged;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::types::JobId;
@@ -24,6 +25,7 @@ use crate::web::query::Query;
 use crate::web::request::Call;
 use crate::web::response::{self, see_other};
 use crate::wire::message::{Code, Refusal};
+use crate::wire::rights;
 
 /// After this long without a leader, an action fails at once. An election takes much less time.
 const LEADERLESS_MS_MAX: u64 = 3000;
@@ -57,7 +59,13 @@ pub(crate) fn required_right(action: &str) -> Right {
 /// Performs a form's action and redirects back. The script gets a short message instead.
 pub(super) async fn answer(mut call: Call) -> Response {
     let frame = Frame::new(&call);
-    let form = call.body().await.map(|body| Query::new(&body));
+    let is_script = call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain");
+    let respond = if is_script { as_text } else { as_page };
+    // Every action needs at least this right.
+    if let Err(refusal) = rights::check_role(&call.pass, Right::Submit) {
+        return response::closing(respond(&frame, Err(refusal), &back(&call, None)));
+    }
+    let form = call.parse(Query::form).await;
     let back = back(&call, form.as_ref().ok().and_then(|form| form.peek("back")));
     let outcome = match form {
         Ok(mut form) => perform(&call, &frame, &mut form, &back).await,
@@ -69,13 +77,9 @@ pub(super) async fn answer(mut call: Call) -> Response {
             let message = format!("{}. {advice}", refusal.message.trim_end_matches('.'));
             Refusal { message, ..refusal }
         }
-        false => refusal,
+        false => Refusal { message: abridged(&refusal.message).into_owned(), ..refusal },
     });
-    if call.headers.get(ACCEPT).is_some_and(|kind| kind == "text/plain") {
-        as_text(&frame, outcome, &back)
-    } else {
-        as_page(&frame, outcome, &back)
-    }
+    respond(&frame, outcome, &back)
 }
 
 /// Responds to the script.

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::format::display::command_line;
 use crate::format::job_options::{JobOptions, json_for_copy};
-use crate::format::new_job;
+use crate::format::{input_limits, new_job};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::Options;
 use crate::types::QueueName;
@@ -106,7 +106,8 @@ pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
 /// Reads the fields. If the text was not edited, the job gets exactly the `original` body.
 pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob, Refusal> {
     let mut options: Map<String, Value> = match form.text("options")? {
-        Some(json) if !json.trim().is_empty() => serde_json::from_str(&json)
+        Some(json) if !json.trim().is_empty() => input_limits::check_tree(json.as_bytes())
+            .and_then(|()| serde_json::from_str(&json).map_err(|error| error.to_string()))
             .map_err(|error| Refusal::invalid(format!("invalid JSON under Advanced: {error}")))?,
         Some(_) | None => Map::new(),
     };
