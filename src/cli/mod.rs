@@ -318,6 +318,7 @@ fn open_in_job(cli: &Cli) -> Option<Session> {
         Verb::Result(args) => (std::slice::from_ref(&args.id), false),
         Verb::Wait(args) => (&args.ids[..], false),
         Verb::Get(args) => (std::slice::from_ref(&args.id), true),
+        Verb::Logs(args) => (std::slice::from_ref(&args.id), true),
         Verb::Show(args) => (std::slice::from_ref(&args.id), true),
         _ => return None,
     };

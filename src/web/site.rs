@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::header::{
-    ALLOW, CONNECTION, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, WWW_AUTHENTICATE,
+    ALLOW, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, WWW_AUTHENTICATE,
     X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{Method, StatusCode};
@@ -19,6 +19,7 @@ use crate::net::http::messages::{Admitted, Request, Response};
 use crate::net::permits::Places;
 use crate::net::shared::{Ctx, Site};
 use crate::transport::tls::Connector;
+use crate::types::JobId;
 use crate::web::cluster::Cluster;
 #[cfg(feature = "tls")]
 use crate::web::join;
@@ -150,9 +151,7 @@ async fn serve(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> R
         let is_malformed = status == StatusCode::UNSUPPORTED_MEDIA_TYPE;
         let code = if is_malformed { Code::InvalidArgument } else { Code::PermissionDenied };
         // Close the connection, because further requests from this client would fail too.
-        let mut answer = response::refused_with(status, &Refusal::new(code, why));
-        answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        return answer;
+        return response::closing(response::refused_with(status, &Refusal::new(code, why)));
     }
     let pass = match head.extensions.get() {
         Some(Admitted(Ok(pass))) => Arc::clone(pass),
@@ -200,18 +199,22 @@ async fn check_job_route(
     method: &Method,
     path: &str,
 ) -> Result<(), Refusal> {
-    let prerequisites = login::prerequisites(ctx, attempt).await?;
-    let own = attempt.job;
-    let is_allowed = path.strip_prefix(API).is_some_and(|path| match *method {
-        Method::POST => path == format!("jobs/{own}:progress"),
-        Method::GET | Method::HEAD => {
-            path == format!("jobs/{own}")
-                || path == format!("jobs/{own}/inputs")
-                || prerequisites.iter().any(|id| path == format!("jobs/{id}/result"))
-        }
-        _ => false,
-    });
-    if is_allowed { Ok(()) } else { Err(login::beyond_job_token()) }
+    let id = job_of_route(attempt.job, method, path).ok_or_else(login::beyond_job_token)?;
+    login::check_readable(ctx, attempt, vec![id]).await
+}
+
+/// Returns the job that a route accesses, if the command of job `own` may use that route.
+fn job_of_route(own: JobId, method: &Method, path: &str) -> Option<JobId> {
+    let path = path.strip_prefix(API)?.strip_prefix("jobs/")?;
+    let (id, action) = path.split_at(path.find(['/', ':']).unwrap_or(path.len()));
+    let id: JobId = id.parse().ok()?;
+    let actions: &[&str] = match *method {
+        Method::POST if id == own => &[":progress"],
+        Method::GET | Method::HEAD if id == own => &["", "/inputs"],
+        Method::GET | Method::HEAD => &["/result", "/output"],
+        _ => &[],
+    };
+    actions.contains(&action).then_some(id)
 }
 
 /// Rejects a caller. For a page, the browser prompts for the token as a password.

@@ -4,7 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use serde_json::Value;
+
 use crate::needs::{PYTHON, ROOT, Test, python, tests};
+use crate::support::certificates::{assert_contains, command, exits};
 use crate::support::harness::{Cluster, until};
 use crate::support::probe::{Caller, Outcome, Probe, add_token};
 
@@ -12,6 +15,8 @@ pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [ROOT] => {
             a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else,
+            a_callback_reads_its_members,
+            a_failure_handler_reads_the_failed_job,
             a_job_token_needs_no_certificate_in_an_encrypted_cluster,
         }
         [ROOT, PYTHON] => {
@@ -110,6 +115,80 @@ fn a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else() {
 
 fn a_job_token_needs_no_certificate_in_an_encrypted_cluster() {
     check(Cluster::start_encrypted("job token tls", 3, &["--run-as", "nobody"]));
+}
+
+/// A command that prints its token, and keeps running.
+const PRINT_TOKEN: &str = "echo $RAFTQ_JOB_TOKEN; exec sleep 600";
+
+/// Checks that the token of `job` reads `input`, which printed "first", but not `other`.
+fn check_reads(cluster: &Cluster, job: &str, input: &str, other: &str, has_failed: bool) {
+    let token =
+        until("the token", || Some(cluster.ok(&["logs", job])).filter(|it| it.ends_with('\n')));
+    // A worker's token allows no reads, as a command without any token has none.
+    let worker = add_token(cluster, "worker", &["--role", "worker"]);
+    let raftq = |args: &[&str]| {
+        command(env!("CARGO_BIN_EXE_raftq"), &cluster.settings())
+            .args(args)
+            .envs([("RAFTQ_ADDRS", cluster.addr(1)), ("RAFTQ_JOB_ADDR", cluster.addr(1))])
+            .envs([("RAFTQ_TOKEN", worker.as_str()), ("RAFTQ_JOB_TOKEN", token.trim())])
+            .output()
+            .unwrap()
+    };
+    for verb in ["result", "wait", "get", "show", "logs"] {
+        let code = cluster.raftq(&[verb, input]).status.code().unwrap();
+        assert!(!exits(code, &raftq(&[verb, input])).contains("hunter2"), "{verb}");
+        exits(7, &raftq(&[verb, other]));
+    }
+    assert_contains(&exits(0, &raftq(&["logs", input])), "first");
+    let caller = Caller::with("job", token.trim());
+    let status = |path: String| {
+        let get = || caller.http(cluster.addr(1), &format!("GET /api/v1/jobs/{path}"), "", "");
+        until("a response", || get().ok().filter(|it| it.0 != 503)).0
+    };
+    for (route, expected) in
+        [("/result", if has_failed { 409 } else { 200 }), ("/output", 200), ("", 403)]
+    {
+        assert_eq!(status(format!("{input}{route}")), expected, "{route}");
+        assert_eq!(status(format!("{other}{route}")), 403, "{route}");
+    }
+}
+
+fn a_callback_reads_its_members() {
+    let cluster = Cluster::start("job token batch", 1, &["--run-as", "nobody"]);
+    let id = |args: &[&str]| cluster.ok(args).trim().to_owned();
+    let [(batch, member), (_, other)] = [(); 2].map(|()| {
+        let batch = id(&["batch", "open", "--", "sh", "-c", PRINT_TOKEN]);
+        let member = id(&["submit", "--in-batch", &batch, "--", "sh", "-c", "echo first #hunter2"]);
+        (batch, member)
+    });
+    cluster.ok(&["batch", "close", &batch]);
+    check_reads(&cluster, &batch, &member, &other, false);
+}
+
+fn a_failure_handler_reads_the_failed_job() {
+    let cluster = Cluster::start("job token cron", 1, &["--run-as", "nobody"]);
+    let other = cluster.ok(&["submit", "--payload", "x"]);
+    let fail = "echo first; exit 1 #hunter2";
+    cluster.ok(&[
+        "cron",
+        "add",
+        "c",
+        "@yearly",
+        "--on-failure",
+        PRINT_TOKEN,
+        "--",
+        "sh",
+        "-c",
+        fail,
+    ]);
+    cluster.ok(&["cron", "trigger", "c"]);
+    let handler = until("the handler", || {
+        let jobs = cluster.ok(&["list", "--json"]);
+        let mut jobs = jobs.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        jobs.find(|job| job["failed_job"].is_string())
+    });
+    let [job, failed] = ["id", "failed_job"].map(|key| handler[key].as_str().unwrap());
+    check_reads(&cluster, job, failed, other.trim(), true);
 }
 
 fn python_falls_back_to_the_job_token() {

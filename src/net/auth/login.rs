@@ -8,6 +8,7 @@ use async_std::future::timeout;
 
 use crate::jobs::access::{Pass, Secret};
 use crate::jobs::job::{JobView, Status};
+use crate::jobs::options::Options;
 use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, JobTokens};
 use crate::net::auth::{Caller, not_yet};
 use crate::net::permits::Places;
@@ -118,16 +119,36 @@ async fn running(ctx: &Ctx, id: JobId) -> Result<(Attempt, Box<JobView>), Refusa
     }
 }
 
-/// Returns the prerequisites of an attempt's job.
+/// Checks that a job token may read these jobs. It may read its own job, that job's prerequisites
+/// and batch members, and the job whose failure it handles.
 ///
 /// # Errors
-/// Returns `UNAUTHENTICATED` if the attempt is no longer running.
-pub(crate) async fn prerequisites(ctx: &Ctx, attempt: Attempt) -> Result<Vec<JobId>, Refusal> {
-    let (current, job) = running(ctx, attempt.job).await?;
+/// Returns `UNAUTHENTICATED` if the attempt is no longer running, and `PERMISSION_DENIED` for any
+/// other job.
+pub(crate) async fn check_readable(
+    ctx: &Ctx,
+    attempt: Attempt,
+    mut ids: Vec<JobId>,
+) -> Result<(), Refusal> {
+    let (current, own) = running(ctx, attempt.job).await?;
     if current != attempt {
         return Err(invalid_job_token());
     }
-    Ok(job.options.map(|options| options.after.as_slice().to_vec()).unwrap_or_default())
+    let options = own.options.as_deref().unwrap_or(Options::NONE);
+    let failed = options.cron.as_ref().and_then(|cron| cron.failed_job);
+    ids.retain(|id| *id != own.id && Some(*id) != failed && !options.after.as_slice().contains(id));
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let are_members = replica_queries::queue(ctx, Consistency::Stale, move |machine| {
+        ids.iter().all(|id| {
+            // A job that is older than the callback belongs to a purged batch with the same id.
+            machine.job(*id).zip(machine.job(attempt.job)).is_some_and(|(job, callback)| {
+                job.options().batch == Some(callback.id) && job.sequence > callback.sequence
+            })
+        })
+    });
+    if are_members.await? { Ok(()) } else { Err(beyond_job_token()) }
 }
 
 /// Returns the error for a request that a job token does not allow.

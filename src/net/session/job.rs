@@ -17,15 +17,17 @@ use crate::net::auth::job_token::Attempt;
 use crate::net::auth::login;
 use crate::net::connection;
 use crate::net::connection::Frames;
+use crate::net::job_output;
 use crate::net::replica_queries;
 use crate::net::session::forward;
 use crate::net::shared::Ctx;
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::output::{ReadOutput, Source};
 use crate::wire::reads::Consistency;
 
 /// Serves requests one at a time until the client disconnects.
-pub(super) async fn serve(ctx: &Ctx, mut frames: Frames, attempt: Attempt) {
+pub(super) async fn serve(ctx: &Arc<Ctx>, mut frames: Frames, attempt: Attempt) {
     while let Some(Ok(frame)) = frames.next().await {
         // A command that pipelines requests must not monopolize the thread.
         async_std::task::yield_now().await;
@@ -41,7 +43,7 @@ pub(super) async fn serve(ctx: &Ctx, mut frames: Frames, attempt: Attempt) {
     }
 }
 
-async fn respond(ctx: &Ctx, attempt: Attempt, request: Request) -> Result<Reply, Refusal> {
+async fn respond(ctx: &Arc<Ctx>, attempt: Attempt, request: Request) -> Result<Reply, Refusal> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
     let ids = match &request {
         Request::Ping => return Ok(Reply::Pong),
@@ -56,18 +58,28 @@ async fn respond(ctx: &Ctx, attempt: Attempt, request: Request) -> Result<Reply,
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };
             return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
         }
+        Request::ReadOutput(read) => return output(ctx, attempt, read.clone()).await,
         Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,
         request => matches!(request.plain(), Request::GetJob { .. } | Request::WaitJobs { .. })
             .then(|| request.jobs()),
     };
-    let prerequisites = login::prerequisites(ctx, attempt).await?;
-    let is_allowed = |id: &JobId| *id == attempt.job || prerequisites.contains(id);
-    if !ids.is_some_and(|ids| ids.iter().all(is_allowed)) {
-        return Err(login::beyond_job_token());
-    }
+    login::check_readable(ctx, attempt, ids.ok_or_else(login::beyond_job_token)?).await?;
     let wait = Duration::from_millis(request.wait_ms().unwrap_or_default());
     let mut reply = replica_queries::reply(ctx, request, wait).await?;
     redact(&mut reply, attempt.job);
+    Ok(reply)
+}
+
+async fn output(ctx: &Arc<Ctx>, attempt: Attempt, read: ReadOutput) -> Result<Reply, Refusal> {
+    let id = read.id;
+    login::check_readable(ctx, attempt, vec![id]).await?;
+    let reply = job_output::read(Arc::clone(ctx), Arc::new(Pass::full("")), read).await;
+    if matches!(&reply, Reply::Output(output) if output.source == Source::Elsewhere) {
+        return Err(Refusal::failed_precondition(format!(
+            "job {id} is running on another node, which does not accept this job token: wait for \
+             the job to finish"
+        )));
+    }
     Ok(reply)
 }
 
