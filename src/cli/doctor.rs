@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Serialize;
 
-use crate::cli::support::exit::{Exit, Failure, Outcome};
+use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::format::display::{or_nothing, plain};
 use crate::format::number::Number;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::doctor::log_inspection::{Segment, SegmentState};
 use crate::storage::doctor::{Advice, Finding, Foreign, Report, SnapshotView, examine};
-use crate::storage::identity::LOCK;
+use crate::storage::identity::{self, LOCK};
 use crate::storage::log::segment_name;
+use crate::storage::permissions::is_exposed;
 
 /// Maximum findings in text output. JSON has all of them.
 const SHOWN_MAX: usize = 20;
@@ -39,6 +40,13 @@ pub struct DoctorArgs {
 pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     let path = args.data.as_path();
     let disk = open(path)?;
+    // Unreadable files would otherwise be reported as damaged.
+    if let Err(error) = std::fs::File::open(path.join(identity::NAME))
+        && error.kind() == ErrorKind::PermissionDenied
+    {
+        let failure = Failure::other(format!("{} cannot be read: {error}", path.display()));
+        return Err(failure.hint("Run this command as the node's user or as root."));
+    }
     let is_running = disk.is_locked(LOCK);
     let report = examine(&disk)
         .map_err(|error| Failure::other(format!("{} cannot be read: {error}", path.display())))?;
@@ -50,6 +58,12 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
         patient.write(out)?;
     }
     out.flush()?;
+    if is_exposed(path) {
+        narrate(
+            "raftq: warning: other users can read the files in this directory. A node makes them \
+             private when it starts",
+        );
+    }
     Ok(if report.is_healthy() { Exit::Ok } else { Exit::Unhealthy })
 }
 

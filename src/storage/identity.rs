@@ -12,6 +12,7 @@ use crate::msgpack::PackError;
 use crate::msgpack::unpack::{Structs, unpack};
 use crate::storage::disk::{Directory, Disk, DiskFile, read_up_to};
 use crate::storage::error::OpenError;
+use crate::storage::permissions::{DIRECTORY_MODE, restrict_data_directory};
 use crate::types::{DirId, Level, NodeId};
 
 pub const NAME: &str = "identity";
@@ -170,8 +171,7 @@ pub fn enter(path: &Path, node: NodeId) -> Result<(Directory, Identity, File), O
         if !parent.try_exists().map_err(OpenError::io(parent.display().to_string()))? {
             return Err(OpenError::NoParent(parent.to_path_buf()));
         }
-        // Job payloads and output are private.
-        let made = fs::DirBuilder::new().mode(0o700).create(path);
+        let made = fs::DirBuilder::new().mode(DIRECTORY_MODE).create(path);
         made.map_err(OpenError::io(shown.as_str()))?;
     }
     let directory = Directory::new(path);
@@ -196,6 +196,7 @@ pub fn enter(path: &Path, node: NodeId) -> Result<(Directory, Identity, File), O
         let dir = path.to_path_buf();
         return Err(OpenError::OtherNode { dir, owner: identity.node, node });
     }
+    restrict_data_directory(path);
     Ok((directory, identity, lock))
 }
 

@@ -10,6 +10,7 @@ pub mod healing;
 pub mod identity;
 pub mod log;
 pub mod payload_files;
+pub(crate) mod permissions;
 pub mod recover;
 pub mod snapshot;
 pub mod threads;

@@ -1,8 +1,9 @@
 //! Kills the processes that a dead guard left behind, immediately or at the node's next start.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -158,7 +159,8 @@ fn parse(text: &str) -> Option<&str> {
 /// Records the name of the next guard, so that the node's next start can find its orphans.
 pub(super) fn write_down(notes: &Path, name: &str) {
     let path = notes.join(NOTE);
-    if let Err(error) = fs::write(&path, format!("{name}\n")) {
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+    if let Err(error) = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes())) {
         log::warn!("cannot write {}: {error}", path.display());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::Path;
 
 use clap::Args;
@@ -23,6 +23,7 @@ use crate::storage::backup::new_cluster::{self, RETIRED, STAGED};
 use crate::storage::disk::{Directory, Disk};
 use crate::storage::error::OpenError;
 use crate::storage::identity::LOCK;
+use crate::storage::permissions::{DIRECTORY_MODE, FILE_MODE, restrict_data_directory};
 use crate::types::{Fence, Millis, NodeId, QueueName};
 
 /// The default advertised address.
@@ -67,7 +68,11 @@ impl DataDir {
     pub(in crate::cli) fn lock(path: &Path) -> Result<Self, Failure> {
         let disk = Directory::new(path);
         let lock = File::open(path.join(LOCK)).or_else(|_missing| {
-            let lock = File::create_new(path.join(LOCK))?;
+            let lock = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(FILE_MODE)
+                .open(path.join(LOCK))?;
             inherit_owner(&path.join(LOCK)).map(|()| lock)
         });
         let lock = lock.map_err(|error| Failure::at(path, error))?;
@@ -109,8 +114,10 @@ impl DataDir {
             return Err(Failure::other(OpenError::NoParent(parent_of(path).into()).to_string()));
         }
         if !path.exists() {
-            let made =
-                DirBuilder::new().mode(0o700).create(path).and_then(|()| inherit_owner(path));
+            let made = DirBuilder::new()
+                .mode(DIRECTORY_MODE)
+                .create(path)
+                .and_then(|()| inherit_owner(path));
             made.and_then(|()| File::open(parent_of(path))?.sync_all())
                 .map_err(|error| Failure::at(path, error))?;
         }
@@ -142,6 +149,7 @@ impl DataDir {
             .and_then(|retired| self.give_to_owner().map(|()| retired));
         let retired = committed
             .map_err(|error| Failure::at(path, error).hint("Run the same command again"))?;
+        restrict_data_directory(path);
         let cluster = meta.configuration.cluster;
         narrate(&format!(
             "raftq: {} is node {node} of the new cluster {cluster}, with {}",

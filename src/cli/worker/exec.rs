@@ -18,6 +18,7 @@ use crate::client::error::Error;
 use crate::jobs::job::{EXIT_TRY_LATER, Verdict};
 use crate::jobs::reason::roughly;
 use crate::storage::identity::LOCK;
+use crate::storage::permissions::restrict_worker_files;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
@@ -55,6 +56,7 @@ pub(crate) fn claim(dir: &Path) -> Result<File, String> {
     // Job output is private.
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     let lock = File::options().create(true).append(true).open(dir.join(LOCK)).map_err(failed)?;
+    restrict_worker_files(dir);
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {

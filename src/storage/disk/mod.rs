@@ -8,7 +8,7 @@ use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -17,6 +17,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, retry_on_intr};
 
 use crate::storage::damage::{Damage, DataFile};
+use crate::storage::permissions::{DIRECTORY_MODE, FILE_MODE};
 
 /// Called when a write fails or durable data cannot be read back. The node must then stop.
 pub type Hears = dyn Fn(String) + Send + Sync;
@@ -218,7 +219,9 @@ impl Disk for Directory {
     type File = File;
 
     fn create(&self, name: &str) -> io::Result<File> {
-        self.open_file(name, OpenOptions::new().read(true).write(true).create(true).truncate(true))
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true).mode(FILE_MODE);
+        self.open_file(name, &options)
     }
 
     fn open(&self, name: &str) -> io::Result<File> {
@@ -243,7 +246,7 @@ impl Disk for Directory {
     }
 
     fn make_dir(&self, name: &str) -> io::Result<()> {
-        match fs::create_dir(self.path().join(name)) {
+        match fs::DirBuilder::new().mode(DIRECTORY_MODE).create(self.path().join(name)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             outcome => outcome,
         }

@@ -8,6 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -65,7 +66,13 @@ impl SavedReports {
 /// Replaces the file durably. After an error, the old file may remain.
 pub(in crate::worker) fn write(dir: &Path, parting: &SavedReports) -> io::Result<()> {
     let body = rmp_serde::to_vec_named(parting).map_err(io::Error::other)?;
-    let mut file = File::create(dir.join(ASIDE))?;
+    // Reports contain job output, which is private.
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(dir.join(ASIDE))?;
     file.write_all(&crc32fast::hash(&body).to_le_bytes())?;
     file.write_all(&body)?;
     file.sync_all()?;
