@@ -14,6 +14,7 @@ use crate::format::number::Number;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::doctor::log_inspection::{Segment, SegmentState};
 use crate::storage::doctor::{Advice, Finding, Foreign, Report, SnapshotView, examine};
+use crate::storage::error::advice_without_majority;
 use crate::storage::identity::{self, LOCK};
 use crate::storage::log::segment_name;
 use crate::storage::permissions::is_exposed;
@@ -224,8 +225,9 @@ impl InspectedDirectory<'_> {
         let heal = format!(
             "keep a copy of the directory, and start the node with `raftq node --id {node} ... \
              --data {} --heal` while a majority of the other nodes is intact. The node copies the \
-             data from them, and does not vote until the copy is complete",
-            plain(&self.path.display().to_string())
+             data from them, and does not vote until the copy is complete. {}",
+            plain(&self.path.display().to_string()),
+            plain(&advice_without_majority(self.path))
         );
         match self.report.advice {
             Advice::Nothing if self.report.identity.is_some_and(|identity| identity.is_retired) => {
@@ -261,7 +263,8 @@ impl InspectedDirectory<'_> {
                 nor its votes, cannot verify its log, and refuses to start. Restore this \
                 directory's own `identity` file if you have a copy. Otherwise, keep the directory \
                 for inspection and let the other nodes continue, since they have a quorum without \
-                this node. Then start this node on an empty directory with --join ADDR --replace."
+                this node. Then start this node on an empty directory with --join ADDR --replace. \
+                Without other nodes, use `raftq backup restore`."
                 .into(),
             Advice::OtherVersion => {
                 "another version of raftq wrote this directory: inspect and run it with that \

@@ -13,8 +13,8 @@ pub enum OpenError {
     NoParent(PathBuf),
     #[error(
         "{0} is not empty and is not a raftq data directory (it has no identity file); use an \
-         empty directory. If `raftq recover` or `raftq backup restore` was interrupted there, \
-         run that command again"
+         empty directory. If a node ran there, see `raftq doctor --data {0}`. If `raftq recover` \
+         or `raftq backup restore` was interrupted there, run that command again"
     )]
     Foreign(PathBuf),
     #[error("{dir} belongs to node {owner}, not to node {node}; each node needs its own directory")]
@@ -109,7 +109,8 @@ impl OpenError {
                 "This node cannot be healed, because the other nodes recognize it by the id in \
                  that file. Run `raftq doctor --data {}` for details. Keep the directory, and \
                  leave the other nodes running: they have a quorum without this node. Then start \
-                 this node on an empty directory, using --join ADDR --replace",
+                 this node on an empty directory, using --join ADDR --replace. Without other \
+                 nodes, use `raftq backup restore`",
                 data.display()
             ));
         }
@@ -137,7 +138,18 @@ pub fn advice(data: &Path) -> String {
     format!(
         "Run `raftq doctor --data {}` for details. The other nodes continue without this node \
          as long as they are a majority. To heal this node from them, start it once with --heal \
-         (raftq node ... --heal). The damaged files are set aside, and nothing is deleted",
+         (raftq node ... --heal). The damaged files are set aside, and nothing is deleted. {}",
+        data.display(),
+        advice_without_majority(data)
+    )
+}
+
+/// Returns advice for a damaged node that cannot heal from other nodes.
+pub(crate) fn advice_without_majority(data: &Path) -> String {
+    format!(
+        "Without an intact majority, put the files back or use `raftq backup restore`. To give up \
+         the end of the log instead, move away all log-* files from the first damaged or missing \
+         one on, and run `raftq recover {}`",
         data.display()
     )
 }

@@ -76,6 +76,10 @@ pub struct Identity {
     /// This node must therefore never bootstrap a new cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub never_founds: bool,
+    /// The log has a durable record in this segment or in a later one. This is only a lower bound,
+    /// so it stays true under versions that ignore or drop the field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    newest_segment: Option<u64>,
 }
 
 /// Every version writes these fields, so they are read first.
@@ -87,6 +91,10 @@ struct Head {
 }
 
 impl Identity {
+    pub(super) fn newest_segment(&self) -> u64 {
+        self.newest_segment.unwrap_or(0)
+    }
+
     /// Chooses the lowest format that keeps unsuitable versions from starting.
     fn with_format(self) -> Self {
         let format = match self.mark {
@@ -141,6 +149,16 @@ impl<D: Disk> Keeper<D> {
         self.change(|identity| identity.never_founds = true)
     }
 
+    /// Durably records that the log has reached a segment. Call it after the segment's first record
+    /// is synced, so that a power cut cannot look like a loss, and before it is acknowledged.
+    pub(crate) fn record_segment(&self, number: u64) -> io::Result<()> {
+        self.change(|identity| {
+            if number > identity.newest_segment() {
+                identity.newest_segment = Some(number);
+            }
+        })
+    }
+
     fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut identity = self.identity();
         let mut changed = *identity;
@@ -190,6 +208,7 @@ pub fn enter(path: &Path, node: NodeId) -> Result<(Directory, Identity, File), O
         // Without this sync, a power cut could lose the directory, and the node would restart
         // empty.
         sync_parent(parent).map_err(OpenError::io(parent.display().to_string()))?;
+        log::info!("{shown} has no data: initializing a new, empty data directory");
         make(&directory, node)?
     };
     if identity.node != node && identity.node != UNNAMED && node != UNNAMED {
@@ -236,6 +255,7 @@ pub fn make<D: Disk>(disk: &D, node: NodeId) -> Result<Identity, OpenError> {
         level: Level::FIRST,
         is_retired: false,
         never_founds: false,
+        newest_segment: None,
     };
     write(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)
@@ -248,12 +268,13 @@ pub fn begin<D: Disk>(disk: &D, identity: Identity) -> Result<Identity, OpenErro
     Ok(identity)
 }
 
-/// Durably changes the mark. `SettingAside` also resets `begun` and generates a new salt.
+/// Durably changes the mark. `SettingAside` also forgets the log and generates a new salt.
 pub fn mark<D: Disk>(disk: &D, identity: Identity, mark: Mark) -> Result<Identity, OpenError> {
     let identity = match mark {
         Mark::Whole | Mark::Healing => Identity { mark, ..identity },
         Mark::SettingAside(_) => {
-            Identity { mark, begun: false, salt: fastrand::u64(..), ..identity }
+            let salt = fastrand::u64(..);
+            Identity { mark, begun: false, newest_segment: None, salt, ..identity }
         }
     };
     let identity = identity.with_format();

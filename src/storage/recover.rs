@@ -15,7 +15,7 @@ use crate::storage::format::{
     Found, HEADER_BYTES, Item, Place, Record, RecordBuilder, Unreadable, items_to, read_next,
     search,
 };
-use crate::storage::identity::{self, Identity, Mark};
+use crate::storage::identity::{self, Identity, Keeper, Mark};
 use crate::storage::log::blocks::Blocks;
 use crate::storage::log::payloads::{Large, Payloads, Shelves, is_large};
 use crate::storage::log::{
@@ -104,11 +104,14 @@ pub fn open_log<D: Disk>(
         first.map_err(OpenError::io("the log"))?;
     }
     let identity = if identity.begun { identity } else { identity::begin(disk, identity)? };
-    Ok((recovery, identity))
+    // The identity lags after a crash, and after an earlier version has written the log.
+    let keeper = Keeper::new(disk.clone(), identity);
+    keeper.record_segment(recovery.log.segment()).map_err(OpenError::io(identity::NAME))?;
+    Ok((recovery, keeper.now()))
 }
 
 /// Checks the log against the identity and the newest snapshot's index, `reach`. Fails with
-/// [`OpenError::NoLog`] or [`OpenError::Gap`].
+/// [`OpenError::NoLog`], [`OpenError::Contradiction`] or [`OpenError::Gap`].
 pub fn check<D: Disk>(
     survey: &Survey<D>,
     identity: Identity,
@@ -117,10 +120,10 @@ pub fn check<D: Disk>(
     if identity.begun && survey.is_blank() {
         return Err(OpenError::NoLog);
     }
-    if survey.first_index() > reach.next() {
-        return Err(OpenError::Gap { first: survey.first_index() });
+    if let Some(what) = survey.missing_tail(identity) {
+        return Err(OpenError::Contradiction(what));
     }
-    Ok(())
+    survey.check_start(reach)
 }
 
 /// The result of a read-only scan of all segments.
@@ -171,6 +174,27 @@ impl<D: Disk> Survey<D> {
     #[must_use]
     pub fn first_index(&self) -> Index {
         self.story.blocks.first_index()
+    }
+
+    /// Describes the loss if the log ends before the segment that the identity records.
+    pub(super) fn missing_tail(&self, identity: Identity) -> Option<String> {
+        let Some((last, ..)) = self.story.last else {
+            return identity.begun.then(|| "the whole log is missing".into());
+        };
+        (last < identity.newest_segment()).then(|| {
+            format!(
+                "the end of the log is missing: it stops at entry {} in {}, but had reached {}",
+                self.story.blocks.last_index(),
+                segment_name(last),
+                segment_name(identity.newest_segment())
+            )
+        })
+    }
+
+    /// Checks that a snapshot at `reach` covers the entries before the log.
+    pub(super) fn check_start(&self, reach: Index) -> Result<(), OpenError> {
+        let first = self.first_index();
+        if first > reach.next() { Err(OpenError::Gap { first }) } else { Ok(()) }
     }
 
     /// Returns the log for reading without repair, with the term, vote and commit index.
@@ -297,8 +321,11 @@ fn list<D: Disk>(disk: &D) -> Result<(Vec<u64>, Vec<String>), OpenError> {
         if name.starts_with("log.tmp-") {
             unfinished.push(name);
         } else if let Some(digits) = name.strip_prefix("log-") {
-            let number = u64::from_str_radix(digits, 16)
-                .map_err(|_no_number| OpenError::Contradiction(format!("bad segment {name}")))?;
+            let number = u64::from_str_radix(digits, 16).map_err(|_no_number| {
+                OpenError::Contradiction(format!(
+                    "bad segment {name} (rename it back, or move it away if that name exists)"
+                ))
+            })?;
             numbers.push(number);
         }
     }

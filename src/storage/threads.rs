@@ -534,7 +534,10 @@ impl<D: Disk> LogThread<D> {
                     is_trimming |= trims;
                 }
                 Some(LogTask::Retire(number)) => {
-                    let retired = self.log.retire(number, &mut self.background);
+                    let retired = self
+                        .log
+                        .retire(number, &mut self.background)
+                        .and_then(|()| self.record_position());
                     retired.map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
@@ -578,9 +581,15 @@ impl<D: Disk> LogThread<D> {
         Ok(released)
     }
 
+    /// Ensures that a restart either finds the last record or reports its loss.
+    fn record_position(&mut self) -> io::Result<()> {
+        self.keeper.record_segment(self.log.segment())
+    }
+
     fn persist(&mut self, batch: &Persist) -> io::Result<()> {
         self.keeper.rise(batch.level())?;
         let cost = self.log.append(batch, &mut self.background)?;
+        self.record_position()?;
         if batch.healed {
             self.keeper.mark(Mark::Whole).map_err(io::Error::other)?;
             log::info!("this node has finished healing");

@@ -75,6 +75,7 @@ struct Found<'a> {
     last_term: Term,
     commit_index: Index,
     can_vote: bool,
+    missing_tail: Option<String>,
     /// The loaded state. `None` if there are several directories, because their states might not
     /// all fit in memory.
     survivor: Option<Survivor<File>>,
@@ -155,6 +156,7 @@ fn look(dir: &DataDir, keeps: bool) -> Result<Found<'_>, Failure> {
         last_term: survivor.last_term,
         commit_index: survivor.commit_index,
         can_vote,
+        missing_tail: survivor.missing_tail().map(Into::into),
         survivor: keeps.then_some(survivor),
     })
 }
@@ -263,7 +265,12 @@ fn warn(best: &Found<'_>, all: &[Found<'_>]) {
             unseen.join(", ")
         ));
     }
-    if !best.can_vote {
+    if let Some(what) = &best.missing_tail {
+        narrate(&format!(
+            "  - In this directory, {what}. Everything after entry {index} is lost. If the files \
+             were moved, move them back instead."
+        ));
+    } else if !best.can_vote {
         narrate(
             "  - This node was healing or not a voter, so it may be far behind. Check for a newer \
              backup.",

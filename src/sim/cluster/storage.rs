@@ -160,7 +160,8 @@ impl Store {
         let Some(batch) = self.batch.take() else { return Ok(None) };
         let before = self.log.position();
         let risen = self.keeper.rise(batch.level());
-        if let Err(error) = risen.and_then(|()| self.log.append(&batch, &mut self.spare)) {
+        let appended = risen.and_then(|()| self.log.append(&batch, &mut self.spare));
+        if let Err(error) = appended.and_then(|_| self.keeper.record_segment(self.log.segment())) {
             // Any part of the batch may be on disk.
             (self.batch, self.has_failed) = (Some(batch), true);
             return Err(format!("the log cannot be written: {error}"));
@@ -274,8 +275,10 @@ impl Store {
             cut_off(&disk, 8, &mut || drop(self.write_snapshot()));
         }
         if let Some(batch) = &self.batch {
-            // Removing the healing mark takes five more calls.
-            let calls = if batch.healed { 9 } else { 4 };
+            // Removing the healing mark takes five more calls, and so does recording a segment.
+            let bytes: u64 = batch.entries.iter().map(|entry| entry.weight() as u64).sum();
+            let may_roll = self.log.filled() + bytes > self.spare.bytes;
+            let calls = 4 + 5 * (u64::from(batch.healed) + u64::from(may_roll));
             cut_off(&disk, calls, &mut || drop(self.append(0)));
         } else if !self.is_sealed {
             cut_off(&disk, 2, &mut || drop(self.log.seal()));

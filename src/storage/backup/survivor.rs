@@ -12,10 +12,11 @@ use crate::raft::message::{Configuration, Entry, EntryKind, SnapshotMeta};
 use crate::replica::payloads::brought;
 use crate::storage::backup::Head;
 use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::error::OpenError;
 use crate::storage::identity::{self, Identity, Mark};
 use crate::storage::log::blocks::Blocks;
 use crate::storage::log::{Shared, lock, read_entries};
-use crate::storage::recover::{Survey, check};
+use crate::storage::recover::Survey;
 use crate::storage::snapshot::Snapshots;
 use crate::types::{Index, Term};
 
@@ -33,6 +34,7 @@ pub struct Survivor<F> {
     pub last_term: Term,
     /// The last entry that this node knew to be committed.
     pub commit_index: Index,
+    missing_tail: Option<String>,
     identity: Identity,
     term: Term,
     configuration: Configuration,
@@ -41,7 +43,7 @@ pub struct Survivor<F> {
 
 impl<F: DiskFile> Survivor<F> {
     /// Reads a directory without changing it. Fails if a node would be unable to start from that
-    /// directory.
+    /// directory, unless only the end of the log is missing.
     pub fn read<D: Disk<File = F>>(disk: &D) -> Result<Self, Box<dyn Error>> {
         let identity = identity::load(disk)?;
         if matches!(identity.mark, Mark::SettingAside(_)) {
@@ -49,7 +51,11 @@ impl<F: DiskFile> Survivor<F> {
         }
         let snapshots = Snapshots::among(disk, disk.list()?)?;
         let survey = Survey::of(disk, identity.salt)?;
-        check(&survey, identity, snapshots.reach())?;
+        let missing_tail = survey.missing_tail(identity);
+        if identity.begun && survey.is_blank() && snapshots.newest().is_none() {
+            return Err(OpenError::NoLog.into());
+        }
+        survey.check_start(snapshots.reach())?;
         let mut restore = Restore::new();
         let mut push = |it: &Placed<'_>| restore.push_placed(it).map_err(|why| why.to_string());
         let snapshot = snapshots.load(survey.first_index(), &mut push)?;
@@ -63,6 +69,7 @@ impl<F: DiskFile> Survivor<F> {
             machine,
             last_term,
             commit_index,
+            missing_tail,
             identity,
             term: hard.term,
             configuration,
@@ -89,6 +96,11 @@ impl<F: DiskFile> Survivor<F> {
         Head::of(&self.machine, &self.configuration, self.identity.node, term, self.machine.now())
     }
 
+    /// Describes the loss if the end of the log is missing.
+    pub(crate) fn missing_tail(&self) -> Option<&str> {
+        self.missing_tail.as_deref()
+    }
+
     /// Returns whether this node was a voter, according to its own data.
     #[must_use]
     pub fn can_vote(&self) -> bool {
@@ -96,6 +108,7 @@ impl<F: DiskFile> Survivor<F> {
         let mut voters = self.configuration.voters.iter();
         mark == Mark::Whole
             && !is_retired
+            && self.missing_tail.is_none()
             && voters.any(|it| it.id == node && it.dir.is_none_or(|it| it == dir))
     }
 

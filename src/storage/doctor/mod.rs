@@ -234,6 +234,11 @@ impl Report {
         }
         let first = survey.first_index();
         self.first_index = Some(first);
+        if let Some(what) = survey.missing_tail(identity) {
+            let file = segment_name(identity.newest_segment());
+            self.findings.push(Finding::file(Kind::Missing, file, what));
+            return false;
+        }
         let reach = self.snapshots.iter().map(|snapshot| snapshot.index).max();
         if first > reach.unwrap_or_default().next() {
             let what = format!("it begins at {first}, and no snapshot covers the earlier entries");
