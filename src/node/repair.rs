@@ -12,11 +12,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use async_std::channel::{self, Sender};
+use crossbeam_channel::RecvTimeoutError;
 
 use crate::clock;
 use crate::net::bulk::repair::{fetch, is_supported, report_damage};
@@ -66,15 +67,22 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const STEP_POLL: Duration = Duration::from_millis(20);
 const STOP_POLL: Duration = Duration::from_secs(1);
 
+/// A stopping node gives up a repair after this many consecutive failures, or after this long.
+const STOP_FAILURES_MAX: u32 = 2;
+const STOP_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// What the repair thread and the Raft thread share.
 #[derive(Debug)]
 pub(super) struct Repairs {
+    storage: Storage,
     damage: Arc<Damage>,
     status: Arc<StorageStatus>,
     /// Wakes the task that reports damage to the leader.
     reporter: Sender<()>,
     wants_snapshot: AtomicBool,
     is_writing_snapshot: AtomicBool,
+    /// The failed attempts of the current repair.
+    failures: AtomicU32,
 }
 
 impl Repairs {
@@ -88,17 +96,19 @@ impl Repairs {
     ) -> Result<Arc<Self>, String> {
         let (reporter, found) = channel::bounded(1);
         let repairs = Arc::new(Self {
+            storage: storage.clone(),
             damage: storage.damage(),
             status,
             reporter,
             wants_snapshot: AtomicBool::new(false),
             is_writing_snapshot: AtomicBool::new(false),
+            failures: AtomicU32::new(0),
         });
         repairs.damage.enable_repair();
+        storage.watch_files();
         let repairer = Repairer {
             shared: Arc::clone(&repairs),
             ctx: Arc::clone(ctx),
-            storage: storage.clone(),
             directory,
             log: storage.log_scrubber(),
             fetched: None,
@@ -108,10 +118,41 @@ impl Repairs {
         Ok(repairs)
     }
 
+    /// Checks the files of a stopping node, and waits for their repair, because the node may hold
+    /// the only copy of their data. Returns `false` if damage remains.
+    pub(super) fn finish(&self) -> bool {
+        let deadline = clock::monotonic() + STOP_TIMEOUT;
+        let checked = self.storage.check_files();
+        // A hung disk delays the stop by only one timeout.
+        let mut check = checked.recv_timeout(STEP_TIMEOUT);
+        while check == Err(RecvTimeoutError::Timeout)
+            && self.damage.is_restoring()
+            && clock::monotonic() < deadline
+        {
+            check = checked.recv_timeout(STEP_TIMEOUT);
+        }
+        if check == Err(RecvTimeoutError::Disconnected) {
+            log::error!("stopping without a successful check of the data files");
+            return false;
+        }
+        if self.damage.is_damaged() {
+            log::warn!("waiting for a repair before stopping");
+        }
+        while self.damage.is_damaged() || self.damage.is_restoring() {
+            let has_failed = self.failures.load(Ordering::Relaxed) >= STOP_FAILURES_MAX;
+            if has_failed || clock::monotonic() >= deadline {
+                log::error!("stopping with damaged data: run `raftq doctor` before the next start");
+                return false;
+            }
+            thread::sleep(STEP_POLL);
+        }
+        true
+    }
+
     /// Synchronizes the repair state with the replica. It does not block.
     pub(super) fn synchronize<W>(&self, replica: &mut Replica<W>) {
         let mut damaged = self.status.damaged_peers(clock::ticks());
-        let is_damaged = self.damage.is_suspect();
+        let (restored, is_damaged) = (self.damage.take_restored(), self.damage.is_suspect());
         damaged.extend(is_damaged.then(|| replica.raft().id()));
         replica.set_damaged_nodes(damaged);
         self.status.is_damaged.set(u64::from(is_damaged));
@@ -119,6 +160,7 @@ impl Repairs {
             let _already_woken = self.reporter.try_send(()).is_err();
         }
         self.status.files_damaged.set(self.damage.found());
+        self.status.files_repaired.add(restored);
         if self.wants_snapshot.load(Ordering::SeqCst) {
             replica.request_snapshot(self.damage.take_abandoned_snapshot());
             self.wants_snapshot.store(false, Ordering::SeqCst);
@@ -153,7 +195,6 @@ impl Throttle {
 struct Repairer {
     shared: Arc<Repairs>,
     ctx: Arc<Ctx>,
-    storage: Storage,
     directory: PathBuf,
     log: LogScrubber<File>,
     fetched: Option<FetchedPayloads<File>>,
@@ -200,7 +241,7 @@ impl Repairer {
             throttle.count(bytes);
             may_continue()
         };
-        let snapshots = self.storage.snapshots();
+        let snapshots = self.shared.storage.snapshots();
         for file in snapshots.all().into_iter().rev().take_while(|_| may_continue()) {
             if let Err(error) = snapshots.verify(file.id, &mut progress) {
                 log::debug!("a snapshot was not verified: {error}");
@@ -231,11 +272,13 @@ impl Repairer {
             let now = clock::monotonic();
             let retry_at = now + pause.max(now - began);
             log::error!("damaged data is not repaired yet, and the node will retry: {why}");
+            self.shared.failures.fetch_add(1, Ordering::Relaxed);
             while clock::monotonic() < retry_at && !self.is_stopping() {
                 thread::sleep(retry_at.saturating_sub(clock::monotonic()).min(STOP_POLL));
             }
             pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
+        self.shared.failures.store(0, Ordering::Relaxed);
         self.fetched = None;
     }
 
@@ -318,7 +361,7 @@ impl Repairer {
             let failed = |error| format!("a fetched payload cannot be written: {error}");
             let fetched = match self.fetched.take() {
                 Some(fetched) => fetched,
-                None => self.storage.snapshots().create_fetched().map_err(failed)?,
+                None => self.shared.storage.snapshots().create_fetched().map_err(failed)?,
             };
             self.fetched.insert(fetched).replace(payload, &copy).map_err(failed)?;
             self.shared.status.payloads_fetched.raise();
@@ -338,7 +381,7 @@ impl Repairer {
         }
         for file in &files {
             let DataFile::Segment(segment) = *file else { continue };
-            self.storage.retire_segment(segment);
+            self.shared.storage.retire_segment(segment);
             self.wait_until("the entries in a damaged segment have not been applied", || {
                 let applied = self.ctx.metrics().applied_index.value();
                 Ok(self.log.release_index(segment).is_some_and(|index| index.0 <= applied))
@@ -363,7 +406,7 @@ impl Repairer {
             let (name, is_gone) = match &file {
                 DataFile::Segment(segment) => (segment_name(*segment), !self.log.has(*segment)),
                 DataFile::Snapshot(name) => {
-                    let discarded = self.storage.snapshots().discard(name);
+                    let discarded = self.shared.storage.snapshots().discard(name);
                     (name.clone(), discarded.map_err(|error| error.to_string())?)
                 }
             };

@@ -26,10 +26,14 @@ struct State {
     is_repairable: bool,
     /// This set is bounded, because each file is either open or in the node's directory.
     files: BTreeSet<DataFile>,
-    /// The last snapshot was abandoned, because one of its payloads could not be read.
+    /// The last snapshot was abandoned, because a payload was unreadable or its file was deleted.
     has_abandoned_snapshot: bool,
     /// Damage was found, and no complete scrub has passed since. Other files may be damaged too.
     is_suspect: bool,
+    /// The log thread is writing lost files again.
+    is_restoring: bool,
+    /// The restored files that the metrics do not count yet.
+    restored: u64,
     found: u64,
 }
 
@@ -66,6 +70,30 @@ impl Damage {
         true
     }
 
+    /// Records that lost files are being written again. Returns `false` if that was known.
+    pub(super) fn start_restoring(&self) -> bool {
+        !std::mem::replace(&mut self.state().is_restoring, true)
+    }
+
+    pub(super) fn count_restored(&self) {
+        let mut state = self.state();
+        state.found += 1;
+        state.restored += 1;
+    }
+
+    pub(super) fn finish_restoring(&self) {
+        self.state().is_restoring = false;
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.state().is_restoring
+    }
+
+    /// Returns how many files were restored since the last call.
+    pub(crate) fn take_restored(&self) -> u64 {
+        std::mem::take(&mut self.state().restored)
+    }
+
     /// Records that a snapshot was abandoned. Returns `false` if repair is not enabled.
     pub(super) fn abandon_snapshot(&self) -> bool {
         let mut state = self.state();
@@ -90,7 +118,7 @@ impl Damage {
     /// Returns whether there is damage, or a repair has not been confirmed by a scrub yet.
     pub(crate) fn is_suspect(&self) -> bool {
         let state = self.state();
-        state.is_suspect || state.is_damaged()
+        state.is_suspect || state.is_restoring || state.is_damaged()
     }
 
     /// Records that a scrub has verified every file. Damage reported meanwhile remains in force.

@@ -159,6 +159,21 @@ impl<D: Disk> Keeper<D> {
         })
     }
 
+    pub(super) fn disk(&self) -> &D {
+        &self.disk
+    }
+
+    /// Returns whether the file holds the current identity.
+    pub(super) fn is_stored_on(&self, disk: &impl Disk) -> Result<bool, OpenError> {
+        let identity = self.identity();
+        Ok(load(disk)? == *identity)
+    }
+
+    /// Durably replaces a lost or damaged file.
+    pub(super) fn rewrite(&self) -> io::Result<()> {
+        write(&self.disk, &self.identity())
+    }
+
     fn change(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut identity = self.identity();
         let mut changed = *identity;
@@ -182,8 +197,7 @@ impl<D: Disk> Keeper<D> {
 /// Opens or creates the directory, and takes its lock. The returned file holds the lock.
 pub fn enter(path: &Path, node: NodeId) -> Result<(Directory, Identity, File), OpenError> {
     let shown = path.display().to_string();
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
+    let parent = parent_of(path);
     // The path may exist but be inaccessible, so do not advise creating it.
     if !path.try_exists().map_err(OpenError::io(shown.as_str()))? {
         if !parent.try_exists().map_err(OpenError::io(parent.display().to_string()))? {
@@ -230,9 +244,13 @@ pub fn is_known<D: Disk>(disk: &D, path: &Path) -> Result<bool, OpenError> {
     Ok(known)
 }
 
+pub(super) fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 /// Makes a new directory's entry in its parent durable. An unreadable parent is not an error. In
 /// that case, another user created the directory long ago.
-fn sync_parent(parent: &Path) -> io::Result<()> {
+pub(super) fn sync_parent(parent: &Path) -> io::Result<()> {
     match File::open(parent) {
         Ok(directory) => directory.sync_all(),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {

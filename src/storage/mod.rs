@@ -5,6 +5,7 @@ pub(crate) mod damage;
 pub mod disk;
 pub mod doctor;
 pub mod error;
+mod file_watch;
 pub mod format;
 pub mod healing;
 pub mod identity;

@@ -242,6 +242,7 @@ impl<D: Disk> Survey<D> {
             bytes,
             at: from + length as u64,
             seq: story.seq.unwrap_or(0),
+            last_at: from,
             hard: story.hard,
             commit_index: story.commit_index,
             builder: RecordBuilder::default(),

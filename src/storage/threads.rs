@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, TrySendError, bounded};
@@ -15,8 +15,10 @@ use crate::queue::payload_store::InEntry;
 use crate::raft::effects::{Persist, ReadLog};
 use crate::raft::message::{Entry, HardState, SnapshotMeta};
 use crate::storage::damage::{Damage, DataFile};
+use crate::storage::disk::stopwatch::now;
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, Hears};
 use crate::storage::error::OpenError;
+use crate::storage::file_watch::{FileWatch, Watch, Watched};
 use crate::storage::identity::{self, Identity, Keeper, Mark};
 use crate::storage::log::next_segment::Background;
 use crate::storage::log::scrub::LogScrubber;
@@ -39,6 +41,9 @@ const SNAPSHOTS_WAITING_MAX: usize = 4;
 /// An idle log is sealed after this long. Damage to the last batch then looks different from a torn
 /// write.
 const SEAL_AFTER: Duration = Duration::from_millis(200);
+
+/// How often the log thread checks that the files are still in place.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The log's parked files are removed when the snapshot size falls by more than half. This applies
 /// only if the previous snapshot had at least this size.
@@ -139,7 +144,7 @@ pub struct Stats {
     pub log_bytes: AtomicU64,
 }
 
-enum LogTask {
+enum LogTask<D: Disk> {
     Persist(Persist),
     Release {
         up_to: Index,
@@ -147,6 +152,9 @@ enum LogTask {
         trims: bool,
     },
     Retire(u64),
+    Watch(Box<dyn Watch<D>>),
+    /// Checks all files, and then responds.
+    Check(Sender<()>),
     SetInline(InlineHandler),
 }
 
@@ -163,7 +171,7 @@ pub type InlineHandler = Box<dyn Fn(Event) -> Option<Event> + Send>;
 /// The Raft thread's handle. Every method queues a task and returns immediately.
 #[derive(Debug)]
 pub struct Storage<D: Disk = Directory> {
-    log: Sender<LogTask>,
+    log: Sender<LogTask<D>>,
     reads: Sender<Read>,
     images: Sender<SnapshotTask>,
     events: Events,
@@ -259,7 +267,7 @@ pub fn open_on<D: Disk>(
         snapshots,
         stats,
     };
-    let life = ThreadGuard { _lock: Arc::new(directory_lock), _hears: hears, events };
+    let life = ThreadGuard { lock: Arc::new(directory_lock), _hears: hears, events };
     let storage = start(parts, &life).map_err(OpenError::io("a disk thread"))?;
     Ok(Opened { storage, recovered })
 }
@@ -280,7 +288,7 @@ struct Parts<D: Disk> {
 /// reopened as soon as the event channel closes.
 #[derive(Clone)]
 struct ThreadGuard {
-    _lock: Arc<Option<File>>,
+    lock: Arc<Option<File>>,
     /// Alarms hold only weak references to this callback, so an open file cannot keep the channel
     /// open.
     _hears: Arc<Hears>,
@@ -316,6 +324,8 @@ fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>>
         background,
         snapshots: images.clone(),
         tasks: log_tasks,
+        watch: None,
+        check_at: now(),
         stats: Arc::clone(&parts.stats),
         life: life.clone(),
         inline: None,
@@ -480,14 +490,37 @@ impl<D: Disk> Storage<D> {
     }
 }
 
+impl Storage {
+    /// Starts watching for lost files. Call this method once, before the first batch.
+    pub(crate) fn watch_files(&self) {
+        let alarm = lock(&self.catalogue).alarm.clone();
+        let watch = FileWatch::new(self.keeper(), self.snapshots(), alarm);
+        if self.log.try_send(LogTask::Watch(Box::new(watch))).is_err() {
+            self.fail("the log thread did not start watching its files".into());
+        }
+    }
+
+    /// Requests a check of all files. The channel gets a message once every lost file is restored
+    /// or reported as damaged. It closes without a message if the check fails.
+    pub(crate) fn check_files(&self) -> Receiver<()> {
+        let (done, checked) = bounded(1);
+        if self.log.try_send(LogTask::Check(done)).is_err() {
+            log::debug!("the log thread did not accept a check of its files");
+        }
+        checked
+    }
+}
+
 struct LogThread<D: Disk> {
     log: Log<D>,
     keeper: Keeper<D>,
     background: Background<D::File>,
     snapshots: Sender<SnapshotTask>,
-    tasks: Receiver<LogTask>,
+    tasks: Receiver<LogTask<D>>,
     stats: Arc<Stats>,
     life: ThreadGuard,
+    watch: Option<Box<dyn Watch<D>>>,
+    check_at: Instant,
     inline: Option<InlineHandler>,
 }
 
@@ -506,6 +539,7 @@ impl<D: Disk> LogThread<D> {
         // reader finishes.
         let mut deferred = None;
         loop {
+            self.check_if_due()?;
             releasing = releasing.max(deferred.take_if(|_| !self.log.is_held()));
             let task = if releasing.is_some() || is_trimming {
                 match self.tasks.try_recv() {
@@ -541,6 +575,11 @@ impl<D: Disk> LogThread<D> {
                     retired.map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
                 Some(LogTask::SetInline(handler)) => self.inline = Some(handler),
+                Some(LogTask::Watch(watch)) => self.watch = Some(watch),
+                Some(LogTask::Check(done)) => {
+                    self.check_files(true).map_err(check_failed)?;
+                    let _caller_is_gone = done.try_send(()).is_err();
+                }
                 None => {}
             }
             if let Some(up_to) = releasing
@@ -561,14 +600,31 @@ impl<D: Disk> LogThread<D> {
     }
 
     /// Waits for a task, and seals the log when idle. `None` once the node has stopped.
-    fn next_task(&mut self) -> Result<Option<LogTask>, String> {
+    fn next_task(&mut self) -> Result<Option<LogTask<D>>, String> {
         match self.tasks.recv_timeout(SEAL_AFTER) {
             Ok(task) => return Ok(Some(task)),
             Err(RecvTimeoutError::Disconnected) => return Ok(None),
             Err(RecvTimeoutError::Timeout) => {}
         }
         self.log.seal().map_err(|error| format!("the log cannot be sealed: {error}"))?;
+        while self.watch.is_some() {
+            match self.tasks.recv_timeout(self.check_at.saturating_duration_since(now())) {
+                Err(RecvTimeoutError::Timeout) => self.check_if_due()?,
+                received => return Ok(received.ok()),
+            }
+        }
         Ok(self.tasks.recv().ok())
+    }
+
+    fn check_if_due(&mut self) -> Result<(), String> {
+        if now() < self.check_at { Ok(()) } else { self.check_files(false).map_err(check_failed) }
+    }
+
+    fn check_files(&mut self, is_complete: bool) -> io::Result<()> {
+        let Self { watch: Some(watch), log, background, life, .. } = self else { return Ok(()) };
+        watch.check(Watched { log, background, lock: Option::as_ref(&life.lock), is_complete })?;
+        self.check_at = now() + CHECK_INTERVAL;
+        Ok(())
     }
 
     /// Returns whether more segments may be ready for release.
@@ -583,6 +639,9 @@ impl<D: Disk> LogThread<D> {
 
     /// Ensures that a restart either finds the last record or reports its loss.
     fn record_position(&mut self) -> io::Result<()> {
+        if self.watch.as_ref().is_some_and(|watch| !watch.is_attached(&self.log)) {
+            self.check_files(true)?;
+        }
         self.keeper.record_segment(self.log.segment())
     }
 
@@ -611,6 +670,10 @@ impl<D: Disk> LogThread<D> {
         }
         Ok(())
     }
+}
+
+fn check_failed(error: io::Error) -> String {
+    format!("the data files cannot be checked or restored: {error}")
 }
 
 fn read_thread<F: DiskFile>(
@@ -674,6 +737,7 @@ fn snapshot_thread<D: Disk>(
             SnapshotTask::Write(meta, source) => (meta, source),
             SnapshotTask::Forget(log_first) => match snapshots.forget(log_first) {
                 Ok(()) => continue,
+                Err(error) if error.is_missing() => continue,
                 Err(error) => {
                     let what = format!("an old snapshot cannot be removed: {error}");
                     return life.tell(Event::Failed { what });
@@ -685,7 +749,9 @@ fn snapshot_thread<D: Disk>(
                 log::info!("wrote a snapshot at {}: {bytes} bytes", meta.index);
                 life.tell(Event::SnapshotWritten { meta, bytes });
             }
-            Err(error) if error.is_abandoned() && damage.abandon_snapshot() => {
+            Err(error)
+                if (error.is_abandoned() || error.is_missing()) && damage.abandon_snapshot() =>
+            {
                 log::warn!(
                     "the snapshot at {} is postponed until damage is repaired: {error}",
                     meta.index

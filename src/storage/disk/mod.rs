@@ -10,7 +10,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -151,7 +151,7 @@ struct Inner {
     path: PathBuf,
     /// The first sync opens this handle. The handle stays open, so that later syncs need no new
     /// descriptor.
-    handle: OnceLock<File>,
+    handle: Mutex<Option<Arc<File>>>,
     /// At most [`RESERVE_FILES`] files. Each file is opened separately, because duplicated
     /// descriptors do not count towards the system-wide limit.
     reserve: Mutex<Vec<File>>,
@@ -162,12 +162,30 @@ impl Directory {
     #[must_use]
     pub fn new(path: &Path) -> Self {
         let reserve = Mutex::default();
-        Self(Arc::new(Inner { path: path.to_path_buf(), handle: OnceLock::new(), reserve }))
+        Self(Arc::new(Inner { path: path.to_path_buf(), handle: Mutex::default(), reserve }))
     }
 
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0.path
+    }
+
+    /// Returns the open directory, which may have been moved or deleted since it was opened.
+    pub(super) fn handle(&self) -> io::Result<Arc<File>> {
+        let mut slot = self.0.handle.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(handle) = &*slot {
+            return Ok(Arc::clone(handle));
+        }
+        let handle = self.open_by(|| File::open(self.path()))?;
+        Ok(Arc::clone(slot.insert(Arc::new(handle))))
+    }
+
+    /// Continues in a new directory at the same path, after the old one was deleted.
+    pub(super) fn recreate(&self) -> io::Result<()> {
+        self.make_dir("")?;
+        let handle = self.open_by(|| File::open(self.path()))?;
+        *self.0.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(handle));
+        Ok(())
     }
 
     /// Calls `open`, and uses the reserve if needed. Retries the call, because another thread or
@@ -257,11 +275,7 @@ impl Disk for Directory {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        if let Some(handle) = self.0.handle.get() {
-            return handle.sync_all();
-        }
-        let handle = self.open_by(|| File::open(self.path()))?;
-        self.0.handle.get_or_init(|| handle).sync_all()
+        self.handle()?.sync_all()
     }
 }
 

@@ -14,7 +14,7 @@ pub(in crate::storage) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "a partly received snapshot expires after some minutes"
+    reason = "a partly received snapshot expires, and files are checked periodically"
 )]
 pub(in crate::storage) fn now() -> Instant {
     Instant::now()

@@ -18,8 +18,10 @@ use crate::raft::effects::{Persist, ReadLog};
 use crate::raft::message::{Entry, HardState};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::storage::disk::stopwatch::timed;
-use crate::storage::disk::{Alarm, Disk, DiskFile, remove_if_present};
-use crate::storage::format::{Found, HEADER_BYTES, Item, Place, RecordBuilder, items, read};
+use crate::storage::disk::{Alarm, Disk, DiskFile, read_up_to, remove_if_present};
+use crate::storage::format::{
+    Found, HEADER_BYTES, Item, Place, RecordBuilder, items, read, read_next,
+};
 use crate::storage::log::blocks::Blocks;
 use crate::storage::log::payloads::{Large, Payloads, Shelves, is_large};
 use crate::types::{Index, Term};
@@ -42,6 +44,9 @@ impl Default for Options {
 /// The size of each write that fills a new segment with zeroes. Each write is synced unless the log
 /// is waiting for the segment. A log sync therefore waits for at most this many bytes of zeroes.
 const ZEROES_BYTES: usize = 256 << 10;
+
+/// The size of each write that copies a segment.
+const COPY_BYTES: usize = 256 << 10;
 
 /// After each write, [`Pace::Ahead`] sleeps for this many times the write's duration.
 const ZEROES_REST: u32 = 3;
@@ -109,6 +114,8 @@ pub fn make_segment<D: Disk>(
     pace: Pace<'_>,
     parked: Option<Parked<D::File>>,
 ) -> io::Result<D::File> {
+    // Another process may have truncated the file.
+    let parked = parked.filter(|it| it.file.size().is_ok_and(|size| size >= bytes));
     let Parked { name, file } = match parked {
         Some(parked) => parked,
         None => {
@@ -247,8 +254,9 @@ pub struct Log<D: Disk> {
     pub(super) file: Arc<D::File>,
     pub(super) bytes: u64,
     pub(super) at: u64,
-    /// The last record's number.
+    /// The last record's number and offset.
     pub(super) seq: u64,
+    pub(super) last_at: u64,
     pub(super) hard: HardState,
     pub(super) commit_index: Index,
     pub(super) builder: RecordBuilder,
@@ -298,6 +306,7 @@ impl<D: Disk> Log<D> {
         let (synced, sync) = timed(|| self.file.sync());
         synced?;
         self.seq += 1;
+        self.last_at = self.at;
         self.note(batch, self.at, self.at + length)?;
         self.at += length;
         Ok(Cost { bytes: length, sync })
@@ -316,6 +325,7 @@ impl<D: Disk> Log<D> {
         self.file.write_at(self.builder.finish(place, self.seq + 1), self.at)?;
         self.file.sync()?;
         self.seq += 1;
+        self.last_at = self.at;
         self.at += length;
         Ok(())
     }
@@ -458,9 +468,12 @@ impl<D: Disk> Log<D> {
             && with_it <= PARKED_MAX
             && bytes.saturating_mul(with_it as u64) <= PARKED_BYTES_MAX;
         let parked = file.and_then(Arc::into_inner).filter(|_| is_kept);
-        let parked = parked.map(|file| Parked { name: aside_name(number), file });
+        let mut parked = parked.map(|file| Parked { name: aside_name(number), file });
         match &parked {
-            Some(parked) => self.disk.rename(&segment_name(number), &parked.name)?,
+            Some(Parked { name, .. }) => match self.disk.rename(&segment_name(number), name) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => parked = None,
+                renamed => renamed?,
+            },
             None => remove_if_present(&self.disk, &segment_name(number))?,
         }
         // Sync before the next release, so that a power cut leaves no hole in the log. Also sync
@@ -483,20 +496,51 @@ impl<D: Disk> Log<D> {
         segments: &mut dyn Segments<D::File>,
     ) -> io::Result<()> {
         self.retired = self.retired.max(Some(number));
+        if number == self.number { self.start_segment(segments) } else { Ok(()) }
+    }
+
+    /// Continues in a new segment.
+    pub(super) fn start_segment(&mut self, segments: &mut dyn Segments<D::File>) -> io::Result<()> {
+        self.roll(2 * HEAD_BYTES, segments)?;
+        // A segment's first record repeats the term and vote, because older segments will be
+        // released.
+        self.append(&Persist::default(), segments).map(drop)
+    }
+
+    /// Durably copies a segment's open file to the name that it has lost, and uses the copy.
+    pub(super) fn restore_segment(&mut self, number: u64, lost: &D::File) -> io::Result<()> {
+        let name = aside_name(number);
+        let copy = Arc::new(self.disk.create(&name)?);
+        for at in (0..lost.size()?).step_by(COPY_BYTES) {
+            copy.write_at(&read_up_to(lost, at, COPY_BYTES)?, at)?;
+        }
+        copy.sync()?;
+        self.disk.rename(&name, &segment_name(number))?;
+        self.disk.sync_dir()?;
         if number == self.number {
-            self.roll(HEAD_BYTES, segments)?;
-            // A segment's first record repeats the term and vote, because older segments will be
-            // released.
-            self.append(&Persist::default(), segments)?;
+            self.file = Arc::clone(&copy);
+        }
+        if let Some((file, _)) = lock(&self.shared).segments.get_mut(&number) {
+            *file = Some(copy);
         }
         Ok(())
+    }
+
+    /// Returns whether the last record's header is still in its file. If an older copy has
+    /// overwritten the file, a restart would find a valid but shorter log.
+    pub(super) fn has_last_record(&self) -> bool {
+        let place = Place { salt: self.salt, segment: self.number };
+        read_up_to(&*self.file, self.last_at, HEADER_BYTES).is_ok_and(|header| {
+            let found = read_next(&header, place, self.seq.checked_sub(1));
+            header.len() == HEADER_BYTES && matches!(found, Found::Record(_) | Found::Cut)
+        })
     }
 
     /// Removes one parked file, and returns whether there was one. The directory is not synced,
     /// because such files are removed at startup anyway.
     pub(super) fn remove_parked(&mut self) -> io::Result<bool> {
         let Some(parked) = self.parked.pop() else { return Ok(false) };
-        self.disk.remove(&parked.name).map(|()| true)
+        remove_if_present(&self.disk, &parked.name).map(|()| true)
     }
 
     pub fn parked(&mut self) -> &mut Vec<Parked<D::File>> {

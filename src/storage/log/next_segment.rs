@@ -26,7 +26,8 @@ pub(in crate::storage) struct Background<F> {
     made: Receiver<io::Result<F>>,
     /// The segment that was requested and not yet collected.
     asked: Option<u64>,
-    spare: Option<F>,
+    /// A failure is reported only when the log needs the segment.
+    spare: Option<io::Result<F>>,
     /// The bytes used in the current segment ([`Pace::Ahead`]).
     filled: Arc<AtomicU64>,
     /// The number and total size of this process's appends to the current segment.
@@ -66,7 +67,7 @@ impl<F: DiskFile> Background<F> {
             asks,
             made,
             asked: None,
-            spare,
+            spare: spare.map(Ok),
             filled,
             appends: 0,
             appended_bytes: 0,
@@ -79,6 +80,29 @@ impl<F: DiskFile> Background<F> {
         self.appends += 1;
         self.appended_bytes += bytes;
         self.filled.store(filled, Ordering::Relaxed);
+    }
+
+    /// Returns the next segment if it is ready.
+    pub(in crate::storage) fn spare(&mut self) -> Option<&F> {
+        if let Ok(made) = self.made.try_recv() {
+            (self.asked, self.spare) = (None, Some(made));
+        }
+        self.spare.as_ref()?.as_ref().ok()
+    }
+
+    pub(in crate::storage) fn discard_spare(&mut self) {
+        self.spare = None;
+    }
+
+    /// Takes the next segment, and waits for it if necessary.
+    fn take(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
+        if let Some(made) = self.spare.take() {
+            return made;
+        }
+        self.filled.store(u64::MAX, Ordering::Relaxed);
+        self.prepare(number, parked);
+        self.asked = None;
+        self.made.recv().map_err(io::Error::other)?
     }
 
     /// Requests a segment unless one is ready or being prepared. Reuses a parked file if possible.
@@ -99,13 +123,13 @@ impl<F: DiskFile> Segments<F> for Background<F> {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
         let average = mem::take(&mut self.appended_bytes).checked_div(mem::take(&mut self.appends));
         self.is_bulk = average.is_some_and(|bytes| bytes >= BULK_APPEND_BYTES);
-        if let Some(file) = self.spare.take() {
-            return Ok(file);
+        match self.take(number, parked) {
+            // Another process deleted the temporary file, which held no data.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.take(number, &mut Vec::new())
+            }
+            made => made,
         }
-        self.filled.store(u64::MAX, Ordering::Relaxed);
-        self.prepare(number, parked);
-        self.asked = None;
-        self.made.recv().map_err(io::Error::other)?
     }
 }
 

@@ -24,6 +24,11 @@ pub enum SnapshotError {
 pub(super) struct Abandoned(pub(super) String);
 
 impl SnapshotError {
+    /// Returns whether another process has removed the file or its directory.
+    pub(in crate::storage) fn is_missing(&self) -> bool {
+        matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::NotFound)
+    }
+
     /// Returns whether a snapshot was not written because its source could not be read.
     pub(in crate::storage) fn is_abandoned(&self) -> bool {
         matches!(self, Self::Io(error) if error.get_ref().is_some_and(|it| it.is::<Abandoned>()))

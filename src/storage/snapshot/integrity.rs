@@ -59,7 +59,11 @@ impl<D: Disk> Snapshots<D> {
             false => Err("its verification was interrupted".to_owned()),
         };
         let verified = self.disk.open(&name).map_err(SnapshotError::Io).and_then(|file| {
-            let (_, start) = read_head(&file, &name)?;
+            let (head, start) = read_head(&file, &name)?;
+            if head.id != id {
+                let what = "its header does not match its file name".into();
+                return Err(SnapshotError::Damaged { file: name.clone(), offset: 0, what });
+            }
             scan(&file, &name, start, None, &mut push)
         });
         let Some(error) = verified.err().filter(|_| is_current()) else { return Ok(()) };
