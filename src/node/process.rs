@@ -42,7 +42,7 @@ use crate::replica::core::{Config as ReplicaConfig, Replica};
 use crate::replica::input::Turn;
 use crate::replica::view::Notice;
 use crate::storage::disk::Directory;
-use crate::storage::error::OpenError;
+use crate::storage::error::{OpenError, advice_without_majority};
 use crate::storage::healing;
 use crate::storage::identity::{Keeper, UNNAMED};
 use crate::storage::log::Options;
@@ -148,7 +148,9 @@ fn explain(error: &OpenError, data: &Path, nodes: usize) -> String {
         Some(_) if error.can_heal() && nodes < HEALING_NODES_MIN => format!(
             "{error}. A node in a cluster of {nodes} cannot be healed, because the remaining \
              nodes do not form a majority. If there are more members than --peers lists, use \
-             --heal --join ADDR"
+             --heal --join ADDR. Run `raftq doctor --data {}` for details. {}",
+            data.display(),
+            advice_without_majority(data)
         ),
         Some(advice) => format!("{error}. {advice}"),
         None => error.to_string(),
@@ -243,6 +245,7 @@ struct Node {
     worker: Option<Runner>,
     _socket: Option<LocalSocket>,
     keeper: Keeper<Directory>,
+    repairs: Arc<Repairs>,
     /// Tells the built-in worker that the node was removed.
     is_retired: Arc<AtomicBool>,
 }
@@ -316,6 +319,7 @@ impl Node {
             resource_samples: memory::watch(lookout, config.data.clone())?,
             notices: (config.slots > 0).then_some(notices),
         };
+        let repairs = Arc::clone(&raft_thread.repairs);
         let ended = spawn_raft(raft_thread)?;
         let host = NodeHost::new(&place.addrs, connector, Arc::clone(&shared))?;
         let is_retired = Arc::clone(&host.is_retired);
@@ -332,6 +336,7 @@ impl Node {
             signals,
             worker,
             keeper,
+            repairs,
             is_retired,
         })
     }
@@ -384,30 +389,32 @@ impl Node {
         }
     }
 
-    /// Lets the worker finish, transfers leadership, and stops everything else.
+    /// Lets the worker and any repair finish, transfers leadership, and stops everything else.
     fn wind_down(&mut self) -> i32 {
         // A second signal or a disk failure aborts the wait.
-        let (done, gentle) = bounded::<()>(1);
+        let (done, gentle) = bounded(1);
         let worker = self.worker.take();
+        let (repairs, is_retired) =
+            (Arc::clone(&self.repairs), self.is_retired.load(Ordering::Relaxed));
         let stopper = std::thread::Builder::new().name("stop".into()).spawn(move || {
             if let Some(worker) = worker {
                 let report = block_on(worker.stop());
                 log::info!("the built-in worker stopped after {} jobs", report.finished);
             }
-            drop(done);
+            let _is_aborted = done.send(is_retired || repairs.finish()).is_err();
         });
         if let Err(error) = stopper {
             log::error!("cannot start a thread: {error}");
             return 1;
         }
-        crossbeam_channel::select! {
-            recv(gentle) -> _ => {}
+        let is_intact = crossbeam_channel::select! {
+            recv(gentle) -> is_intact => is_intact == Ok(true),
             recv(self.ended) -> word => return last_word(word.ok()),
             recv(self.signals.stops) -> _ => {
                 log::warn!("received a second signal: exiting immediately");
                 return 1;
             }
-        }
+        };
         self.hand_over();
         block_on(async {
             let closing = self.net.close();
@@ -419,7 +426,7 @@ impl Node {
         match self.ended.recv_timeout(CLOSING) {
             Ok(Ok(())) | Err(RecvTimeoutError::Timeout) => {
                 log::info!("node {} has stopped", self.config.id);
-                0
+                i32::from(!is_intact)
             }
             Ok(Err(why)) => last_word(Some(Err(why))),
             Err(RecvTimeoutError::Disconnected) => last_word(None),
