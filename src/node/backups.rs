@@ -225,11 +225,13 @@ impl Saver {
 
 /// Runs the operator's command on a file. The command's output goes to the node's log.
 fn run_command(command: &str, file: &Path, limit: Duration) -> Result<(), Box<dyn Error>> {
+    // The command may contain a password. Other users can read arguments, but not the environment.
     let mut child = Command::new("/bin/sh")
-        .args(["-c", command, "backup-then"])
+        .args(["-c", r#"eval "unset RAFTQ_SCRIPT; $RAFTQ_SCRIPT""#, "backup-then"])
         .arg(file)
         .env_clear()
         .envs(std::env::vars_os().filter(|(name, _)| !is_private(name)))
+        .env("RAFTQ_SCRIPT", command)
         .stdin(Stdio::null())
         .stdout(io::stderr())
         .process_group(0)
