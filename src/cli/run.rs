@@ -14,9 +14,11 @@ use crate::cli::node::join;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
 use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help, progress_and_result};
+use crate::worker::guard::reset_inherited_signals;
 
 /// Runs the program with these arguments (the first is its own name).
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    reset_inherited_signals();
     let args: Vec<OsString> = args.into_iter().collect();
     if let Some(code) = container_init::run_if_first(&args) {
         return code;

@@ -15,6 +15,7 @@ use crate::node::backups::Timetable;
 use crate::storage::identity::{self, UNNAMED};
 use crate::types::NodeId;
 use crate::wire::members::is_address;
+use crate::worker::guard::check_run_as;
 use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::user::User;
 
@@ -132,14 +133,16 @@ impl Config {
         if self.slots > WORKER_SLOTS_MAX {
             return Err(format!("--slots {}: must be at most {WORKER_SLOTS_MAX}", self.slots));
         }
-        if let Some(user) = &self.run_as
-            && user.uid() != geteuid().as_raw()
-            && !geteuid().is_root()
-        {
-            return Err(format!(
-                "--run-as {user}: only root can run commands as another user. Start the node as \
-                 root, or use --slots 0 and run raftq worker --exec as {user}"
-            ));
+        if let Some(user) = self.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw()) {
+            if !geteuid().is_root() {
+                return Err(format!(
+                    "--run-as {user}: only root can run commands as another user. Start the node \
+                     as root, or use --slots 0 and run raftq worker --exec as {user}"
+                ));
+            }
+            if self.slots > 0 {
+                check_run_as(user).map_err(|why| format!("--run-as {user}: {why}"))?;
+            }
         }
         let without_dir = CommandDefaults { command_dir: None, ..self.commands.clone() };
         if let Some(fault) = without_dir.fault() {

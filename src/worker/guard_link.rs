@@ -13,6 +13,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use crate::worker::frame_writer::FrameWriter;
+use crate::worker::guard::piped_variables;
 use crate::worker::guard_protocol::{Event, Look, Order, read_frame};
 use crate::worker::huge_pages;
 use crate::worker::orphans::{Orphans, end_survivors, write_down};
@@ -72,6 +73,7 @@ fn file_of(program: &Path) -> &Path {
 impl Link {
     /// Starts a guard for a worker with this many slots. On error, nothing is left running.
     ///
+    /// - `arguments`: the guard's arguments. Each `--command-env=` goes through the pipe instead.
     /// - `adopts`: whether this process adopts a dead guard's orphans. The process must have no
     ///   other children.
     /// - `notes`: where to record the guard's name, so that the next start can kill its orphans.
@@ -90,10 +92,10 @@ impl Link {
             write_down(notes, &name);
         }
         let mut command = Command::new(file_of(program));
+        let variables = piped_variables::withhold(arguments, &mut command);
         // Remove the job variables, in case this node itself runs as a job.
         command
             .arg0(program)
-            .args(arguments)
             .env(ENV_GUARD, &name)
             .env_remove(ENV_JOB_ID)
             .env_remove(ENV_ATTEMPT)
@@ -124,6 +126,9 @@ impl Link {
         let orders = FrameWriter::spawn(input.into(), "guard-writer")?;
         let forwarding = orders.clone();
         let link = Self { orders, orders_max: 3 * slots + ORDERS_SPARE, looks, child };
+        if let Some(variables) = variables {
+            link.orders.send(&variables, 1)?;
+        }
         thread::Builder::new()
             .name("guard-looks".into())
             .spawn(move || forward_looks(&looking, &forwarding))?;

@@ -22,6 +22,7 @@ mod client_access;
 mod http_workers;
 mod init;
 mod job_tokens;
+mod launcher;
 mod memory;
 mod needs;
 mod python;
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
         client_access::tests(),
         init::tests(),
         job_tokens::tests(),
+        launcher::tests(),
         service::tests(),
         users::tests(),
     ];

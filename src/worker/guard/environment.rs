@@ -7,8 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use clap::Args;
+use rustix::param::page_size;
 
 use crate::format::variable::Variable;
+use crate::worker::guard::piped_variables::{ENV_PIPED, FLAG};
+use crate::worker::guard::spawn::ARGUMENT_PAGES_MAX;
 use crate::worker::guard_protocol::Start;
 use crate::worker::job_variables::is_job_specific;
 use crate::worker::proc::{
@@ -44,7 +47,8 @@ pub struct CommandDefaults {
     pub command_path: Option<String>,
 
     /// Set an environment variable for every command. If you omit the value, it is taken from the
-    /// node's environment. Can be repeated.
+    /// node's environment. Other users can see a value on the command line, so put secrets in the
+    /// environment or the config file. Can be repeated.
     #[arg(long, value_name = "NAME[=VALUE]")]
     pub command_env: Vec<Variable>,
 
@@ -65,23 +69,34 @@ impl CommandDefaults {
         if let Some(dir) = self.command_dir.as_ref().filter(|dir| !dir.is_dir()) {
             return Some(format!("--command-dir {}: no such directory", dir.display()));
         }
-        let unset = self.command_env.iter().find_map(|variable| variable.value_here().err());
-        unset.map(|why| format!("--command-env: {why}"))
+        let fault = self.command_env.iter().find_map(|variable| check_variable(variable).err());
+        fault.map(|why| format!("--command-env: {why}"))
     }
 
-    /// Converts the options to flags for the guard. The guard inherits the node's environment, so
-    /// inherited values never appear in its arguments.
+    /// Converts the options to flags for [`Link::open`](crate::worker::guard_link::Link::open),
+    /// which keeps the variables off the guard's command line.
     #[must_use]
     pub fn flags(&self) -> Vec<String> {
         let Self { command_dir, command_path, command_env, inherit_env, clean_env } = self;
-        let mut flags: Vec<String> =
-            command_env.iter().map(|it| format!("--command-env={it}")).collect();
+        let mut flags: Vec<String> = command_env.iter().map(|it| format!("{FLAG}{it}")).collect();
         flags.extend(command_dir.iter().map(|dir| format!("--command-dir={}", dir.display())));
         flags.extend(command_path.iter().map(|path| format!("--command-path={path}")));
         flags.extend(inherit_env.then(|| "--inherit-env".into()));
         flags.extend(clean_env.then(|| "--clean-env".into()));
         flags
     }
+}
+
+/// Checks that a variable has a value, and that the kernel will accept it.
+fn check_variable(variable: &Variable) -> Result<(), String> {
+    let (name, bytes) = (&variable.name, variable.value_here()?.len());
+    let bytes_max = (ARGUMENT_PAGES_MAX * page_size()).saturating_sub(name.len() + "=\0".len());
+    if bytes > bytes_max {
+        return Err(format!(
+            "{name} is too long: {bytes} bytes, but the system allows {bytes_max}. Use a file"
+        ));
+    }
+    Ok(())
 }
 
 /// The settings that a guard applies to every command.
@@ -105,6 +120,7 @@ impl Surroundings {
         let defaults = &self.defaults;
         let is_clean = defaults.clean_env || start.clean && !defaults.inherit_env;
         let mut found = if is_clean { self.clean() } else { Environment::inherited() };
+        found.inherits_descriptors = !is_clean && self.user.is_none();
         if let Some(user) = self.user.as_ref().or_else(|| is_clean.then(|| &*OWN_USER)) {
             found.dir = user.home().into();
             user.environment().into_iter().for_each(|(name, value)| found.set(name, value));
@@ -167,7 +183,7 @@ fn identity(start: &Start) -> [(&'static str, String); 4] {
 pub(crate) fn is_private(name: &OsStr) -> bool {
     let is_managers =
         ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"].iter().any(|it| name == *it);
-    is_managers || name.as_encoded_bytes().starts_with(ENV_TOKEN.as_bytes())
+    is_managers || name == ENV_PIPED || name.as_encoded_bytes().starts_with(ENV_TOKEN.as_bytes())
 }
 
 #[derive(Debug, Default)]
@@ -176,13 +192,15 @@ pub(in crate::worker) struct Environment {
     /// guard's working directory.
     pub(in crate::worker) dir: PathBuf,
     pub(super) variables: BTreeMap<OsString, OsString>,
+    /// Whether the command gets the descriptors that the node's launcher left open.
+    pub(super) inherits_descriptors: bool,
 }
 
 impl Environment {
     /// Copies this process's environment, except private variables and those of an enclosing job.
     fn inherited() -> Self {
         let kept = env::vars_os().filter(|(name, _)| !is_private(name) && !is_job_specific(name));
-        Self { dir: PathBuf::new(), variables: kept.collect() }
+        Self { variables: kept.collect(), ..Self::default() }
     }
 
     /// Returns the search path for the program.

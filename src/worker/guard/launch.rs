@@ -22,7 +22,8 @@ use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_mark::Mark;
 use crate::worker::guard::process_table::Shared;
 use crate::worker::guard::spawn::{
-    OOM_FILE, Plan, Spawned, Step, inherited_descriptors, signals_to_reset, spawn,
+    ARGUMENT_PAGES_MAX, OOM_FILE, Plan, Spawned, Step, inherited_descriptors, signals_to_reset,
+    spawn,
 };
 use crate::worker::guard::spawn_errors::{Place, explain};
 use crate::worker::guard_protocol::Start;
@@ -40,9 +41,6 @@ const PROGRAM_BYTES_QUOTED: usize = 256;
 
 /// Linux's limit for one argument, including its NUL (`MAX_ARG_STRLEN`: 32 pages of 4 KiB).
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
-
-/// The same limit in pages, whose size depends on the host.
-const ARGUMENT_PAGES_MAX: usize = 32;
 
 /// Why a command did not start.
 #[derive(Debug, PartialEq, Eq)]
@@ -131,10 +129,13 @@ impl Launcher {
                 "cannot start '{program}' in the directory {folder}: {error}. The directory must \
                  exist on every node that may run the job"
             )
+        } else if step == Step::SwitchUser {
+            format!("cannot switch to the --run-as user: {error}. Check the node's privileges")
         } else {
             cannot_start(&error)
         };
-        Err(LaunchError::new(step != Step::Setup && !is_for_now(errno.raw_os_error()), text))
+        let is_its_own = matches!(step, Step::Chdir | Step::Exec);
+        Err(LaunchError::new(is_its_own && !is_for_now(errno.raw_os_error()), text))
     }
 
     /// Creates the process and its output pipes. Returns `None` if the command was killed during
@@ -171,6 +172,7 @@ impl Launcher {
             dir: &dir,
             stdio: [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()],
             inherited: &self.inherited,
+            keeps_inherited: found.inherits_descriptors,
             signals: &self.signals,
             limits: &limits,
             oom_score: self.oom_score.as_deref(),

@@ -7,7 +7,9 @@ mod launch;
 pub mod leftover_processes;
 pub mod output_buffers;
 mod output_excerpt;
+pub(super) mod piped_variables;
 mod pipes;
+mod privileges;
 pub(super) mod process_mark;
 mod process_table;
 mod spawn;
@@ -43,6 +45,9 @@ use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, hang};
 use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start};
 use crate::worker::huge_pages;
 use crate::worker::proc;
+
+pub(crate) use privileges::check_run_as;
+pub(crate) use spawn::reset_inherited_signals;
 
 /// Default time between `SIGTERM` and `SIGKILL` when the node orders a command to be killed.
 pub const KILL_GRACE: Duration = Duration::from_secs(5);
@@ -88,14 +93,15 @@ pub fn guard_main(around: Surroundings) -> i32 {
     }
 }
 
-fn guard(around: Surroundings) -> io::Result<()> {
+fn guard(mut around: Surroundings) -> io::Result<()> {
     // The guard may have been started under another name, which `pkill raftq` would not match.
     if let Err(error) = set_name(NAME) {
         log::debug!("cannot set the guard's process name: {error}");
     }
     let (bell, ringing) = detach()?;
+    let mut orders = File::from(stdin().try_clone_to_owned()?);
+    around.defaults.command_env.extend(piped_variables::receive(&mut orders)?);
     let launcher = Arc::new(Launcher::new(around)?);
-    let orders = File::from(stdin().try_clone_to_owned()?);
     let events = FrameWriter::spawn(stdout().try_clone_to_owned()?, "guard-events")?;
     let mut guard = Guard {
         table: Shared::default(),

@@ -20,6 +20,9 @@ use crate::worker::guard::spawn::PidSlot;
 use crate::worker::proc::{self, Stat};
 use crate::worker::supervisor::signalled_commands::asking_signal;
 
+/// Minimum time between two warnings about a denied signal. Every sweep signals an orphan again.
+const DENIAL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The table, shared by the guard's threads.
 #[derive(Clone, Debug, Default)]
 pub(in crate::worker) struct Shared(Arc<Mutex<ProcessTable>>);
@@ -354,7 +357,8 @@ impl ProcessTable {
     /// Kills the rest of an exited command's group, and reaps the command. The command is
     /// considered gone even if the wait fails.
     pub(in crate::worker) fn reap(&mut self, fence: Fence, pid: Pid) -> io::Result<ExitStatus> {
-        signal_group(pid, Signal::KILL);
+        // Do not warn: this is also denied if the group has only a zombie of another user.
+        let _denied = kill_process_group(pid, Signal::KILL);
         let waited = retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()));
         if let Some(command) = self.commands.get_mut(&fence) {
             command.process = Process::Reaped;
@@ -480,14 +484,29 @@ fn signal_orphan(pid: Pid, stat: Stat, signal: Signal) {
     if stat.group == pid.as_raw_pid() {
         signal_group(pid, signal);
     } else if let Err(error) = kill_process(pid, signal) {
-        log::debug!("cannot signal orphan {pid:?}: {error}");
+        log_failed_signal(pid, error);
     }
 }
 
 fn signal_group(group: Pid, signal: Signal) {
     if let Err(error) = kill_process_group(group, signal) {
-        log::debug!("cannot signal group {group:?}: {error}");
+        log_failed_signal(group, error);
     }
+}
+
+/// Warns about a denied signal. Any other error means that the process has exited.
+fn log_failed_signal(pid: Pid, error: Errno) {
+    static WARNED_AT: Mutex<Option<Moment>> = Mutex::new(None);
+    let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
+    let (pid, now) = (pid.as_raw_pid(), Moment::now());
+    if error == Errno::SRCH || warned_at.is_some_and(|at| now.since(at) < DENIAL_INTERVAL) {
+        return log::debug!("cannot signal process {pid}: {error}");
+    }
+    *warned_at = Some(now);
+    log::warn!(
+        "cannot signal a command's process {pid}: {error}. It may overlap with the job's next \
+         attempt. Kill it, and give raftq CAP_KILL if commands change their user"
+    );
 }
 
 #[cfg(test)]

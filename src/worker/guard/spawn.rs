@@ -17,7 +17,7 @@
 #![expect(unsafe_code, reason = "no safe interface sets up a child between `vfork` and `exec`")]
 
 use std::convert::Infallible;
-use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint, c_void};
 use std::mem::{self, MaybeUninit};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
@@ -31,7 +31,10 @@ use rustix::process::{
     setpgid, setrlimit,
 };
 use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::thread::{
+    CapabilitySet, CapabilitySets, set_capabilities, set_thread_groups, set_thread_res_gid,
+    set_thread_res_uid,
+};
 
 use crate::worker::user::Credentials;
 
@@ -40,6 +43,9 @@ const STACK_BYTES: usize = 32 << 10;
 
 /// Linux's limit for a path, including its NUL.
 const PATH_BYTES_MAX: usize = libc::PATH_MAX as usize;
+
+/// Linux's limit for one argument or variable, including its NUL (`MAX_ARG_STRLEN`).
+pub(super) const ARGUMENT_PAGES_MAX: usize = 32;
 
 /// The child's exit code on failure. The guard ignores it.
 const EXIT_FAILED: c_int = 127;
@@ -59,6 +65,8 @@ pub(super) struct Plan<'a> {
     pub(super) stdio: [BorrowedFd<'a>; 3],
     /// The result of [`inherited_descriptors`].
     pub(super) inherited: &'a [c_uint],
+    /// Whether those descriptors stay open.
+    pub(super) keeps_inherited: bool,
     /// The result of [`signals_to_reset`].
     pub(super) signals: &'a [c_int],
     /// A limit that cannot be set is skipped.
@@ -74,8 +82,8 @@ pub(super) struct Plan<'a> {
 pub(super) enum Step {
     /// Setting up the process group, the descriptors or the parent-death signal.
     Setup,
+    SwitchUser,
     Chdir,
-    /// Switching users, or executing the program.
     Exec,
 }
 
@@ -118,7 +126,8 @@ impl Report {
     fn get(&self) -> Option<(Step, Errno)> {
         let errno = Some(self.errno.load(Ordering::Acquire)).filter(|errno| *errno != 0)?;
         let number = self.step.load(Ordering::Relaxed);
-        let step = [Step::Chdir, Step::Exec].into_iter().find(|step| *step as u8 == number);
+        let steps = [Step::SwitchUser, Step::Chdir, Step::Exec];
+        let step = steps.into_iter().find(|step| *step as u8 == number);
         Some((step.unwrap_or(Step::Setup), Errno::from_raw_os_error(errno)))
     }
 }
@@ -150,7 +159,7 @@ impl Drop for SharedReport {
 }
 
 /// Returns the descriptors above 2 that survive an `exec`, in ascending order. The guard inherited
-/// them, and passes them on to its commands.
+/// them from the node's launcher.
 pub(super) fn inherited_descriptors() -> io::Result<Vec<c_uint>> {
     let mut inherited = Vec::new();
     for entry in fs::read_dir("/proc/self/fd")? {
@@ -163,24 +172,44 @@ pub(super) fn inherited_descriptors() -> io::Result<Vec<c_uint>> {
     Ok(inherited)
 }
 
-/// Returns the signals that a child resets to their default actions: those that have a handler, and
-/// `SIGPIPE`, which Rust ignores only for the guard's own use. Other ignored signals stay ignored,
-/// as after any `exec`. The process must not install a handler after this call.
+/// Undoes two settings that survive `exec`. A blocked `SIGTERM` would never stop this process, and
+/// an ignored `SIGCHLD` would discard the exit status of its children (wait(2)).
+///
+/// Call this before starting a thread, because each thread has its own mask.
+pub(crate) fn reset_inherited_signals() {
+    if disposition(libc::SIGCHLD) == Some(libc::SIG_IGN) {
+        set_default_action(libc::SIGCHLD);
+    }
+    // SAFETY: Zeros are a valid `sigset_t`, and on Linux they are the empty set.
+    set_signal_mask(&unsafe { mem::zeroed() });
+}
+
+/// Returns the signals that may be handled or ignored, which a child resets to their default
+/// actions. The process must not install a handler after this call.
 pub(super) fn signals_to_reset() -> Vec<c_int> {
-    let has_handler = |signal| {
-        // SAFETY: Zeros are a valid `sigaction` and mean `SIG_DFL`. The call writes only to
-        // `action`. For an invalid signal, the call fails and leaves `action` unchanged.
-        let action = unsafe {
-            let mut action: libc::sigaction = mem::zeroed();
-            libc::sigaction(signal, ptr::null(), &raw mut action);
-            action
-        };
-        !matches!(action.sa_sigaction, libc::SIG_DFL | libc::SIG_IGN)
-    };
-    // For `SIGABRT`, musl and glibc 2.41 take a lock in the guard's memory, and a killed child
-    // would never release it. The guard has no handler for that signal.
-    let signals = (1..=libc::SIGRTMAX()).filter(|signal| *signal != libc::SIGABRT);
-    signals.filter(|signal| *signal == libc::SIGPIPE || has_handler(*signal)).collect()
+    (1..=libc::SIGRTMAX()).filter(|signal| disposition(*signal) != Some(libc::SIG_DFL)).collect()
+}
+
+/// Returns `None` for a signal that the C library reserves for itself.
+fn disposition(signal: c_int) -> Option<libc::sighandler_t> {
+    // SAFETY: Zeros are a valid `sigaction`, and the call writes only to `action`.
+    unsafe {
+        let mut action: libc::sigaction = mem::zeroed();
+        (libc::sigaction(signal, ptr::null(), &raw mut action) == 0).then_some(action.sa_sigaction)
+    }
+}
+
+/// Bypasses the C library, which rejects its reserved signals. For `SIGABRT`, musl and glibc 2.41
+/// also take a lock in the guard's memory, and a killed child would never release it.
+fn set_default_action(signal: c_int) {
+    let set_bytes = c_long::from((libc::SIGRTMAX() + 1) / 8);
+    // SAFETY: The kernel only reads `action`. Its own `sigaction` is no larger than the C
+    // library's, and zeros mean `SIG_DFL` in both.
+    unsafe {
+        let action: libc::sigaction = mem::zeroed();
+        let old = ptr::null_mut::<c_void>();
+        libc::syscall(libc::SYS_rt_sigaction, signal, &raw const action, old, set_bytes);
+    }
 }
 
 /// Starts a process in a new process group, and blocks until it has executed its program or exited.
@@ -244,7 +273,7 @@ impl Child<'_> {
         self.set_up().map_err(|errno| (Step::Setup, errno))?;
         // Switch users after the setup, which needs the node's privileges.
         if let Some(user) = self.plan.user {
-            switch_user(user).map_err(|errno| (Step::Exec, errno))?;
+            switch_user(user).map_err(|errno| (Step::SwitchUser, errno))?;
             // Switching users clears the parent-death signal.
             self.die_with_guard().map_err(|errno| (Step::Setup, errno))?;
         }
@@ -265,7 +294,7 @@ impl Child<'_> {
         dup2_stdout(stdout)?;
         dup2_stderr(stderr)?;
         self.close_descriptors();
-        self.reset_signal_handlers();
+        self.plan.signals.iter().copied().for_each(set_default_action);
         // The kernel copies this score to all processes that share memory, except after `vfork`.
         if let Some(score) = self.plan.oom_score
             && let Ok(file) = open(OOM_FILE, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())
@@ -287,22 +316,22 @@ impl Child<'_> {
     /// Closes the guard's descriptors, so that a child that hangs does not keep the pipes of the
     /// node and of other commands open. Before Linux 5.9 this fails, and `exec` closes them.
     fn close_descriptors(&self) {
+        let mut inherited = self.plan.inherited;
+        if !self.plan.keeps_inherited {
+            // `exec` would not close these, so do not rely on `close_range`.
+            for fd in mem::take(&mut inherited) {
+                // SAFETY: The child has its own descriptor table, and does not use this descriptor.
+                unsafe { libc::syscall(libc::SYS_close, *fd) };
+            }
+        }
         let mut first: c_uint = 3;
-        for kept in self.plan.inherited.iter().copied().chain([c_uint::MAX]) {
+        for kept in inherited.iter().copied().chain([c_uint::MAX]) {
             if first < kept {
                 // SAFETY: The child has its own descriptor table, and never again uses a descriptor
                 // above 2 that it got from the guard.
                 unsafe { libc::syscall(libc::SYS_close_range, first, kept - 1, 0) };
             }
             first = kept.saturating_add(1);
-        }
-    }
-
-    fn reset_signal_handlers(&self) {
-        for signal in self.plan.signals {
-            // SAFETY: Zeros are a valid `sigaction` and mean `SIG_DFL`. The child has its own table
-            // of handlers.
-            unsafe { libc::sigaction(*signal, &mem::zeroed(), ptr::null_mut()) };
         }
     }
 
@@ -345,7 +374,11 @@ fn switch_user(user: &Credentials) -> Result<(), Errno> {
     }
     set_thread_groups(groups)?;
     set_thread_res_gid(gid, gid, gid)?;
-    set_thread_res_uid(uid, uid, uid)
+    set_thread_res_uid(uid, uid, uid)?;
+    // The switch keeps the inheritable set, and all sets under `SECBIT_NO_SETUID_FIXUP`. Emptying
+    // these three also empties the ambient set (capabilities(7)).
+    let none = CapabilitySet::empty();
+    set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
 }
 
 /// Writes `dir/name` to `buffer`, or only `name` if `dir` is empty. Returns `None` if the path does
@@ -393,6 +426,7 @@ mod tests {
             dir,
             stdio: [null.as_fd(); 3],
             inherited: &[],
+            keeps_inherited: false,
             signals: &signals_to_reset(),
             limits: &[],
             oom_score: None,
