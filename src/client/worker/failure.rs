@@ -4,6 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use crate::client::clock;
+use crate::client::worker::redaction::redact;
 use crate::jobs::next_step::NextStep;
 
 /// Maximum number of causes in a failure's message.
@@ -47,7 +48,7 @@ impl Failure {
     /// Creates an ordinary failure. The job is retried if it has retries left.
     #[must_use]
     pub fn new(error: impl Into<BoxError>) -> Self {
-        Self { message: with_causes(&*error.into()), next: NextStep::Usual }
+        Self { message: redact(&with_causes(&*error.into())), next: NextStep::Usual }
     }
 
     /// Fails the job now, even if it has retries left.
@@ -77,7 +78,8 @@ impl Failure {
         }
     }
 
-    /// Returns the text that becomes the attempt's error.
+    /// Returns the text that becomes the attempt's error. Recognizable credentials, such as a
+    /// password in a URL, are replaced with `(hidden)`.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message

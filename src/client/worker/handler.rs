@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::panic_trace;
+use crate::client::worker::redaction::redact;
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::jobs::job::{Assignment, Body, ERROR_BYTES_MAX, Verdict};
 use crate::jobs::next_step::NextStep;
@@ -135,7 +136,7 @@ fn panicked(panic: &(dyn Any + Send), context: &Context) -> Failure {
         .map(|text| (*text).to_owned())
         .or_else(|| panic.downcast_ref::<String>().cloned());
     if let Some(trace) = panic_trace::take(text.as_deref().unwrap_or_default()) {
-        context.log(trace);
+        context.log(redact(&trace));
     }
     Failure::new(format!("the handler panicked: {}", text.as_deref().unwrap_or("no message")))
 }

@@ -8,6 +8,7 @@ mod job_log;
 #[cfg(feature = "json")]
 mod json;
 pub(super) mod panic_trace;
+mod redaction;
 mod returns;
 pub(crate) mod test_attempt;
 

@@ -31,7 +31,7 @@ async fn the_log_of_a_task_shows_where_it_panicked() {
     let (_cluster, client) = start("rust-panic");
     let worker = Worker::new(&client)
         .register(DOUBLE, async |_, n| panic!("cannot double {n}"))
-        .register_blocking(COLLECT, |_, _| panic!("cannot collect"));
+        .register_blocking(COLLECT, |_, _| panic!("cannot read redis://:hunter2@cache.test"));
     tokio::spawn(worker.run(std::future::pending()));
 
     for job in [DOUBLE.job(&1).unwrap().retries(0), COLLECT.job(&Vec::new()).unwrap()] {
@@ -41,6 +41,7 @@ async fn the_log_of_a_task_shows_where_it_panicked() {
         let log = client.get(id).await.unwrap().stderr();
         let log = String::from_utf8_lossy(&log);
         assert!(log.contains(&format!("panicked at {}:", file!())), "{log}");
+        assert!(!format!("{result:?}{log}").contains("hunter2"), "{result:?}{log}");
     }
 }
 

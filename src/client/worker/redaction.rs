@@ -1,0 +1,100 @@
+//! Hides recognizable credentials in the text of a handler's error. HTTP clients put the request's
+//! URL into their errors, and `unwrap` prints all fields of an error.
+//!
+//! The Python and Node.js libraries use the same rules. `tests/support/redaction.txt` has the cases
+//! for all three.
+
+const HIDDEN: &str = "(hidden)";
+
+/// The endings of the names of secret fields and query parameters.
+const NAMES: [&str; 9] = [
+    "authorization",
+    "cookie",
+    "password",
+    "secret",
+    "token",
+    "signature",
+    "apikey",
+    "api_key",
+    "api-key",
+];
+
+/// Endings that indicate a secret only in a URL's query.
+const QUERY_NAMES: [&str; 2] = ["key", "sig"];
+
+/// A shorter quoted value is kept, as in `unexpected token: '<'`.
+const QUOTED_CHARS_MIN: usize = 4;
+
+/// A shorter word after `Bearer` is kept, as in `Bearer authentication failed`.
+const BEARER_BYTES_MIN: usize = 16;
+
+const QUOTES: [char; 2] = ['"', '\''];
+
+/// Returns `text` with its credentials replaced.
+pub(super) fn redact(text: &str) -> String {
+    let lowercase = text.to_ascii_lowercase();
+    let (mut redacted, mut hidden_until) = (String::new(), 0);
+    for (at, character) in text.char_indices() {
+        if at < hidden_until {
+            continue;
+        }
+        let (before, rest) = lowercase.split_at(at);
+        let mut rules = [user_info, query_value, quoted_value, bearer_token].into_iter();
+        match rules.find_map(|rule| rule(before, rest)).filter(|secret| !secret.is_empty()) {
+            Some(secret) => {
+                redacted.push_str(HIDDEN);
+                hidden_until = at + secret.len();
+            }
+            None => redacted.push(character),
+        }
+    }
+    redacted
+}
+
+/// Matches `https://SECRET@host`. Like the other rules, returns the secret that `rest` starts with.
+fn user_info<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+    before.strip_suffix("://")?;
+    let authority = rest.split(|it: char| it.is_whitespace() || "/?#\"'".contains(it)).next()?;
+    Some(authority.rsplit_once('@')?.0)
+}
+
+/// Matches `?api_key=SECRET`.
+fn query_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+    let name = before.strip_suffix('=')?;
+    NAMES.iter().chain(&QUERY_NAMES).find(|ending| name.ends_with(**ending))?;
+    let is_in_name = |it: char| it.is_ascii_alphanumeric() || "_.-".contains(it);
+    name.trim_end_matches(is_in_name).strip_suffix(['?', '&'])?;
+    rest.split(|it: char| it.is_whitespace() || "&\"'()".contains(it)).next()
+}
+
+/// Matches `password: "SECRET"`, `"password":"SECRET"` and `password='SECRET'`.
+fn quoted_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+    let quote = before.chars().next_back().filter(|it| QUOTES.contains(it))?;
+    let name = before.strip_suffix(quote)?.trim_end_matches(' ').strip_suffix([':', '='])?;
+    let name = name.strip_suffix(QUOTES).unwrap_or(name);
+    NAMES.iter().find(|ending| name.ends_with(**ending))?;
+    rest.split([quote, '\n']).next().filter(|value| value.chars().count() >= QUOTED_CHARS_MIN)
+}
+
+/// Matches `Bearer SECRET`.
+fn bearer_token<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+    before.strip_suffix("bearer ")?;
+    let token =
+        rest.split(|it: char| !it.is_ascii_alphanumeric() && !"_.~+/=-".contains(it)).next();
+    token.filter(|token| token.len() >= BEARER_BYTES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Failure;
+
+    #[test]
+    fn failure_hides_the_marked_parts() {
+        for case in include_str!("../../../tests/support/redaction.txt").lines() {
+            let kept: Vec<_> = case.split(['«', '»']).step_by(2).collect();
+            let failure = Failure::new(case.replace(['«', '»'], ""));
+            assert_eq!(failure.message(), kept.join("(hidden)"));
+            assert_eq!(Failure::new(failure.message()), failure);
+        }
+    }
+}
