@@ -6,6 +6,7 @@ import argparse
 import importlib
 import logging
 import os
+import signal
 import sys
 from collections.abc import Sequence
 
@@ -96,6 +97,15 @@ def _run(app: App, args: argparse.Namespace) -> None:
     app.work(slots=args.slots, queues=args.queue, tags=args.tag, name=args.name, grace=args.grace)
 
 
+def _reset_inherited_signals() -> None:
+    """A launcher's signal settings survive `exec`. If SIGCHLD is ignored, `subprocess` reports
+    exit code 0 for every command. If SIGTERM is blocked, the worker cannot stop gracefully."""
+    if sys.platform != "win32":
+        if signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN:
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
 def main(argv: Sequence[str]) -> int:
     words = list(argv)
     if words[:1] == ["--addrs"] and words[2:3] in (["worker"], ["apply"]):
@@ -103,6 +113,7 @@ def main(argv: Sequence[str]) -> int:
     if words and words[0] not in ("worker", "apply", "-h", "--help"):
         return _core.main(argv)
     args = _parser().parse_args(words)
+    _reset_inherited_signals()
     if args.addrs:  # Task processes, and clients that the application creates, also use it.
         os.environ["RAFTQ_ADDRS"] = args.addrs
     try:
