@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._codec import Mismatch, UnknownField
 from ._context import Context, active
-from ._core import Final, Map, RetryAfter, error_text
+from ._core import Final, Map, RetryAfter, _redact, error_text
 from ._event_loop import EventLoop
 from ._logs import sink
 from ._task import KEEP_OUTPUT_BYTES, BaseTask
@@ -126,14 +126,14 @@ def failure(error: BaseException, final_on: tuple[type[BaseException], ...] = ()
     if isinstance(error, RetryAfter):
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
         return Outcome(
-            error=f"retry after {error.seconds:g} s" + (f": {reason}" if reason else ""),
+            error=f"retry after {error.seconds:g} s" + (_redact(f": {reason}") if reason else ""),
             retry_after_ms=round(error.seconds * 1000),
             hold_group=error.hold_group,
         )
     if isinstance(error, _Outdated):
         return Outcome(error=str(error), retry_after_ms=UNKNOWN_TASK_DELAY_MS)
     return Outcome(
-        error=str(error) if type(error) is Final and str(error) else error_text(error),
+        error=_redact(str(error)) if type(error) is Final and str(error) else error_text(error),
         final=isinstance(error, (Final, *final_on)),
         traceback=_traceback(error),
     )
@@ -144,4 +144,4 @@ def _traceback(error: BaseException) -> str:
     frame, package = error.__traceback__, os.path.dirname(__file__)
     while frame and os.path.dirname(frame.tb_frame.f_code.co_filename) == package:
         frame = frame.tb_next
-    return "".join(traceback.format_exception(type(error), error, frame))
+    return _redact("".join(traceback.format_exception(type(error), error, frame)))

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, TextIO
 
+from ._core import _redact
+
 # A long log keeps its start, and its end with the traceback.
 HEAD_BYTES, TAIL_BYTES = 4 << 10, 12 << 10
 
@@ -40,11 +42,17 @@ class JobLog:
         return (head.decode(errors="ignore") + notice + tail.decode(errors="ignore")).encode()
 
 
+def _has_exception(record: logging.LogRecord) -> bool:
+    args = record.args.values() if isinstance(record.args, dict) else record.args or ()
+    return bool(record.exc_info) or any(isinstance(it, BaseException) for it in (record.msg, *args))
+
+
 class _Handler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         if write := sink.get():
             try:
-                write(self.format(record) + "\n")
+                text = self.format(record) + "\n"
+                write(_redact(text) if _has_exception(record) else text)
             except Exception:
                 self.handleError(record)
 
