@@ -24,6 +24,7 @@ use rustls::{
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+use crate::transport::pem;
 use crate::transport::plaintext::{Duplex, OrPlain};
 use crate::types::NodeId;
 
@@ -184,8 +185,7 @@ pub(in crate::transport) fn provider() -> Arc<CryptoProvider> {
 
 pub(in crate::transport) fn authority(pem: &[u8]) -> Result<Arc<RootCertStore>, String> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate = certificate.map_err(|error| error.to_string())?;
+    for certificate in pem::certificates(pem)? {
         roots.add(certificate).map_err(|error| error.to_string())?;
     }
     if roots.is_empty() { Err("it contains no certificate".into()) } else { Ok(Arc::new(roots)) }
@@ -195,9 +195,8 @@ pub(in crate::transport) fn authority(pem: &[u8]) -> Result<Arc<RootCertStore>, 
 type OwnCertificate = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 fn own(certificate: &[u8], key: &[u8]) -> Result<OwnCertificate, String> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
-    let chain = chain.map_err(|error| format!("the certificate: {error}"))?;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("the key: {error}"))?;
+    let chain = pem::certificates(certificate).map_err(|why| format!("the certificate: {why}"))?;
+    let key = pem::private_key(key).map_err(|why| format!("the key: {why}"))?;
     Ok((chain, key))
 }
 

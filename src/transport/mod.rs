@@ -17,6 +17,8 @@ pub(crate) mod inspection;
 pub(crate) mod local_auth;
 #[cfg(not(feature = "tls"))]
 mod no_encryption;
+#[cfg(feature = "tls")]
+mod pem;
 pub mod plaintext;
 pub(crate) mod secret_file;
 pub mod stream;

@@ -7,7 +7,6 @@ use async_std::net::TcpStream;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -18,6 +17,7 @@ use crate::transport::encryption::{
     Connector, Session, authority, client_in, names, node_in, provider, verifier_of,
 };
 use crate::transport::expiry::{Expiry, Validity, timestamp};
+use crate::transport::pem::certificates;
 
 /// Maximum number of issuers above a certificate; webpki accepts six intermediates and a root.
 const ISSUERS_MAX: usize = 7;
@@ -39,19 +39,19 @@ impl CaBundle {
         let servers = verifier_of(Arc::clone(&roots), &provider)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
         let clients = clients.map_err(|error| error.to_string())?;
-        Ok(Self { certificates: parse(pem)?, servers, clients })
+        Ok(Self { certificates: certificates(pem)?, servers, clients })
     }
 
     /// Verifies a node's certificate chain as its peers do: as a server and as a client.
     pub(crate) fn verify_node(&self, pem: &[u8]) -> Result<(), String> {
-        let chain = parse(pem)?;
+        let chain = certificates(pem)?;
         self.verify_as_server(&chain)?;
         self.verify_as_client(&chain)
     }
 
     /// Verifies a client's certificate chain.
     pub(crate) fn verify_client(&self, pem: &[u8]) -> Result<(), String> {
-        self.verify_as_client(&parse(pem)?)
+        self.verify_as_client(&certificates(pem)?)
     }
 
     /// Verifies the certificate that the other end of an open connection presented, if any.
@@ -83,7 +83,7 @@ impl CaBundle {
     /// A node always presents its CA, for two reasons. A ticket holder knows only the CA's hash,
     /// and `cluster status` reads the CA's expiry from the handshake.
     pub(crate) fn complete(&self, pem: &[u8]) -> Result<(Vec<u8>, Expiry), String> {
-        let chain = parse(pem)?;
+        let chain = certificates(pem)?;
         let leaf = chain.first().ok_or("it contains no certificate")?;
         let issuers = issuers(leaf, &chain, &self.certificates);
         let expiry = expiry(leaf, &issuers).ok_or("it is not a valid X.509 certificate")?;
@@ -93,20 +93,17 @@ impl CaBundle {
     }
 }
 
-fn parse(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    chain.map_err(|error| format!("it is not a PEM certificate: {error}"))
-}
-
 /// Splits a file into certificates. Each is converted to canonical PEM, so that duplicates compare
 /// equal.
 pub(crate) fn split_certificates(pem: &[u8]) -> Result<Vec<String>, String> {
-    Ok(parse(pem)?.iter().map(|der| to_pem(der)).collect())
+    Ok(certificates(pem)?.iter().map(|der| to_pem(der)).collect())
 }
 
 /// Returns the client name in the first certificate of a file.
 pub(crate) fn client_of(pem: &[u8]) -> Option<String> {
-    names(parse(pem).ok()?.first()?).iter().find_map(|name| client_in(name).map(str::to_owned))
+    names(certificates(pem).ok()?.first()?)
+        .iter()
+        .find_map(|name| client_in(name).map(str::to_owned))
 }
 
 fn to_pem(der: &[u8]) -> String {

@@ -23,6 +23,18 @@ pub type Period = (i64, i64);
 
 pub const FRESH: Period = (-HOUR, 100 * DAY);
 
+/// Text that no certificate or key file may end with, and a part of the resulting error.
+pub const UNSUPPORTED: [(&str, &str); 4] = [
+    ("-----BEGIN X509 CRL-----\nMAA=\n-----END X509 CRL-----\n", "revocation list"),
+    ("text-----BEGIN X509 CRL-----\r\nMAA=\r\n-----END X509 CRL-----", "revocation list"),
+    ("-----BEGIN PKCS7-----\nMAA=\n-----END PKCS7-----\n", "unsupported PEM block (PKCS7)"),
+    ("\x30\x03\x06\x01\x2a", "binary data"),
+];
+
+/// Text that OpenSSL may write before a certificate or key.
+pub const PREAMBLE: &str =
+    "subject=Zoë\n-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
+
 /// A certificate chain and its key, in PEM.
 pub struct Leaf {
     pub chain: String,

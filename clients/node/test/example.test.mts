@@ -41,6 +41,22 @@ test('a node with a certificate of another CA is rejected', async () => {
   await assert.rejects(app.task('any', () => 1).submit(), /TLS failure/);
 });
 
+test('revocation lists and unknown blocks are rejected', async () => {
+  const files = { caFile: join(cluster.directory, 'config/raftq/ca.crt'), certFile };
+  const block = (label: string) => `-----BEGIN ${label}-----\nMAA=\n-----END ${label}-----\n`;
+  const cases = [
+    [block('X509 CRL'), /revocation list/], [block('PKCS7'), /PKCS7/], ['0\x03\x06', /binary/],
+  ] as const;
+  for (const [option, valid] of Object.entries(files)) {
+    for (const [ending, error] of cases) {
+      const file = join(directory, 'extended.pem');
+      writeFileSync(file, readFileSync(valid, 'utf8') + ending, { mode: 0o600 });
+      const app = new App({ addrs: cluster.addrs, ...files, [option]: file });
+      await assert.rejects(app.task('any', () => 1).submit(), error);
+    }
+  }
+});
+
 test('a client picks up a replaced token file', async (t) => {
   const file = (process.env.RAFTQ_TOKEN_FILE = join(directory, 'token'));
   t.after(() => delete process.env.RAFTQ_TOKEN_FILE);

@@ -3,6 +3,7 @@
 
 mod expiry;
 mod issuing;
+mod pem_blocks;
 mod procedures;
 mod reload;
 mod revocation;

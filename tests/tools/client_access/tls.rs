@@ -9,6 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 use super::program::{Language, Program, for_both_clients, set_mode};
 use crate::needs::Test;
+use crate::support::certificates::{PREAMBLE, UNSUPPORTED, read};
 use crate::support::harness::Cluster;
 use crate::support::scripted_node::silent;
 
@@ -17,6 +18,7 @@ pub(crate) fn tests() -> Vec<Test> {
         [] => {
             a_tls_failure_is_reported_as_that,
             a_client_key_that_others_can_read_is_rejected,
+            revocation_lists_and_unknown_blocks_are_rejected,
             an_intermediate_ca_is_trusted,
             a_worker_follows_a_change_of_the_ca,
         }
@@ -118,4 +120,18 @@ fn a_worker_follows_a_change_of_the_ca(mut program: Program) {
     program.write_setting("client.pem", client_pem(&new));
     worker.completes_a_job(&cluster);
     assert_eq!(worker.log().matches("cannot connect to").count(), 1);
+}
+
+fn revocation_lists_and_unknown_blocks_are_rejected(mut program: Program) {
+    let _cluster = start(&new_authority(now()).unwrap(), &mut program);
+    let code = if program.language == Language::Rust { 1 } else { 4 };
+    for name in ["ca.crt", "client.pem"] {
+        let valid = read(program.setting(name));
+        for (block, error) in UNSUPPORTED {
+            program.write_setting(name, format!("{valid}{block}"));
+            program.submit(30).expect(code, error);
+        }
+        program.write_setting(name, format!("{PREAMBLE}{valid}"));
+    }
+    program.submit(30).expect(0, "");
 }

@@ -7,6 +7,7 @@ import { type SecureContext, createSecureContext } from 'node:tls';
 
 import { messageOf } from '../errors.js';
 import { token as checkToken } from '../options.js';
+import { checkBlocks } from './pem.js';
 
 /** The app's options, which take precedence over the environment. */
 export interface CredentialOptions {
@@ -117,6 +118,7 @@ export class Credentials {
     const files = JSON.stringify([ca, identity]);
     if (files === this.#tls?.files) return;
     try {
+      [ca, ...Object.values(identity)].forEach(checkBlocks);
       // `createSecureContext` ignores a CA that it cannot parse.
       new X509Certificate(ca);
       // The CA may be an intermediate without its root.
