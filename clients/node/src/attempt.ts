@@ -1,12 +1,14 @@
 // Runs one attempt of a task: decodes its argument, calls its handler and judges the outcome.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { format, inspect, types } from 'node:util';
+import { inspect } from 'node:util';
 
 import { wrong } from './check.js';
+import { stackTrace, summarize } from './error-text.js';
 import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
 import { around } from './hooks.js';
 import { fromJson, toJson } from './json.js';
+import { formatLog } from './log-format.js';
 import type { Declaration, Registry } from './registry.js';
 
 /** How long a job waits before another worker is asked, if this worker does not know its task. */
@@ -17,7 +19,6 @@ export const KILL_AFTER_MS_DEFAULT = 5000;
 /** The payloads of a chain or fan-in step that has no arguments of its own. */
 const NO_ARGUMENTS = /^\s*(?:(?:null|\{\s*\})\s*)?$/;
 
-const ERROR_CHARS_MAX = 1024;
 const NOTE_BYTES_MAX = 256;
 
 /** The kept output of a job that does not set `keep-output`. */
@@ -43,7 +44,7 @@ export interface JobContext {
   readonly signal: AbortSignal;
   /** Like `signal.throwIfAborted()`, but also works while the handler blocks the event loop. */
   readonly throwIfAborted: () => void;
-  /** Adds a line to the job's log, formatted as by `console.log`. */
+  /** Adds a line to the job's log, like `console.log`. An error appears as its stack trace. */
   readonly log: (...values: unknown[]) => void;
   /** Reports progress from 0 to 100. Frequent reports are coalesced. */
   readonly progress: (percent: number, note?: string) => void;
@@ -120,7 +121,7 @@ function newContext(job: Assignment, task: string, host: Host): JobContext {
       host.poll();
       host.signal.throwIfAborted();
     },
-    log: (...values) => host.log(`${format(...values)}\n`),
+    log: (...values) => host.log(`${formatLog(values)}\n`),
     progress: (percent: unknown, note: unknown = '') => {
       if (typeof percent !== 'number' || !(percent >= 0 && percent <= 100)) {
         throw wrong('job.progress: `percent`', percent, 'a number from 0 to 100');
@@ -170,21 +171,14 @@ async function readArgument({ meta, payload }: Assignment, host: Host): Promise<
   throw new Final(`a job in a chain needs one prerequisite, but it has ${results.length}`);
 }
 
-function summarize(error: unknown): string {
-  if (!(error instanceof Error || types.isNativeError(error))) return inspect(error);
-  // A subclass inherits the name `Error` unless it sets its own.
-  const name = error.name === 'Error' ? error.constructor.name || 'Error' : error.name;
-  return `${name}: ${error.message}`;
-}
-
 function failure(error: unknown, job: Assignment, task: Declaration, host: Host): Outcome {
-  const outcome = { error: summarize(error).slice(0, ERROR_CHARS_MAX) };
+  const outcome = { error: summarize(error) };
   if (error instanceof RetryAfter) {
     const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
     return { error: error.message, retry_after_ms: error.delayMs, ...hold };
   }
   // An abort's stack trace shows only this package.
-  if (!(error instanceof Aborted)) host.log(`${inspect(error, { depth: 4 })}\n`);
+  if (!(error instanceof Aborted)) host.log(`${stackTrace(error)}\n`);
   const isFinal = error instanceof Final || task.finalOn?.some((kind) => error instanceof kind);
   return isFinal ? { ...outcome, final: true } : outcome;
 }

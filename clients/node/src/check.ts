@@ -2,6 +2,7 @@
 
 import { inspect } from 'node:util';
 
+import { isError, summarize } from './error-text.js';
 import { isPlainObject } from './json.js';
 
 /** Returns the parsed value, or throws a `TypeError` that starts with `name`. */
@@ -21,7 +22,9 @@ const SYNONYMS = new Map([
 ]);
 
 export function wrong(name: string, value: unknown, expected: string): TypeError {
-  const shown = inspect(value, { depth: 0, maxStringLength: 80, breakLength: Infinity });
+  const shown = isError(value)
+    ? summarize(value)
+    : inspect(value, { depth: 0, maxStringLength: 80, breakLength: Infinity });
   return new TypeError(`${name} is ${shown}: expected ${expected}`);
 }
 

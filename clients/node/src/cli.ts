@@ -6,6 +6,7 @@ import { pathToFileURL } from 'node:url';
 import { parseArgs } from 'node:util';
 
 import { App } from './app.js';
+import { stackTrace } from './error-text.js';
 import { RaftqError, messageOf } from './errors.js';
 
 const USAGE = `Usage: raftq-node worker MODULE [OPTIONS]    run the app's tasks until SIGTERM
@@ -83,8 +84,18 @@ function exit(code: number): void {
   process.stdout.write('', () => process.stderr.write('', () => process.exit(code)));
 }
 
+// Node.js would print all properties of an uncaught error. The listener is added at the last
+// moment, because error reporters do not exit the process if they find another listener.
+process.on('uncaughtExceptionMonitor', () => {
+  if (process.listenerCount('uncaughtException') > 0) return;
+  process.once('uncaughtException', (error) => {
+    console.error('raftq-node: uncaught', stackTrace(error));
+    process.exit(1);
+  });
+});
+
 main(process.argv.slice(2)).then(() => exit(0), (error: unknown) => {
   const isExpected = error instanceof UsageError || error instanceof RaftqError;
-  console.error('raftq-node:', isExpected ? messageOf(error) : error);
+  console.error('raftq-node:', isExpected ? messageOf(error) : stackTrace(error));
   exit(error instanceof UsageError ? 2 : 1);
 });

@@ -1,0 +1,77 @@
+// Formats values as `console.log` does, but shows only the stack trace of any error among them.
+
+import { format, inspect, types } from 'node:util';
+
+import { isError, isObject, stackTrace, summarize } from './error-text.js';
+import { redact } from './redaction.js';
+
+/** `%o` prints five levels of an argument, and the name of the sixth. Only `%j` goes deeper. */
+const DEPTH_MAX = 6;
+
+/** Like `inspect`, this calls no getters. */
+function members(value: object): unknown[] {
+  if (ArrayBuffer.isView(value)) return [];
+  const entries = types.isMap(value) || types.isSet(value) ? [...value.entries()].flat() : [];
+  const own = (key: PropertyKey): unknown => Object.getOwnPropertyDescriptor(value, key)?.value;
+  return [...entries, ...Reflect.ownKeys(value).map(own)];
+}
+
+/** Returns the errors below `root`, and every object that leads to one. */
+function pathsToErrors(root: object, depthMax: number): Set<object> {
+  const visited = new Map([[root, { depth: 0, parents: [] as object[] }]]);
+  const found = new Set<object>();
+  // Both loops also visit the entries that they add.
+  for (const [value, { depth }] of visited) {
+    if (isError(value)) found.add(value);
+    if (found.has(value) || depth >= depthMax) continue;
+    for (const member of members(value).filter(isObject)) {
+      if (!visited.has(member)) visited.set(member, { depth: depth + 1, parents: [] });
+      visited.get(member)?.parents.push(value);
+    }
+  }
+  for (const value of found) visited.get(value)?.parents.forEach((parent) => found.add(parent));
+  return found;
+}
+
+/** Returns a replacement for an error, or an empty object of the same kind as `value`. */
+function substitute(value: object): object {
+  if (isError(value)) {
+    const trace = () => stackTrace(value);
+    return { [inspect.custom]: trace, toString: trace, toJSON: () => summarize(value) };
+  }
+  if (types.isMap(value)) return new Map();
+  if (types.isSet(value)) return new Set();
+  return Array.isArray(value) ? [] : (Object.create(Reflect.getPrototypeOf(value)) as object);
+}
+
+/** Copies the objects that lead to an error, because the caller's values must not change. */
+function withoutErrors(values: unknown[], depthMax: number): unknown[] {
+  const copies = new Map([...pathsToErrors(values, depthMax)].map((it) => [it, substitute(it)]));
+  const replaced = (value: unknown) => (isObject(value) ? copies.get(value) ?? value : value);
+  for (const [value, copy] of copies) {
+    if (isError(value)) continue;
+    if (types.isMap(value) && copy instanceof Map) {
+      value.forEach((member, key) => copy.set(replaced(key), replaced(member)));
+    } else if (types.isSet(value) && copy instanceof Set) {
+      value.forEach((member) => copy.add(replaced(member)));
+    }
+    for (const key of Reflect.ownKeys(value)) {
+      const descriptor = Object.getOwnPropertyDescriptor(value, key) ?? {};
+      if ('value' in descriptor) descriptor.value = replaced(descriptor.value);
+      Object.defineProperty(copy, key, descriptor);
+    }
+  }
+  return values.map(replaced);
+}
+
+export function formatLog(values: unknown[]): string {
+  const hasJson = typeof values[0] === 'string' && values[0].includes('%j');
+  try {
+    const line = format(...withoutErrors(values, hasJson ? Infinity : DEPTH_MAX));
+    // Such an object may be data, or an error that a library threw as a plain object.
+    return values.some((value) => isObject(value) && 'message' in value) ? redact(line) : line;
+  } catch {
+    // A copy lacks private fields, which the class's own formatting may need.
+    return values.map((value) => (isObject(value) ? stackTrace(value) : String(value))).join(' ');
+  }
+}
