@@ -141,7 +141,7 @@ pub struct NodeArgs {
     pub tls: Option<PathBuf>,
 
     /// Run commands as this user, so that they cannot read the node's keys. The node must run as
-    /// root.
+    /// root, with CAP_CHOWN, CAP_KILL, CAP_SETGID and CAP_SETUID.
     #[arg(long, value_name = "USER")]
     pub run_as: Option<User>,
 
