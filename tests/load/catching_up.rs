@@ -3,6 +3,7 @@
 use crate::exclusive;
 use crate::support::harness::{Cluster, until};
 use crate::support::repeat::repeat;
+use crate::support::watchdog::Watchdog;
 
 #[test]
 fn a_node_far_behind_catches_up_by_a_streamed_snapshot_without_a_new_term() {
@@ -10,9 +11,10 @@ fn a_node_far_behind_catches_up_by_a_streamed_snapshot_without_a_new_term() {
     repeat("catch up by a snapshot in one term", 3, catches_up_in_one_term);
 }
 
-fn catches_up_in_one_term() -> Result<(), &'static str> {
+fn catches_up_in_one_term() -> Result<(), String> {
     let small = ["--segment", "64KiB", "--log-keep", "64KiB", "--snapshot-at", "256KiB"];
     let mut cluster = Cluster::start("snapshot", 3, &[&small[..], &["--slots", "0"]].concat());
+    let watchdog = Watchdog::start(&cluster);
     let status = until("a leader", || cluster.status());
     let leader = usize::try_from(status["leader"].as_u64().unwrap()).unwrap();
     let behind = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
@@ -39,9 +41,8 @@ fn catches_up_in_one_term() -> Result<(), &'static str> {
         cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]);
     }
     cluster.wait_digests(0);
-    if until("a leader", || cluster.status())["term"] != status["term"] {
-        return Err("there was an election");
-    }
+    let is_same_term = until("a leader", || cluster.status())["term"] == status["term"];
+    watchdog.assert(is_same_term, "there was an election")?;
     assert!(cluster.log(behind).contains("snapshot"), "{}", cluster.log(behind));
     assert!(metric(&cluster, leader, "raftq_snapshots_sent_total") >= 1);
     assert!(metric(&cluster, behind, "raftq_snapshots_received_total") >= 1);

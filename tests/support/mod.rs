@@ -31,4 +31,5 @@ pub mod scripted_node;
 pub mod service;
 pub mod shell;
 pub mod tunnel;
+pub mod watchdog;
 pub mod wire_text;

@@ -5,7 +5,8 @@ use std::io::Write;
 
 /// Runs `scenario` until it returns `Ok`, and panics if all `tries_max` tries return `Err`.
 ///
-/// The error is a one-line reason to try again. A panic in `scenario` fails the test immediately.
+/// The error names a spoiled precondition, which the scenario has observed independently of the
+/// behaviour that it checks. A panic in `scenario` fails the test immediately.
 #[track_caller]
 pub fn repeat<T, E: Display>(
     description: &str,

@@ -21,7 +21,6 @@ use raftq::wire::hello::Reject;
 use raftq::wire::message::{ClusterStatus, Code, Filter, Refusal, Reply, Request, Submitted};
 
 use crate::support::harness::until;
-use crate::support::repeat::repeat;
 use crate::support::scripted_node::{
     CLUSTER, LONG, Line, Node, Seen, encoded, hint, nobody, silent, take,
 };
@@ -324,21 +323,18 @@ fn deadline_without_a_node_means_unreachable_and_definite() {
 fn deadline_among_nodes_without_a_leader_is_definite() {
     let node = Node::bind();
     let addr = node.addr.clone();
-    let seen = node.serve(|line, corr, _| {
-        line.reply(corr, Reply::Refused(Refusal::unavailable("an election is on")));
+    // The third delay exceeds the deadline. Otherwise a try could start just before the deadline,
+    // and its outcome would be unknown.
+    let mut delays_ms = [0, 0, 2 * LONG.as_millis() as u64].into_iter();
+    let seen = node.serve(move |line, corr, _| {
+        let mut refusal = Refusal::unavailable("an election is on");
+        refusal.retry_after_ms = delays_ms.next();
+        line.reply(corr, Reply::Refused(refusal));
     });
-    // The last try can start just before the deadline. Without a response, its outcome is unknown.
-    let (error, tries) = repeat("get a definite outcome without a leader", 5, || {
-        let before = seen.requests().len();
-        let error = run(hasty(&[&addr], SHORT).submit(job())).unwrap_err();
-        if matches!(error, Error::Unknown(_)) {
-            return Err("the outcome is unknown");
-        }
-        Ok((error, seen.requests().len() - before))
-    });
+    let error = run(hasty(&[&addr], LONG).submit(job())).unwrap_err();
     assert!(matches!(&error, Error::NoLeader(_)) && error.is_definite(), "{error}");
     assert!(error.to_string().contains("an election is on"), "{error}");
-    assert!(tries > 1);
+    assert_eq!(seen.requests().len(), 3);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use raftq::client::worker::Worker;
 use crate::support::gate::Gate;
 use crate::support::harness::{self, Cluster, until};
 use crate::support::repeat::repeat;
+use crate::support::watchdog::Watchdog;
 
 /// Returns the lines of a file, or no lines if the file is missing.
 fn lines(path: &std::path::Path) -> Vec<String> {
@@ -53,18 +54,13 @@ fn a_command_prints_its_output_and_its_exit_code_is_kept() {
 
 #[test]
 fn sixty_jobs_run_once_each_never_beyond_the_slots_and_spread_evenly() {
-    // A node that stalls for a second correctly gets few jobs, so one even run in three is enough.
-    repeat("spread sixty jobs evenly", 3, || {
-        let shares = run_sixty_jobs();
-        let is_even = shares.iter().all(|share| (15..=25).contains(share));
-        if is_even { Ok(()) } else { Err(format!("the nodes ran {shares:?} jobs")) }
-    });
+    repeat("spread sixty jobs evenly", 3, spread_sixty_jobs);
 }
 
-/// Runs 60 jobs on a new cluster, and returns how many each node ran.
-fn run_sixty_jobs() -> [usize; 3] {
+fn spread_sixty_jobs() -> Result<(), String> {
     let cluster = Cluster::start("spread", 3, &["--slots", "4"]);
     let file = cluster.dir().join("ran");
+    let watchdog = Watchdog::start(&cluster);
     // The first jobs wait until the test has seen a worker run several of them.
     let gate = Gate::new(&cluster, "gate");
     let script = format!(
@@ -107,8 +103,9 @@ fn run_sixty_jobs() -> [usize; 3] {
     );
     let share = |node: usize| done.matches(&format!("\"worker\":\"node-{node}\"")).count();
     let shares = [1, 2, 3].map(share);
-    eprintln!("jobs per node: {shares:?}");
-    shares
+    // A node that stalls correctly gets fewer jobs.
+    let is_even = shares.iter().all(|share| (15..=25).contains(share));
+    watchdog.assert(is_even, &format!("the nodes ran {shares:?} jobs"))
 }
 
 #[test]
@@ -341,15 +338,13 @@ fn text_and_http_share_the_port_and_end_by_themselves() {
 }
 
 #[test]
-fn noise_on_the_port_disturbs_nobody() {
+fn noise_on_the_port_causes_no_election() {
     let cluster = Cluster::start("noise", 3, &[]);
-    // A busy machine can cause an election too, so one quiet round in three is enough.
-    repeat("keep the term under noise", 3, || {
-        if keeps_its_term_under_noise(&cluster) { Ok(()) } else { Err("there was an election") }
-    });
+    repeat("keep the term under noise", 3, || keeps_its_term_under_noise(&cluster));
 }
 
-fn keeps_its_term_under_noise(cluster: &Cluster) -> bool {
+fn keeps_its_term_under_noise(cluster: &Cluster) -> Result<(), String> {
+    let watchdog = Watchdog::start(cluster);
     let term = || until("a status", || cluster.status())["term"].clone();
     let before = term();
     let leader = cluster.leader();
@@ -369,7 +364,7 @@ fn keeps_its_term_under_noise(cluster: &Cluster) -> bool {
     greedy.write_all(b"\xc1RJQ\r\n\x1a\n\xff\xff\xff\xff\x01\x00\x00\x00").unwrap();
     cluster.ok(&["submit", "--wait", "--", "echo", "fine"]);
     drop(silent);
-    term() == before
+    watchdog.assert(term() == before, "there was an election")
 }
 
 #[test]

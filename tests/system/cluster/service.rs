@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::CommandFactory;
 use raftq::cli::Cli;
@@ -331,17 +331,22 @@ fn restarted_node_waits_for_its_directories_until_it_is_stopped() {
 #[test]
 fn repeated_sigterm_counts_once_and_a_later_one_ends_at_once() {
     for is_node in [true, false] {
-        // Load can delay the second signal, so one graceful stop in five is enough. Without the
-        // filter, none would be graceful: the pause keeps the kernel from merging the signals.
         let kind = if is_node { "node" } else { "worker" };
         repeat(&format!("stop a {kind} gracefully with a double SIGTERM"), 5, || {
             let (cluster, mut process) = running_a_job(is_node);
+            let deadline = Instant::now() + Duration::from_millis(48);
             process.signal(Signal::TERM);
+            // The pause keeps the kernel from merging the signals.
             std::thread::sleep(Duration::from_millis(10));
             process.signal(Signal::TERM);
+            let is_prompt = handles_signals_before(process.process.0.id(), deadline);
             fs::write(cluster.dir().join("finish"), "").unwrap();
             let status = process.wait_end();
-            if status.success() { Ok(()) } else { Err(status) }
+            if !status.success() && !is_prompt {
+                return Err("the host did not deliver both signals within 50 ms");
+            }
+            assert!(status.success(), "{status}: {}", process.text());
+            Ok(())
         });
 
         let (_cluster, mut process) = running_a_job(is_node);
@@ -351,6 +356,23 @@ fn repeated_sigterm_counts_once_and_a_later_one_ends_at_once() {
         });
         assert!(process.text().contains("a second signal"), "{}", process.text());
     }
+}
+
+/// Returns whether the kernel shows, before `deadline`, that a process has no pending signal and no
+/// runnable thread.
+fn handles_signals_before(pid: u32, deadline: Instant) -> bool {
+    let is_idle = || {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+        threads.filter_map(|it| fs::read_to_string(it.path().join("status")).ok()).all(|status| {
+            status.contains("State:\tZ")
+                || status.contains("State:\tS") && status.contains("ShdPnd:\t0000000000000000")
+        })
+    };
+    // One scan can miss the handover from the signal handler to the thread that counts signals.
+    while Instant::now() < deadline && !(0..2).all(|_| is_idle()) {
+        std::thread::park_timeout(Duration::from_millis(1));
+    }
+    Instant::now() < deadline
 }
 
 /// Starts a node or a worker, with a job that runs until the file `finish` exists.

@@ -18,6 +18,7 @@ use raftq::types::WorkerId;
 
 use crate::support::harness::{self, Cluster, until, write_executable};
 use crate::support::repeat::repeat;
+use crate::support::watchdog::Watchdog;
 
 /// A `raftq worker` process, killed on drop.
 struct Program {
@@ -292,14 +293,10 @@ fn second_worker_of_a_name_ends_the_first_which_says_why() {
 
 #[test]
 fn worker_killed_with_fifty_jobs_loses_them_to_another_within_five_seconds() {
-    // A stall or an election can delay one run.
-    repeat("reassign fifty jobs within 5 s", 3, || {
-        let took = time_to_reassign_fifty_jobs();
-        if took < Duration::from_secs(5) { Ok(()) } else { Err(format!("it took {took:?}")) }
-    });
+    repeat("reassign fifty jobs within 5 s", 3, reassign_fifty_jobs);
 }
 
-fn time_to_reassign_fifty_jobs() -> Duration {
+fn reassign_fifty_jobs() -> Result<(), String> {
     let cluster = Cluster::start("worker kill", 3, &["--slots", "0"]);
     let pids = cluster.dir().join("pids");
     fs::create_dir(&pids).unwrap();
@@ -321,12 +318,13 @@ fn time_to_reassign_fifty_jobs() -> Duration {
     until("fifty run", || (count("-1") == 50).then_some(()));
     let _second = Program::start(&cluster, "second.log", &args("second"));
     until_live(&cluster, "second");
+    let watchdog = Watchdog::start(&cluster);
     first.signal("-KILL");
     let killed = Instant::now();
     first.ended();
     until("fifty run elsewhere", || (count("-2") == 50).then_some(()));
     let took = killed.elapsed();
-    eprintln!("reassigned after {took:?}");
+    watchdog.assert(took < Duration::from_secs(5), &format!("reassignment took {took:?}"))?;
     // The guard has killed the first worker's commands.
     for entry in fs::read_dir(&pids).unwrap() {
         let path = entry.unwrap().path();
@@ -338,7 +336,7 @@ fn time_to_reassign_fifty_jobs() -> Duration {
     let running = cluster.ok(&["list", "--status", "running", "--worker", "second", "--json"]);
     assert_eq!(running.lines().count(), 50);
     assert_eq!(running.matches("\"attempt\":2,").count(), 50, "one attempt was used up, no more");
-    took
+    Ok(())
 }
 
 #[test]

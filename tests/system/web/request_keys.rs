@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::support::harness::{Cluster, until};
 use crate::support::http::{call, get};
+use crate::support::repeat::repeat;
 
 /// A lease of 3 s cannot expire within this time.
 const SAFE_SILENCE: Duration = Duration::from_secs(2);
@@ -45,9 +46,13 @@ fn reserve(cluster: &Cluster, name: &str, incarnation: &Value) -> Option<Value> 
 /// background, so a stall of the machine can cost them their lease.
 fn until_lease_holds(prefix: &str, scenario: impl Fn(&str) -> Option<()>) {
     let mut tries = 0;
-    until("the worker keeps its lease", || {
+    repeat("keep a lease without heartbeats", 10, || {
         tries += 1;
-        scenario(&format!("{prefix}{tries}"))
+        let started = Instant::now();
+        let outcome = scenario(&format!("{prefix}{tries}"));
+        let took = started.elapsed();
+        assert!(outcome.is_some() || took > SAFE_SILENCE, "the lease was lost within {took:?}");
+        outcome.ok_or_else(|| format!("the requests took {took:?}"))
     });
 }
 

@@ -14,6 +14,7 @@ use raftq::wire::message::Filter;
 use crate::needs::{PYTHON, Test, python, python_path, tests};
 use crate::support::harness::{Cluster, PATIENCE, until};
 use crate::support::repeat::repeat;
+use crate::support::watchdog::Watchdog;
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
@@ -180,9 +181,9 @@ fn python_worker_completes_everything_while_the_leader_is_killed() {
     repeat("kill the leader of a Python worker", 3, kill_leader);
 }
 
-/// Returns `Err` if the worker lost its lease, as it does after a slow election.
-fn kill_leader() -> Result<(), &'static str> {
+fn kill_leader() -> Result<(), String> {
     let mut world = World::new("python leader");
+    let watchdog = Watchdog::start(&world.cluster);
     let worker = world.worker("only");
     let ids = world.submit((0..300).map(|_| Job::payload("work", "20")));
     until("a third is done", || {
@@ -201,9 +202,8 @@ fn kill_leader() -> Result<(), &'static str> {
         );
     }
     world.cluster.wait_whole();
-    if worker.told().contains("no heartbeat response for") {
-        return Err("the worker lost its lease");
-    }
+    let has_kept_lease = !worker.told().contains("no heartbeat response for");
+    watchdog.assert(has_kept_lease, "the worker lost its lease")?;
     worker.signal("TERM");
     assert_eq!(worker.end(), "finished 300 abandoned 0");
     Ok(())
