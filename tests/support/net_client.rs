@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::job::{Body, NewJob};
-use raftq::types::{ClusterId, JobId, Millis, NodeId, QueueName};
+use raftq::raft::message::Message;
+use raftq::types::{ClusterId, Index, JobId, Millis, NodeId, QueueName, Term};
 use raftq::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, PREAMBLE};
 use raftq::wire::hello::{Greeting, Reject, VERSION};
 use raftq::wire::hello::{Hello, PeerHello, Role, Welcome};
 use raftq::wire::message::{Refusal, Reply, Request};
+use raftq::wire::peer::PeerMessage;
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::net_node::{LONG, PEERS_CRC, dir_of, now};
@@ -206,4 +208,23 @@ pub fn job(number: u32) -> NewJob {
 
 pub fn payload(number: u32, bytes: usize) -> NewJob {
     NewJob { body: Body::Payload(Bytes::from(vec![7; bytes])), ..job(number) }
+}
+
+/// Returns an `AppendEntries` message without entries.
+pub fn raft_heartbeat() -> PeerMessage {
+    PeerMessage {
+        group: 0,
+        wall_ms: Millis(5),
+        applied_index: Index(6),
+        digests: Vec::new(),
+        message: Message::AppendEntries {
+            term: Term(1),
+            prev_index: Index(7),
+            prev_term: Term(1),
+            entries: Vec::new(),
+            commit_index: Index(7),
+            session: 1,
+            round: 2,
+        },
+    }
 }

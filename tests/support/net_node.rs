@@ -12,7 +12,7 @@ use raftq::net::inbox::{Ask, Outlets, ReplyTo, lanes};
 use raftq::net::metrics::Metrics;
 use raftq::net::server::{self, Net};
 use raftq::net::shared::{
-    Info, Leaders, NetConfig, Patience, Shared, SnapshotFile, SnapshotFiles, ViewCell,
+    Info, Leaders, NetConfig, Patience, Shared, Site, SnapshotFile, SnapshotFiles, ViewCell,
 };
 use raftq::net::tls::Tls;
 use raftq::queue::machine::Machine;
@@ -65,6 +65,7 @@ pub struct Plan {
     /// The access rules. `None` allows every caller.
     pub auth: Option<Arc<Auth>>,
     pub tls: Option<Arc<Tls>>,
+    pub site: Option<Arc<dyn Site>>,
 }
 
 impl Default for Plan {
@@ -88,6 +89,7 @@ impl Default for Plan {
             is_blank: false,
             auth: None,
             tls: None,
+            site: None,
         }
     }
 }
@@ -127,7 +129,7 @@ impl Plan {
             },
             metrics: Arc::new(Metrics::default()),
             outputs: None,
-            site: None,
+            site: self.site,
             tls: self.tls,
             auth: self.auth.unwrap_or_else(|| Arc::new(Auth::open())),
         });

@@ -3,3 +3,4 @@
 mod connections;
 mod fairness;
 mod readers;
+mod slow_http;
