@@ -3,6 +3,8 @@
 //! Load can only delay events. The tests therefore assert lower bounds on times, and require enough
 //! samples to meet each upper bound before a deadline.
 
+mod design_card;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
