@@ -105,10 +105,16 @@ pub enum Bug {
     GroupOrderSkipsRetry,
     /// A group stays first in the rotation after it has started a job.
     GroupKeepsTurn,
+    /// Jobs start between the entries of a bulk operation.
+    BulkStartsJobs,
+    /// A bulk operation orders its jobs only within each request.
+    BulkInListOrder,
+    /// Dependents are notified between the entries of a bulk operation.
+    BulkNotifiesEarly,
 }
 
 impl Bug {
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 47] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -153,6 +159,9 @@ impl Bug {
         Self::GroupRateForgotten,
         Self::GroupOrderSkipsRetry,
         Self::GroupKeepsTurn,
+        Self::BulkStartsJobs,
+        Self::BulkInListOrder,
+        Self::BulkNotifiesEarly,
     ];
 
     #[must_use]
@@ -202,6 +211,9 @@ impl Bug {
             Self::GroupRateForgotten => "group-rate-forgotten",
             Self::GroupOrderSkipsRetry => "group-order-skips-retry",
             Self::GroupKeepsTurn => "group-keeps-turn",
+            Self::BulkStartsJobs => "bulk-starts-jobs",
+            Self::BulkInListOrder => "bulk-in-list-order",
+            Self::BulkNotifiesEarly => "bulk-notifies-early",
         }
     }
 }

@@ -8,6 +8,7 @@ use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
+use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
 use crate::jobs::groups::GroupRuleChange;
@@ -157,6 +158,10 @@ commands! {
         /// Ends the delays of pending jobs, and the holds on their groups.
         RunNow(ids: Vec<JobId>) = 39 as List,
         NoteAttempt(note: AttemptNote) = 40,
+        /// Adds ids to a bulk operation, without changing any job.
+        StageJobs(part: Stage) = 41,
+        /// Starts a bulk operation, or returns its result.
+        RunStaged(run: RunStaged) = 42,
     }
 }
 
@@ -179,6 +184,8 @@ impl Command {
             | Self::AddCron(_)
             | Self::ChangeCron(..)
             | Self::CloseBatch(_)
+            | Self::StageJobs(_)
+            | Self::RunStaged(_)
             | Self::ChangeKeys(_) => true,
             Self::SubmitJob(_)
             | Self::SubmitAtomic(_)
@@ -229,6 +236,7 @@ impl Command {
             | Self::ReportAttempts(_)
             | Self::RunNow(_)
             | Self::NoteAttempt(_) => Level::GROUPS,
+            Self::StageJobs(_) | Self::RunStaged(_) => Level::RESILIENCE,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
             | Self::CancelJob(_)
@@ -244,6 +252,21 @@ impl Command {
             | Self::ChangeCron(..)
             | Self::FireCron(_)
             | Self::CloseBatch(_) => Level::FIRST,
+        }
+    }
+
+    /// Returns the existing jobs that this command changes at the request of a submitter.
+    #[cfg(feature = "server")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "submitters change jobs in no other way")]
+    pub(crate) fn changed_jobs(&self) -> &[JobId] {
+        match self {
+            Self::CancelJob(ids)
+            | Self::RetryJob(ids)
+            | Self::RetryJobIgnoringAfter(ids)
+            | Self::RunNow(ids)
+            | Self::StageJobs(Stage { ids, .. }) => ids,
+            Self::CloseBatch(callback) => std::slice::from_ref(callback),
+            _ => &[],
         }
     }
 
@@ -272,6 +295,10 @@ impl Command {
             Self::ChangeGroupRules(queue, change) => format!("{queue}: {}", change.in_words()),
             Self::ReportAttempts(reports) => describe_list(reports, |report| report.update.job),
             Self::NoteAttempt(note) => note.job.to_string(),
+            Self::StageJobs(part) => {
+                format!("{:?}: {}", part.action, describe_list(&part.ids, |id| id))
+            }
+            Self::RunStaged(run) => format!("{} jobs", run.count),
             Self::ChangeLimits(_) => "cluster limits".into(),
             Self::AssignJob(pairs) => {
                 describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
@@ -468,6 +495,9 @@ pub enum Outcome {
     CronsFired(Vec<Fired>),
     BatchClosed(CloseOutcome),
     KeysChanged(KeyOutcome),
+    Bulk(BulkOutcome),
+    /// Nothing changed, because this job is a command and the caller's token allows no commands.
+    CommandDenied(JobId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -624,6 +654,8 @@ pub enum Untied {
     HolderAwaited(JobId),
     /// Another job holds the unique key, and lacks the new job's prerequisites or batch.
     HolderNotTied(JobId),
+    /// The job to replace is a command, and the caller's token allows no commands.
+    HolderIsCommand(JobId),
 }
 
 /// The result of an atomic submit. `Ok` tells whether each job is new. `Err` gives the reason for

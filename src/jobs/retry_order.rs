@@ -1,4 +1,4 @@
-//! Orders the jobs of a bulk retry that takes several requests.
+//! Orders the jobs of a bulk retry that takes several requests, in a cluster below level 8.
 //!
 //! A retried job normally waits if one of its prerequisites is still in the failed state. It must
 //! be retried before that prerequisite. Otherwise the prerequisite could fail again between two

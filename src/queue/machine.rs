@@ -17,6 +17,7 @@ use crate::queue::apply::job_changes::Before;
 use crate::queue::apply::results::ReaderState;
 use crate::queue::apply::stopping_attempts::Stopping;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
+use crate::queue::index::bulk_operations::Operations;
 use crate::queue::index::crons::Crons;
 use crate::queue::index::dependencies::Dependencies;
 use crate::queue::index::groups::Member;
@@ -72,6 +73,7 @@ pub struct Machine {
     pub(in crate::queue) relations: Relations,
     pub(in crate::queue) stopping: Stopping,
     pub(in crate::queue) draining: Draining,
+    pub(in crate::queue) bulk: Operations,
     pub(in crate::queue) crons: Crons,
     pub(in crate::queue) keys: Arc<Keys>,
     /// Jobs that crons have submitted on schedule.
@@ -177,6 +179,7 @@ impl Machine {
             relations: Relations::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
+            bulk: Operations::default(),
             crons: Crons::default(),
             keys: Arc::default(),
             crons_fired: 0,
@@ -197,25 +200,43 @@ impl Machine {
         self.now = self.now.max(command.now);
         let mut events = Vec::new();
         self.fire(&mut events);
-        let before = self.changes.len();
         let outcome = if let Command::By(by, command) = &command.command {
-            self.by = Some(by.clone());
-            let outcome = self.carry_out(command, &mut events);
-            self.by = None;
-            let own = self.changes.iter_mut().skip(before);
-            own.for_each(|change| change.by = Some(Arc::clone(&by.name)));
-            outcome
+            self.on_behalf_of(Some(by.clone()), |machine| {
+                match command.changed_jobs().iter().find(|id| machine.is_denied_command(**id)) {
+                    Some(id) => Outcome::CommandDenied(*id),
+                    None => machine.carry_out(command, &mut events),
+                }
+            })
         } else {
             self.carry_out(&command.command, &mut events)
         };
         self.dependencies.end_search();
-        self.settle(&mut events);
+        let is_mid_operation = self.advance_bulk(&mut events);
+        if !is_mid_operation {
+            self.settle(&mut events);
+        }
         self.record_cron_outcomes(&mut events);
         self.sweep_groups();
         self.retain(events.iter().filter(|it| matches!(it, Event::Ended { .. })).count());
         self.take_digest();
         self.assert_invariants();
         Applied { outcome, events, changes: std::mem::take(&mut self.changes) }
+    }
+
+    /// Makes a change with a caller's access, and attributes its events to that caller.
+    pub(in crate::queue) fn on_behalf_of<T>(
+        &mut self,
+        by: Option<By>,
+        change: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let before = self.changes.len();
+        self.by = by;
+        let result = change(self);
+        if let Some(by) = self.by.take() {
+            let own = self.changes.iter_mut().skip(before);
+            own.for_each(|change| change.by = Some(Arc::clone(&by.name)));
+        }
+        result
     }
 
     fn carry_out(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
@@ -301,6 +322,8 @@ impl Machine {
             }
             Command::CloseBatch(callback) => Outcome::BatchClosed(self.close_batch(*callback)),
             Command::ChangeKeys(change) => Outcome::KeysChanged(self.change_keys(change)),
+            Command::StageJobs(part) => Outcome::Bulk(self.stage(part)),
+            Command::RunStaged(run) => Outcome::Bulk(self.run_staged(*run)),
             Command::By(..) => unreachable!("`Command::By` cannot be nested"),
         }
     }
@@ -456,6 +479,7 @@ impl Machine {
             + self.dependencies.bytes()
             + self.forgotten.len() * crate::queue::index::purged_ids::FORGOTTEN_BYTES
             + self.stopping.bytes()
+            + self.bulk.bytes()
             + self.crons.bytes()
             + self.keys.bytes()
     }
@@ -526,7 +550,7 @@ impl Machine {
         let sum = sum.wrapping_add(self.dependencies.sum());
         let sum = sum.wrapping_add(self.stopping.sum()).wrapping_add(self.draining.sum());
         let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.sum());
-        Digest(sum.wrapping_add(self.scalars_record()))
+        Digest(sum.wrapping_add(self.bulk.sum()).wrapping_add(self.scalars_record()))
     }
 
     /// Hashes the fields that belong to no other record.

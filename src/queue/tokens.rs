@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::{KeyChange, NewToken, Pass, Role, TOKENS_MAX, TokenId, TokenView};
 use crate::jobs::change::{CHANGE_ERROR_BYTES_MAX, Change, What};
 use crate::jobs::command::KeyOutcome;
+use crate::jobs::job::NewJob;
 use crate::queue::digest::Fold;
+use crate::queue::job::Kind;
 use crate::queue::job::cut;
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Level, Millis, QueueName};
@@ -31,6 +33,10 @@ pub struct Token {
 }
 
 impl Token {
+    pub(crate) fn allows_commands(&self) -> bool {
+        self.new.commands || self.new.role == Role::Admin
+    }
+
     #[must_use]
     pub fn view(&self) -> TokenView {
         let NewToken { id, digest: _, name, role, queues, commands, expires_ms } = self.new.clone();
@@ -262,6 +268,26 @@ impl Machine {
         let Some(token) = self.by.as_ref().and_then(|by| by.token) else { return false };
         let is_allowed = |queue| self.keys.get(&token).is_some_and(|token| token.allows(queue));
         self.level >= Level::ACCESS && self.jobs.get(&id).is_some_and(|job| !is_allowed(&job.queue))
+    }
+
+    /// Returns whether a job is a command that the current entry's token can see but not change.
+    pub(in crate::queue) fn is_denied_command(&self, id: JobId) -> bool {
+        let token = self.by.as_ref().and_then(|by| self.keys.get(&by.token?));
+        self.level >= Level::RESILIENCE
+            && token.is_some_and(|token| self.is_command_denied_to(token, id))
+    }
+
+    /// Returns whether a job is a command that a token can see but not change. Any change could
+    /// make a command run: even a cancel releases the jobs that wait behind the cancelled one.
+    pub(crate) fn is_command_denied_to(&self, token: &Token, id: JobId) -> bool {
+        let job = self.jobs.get(&id).filter(|job| token.allows(&job.queue));
+        !token.allows_commands() && job.is_some_and(|job| job.kind == Kind::Command)
+    }
+
+    /// Returns the command that a new job would replace, if `token` may not change that command.
+    pub(crate) fn denied_replacement(&self, token: &Token, new: &NewJob) -> Option<JobId> {
+        let options = new.options.as_ref().filter(|it| it.replace && !self.is_known(new.id))?;
+        self.to_replace(new, options).ok()?.filter(|old| self.is_command_denied_to(token, *old))
     }
 
     pub(in crate::queue) fn change_keys(&mut self, change: &KeyChange) -> KeyOutcome {

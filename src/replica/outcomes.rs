@@ -1,6 +1,7 @@
 //! Converts the outcomes of applied entries into wire responses.
 
 use crate::jobs::access::TOKENS_MAX;
+use crate::jobs::bulk::{Action, BulkOutcome, Rejection};
 use crate::jobs::change::Position;
 use crate::jobs::command::{
     AtomicOutcome, CancelOutcome, ChangeError, CloseOutcome, CronAddOutcome, KeyOutcome, NotTaken,
@@ -13,8 +14,9 @@ use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::replica::reads::change_history;
 use crate::replica::waiters::submitted;
 use crate::types::{Index, JobId};
+use crate::wire::bulk_state::BulkState;
 use crate::wire::crons::CronAdded;
-use crate::wire::message::{QueueChanged, Refusal, Reply, Submitted, Watched};
+use crate::wire::message::{Code, QueueChanged, Refusal, Reply, Submitted, Watched};
 
 /// The minimum delay before a client retries.
 pub(super) const RETRY_AFTER_MS: u64 = 50;
@@ -40,6 +42,8 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         Outcome::LimitsChanged(limits) => Reply::Limits(limits.clone()),
         Outcome::CronAdded(result) => cron_added(result),
         Outcome::KeysChanged(result) => keys_changed(result),
+        Outcome::Bulk(result) => bulk_state(result).map_or_else(Reply::Refused, Reply::BulkState),
+        Outcome::CommandDenied(id) => Reply::Refused(command_denied(*id)),
         Outcome::Submitted(_)
         | Outcome::SubmittedAtomic(_)
         | Outcome::Updated(_)
@@ -106,11 +110,20 @@ pub(super) fn untied(why: Untied) -> Refusal {
              batch, so this job was not submitted; wait for that job, cancel it, or use another \
              key"
         )),
+        Untied::HolderIsCommand(holder) => command_denied(holder),
         Untied::NotABatch(callback) => not_a_batch(callback),
         Untied::BatchEnded(callback) => Refusal::failed_precondition(format!(
             "the batch of job {callback} has finished and accepts no more jobs; open a new batch"
         )),
     }
+}
+
+pub(super) fn command_denied(id: JobId) -> Refusal {
+    let text = format!(
+        "job {id} is a command, and this token does not allow commands: leave that job out, or \
+         create a token with `raftq token add --commands`"
+    );
+    Refusal::new(Code::PermissionDenied, text)
 }
 
 const HOW_TO_OPEN: &str = "create a batch with `raftq batch open` or the `hold` option";
@@ -249,6 +262,46 @@ pub(super) fn purged(outcome: &PurgeOutcome) -> Result<(), Refusal> {
             status.as_str()
         ))),
         PurgeOutcome::NotFound => Err(Refusal::not_found("no such job (any more)")),
+    }
+}
+
+fn bulk_state(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
+    match outcome {
+        BulkOutcome::Unfinished => Ok(BulkState::default()),
+        BulkOutcome::Finished { action, rejected, more } => {
+            let refused = rejected.iter().filter_map(|(item, why)| {
+                Some(Refusal { item: Some(*item), ..bulk_result(*action, *why).err()? })
+            });
+            Ok(BulkState { done: !more, refused: refused.collect() })
+        }
+        BulkOutcome::NotFound => Err(Refusal::failed_precondition(
+            "the bulk operation has expired, or belongs to another token: start it again",
+        )),
+        BulkOutcome::Mismatch => Err(Refusal::invalid(
+            "the action, offset or count does not match the staged parts: send the parts in order",
+        )),
+        BulkOutcome::Exhausted => Err(Refusal::exhausted(
+            "too many bulk operations or ids are staged: retry within a minute",
+            RETRY_AFTER_MS,
+        )),
+    }
+}
+
+/// Returns the error that a job would get from the action's own request.
+fn bulk_result(action: Action, why: Rejection) -> Result<(), Refusal> {
+    match why {
+        Rejection::NotFound => retried(&RetryOutcome::NotFound),
+        Rejection::Taken(other) => retried(&RetryOutcome::Taken(other)),
+        Rejection::Cycle(other) => retried(&RetryOutcome::Cycle(other)),
+        Rejection::Status(status) => match action {
+            Action::Cancel => cancelled(&CancelOutcome::Ended(status)).map(drop),
+            Action::Retry | Action::RetryIgnoringAfter => retried(&RetryOutcome::Refused(status)),
+            Action::Purge => purged(&PurgeOutcome::Open(status)),
+            Action::RunNow => Err(Refusal::failed_precondition(format!(
+                "the job is {}: only a pending job has a delay to skip",
+                status.as_str()
+            ))),
+        },
     }
 }
 

@@ -1,12 +1,10 @@
 //! Dispatches each request to the code that proposes or serves it.
 
-use std::sync::Arc;
-
 use crate::jobs::access::KeyChange;
+use crate::jobs::bulk::{RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::next_step::AttemptReport;
-use crate::queue::job::Job;
 use crate::raft::core::Role;
 use crate::replica::capacity::cycle_searches::too_much_to_join;
 use crate::replica::core::Replica;
@@ -17,6 +15,7 @@ use crate::types::{JobId, Level, NodeId, Ticks};
 use crate::wire::message::{Code, RESERVE_JOBS_MAX, Refusal, Reply, Request};
 
 impl<W> Replica<W> {
+    #[expect(clippy::too_many_lines, reason = "one short arm per request")]
     pub(super) fn request(&mut self, request: Request, waiter: W, arrived: Ticks) {
         match request {
             Request::Ping => self.answer(waiter, Reply::Pong),
@@ -69,6 +68,14 @@ impl<W> Replica<W> {
             }
             Request::PurgeJobs { ids } => {
                 self.propose_single(Command::PurgeJob(ids), waiter, arrived);
+            }
+            Request::StageJobs { operation, action, offset, ids } => {
+                let part = Stage { operation, action, offset, ids };
+                self.propose_single(Command::StageJobs(part), waiter, arrived);
+            }
+            Request::RunStaged { operation, count, from } => {
+                let run = RunStaged { operation, count, from };
+                self.propose_single(Command::RunStaged(run), waiter, arrived);
             }
             Request::ChangeQueue { queue, change } => {
                 self.propose_single(Command::ChangeQueue(queue, change), waiter, arrived);
@@ -172,15 +179,7 @@ impl<W> Replica<W> {
     }
 
     fn retry_jobs(&mut self, ids: Vec<JobId>, waiter: W, arrived: Ticks) {
-        let is_after = |job: &&Arc<Job>| !job.options().after.is_empty();
-        let batch = |id: &JobId| {
-            let job = self.machine.job(*id).filter(is_after)?;
-            Some((job.sequence, job.batch()?.0))
-        };
-        // The jobs are requeued in commit order, so estimate the cost in that order.
-        let mut joined: Vec<(u64, JobId)> = ids.iter().filter_map(batch).collect();
-        joined.sort_unstable();
-        let joined: Vec<JobId> = joined.into_iter().map(|(_, batch)| batch).collect();
+        let joined = self.machine.batches_to_search(ids.iter().copied());
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
             return self.refuse(waiter, too_much_to_join(joined));
         }

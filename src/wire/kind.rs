@@ -1,9 +1,10 @@
 //! Frame kinds (`wire-spec.md` Appendix A), whose numbers are never reused.
 
-/// Defines a constant for each kind, and `ALL`.
+/// Defines a constant for each kind, and `ALL`. New kinds are marked `in crate`, which keeps
+/// their constants private.
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        $($(#[$doc])* pub const $name: u8 = $number;)*
+    ($($(#[$doc:meta])* $name:ident = $number:literal $(in $scope:tt)?,)*) => {
+        $($(#[$doc])* pub $(($scope))? const $name: u8 = $number;)*
 
         /// Every kind and its name, in numeric order.
         pub const ALL: [(u8, &str); [$($number),*].len()] = [$(($name, stringify!($name))),*];
@@ -74,6 +75,10 @@ kinds! {
     RUN_NOW = 0x28,
     /// Leaves a note on a running attempt.
     NOTE_ATTEMPT = 0x29,
+    /// Adds ids to a bulk operation.
+    STAGE_JOBS = 0x2a in crate,
+    /// Starts a bulk operation, or reads its result.
+    RUN_STAGED = 0x2b in crate,
 
     /// Reads a page of a job's inputs.
     READ_INPUTS = 0x2f,
@@ -201,6 +206,8 @@ kinds! {
     RELEASED = 0xa5,
     /// The response to [`CLOSE_BATCH`].
     BATCH_CLOSED = 0xa6,
+    /// The response to [`STAGE_JOBS`] and [`RUN_STAGED`].
+    BULK_STATE = 0xaa in crate,
     /// The response to [`READ_INPUTS`].
     INPUTS = 0xaf,
     /// The response to [`ADD_CRON`].

@@ -18,6 +18,7 @@ use crate::msgpack::unpack::list;
 use crate::types::{
     ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,
 };
+use crate::wire::bulk_state::BulkState;
 use crate::wire::crons::{CronAdded, CronChanged};
 use crate::wire::members::MembersChanged;
 use crate::wire::output::Output;
@@ -104,6 +105,7 @@ pub enum Reply {
         running: u32,
     },
     BatchClosed(Members),
+    BulkState(BulkState),
     ProgressNoted,
     CronAdded(CronAdded),
     CronChanged(CronChanged),

@@ -7,6 +7,7 @@
 pub mod address;
 mod batch_decoding;
 mod bodies;
+pub(crate) mod bulk_state;
 pub mod calls;
 pub mod consistency;
 pub mod crons;

@@ -73,6 +73,7 @@ impl Reply {
             Self::Purged(_) => kind::PURGED,
             Self::Watched(_) => kind::WATCHED,
             Self::WorkerChanged { .. } => kind::WORKER_CHANGED,
+            Self::BulkState(_) => kind::BULK_STATE,
             Self::BatchClosed(_) => kind::BATCH_CLOSED,
             Self::ProgressNoted => kind::PROGRESS_NOTED,
             Self::CronAdded(_) => kind::CRON_ADDED,
@@ -160,6 +161,7 @@ impl Reply {
                 queues.iter().map(|it| (1 + it.busiest.len()) * ITEM_OVERHEAD_BYTES).sum()
             }
             Self::Watched(watched) => watched.events.len().saturating_mul(ITEM_OVERHEAD_BYTES),
+            Self::BulkState(state) => (1 + state.refused.len()).saturating_mul(RESULT_BYTES),
             Self::Cancelled(results) => results.len().saturating_mul(RESULT_BYTES),
             Self::HeartbeatAck { withdrawn, .. } => {
                 ITEM_OVERHEAD_BYTES + withdrawn.len().saturating_mul(RESULT_BYTES)
@@ -277,6 +279,7 @@ impl Reply {
             kind::TOKENS => named::decode(name, body)
                 .map(|TokensBody { required, tokens }| Self::Tokens { required, tokens }),
             kind::WATCHED => named::decode(name, body).map(Self::Watched),
+            kind::BULK_STATE => named::decode(name, body).map(Self::BulkState),
             kind::BATCH_CLOSED => named::decode(name, body).map(Self::BatchClosed),
             kind::WORKER_CHANGED => named::decode(name, body)
                 .map(|RunningBody { running }| Self::WorkerChanged { running }),
@@ -358,6 +361,7 @@ impl Reply {
             Self::Limits(limits) => named::encode(limits),
             Self::LevelHeld { hold } => named::encode(&HoldBody { hold: *hold }),
             Self::Watched(watched) => named::encode(watched),
+            Self::BulkState(state) => named::encode(state),
             Self::BatchClosed(members) => named::encode(members),
             Self::WorkerChanged { running } => named::encode(&RunningBody { running: *running }),
             Self::Refused(refusal) => named::encode(refusal),

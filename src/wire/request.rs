@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange, Right};
+use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::change::Position;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
@@ -308,6 +309,25 @@ requests! {
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
         } = PURGE_JOBS,
+        /// Adds ids to a bulk operation: `Reply::BulkState`. Leader only.
+        StageJobs {
+            operation: OperationId,
+            action: Action,
+            /// The number of ids in the earlier parts.
+            offset: u32,
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+        } = STAGE_JOBS,
+        /// Starts a bulk operation, or reads its result: `Reply::BulkState`. Leader only.
+        RunStaged {
+            operation: OperationId,
+            /// The number of staged ids.
+            count: u32,
+            /// The position from which rejected jobs are reported.
+            #[serde(default)]
+            from: u32,
+        } = RUN_STAGED,
         /// Closes a batch: `Reply::BatchClosed`. Its members can still add jobs. Leader only.
         CloseBatch {
             /// The callback of the batch.
@@ -360,6 +380,9 @@ impl Request {
             // Repeating the request could skip the job's next backoff too.
             Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "skip the delay of").since(Level::GROUPS) },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "purge") },
+            Self::StageJobs { action: Action::Purge, .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, CHANGES | SIGNED, "prepare to purge").since(Level::RESILIENCE) },
+            Self::StageJobs { .. } => const { &row((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, CHANGES | SIGNED, "prepare to change").since(Level::RESILIENCE) },
+            Self::RunStaged { .. } => const { &row((k::RUN_STAGED, k::BULK_STATE), Leader, Controls, Submit, CHANGES | SIGNED, "change the jobs").since(Level::RESILIENCE) },
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
             Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue").since(Level::GROUPS) },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change worker") },
@@ -414,7 +437,10 @@ impl Request {
     fn enforce_limits(&mut self, name: &'static str) -> Result<(), WireError> {
         let cap = |value: u32, max: usize| value.min(u32::try_from(max).unwrap_or(u32::MAX));
         match self {
-            Self::CancelJobs { ids } | Self::PurgeJobs { ids } | Self::RunNow { ids } => {
+            Self::CancelJobs { ids }
+            | Self::PurgeJobs { ids }
+            | Self::RunNow { ids }
+            | Self::StageJobs { ids, .. } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
             }
             Self::WaitJobs { ids, wait_ms } => {
@@ -436,6 +462,7 @@ impl Request {
             Self::GetJob { .. }
             | Self::WhyJob { .. }
             | Self::CloseBatch { .. }
+            | Self::RunStaged { .. }
             | Self::GetClusterStatus { .. }
             | Self::TransferLeadership { .. }
             | Self::ChangeWorker { .. }
@@ -579,6 +606,7 @@ impl Request {
             | Self::RetryJobs { ids }
             | Self::RetryJobsIgnoringAfter { ids }
             | Self::RunNow { ids }
+            | Self::StageJobs { ids, .. }
             | Self::PurgeJobs { ids } => ids.clone(),
             Self::UpdateJobStatus(update) => vec![update.job],
             Self::ExtendAttempt(extension) => vec![extension.job],
@@ -612,6 +640,7 @@ impl Request {
             | Self::ChangeCron { .. }
             | Self::ListCrons(_)
             | Self::ChangeKeys(_)
+            | Self::RunStaged { .. }
             | Self::ListTokens => Vec::new(),
         }
     }

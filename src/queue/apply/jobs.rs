@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::jobs::command::{
-    CancelOutcome, Event, Pair, StatusUpdate, SubmitOutcome, UpdateOutcome,
+    CancelOutcome, Event, Pair, StatusUpdate, SubmitOutcome, Untied, UpdateOutcome,
 };
 use crate::jobs::groups::RejectedGroups;
 use crate::jobs::job::{NewJob, Status};
@@ -101,6 +101,9 @@ impl Machine {
             Ok(replaced) => replaced,
             Err(outcome) => return outcome,
         };
+        if let Some(old) = replaced.filter(|old| self.is_denied_command(*old)) {
+            return SubmitOutcome::Untied(Untied::HolderIsCommand(old));
+        }
         if self.is_full_for(new) {
             return SubmitOutcome::Exhausted;
         }
@@ -228,6 +231,7 @@ impl Machine {
             && self.is_worker_free(worker)
             && worker.takes(&class)
             && self.indexes.ruled_queue(&job.queue).is_none_or(|it| it.room(self.now) > 0)
+            && !self.is_held_for_bulk(&job.queue)
             && self.group_admits(job);
         fits.then(|| Run {
             worker: worker.id.clone(),

@@ -1,6 +1,7 @@
 //! How the commands of the log change the state machine.
 
 mod atomic_submit;
+mod bulk;
 mod change_feed;
 pub(super) mod cron_outcomes;
 mod crons;

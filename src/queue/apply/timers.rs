@@ -23,7 +23,8 @@ impl Machine {
             return Some(self.now);
         }
         let timer = self.indexes.timers().get_min().map(|((at, _), ())| *at);
-        timer.into_iter().chain(self.groups_wake_ms()).chain(self.cleanup_ms()).min()
+        let others = [self.groups_wake_ms(), self.cleanup_ms(), self.bulk.wake_ms(self.now)];
+        others.into_iter().flatten().chain(timer).min()
     }
 
     /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.

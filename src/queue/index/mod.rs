@@ -1,5 +1,6 @@
 //! The state machine's indexes. Each index maintains its own counts and its part of the digest.
 
+pub(crate) mod bulk_operations;
 pub mod crons;
 pub(super) mod cycles;
 pub mod dependencies;

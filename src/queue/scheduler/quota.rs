@@ -72,6 +72,7 @@ impl<'a> Quota<'a> {
             }
             None => (u64::MAX, u64::MAX, GroupRules::default()),
         };
+        let room = if machine.is_held_for_bulk(queue) { 0 } else { room };
         let (is_limited, groups) = (room != u64::MAX, BTreeMap::new());
         Self {
             machine,

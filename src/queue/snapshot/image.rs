@@ -4,7 +4,9 @@
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, jobs, purged ids, timed unique keys, pending notifications, tokens, revocations,
 //! stopping attempts, draining workers, kept outputs, retained jobs, groups, sweeps, the number of
-//! starts, turns, and a trailer with the counts and the digest. Each kind is sorted by key.
+//! starts, turns, bulk operations, and a trailer with the counts and the digest. Each kind is
+//! sorted by key.
+//!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
 
@@ -111,6 +113,8 @@ pub(in crate::queue) const TURNS: u8 = 16;
 pub(in crate::queue) const OUTPUTS: u8 = 17;
 /// Retained jobs as (reader, job), from [`Level::RESULTS`] on.
 pub(in crate::queue) const RETAINED: u8 = 18;
+/// The records of bulk operations, from [`Level::RESILIENCE`] on.
+pub(in crate::queue) const BULK: u8 = 19;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -449,6 +453,7 @@ impl Machine {
             .chain(self.output_parts())
             .chain(grouped(RETAINED, self.indexes.results().retained()))
             .chain(self.group_parts())
+            .chain(grouped(BULK, self.bulk.records()))
             .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
     }
 

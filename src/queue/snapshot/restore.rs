@@ -31,10 +31,10 @@ use crate::queue::payload_store::{Kept, Placed};
 use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
-    COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN, ForgottenRecord, GROUPS,
-    HEADER, Header, ImageError, JOBS, JobRecord, KEYS, OUTPUTS, QUEUES, RECORD_BYTES_MAX, RETAINED,
-    REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS,
-    WorkerRecord, level_of,
+    BULK, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN, ForgottenRecord,
+    GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, OUTPUTS, QUEUES, RECORD_BYTES_MAX,
+    RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn,
+    WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, contradiction, ending_in, fence_is_past, fits,
@@ -111,7 +111,8 @@ impl Restore {
             return Err(ImageError::Order(
                 "expected header, queues, crons, workers, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
-                 kept outputs, retained jobs, groups, sweeps, starts, turns, trailer",
+                 kept outputs, retained jobs, groups, sweeps, starts, turns, bulk operations, \
+                 trailer",
             ));
         }
         self.last = code;
@@ -163,6 +164,7 @@ impl Restore {
                 group.iter().try_for_each(|worker| self.draining(worker))
             }
             GROUPS | SWEEPS | STARTS | TURNS => self.groups(code, record),
+            BULK => self.bulk_operations(record),
             OUTPUTS => {
                 let (machine, List::<OutputRecord<'_>>(group)) =
                     (machine(&mut self.machine)?, argument(record)?);
@@ -513,6 +515,13 @@ impl Restore {
             }
         }
         Ok(())
+    }
+
+    fn bulk_operations(&mut self, record: &[u8]) -> Result<(), ImageError> {
+        let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+        let is_valid = machine.level >= Level::RESILIENCE
+            && records.into_iter().all(|(id, record)| machine.bulk.restore(id, record));
+        if is_valid { Ok(()) } else { Err(contradiction("a bulk operation is invalid")) }
     }
 
     /// Checks that no job would wait forever.

@@ -1,0 +1,73 @@
+//! The commands and outcomes of bulk operations, which change any number of jobs as one step.
+//!
+//! A client stages the ids in parts, and then runs the operation. Both commands are idempotent.
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::job::Status;
+use crate::msgpack::unpack::list;
+use crate::types::JobId;
+
+/// The id that a client chooses for an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct OperationId(pub(crate) JobId);
+
+/// What an operation does to each of its jobs. The numbers are part of the state's digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Cancel = 0,
+    Retry = 1,
+    RetryIgnoringAfter = 2,
+    RunNow = 3,
+    Purge = 4,
+}
+
+/// One part of an operation's ids. The part at offset 0 creates the operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stage {
+    pub(crate) operation: OperationId,
+    pub(crate) action: Action,
+    /// The number of ids in the earlier parts.
+    pub(crate) offset: u32,
+    #[serde(deserialize_with = "list")]
+    pub(crate) ids: Vec<JobId>,
+}
+
+/// Starts a staged operation unless it has started, and asks for its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunStaged {
+    pub(crate) operation: OperationId,
+    /// The number of staged ids. A mismatch is rejected, so that an incomplete list never runs.
+    pub(crate) count: u32,
+    /// The position from which rejected jobs are reported.
+    pub(crate) from: u32,
+}
+
+/// Why an operation left a job unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rejection {
+    NotFound,
+    /// The action does not apply to a job in this status.
+    Status(Status),
+    /// This other job holds the unique key.
+    Taken(JobId),
+    /// The job would wait for this other job in a cycle.
+    Cycle(JobId),
+}
+
+/// The result of [`Stage`] and [`RunStaged`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BulkOutcome {
+    /// The operation is staged or running.
+    Unfinished,
+    /// One page of the rejected jobs, by position. All other jobs were changed.
+    Finished { action: Action, rejected: Vec<(u32, Rejection)>, more: bool },
+    /// The operation has expired, or belongs to another token.
+    NotFound,
+    /// The command contradicts the earlier parts.
+    Mismatch,
+    /// Too many operations or ids are staged.
+    Exhausted,
+}

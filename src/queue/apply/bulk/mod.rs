@@ -1,0 +1,206 @@
+//! Stages and runs bulk operations, from [`crate::types::Level::RESILIENCE`] on.
+//!
+//! An operation has the result that one entry with all its ids would have, although each entry
+//! changes only a few jobs. Three rules ensure that:
+//!
+//! - The jobs are changed in commit order, whatever the order of their ids.
+//! - No job starts in the queues of a running operation.
+//! - Dependents and callbacks are not notified while an operation is partly applied.
+
+use std::sync::Arc;
+
+use crate::jobs::access::By;
+use crate::jobs::bulk::{Action, BulkOutcome, Rejection, RunStaged, Stage};
+use crate::jobs::command::{CancelOutcome, Event, PurgeOutcome, RetryOutcome};
+use crate::queue::index::bulk_operations::{
+    Header, Operation, Operations, Phase, Position, Record,
+};
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{JobId, QueueName};
+
+/// Maximum number of jobs that one entry changes.
+const CHANGED_PER_ENTRY_MAX: usize = 256;
+
+/// Maximum number of rejections in one outcome.
+const REJECTED_PER_PAGE_MAX: usize = 1024;
+
+/// All operations together may hold an id for every job, and this many more.
+const SPARE_IDS_MAX: usize = 1 << 20;
+
+impl Machine {
+    pub(crate) fn bulk_operations(&self) -> &Operations {
+        &self.bulk
+    }
+
+    /// Returns whether a bulk operation prevents this queue's jobs from starting.
+    pub(in crate::queue) fn is_held_for_bulk(&self, queue: &QueueName) -> bool {
+        self.bulk.is_changing(queue) && !is_planted(Bug::BulkStartsJobs)
+    }
+
+    /// Adds ids to an operation. The caller's access to the jobs is checked here, so that revoking
+    /// a token cannot leave an operation partly applied.
+    pub(in crate::queue) fn stage(&mut self, part: &Stage) -> BulkOutcome {
+        let end = u32::try_from(part.ids.len()).ok().and_then(|len| part.offset.checked_add(len));
+        let Some(end) = end else { return BulkOutcome::Mismatch };
+        match self.bulk.get(part.operation).map(|it| &it.header) {
+            None if part.offset == 0 => {}
+            Some(header) if self.is_caller_of(header) => {
+                if header.action == part.action && end <= header.count {
+                    return BulkOutcome::Unfinished;
+                }
+                let is_next = header.phase == Phase::Staging && header.count == part.offset;
+                if header.action != part.action || !is_next {
+                    return BulkOutcome::Mismatch;
+                }
+            }
+            Some(_) | None => return BulkOutcome::NotFound,
+        }
+        if !self.bulk.make_room(part.operation, self.jobs.len() + SPARE_IDS_MAX) {
+            return BulkOutcome::Exhausted;
+        }
+        let (action, by) = (part.action, self.by.clone());
+        let header = Header { action, by, phase: Phase::Staging, count: end, used_ms: self.now };
+        let mut operation =
+            self.bulk.remove(part.operation).unwrap_or_else(|| Operation::new(header.clone()));
+        operation.header = header;
+        for (item, &id) in (part.offset..end).zip(&part.ids) {
+            let Some(job) = self.jobs.get(&id).filter(|_| !self.is_hidden(id)) else {
+                operation.add(Record::Rejected((item, Rejection::NotFound)));
+                continue;
+            };
+            let is_deferred = is_planted(Bug::BulkInListOrder) && part.offset > 0;
+            let position = Position { is_deferred, sequence: job.sequence, item };
+            operation.add(Record::Remaining((position, id)));
+            operation.add(Record::Queue(job.queue.clone()));
+        }
+        self.bulk.insert(part.operation, operation);
+        BulkOutcome::Unfinished
+    }
+
+    pub(in crate::queue) fn run_staged(&mut self, run: RunStaged) -> BulkOutcome {
+        let own = self.bulk.get(run.operation).filter(|it| self.is_caller_of(&it.header));
+        let Some(mut operation) = own.cloned() else { return BulkOutcome::NotFound };
+        if operation.header.count != run.count {
+            return BulkOutcome::Mismatch;
+        }
+        let (phase, outcome) = match operation.header.phase {
+            Phase::Staging => (Phase::Running(self.applied), BulkOutcome::Unfinished),
+            running @ Phase::Running(_) => (running, BulkOutcome::Unfinished),
+            ended @ (Phase::Finished | Phase::Reported) => {
+                let mut rest = operation.rejected(run.from);
+                let rejected = rest.by_ref().take(REJECTED_PER_PAGE_MAX).collect();
+                let (action, more) = (operation.header.action, rest.next().is_some());
+                let phase = if more { ended } else { Phase::Reported };
+                (phase, BulkOutcome::Finished { action, rejected, more })
+            }
+        };
+        (operation.header.phase, operation.header.used_ms) = (phase, self.now);
+        self.bulk.insert(run.operation, operation);
+        outcome
+    }
+
+    fn is_caller_of(&self, header: &Header) -> bool {
+        let token = |by: &Option<By>| by.as_ref().and_then(|by| by.token);
+        token(&header.by) == token(&self.by)
+    }
+
+    /// Advances the oldest running operation. Returns whether it is still partly applied.
+    pub(in crate::queue) fn advance_bulk(&mut self, events: &mut Vec<Event>) -> bool {
+        if self.bulk.is_empty() {
+            return false;
+        }
+        self.bulk.expire(self.now);
+        let oldest = self.bulk.running().map(|(since, id, _)| (since, id)).min();
+        let Some((_, id)) = oldest else { return false };
+        let mut operation = self.bulk.remove(id).expect("a running operation exists");
+        let (items, ids): (Vec<u32>, Vec<JobId>) =
+            self.take_step(&mut operation).into_iter().unzip();
+        let action = operation.header.action;
+        let by = operation.header.by.clone().map(|by| By { token: None, ..by });
+        let rejections = self.on_behalf_of(by, |machine| machine.act(action, &ids, events));
+        self.dependencies.end_search();
+        for rejected in items.into_iter().zip(rejections).filter_map(|(at, why)| Some((at, why?))) {
+            operation.add(Record::Rejected(rejected));
+        }
+        let is_partial = operation.remaining().next().is_some();
+        if !is_partial {
+            (operation.header.phase, operation.header.used_ms) = (Phase::Finished, self.now);
+        }
+        self.bulk.insert(id, operation);
+        is_partial && !is_planted(Bug::BulkNotifiesEarly)
+    }
+
+    /// Removes the jobs that this entry changes from an operation, and returns them with their
+    /// positions in the client's list.
+    fn take_step(&self, operation: &mut Operation) -> Vec<(u32, JobId)> {
+        let is_retry = operation.header.action == Action::Retry;
+        let mut next: Vec<_> = operation.remaining().take(CHANGED_PER_ENTRY_MAX).collect();
+        // One job is never too much, so the step is not empty.
+        while is_retry
+            && self.is_too_much_to_join(&self.batches_to_search(next.iter().map(|it| it.1)))
+        {
+            next.truncate(next.len() / 2);
+        }
+        let mut step = Vec::with_capacity(next.len());
+        for (position, id) in next {
+            operation.remove(position);
+            // The job may have been purged, and its id reused.
+            let Some(job) = self.jobs.get(&id).filter(|it| it.sequence == position.sequence) else {
+                operation.add(Record::Rejected((position.item, Rejection::NotFound)));
+                continue;
+            };
+            // A job with a purged prerequisite fails again at once. It is retried last, so that the
+            // dependents that are retried with it fail too.
+            if is_retry && !position.is_deferred && self.unmet_prerequisites(job).purged.is_some() {
+                operation.add(Record::Remaining((Position { is_deferred: true, ..position }, id)));
+            } else {
+                step.push((position.item, id));
+            }
+        }
+        step
+    }
+
+    /// Returns the batches in which retrying these jobs searches for cycles, in the order of the
+    /// searches.
+    pub(crate) fn batches_to_search(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobId> {
+        let is_after = |job: &&Arc<Job>| !job.options().after.is_empty();
+        let mut batches: Vec<_> =
+            ids.filter_map(|id| self.job(id).filter(is_after)?.batch()).collect();
+        batches.sort_unstable_by_key(|(_, sequence)| *sequence);
+        batches.into_iter().map(|(callback, _)| callback).collect()
+    }
+
+    /// Applies an action to jobs, and returns the rejection of each job that is unchanged.
+    fn act(
+        &mut self,
+        action: Action,
+        ids: &[JobId],
+        events: &mut Vec<Event>,
+    ) -> Vec<Option<Rejection>> {
+        if let Action::Retry | Action::RetryIgnoringAfter = action {
+            let rejection = |outcome| match outcome {
+                RetryOutcome::Retried => None,
+                RetryOutcome::Refused(status) => Some(Rejection::Status(status)),
+                RetryOutcome::Taken(other) => Some(Rejection::Taken(other)),
+                RetryOutcome::Cycle(other) => Some(Rejection::Cycle(other)),
+                RetryOutcome::NotFound => Some(Rejection::NotFound),
+            };
+            let outcomes = self.retry(ids, action == Action::RetryIgnoringAfter, events);
+            return outcomes.into_iter().map(rejection).collect();
+        }
+        let each = ids.iter().map(|&id| {
+            let is_changed = match action {
+                Action::Cancel => self.cancel(id, events) == CancelOutcome::Cancelled,
+                Action::RunNow => self.run_now(id).is_ok(),
+                Action::Purge => self.purge(id) == PurgeOutcome::Purged,
+                Action::Retry | Action::RetryIgnoringAfter => unreachable!("handled above"),
+            };
+            let why =
+                || self.job(id).map_or(Rejection::NotFound, |it| Rejection::Status(it.status));
+            (!is_changed).then(why)
+        });
+        each.collect()
+    }
+}

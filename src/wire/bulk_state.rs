@@ -1,0 +1,31 @@
+//! The response to the requests of a bulk operation (`wire-spec.md` §11, "Bulk operations").
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::bulk::Action;
+use crate::msgpack::unpack::list;
+use crate::types::JobId;
+use crate::wire::message::{Refusal, Request};
+
+/// The state of a bulk operation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BulkState {
+    /// Set once the operation has finished and no further rejection follows.
+    pub(crate) done: bool,
+    /// The next jobs that were left unchanged. [`Refusal::item`] is the position of the job's id.
+    #[serde(deserialize_with = "list")]
+    pub(crate) refused: Vec<Refusal>,
+}
+
+impl Action {
+    /// Returns the request that applies this action in one log entry.
+    pub(crate) fn request(self, ids: Vec<JobId>) -> Request {
+        match self {
+            Self::Cancel => Request::CancelJobs { ids },
+            Self::Retry => Request::RetryJobs { ids },
+            Self::RetryIgnoringAfter => Request::RetryJobsIgnoringAfter { ids },
+            Self::RunNow => Request::RunNow { ids },
+            Self::Purge => Request::PurgeJobs { ids },
+        }
+    }
+}
