@@ -14,7 +14,7 @@ use crate::queue::index::workers::WorkerState;
 use crate::queue::tokens::Token;
 use crate::raft::core::Role as RaftRole;
 use crate::replica::core::Replica;
-use crate::replica::outcomes::{RETRY_AFTER_MS, untied};
+use crate::replica::outcomes::{RETRY_AFTER_MS, command_denied, untied};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, Index, JobId, Level, NodeId, Term, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal, Request};
@@ -67,14 +67,17 @@ fn references(job: &NewJob) -> impl Iterator<Item = (JobId, Untied)> {
     })
 }
 
-fn has_references(request: &Request) -> bool {
+/// Returns whether a submit refers to or replaces jobs that `token` may have no access to.
+fn has_restricted_references(token: &Token, request: &Request) -> bool {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only submits carry new jobs")]
     let jobs = match request {
         Request::SubmitJob(job) => std::slice::from_ref(job),
         Request::SubmitBatch(jobs) | Request::SubmitAtomic(jobs) => jobs,
         _ => &[],
     };
-    jobs.iter().flat_map(references).next().is_some()
+    let replaces = |job: &NewJob| job.options.as_ref().is_some_and(|options| options.replace);
+    !token.new.queues.is_empty() && jobs.iter().flat_map(references).next().is_some()
+        || !token.allows_commands() && jobs.iter().any(replaces)
 }
 
 impl<W> Replica<W> {
@@ -103,9 +106,9 @@ impl<W> Replica<W> {
             Ok(request) => request,
             Err(refusal) => return self.refuse(waiter, refusal),
         };
-        let scoped = caller.or(connection).filter(|_| has_references(&request));
-        let scoped = scoped.and_then(|id| self.machine.keys().get(&id));
-        let Some(Token { new, .. }) = scoped.filter(|token| !token.new.queues.is_empty()) else {
+        let token = caller.or(connection).and_then(|id| self.machine.keys().get(&id));
+        let restricted = token.filter(|token| has_restricted_references(token, &request));
+        let Some(Token { new, .. }) = restricted else {
             self.callers.by = named.map(|by| By { token: caller.filter(|id| id.is_token()), ..by });
             self.request(request, waiter, arrived);
             self.callers.by = None;
@@ -149,10 +152,14 @@ impl<W> Replica<W> {
         self.callers.revoking.insert(id, (term, index));
     }
 
-    /// Rejects a job if it refers to another job outside the queues of the caller's token.
+    /// Rejects a job if it refers to another job outside the queues of the caller's token, or
+    /// replaces a command that the token may not change.
     pub(in crate::replica) fn hidden_reference(&self, job: &NewJob) -> Option<Refusal> {
         let by = self.callers.by.as_ref().filter(|_| self.callers.checks_references)?;
         let token = self.machine.keys().get(&by.token?)?;
+        if let Some(old) = self.machine.denied_replacement(token, job) {
+            return Some(command_denied(old));
+        }
         references(job).find(|(id, _)| self.is_hidden(token, *id)).map(|(_, why)| untied(why))
     }
 
@@ -197,6 +204,9 @@ impl<W> Replica<W> {
             return Err(Refusal::not_found(format!(
                 "no job {id} in the queues that this token allows"
             )));
+        }
+        if let Some(id) = ids.iter().find(|id| self.machine.is_command_denied_to(token, **id)) {
+            return Err(command_denied(*id));
         }
         self.limit_to_own(Owner::Token(id), request)
     }
