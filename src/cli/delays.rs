@@ -2,15 +2,15 @@
 
 use clap::Args;
 
-use crate::cli::jobs::change_pending;
+use crate::cli::jobs::show_changed;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
+use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::Out;
 use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
 use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
-use crate::wire::message::Request;
 
 /// Options of `retry-after`.
 #[derive(Clone, Debug, Args)]
@@ -53,5 +53,7 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
 }
 
 pub(super) fn run_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {
-    change_pending(&args.ids, |ids| Request::RunNow { ids }, session, out)
+    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
+    let results = session.run_now(&ids)?.into_iter().map(|result| result.map(|()| "pending"));
+    show_changed(ids.into_iter().zip(results), "not changed", session, out)
 }

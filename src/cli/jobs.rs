@@ -22,9 +22,9 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
 use crate::types::{CronName, GroupName, JobId, Millis, QueueName, Tag, WorkerId};
-use crate::wire::message::{Filter, LIST_JOBS_MAX, Request};
+use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
-/// Maximum number of jobs per cancel, retry or purge request.
+/// Maximum number of jobs that `dead` reads in one request.
 pub const ASKED_AT_ONCE_MAX: usize = 128;
 
 /// Options of `get`.
@@ -398,92 +398,46 @@ pub fn out_of_time(session: &Session, job: &JobView) -> Failure {
 
 pub fn cancel(args: &CancelArgs, session: &Session, out: &mut Out) -> Outcome {
     let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
-    let mut exit = Exit::Ok;
-    for (at, chunk) in ids.chunks(ASKED_AT_ONCE_MAX).enumerate() {
-        let results = session.cancel(chunk).map_err(|failure| {
-            let unsent = ids.iter().skip(at * ASKED_AT_ONCE_MAX + chunk.len());
-            name_uncancelled(chunk, unsent, &failure, session);
-            Failure { exit: worse(exit, failure.exit), ..failure }
-        })?;
-        for (&id, result) in chunk.iter().zip(results) {
-            match result {
-                Ok(status) => {
-                    if session.json() {
-                        out.json(&ChangedShape::new(id, status.as_str()))?;
-                    } else {
-                        out.line(&format!("{id}  {}", status.as_str()))?;
-                    }
-                    if status.is_final() && status != Status::Cancelled {
-                        narrate(&format!(
-                            "raftq: job {id} had already finished: {}",
-                            status.as_str()
-                        ));
-                        exit = worse(exit, Exit::Failure);
-                    }
-                }
-                Err(failure) => {
-                    show_failed(id, &failure, "not cancelled", session, out)?;
-                    exit = worse(exit, failure.exit);
-                }
-            }
-        }
-        out.flush()?;
-    }
-    Ok(exit)
+    let results = session.cancel(&ids);
+    let results =
+        results.inspect_err(|failure| name_unchanged(&ids, "cancelled", failure, session))?;
+    let results = results.into_iter().map(|result| result.map(Status::as_str));
+    show_changed(ids.into_iter().zip(results), "not cancelled", session, out)
 }
 
-/// Changes pending jobs, and prints one line per job. `request` builds the request for each chunk.
-pub(super) fn change_pending(
-    named: &[Named],
-    request: impl Fn(Vec<JobId>) -> Request,
+/// Prints one line per job: its new status, or `unchanged` and the reason.
+pub(super) fn show_changed(
+    results: impl Iterator<Item = (JobId, Result<&'static str, Failure>)>,
+    unchanged: &str,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
-    let ids = job_ids::all(named, Purpose::Change, session)?;
-    let (mut exit, pending) = (Exit::Ok, Status::Pending.as_str());
-    for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
-        let results = session.change_jobs(request(chunk.to_vec())).map_err(|failure| {
-            let failure = Failure { exit: worse(exit, failure.exit), ..failure };
-            match ids.len() > chunk.len() {
-                true => failure.hint("Only the jobs printed above are known to be changed."),
-                false => failure,
-            }
-        })?;
-        for (&id, result) in chunk.iter().zip(results) {
-            match result {
-                Ok(()) if session.json() => out.json(&ChangedShape::new(id, pending))?,
-                Ok(()) => out.line(&format!("{id}  {pending}"))?,
-                Err(failure) => {
-                    show_failed(id, &failure, "not changed", session, out)?;
-                    exit = worse(exit, failure.exit);
-                }
+    let mut exit = Exit::Ok;
+    for (id, result) in results {
+        match result {
+            Ok(status) if session.json() => out.json(&ChangedShape::new(id, status))?,
+            Ok(status) => out.line(&format!("{id}  {status}"))?,
+            Err(failure) => {
+                show_failed(id, &failure, unchanged, session, out)?;
+                exit = worse(exit, failure.exit);
             }
         }
-        out.flush()?;
     }
+    out.flush()?;
     Ok(exit)
 }
 
-/// Reports what a failed request means for each job.
-fn name_uncancelled<'a>(
-    sent: &[JobId],
-    unsent: impl Iterator<Item = &'a JobId>,
-    failure: &Failure,
-    session: &Session,
-) {
+/// Reports what a failed operation means for each job. `done` is a word such as "cancelled".
+pub(super) fn name_unchanged(ids: &[JobId], done: &str, failure: &Failure, session: &Session) {
     let program = session.program();
-    for id in sent {
+    for id in ids {
         if failure.exit == Exit::Unknown {
             narrate(&format!(
-                "raftq: job {id}: it is unknown whether it was cancelled; check: \
-                 {program} get {id}"
+                "raftq: job {id}: it is unknown whether it was {done}; check: {program} get {id}"
             ));
-        } else if sent.len() > 1 {
-            narrate(&format!("raftq: job {id}: not cancelled"));
+        } else if ids.len() > 1 {
+            narrate(&format!("raftq: job {id}: not {done}"));
         }
-    }
-    for id in unsent {
-        narrate(&format!("raftq: job {id}: not cancelled (no request was sent)"));
     }
 }
 

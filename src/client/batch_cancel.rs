@@ -2,6 +2,7 @@
 
 use crate::client::client::Client;
 use crate::client::error::Error;
+use crate::jobs::job::Status;
 use crate::types::{JobId, QueueName};
 use crate::wire::message::{Code, Filter, LIST_JOBS_MAX};
 
@@ -32,37 +33,40 @@ impl Client {
         if job.members.is_none() {
             return Err(Error::Invalid(format!("job {callback} is not the callback of a batch")));
         }
-        let filter = Filter { batch: Some(callback), queue, limit: 1, ..Filter::default() };
+        let mut callback_to_cancel = (with_callback && !job.status.is_final()).then_some(callback);
         let mut total = 0;
-        if with_callback && !job.status.is_final() {
-            // Cancel nothing if the caller may not list the members.
-            self.page(filter.clone()).await?;
-            total += self.cancel_counting(&[callback]).await?;
-        }
-        let filter = Filter { limit: u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX), ..filter };
         for _ in 0..PASSES_MAX {
-            let (mut after, mut has_found) = (None, false);
-            loop {
-                let page = self.page(Filter { after, ..filter.clone() }).await?;
-                let open = page.jobs.iter().filter(|job| !job.status.is_final());
-                let ids: Vec<JobId> = open.map(|job| job.id).collect();
-                if !ids.is_empty() {
-                    total += self.cancel_counting(&ids).await?;
-                    has_found = true;
-                }
-                after = page.next;
-                if after.is_none() {
-                    break;
-                }
-            }
-            if !has_found {
+            let mut ids = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
+            ids.extend(callback_to_cancel.take());
+            if ids.is_empty() {
                 return Ok(total);
             }
+            total += self.cancel_counting(&ids).await?;
         }
         Err(Error::Invalid(format!(
             "cancelled {total} jobs, but batch {callback} keeps getting new ones: cancel its \
              callback first"
         )))
+    }
+
+    /// Lists the members of a batch that have a wanted status, optionally in one queue.
+    pub(super) async fn member_ids(
+        &self,
+        callback: JobId,
+        queue: Option<QueueName>,
+        is_wanted: fn(Status) -> bool,
+    ) -> Result<Vec<JobId>, Error> {
+        let limit = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
+        let mut filter = Filter { batch: Some(callback), queue, limit, ..Filter::default() };
+        let mut ids = Vec::new();
+        loop {
+            let page = self.page(filter.clone()).await?;
+            ids.extend(page.jobs.iter().filter(|job| is_wanted(job.status)).map(|job| job.id));
+            filter.after = page.next;
+            if filter.after.is_none() {
+                return Ok(ids);
+            }
+        }
     }
 
     /// Cancels jobs and returns how many were cancelled. Skips jobs that have just finished.

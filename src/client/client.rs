@@ -22,6 +22,7 @@ use crate::client::moment::Moment;
 use crate::client::poll_interval::PollInterval;
 use crate::client::wait::{Poll, Waiting};
 use crate::jobs::access::{Pass, Secret};
+use crate::jobs::bulk::Action;
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
@@ -31,7 +32,7 @@ use crate::transport::tls::Connector;
 use crate::types::{JobId, QueueName, WorkerId};
 use crate::wire::message::{
     ClusterStatus, Code, Filter, QueueChanged, QueueFilter, QueueView, Refusal, Reply, Request,
-    Submitted, WAIT_JOBS_MAX, WAIT_MS_MAX, WorkerView,
+    Submitted, WAIT_MS_MAX, WorkerView,
 };
 use crate::wire::rights;
 
@@ -350,29 +351,17 @@ impl Client {
         Ok(waiting.record(poll, results, now))
     }
 
-    /// Splits `ids` over as many requests as needed, and concatenates the results.
-    async fn ask_in_parts<T>(
-        &self,
-        ids: &[JobId],
-        request: impl Fn(Vec<JobId>) -> Request,
-        results: impl Fn(Reply) -> Option<Vec<T>>,
-    ) -> Result<Vec<T>, Error> {
-        let mut all = Vec::with_capacity(ids.len());
-        for chunk in ids.chunks(WAIT_JOBS_MAX) {
-            let reply = self.ask(request(chunk.to_vec())).await?;
-            all.extend(results(reply).ok_or_else(misplaced)?);
-        }
-        Ok(all)
-    }
-
     /// Cancels jobs, including running ones, and returns the resulting status of each, in order.
+    ///
+    /// From cluster level 8 on, all jobs are cancelled as one operation: the result does not depend
+    /// on the number or the order of the ids. The same holds for retries, [`Client::run_now`] and
+    /// [`Client::purge`].
     ///
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been cancelled.
     pub async fn cancel(&self, ids: &[JobId]) -> Result<Vec<Result<Status, Refusal>>, Error> {
-        let results =
-            |reply| if let Reply::Cancelled(results) = reply { Some(results) } else { None };
-        self.ask_in_parts(ids, |ids| Request::CancelJobs { ids }, results).await
+        let results = self.change_jobs(Action::Cancel, ids).await?;
+        Ok(results.into_iter().map(|result| result.map(|()| Status::Cancelled)).collect())
     }
 
     /// Retries failed or cancelled jobs as if they were new. Returns a result for each job, in
@@ -381,9 +370,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been retried.
     pub async fn retry(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        let results =
-            |reply| if let Reply::Retried(results) = reply { Some(results) } else { None };
-        self.ask_in_parts(ids, |ids| Request::RetryJobs { ids }, results).await
+        self.change_jobs(Action::Retry, ids).await
     }
 
     /// Like [`Client::retry`], but the jobs do not wait for prerequisites, batches or start times.
@@ -394,9 +381,7 @@ impl Client {
         &self,
         ids: &[JobId],
     ) -> Result<Vec<Result<(), Refusal>>, Error> {
-        let results =
-            |reply| if let Reply::Retried(results) = reply { Some(results) } else { None };
-        self.ask_in_parts(ids, |ids| Request::RetryJobsIgnoringAfter { ids }, results).await
+        self.change_jobs(Action::RetryIgnoringAfter, ids).await
     }
 
     /// Ends the delay or backoff of pending jobs, and any hold on their groups. The jobs still wait
@@ -406,9 +391,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs whose delay may have been skipped.
     pub async fn run_now(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        let results =
-            |reply| if let Reply::Retried(results) = reply { Some(results) } else { None };
-        self.ask_in_parts(ids, |ids| Request::RunNow { ids }, results).await
+        self.change_jobs(Action::RunNow, ids).await
     }
 
     /// Deletes finished jobs. Returns a result for each, in order.
@@ -416,8 +399,7 @@ impl Client {
     /// # Errors
     /// [`Error::Unknown`] lists the jobs that may have been purged.
     pub async fn purge(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
-        let results = |reply| if let Reply::Purged(results) = reply { Some(results) } else { None };
-        self.ask_in_parts(ids, |ids| Request::PurgeJobs { ids }, results).await
+        self.change_jobs(Action::Purge, ids).await
     }
 
     /// Changes a queue's rules and returns the updated rules. This call is idempotent.

@@ -7,7 +7,10 @@
 mod admin;
 mod batch;
 mod batch_cancel;
+#[cfg(feature = "server")]
+pub(crate) mod blocked_retries;
 pub mod blocking;
+mod bulk;
 pub mod call;
 #[expect(clippy::module_inception, reason = "the file is named for the module's main type")]
 pub mod client;

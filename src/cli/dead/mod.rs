@@ -2,12 +2,12 @@
 
 mod dependents;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::cli::jobs::{ASKED_AT_ONCE_MAX, show_failed};
+use crate::cli::jobs::{ASKED_AT_ONCE_MAX, name_unchanged, show_changed};
 use crate::cli::show;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -16,13 +16,13 @@ use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::Session;
+use crate::client::blocked_retries::Outline;
 use crate::format::display::{counted_jobs, quote};
 use crate::format::job_references::Named;
-use crate::format::json::{ChangedShape, JobShape};
+use crate::format::json::JobShape;
 use crate::format::number::Number;
 use crate::format::values;
 use crate::jobs::job::{JobView, Status};
-use crate::jobs::options::Options;
 use crate::types::{GroupName, JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
 
@@ -109,7 +109,8 @@ pub struct DeadShowArgs {
         the reason goes to stderr. Exit codes: 1 if a job had not failed, 3 if a job does not \
         exist, 6 if the outcome is unknown.\n\n\
         With --all, the command applies once to each job that had failed before the command \
-        started. It prints the number of jobs."
+        started. It prints the number of jobs. A retry skips and reports a job that cannot run \
+        and would block an ordered group; the exit code is then 1."
 )]
 pub struct PickArgs {
     /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
@@ -225,10 +226,7 @@ fn pick(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> O
     if args.all {
         return all(deed, args, session, out);
     }
-    let mut ids = job_ids::all(&args.ids, Purpose::Change, session)?;
-    if deed == Operation::Retry && ids.len() > ASKED_AT_ONCE_MAX {
-        ids = dependents::in_order(&ids, session)?;
-    }
+    let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
     named(deed, &ids, args.cancelled, session, out)
 }
 
@@ -319,77 +317,30 @@ fn named(
 ) -> Outcome {
     let applies_to =
         |status| deed.applies_to(status) || cancelled_too && status == Status::Cancelled;
-    let (mut exit, mut tied) = (Exit::Ok, Vec::new());
-    for (at, chunk) in ids.chunks(ASKED_AT_ONCE_MAX).enumerate() {
-        let stopped = |failure: Failure, exit: Exit| {
-            let rest = ids.get(at * ASKED_AT_ONCE_MAX..).unwrap_or_default();
-            name_undone(deed, chunk.len(), rest, &failure, session);
-            Failure { exit: worse(exit, failure.exit), ..failure }
-        };
-        // If this read fails, these jobs are unchanged.
-        let looks = session.get_all(chunk).map_err(|failure| stopped(failure, exit))?;
-        let failed =
-            |look: &Result<JobView, Failure>| look.as_ref().is_ok_and(|job| applies_to(job.status));
-        let picked: Vec<JobId> =
-            chunk.iter().zip(&looks).filter_map(|(id, look)| failed(look).then_some(*id)).collect();
-        let results = if picked.is_empty() {
-            Vec::new()
-        } else {
-            deed.send(&picked, session).map_err(|failure| stopped(failure, exit))?
-        };
-        let retried =
-            looks.iter().filter(|look| deed == Operation::Retry && failed(look)).flatten();
-        tied.extend(retried.filter(|job| dependents::options(job).is_tied()).map(|job| job.id));
-        let mut results = results.into_iter();
-        for (&id, look) in chunk.iter().zip(looks) {
-            let result = match look {
-                Ok(job) if !applies_to(job.status) => Err(not_dead(&job, session)),
-                Ok(_) => results
-                    .next()
-                    .unwrap_or_else(|| Err(Failure::other("the node's response omits this job"))),
-                Err(failure) => Err(failure),
-            };
-            exit = worse(exit, tell(deed, id, &result, session, out)?);
+    let stopped = |failure: &Failure| name_unchanged(ids, deed.done(), failure, session);
+    let (mut checks, mut picked, mut tied) = (Vec::new(), Vec::new(), Vec::new());
+    for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
+        for found in session.get_all(chunk).inspect_err(stopped)? {
+            checks.push(found.and_then(|job| {
+                if !applies_to(job.status) {
+                    return Err(not_dead(&job, session));
+                }
+                picked.push(job.id);
+                if deed == Operation::Retry && dependents::options(&job).is_tied() {
+                    tied.push(job.id);
+                }
+                Ok(())
+            }));
         }
-        out.flush()?;
     }
+    let mut sent = deed.send(&picked, session).inspect_err(stopped)?.into_iter();
+    let omitted = || Err(Failure::other("the node's response omits this job"));
+    let results = checks.into_iter().map(|check| {
+        check.and_then(|()| sent.next().unwrap_or_else(omitted)).map(|()| deed.word())
+    });
+    let exit = show_changed(ids.iter().copied().zip(results), deed.not_done(), session, out)?;
     dependents::explain_blocked(&tied, session);
     Ok(exit)
-}
-
-/// Prints a job's result and returns its exit code.
-fn tell(
-    deed: Operation,
-    id: JobId,
-    result: &Result<(), Failure>,
-    session: &Session,
-    out: &mut Out,
-) -> Result<Exit, Failure> {
-    match result {
-        Ok(()) if session.json() => out.json(&ChangedShape::new(id, deed.word()))?,
-        Ok(()) => out.line(&format!("{id}  {}", deed.word()))?,
-        Err(failure) => {
-            show_failed(id, failure, deed.not_done(), session, out)?;
-            return Ok(failure.exit);
-        }
-    }
-    Ok(Exit::Ok)
-}
-
-/// Reports each job's outcome after a failed request. The request contained the first `sent` jobs.
-fn name_undone(deed: Operation, sent: usize, ids: &[JobId], failure: &Failure, session: &Session) {
-    let (program, done, not_done) = (session.program(), deed.done(), deed.not_done());
-    for (at, id) in ids.iter().enumerate() {
-        if at >= sent {
-            narrate(&format!("raftq: job {id}: {not_done} (no request was sent)"));
-        } else if failure.exit == Exit::Unknown {
-            narrate(&format!(
-                "raftq: job {id}: it is unknown whether it was {done}; check: {program} get {id}"
-            ));
-        } else if ids.len() > 1 {
-            narrate(&format!("raftq: job {id}: {not_done}"));
-        }
-    }
 }
 
 /// The JSON output of `--all`.
@@ -406,28 +357,38 @@ struct CountShape {
 /// retried job could fail again and reappear forever.
 fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut dead = all_dead(args, session)?;
-    if deed == Operation::Retry {
-        let jobs: Vec<_> = dead.iter().map(|job| (job.id, job.options())).collect();
-        let positions = dependents::positions(&jobs, session)?;
-        dead = positions.into_iter().filter_map(|at| dead.get(at).cloned()).collect();
-    }
-    let total = u64::try_from(dead.len()).unwrap_or(u64::MAX);
-    let (mut done, mut left, mut exit) = (0u64, 0u64, Exit::Ok);
+    let total = dead.len() as u64;
+    let skipped = match deed {
+        Operation::Retry => {
+            session.blocked_retries(&dead.iter().map(|it| it.job.clone()).collect::<Vec<_>>())?
+        }
+        Operation::RetryIgnoringAfter | Operation::Purge => BTreeMap::new(),
+    };
+    dead.retain(|it| !skipped.contains_key(&it.job.id));
     let mut progress = Progress::default();
-    for (at, chunk) in dead.chunks(ASKED_AT_ONCE_MAX).enumerate() {
-        let (ids, results) = still_dead(chunk, session)
-            .and_then(|ids| {
-                let results = if ids.is_empty() { Vec::new() } else { deed.send(&ids, session)? };
-                Ok((ids, results))
-            })
-            .map_err(|failure| {
-                let so_far = format!(
-                    "{} {}, and then: {}",
-                    counted_jobs(done),
-                    deed.done(),
-                    failure.message
-                );
-                let after = resume_point(&dead, at * ASKED_AT_ONCE_MAX).or(args.after);
+    for (id, why) in &skipped {
+        progress.remark(&format!("job {id}: not retried: {why}"));
+    }
+    let (mut done, mut left) = (0u64, skipped.len() as u64);
+    let mut exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
+    // A retry is one operation. A purge starts no job and cannot be undone, so it proceeds in small
+    // parts, and checks each part again just before.
+    let is_purge = deed == Operation::Purge;
+    let mut after = args.after;
+    for chunk in dead.chunks(if is_purge { ASKED_AT_ONCE_MAX } else { usize::MAX }) {
+        let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
+        let ids = if is_purge { still_dead(chunk, session) } else { listed() };
+        let (results, ids) =
+            ids.and_then(|ids| Ok((deed.send(&ids, session)?, ids))).map_err(|failure| {
+                let so_far = match done {
+                    0 => failure.message,
+                    _ => format!(
+                        "{} {}, and then: {}",
+                        counted_jobs(done),
+                        deed.done(),
+                        failure.message
+                    ),
+                };
                 let rest = rest(deed, args, after, session);
                 Failure { exit: worse(exit, failure.exit), message: so_far, ..failure }
                     .hint(format!("To resume: {rest}"))
@@ -442,10 +403,14 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
                 }
             }
         }
+        after = chunk.last().map(|it| it.job.id);
         progress.show(&format!("{done} of {} {}", counted_jobs(total), deed.done()));
     }
     drop(progress);
-    let tied = dead.iter().filter(|job| deed == Operation::Retry && job.options().is_tied());
+    let tied = dead
+        .iter()
+        .map(|it| &it.job)
+        .filter(|job| deed == Operation::Retry && job.options().is_tied());
     dependents::explain_blocked(&tied.map(|job| job.id).collect::<Vec<_>>(), session);
     if session.json() {
         let (retried, purged) = match deed {
@@ -461,24 +426,9 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
 }
 
 /// A failed job and its finish time. The time changes if the job fails again.
-#[derive(Clone)]
 struct FailedJob {
-    id: JobId,
+    job: Outline,
     finished_ms: Option<Millis>,
-    options: Option<Arc<Options>>,
-}
-
-impl FailedJob {
-    fn options(&self) -> &Options {
-        self.options.as_deref().unwrap_or(Options::NONE)
-    }
-}
-
-/// Returns the id to resume after, given that the first `sent` jobs were sent. No unsent job has a
-/// lower id.
-fn resume_point(dead: &[FailedJob], sent: usize) -> Option<JobId> {
-    let first_unsent = dead.iter().skip(sent).map(|job| job.id).min()?;
-    dead.iter().take(sent).map(|job| job.id).filter(|id| *id < first_unsent).max()
 }
 
 fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failure> {
@@ -487,27 +437,27 @@ fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failur
         let filter =
             Filter { group: args.group.clone(), ..page(args.queue.as_ref(), after, u64::MAX) };
         let (jobs, more) = session.list(filter)?;
-        dead.extend(jobs.iter().map(|job| FailedJob {
-            id: job.id,
-            finished_ms: job.finished_ms,
-            options: job.options.clone(),
-        }));
-        let (Some(last), true) = (jobs.last(), more) else { return Ok(dead) };
-        after = Some(last.id);
+        after = jobs.last().map(|job| job.id).filter(|_| more);
+        let failed =
+            |job: JobView| FailedJob { finished_ms: job.finished_ms, job: Outline::of(job) };
+        dead.extend(jobs.into_iter().map(failed));
+        if after.is_none() {
+            return Ok(dead);
+        }
     }
 }
 
 /// Skips jobs that were retried or purged after they were listed. Otherwise the nodes could purge a
 /// job that has since completed.
 fn still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failure> {
-    let ids: Vec<JobId> = dead.iter().map(|job| job.id).collect();
+    let ids: Vec<JobId> = dead.iter().map(|it| it.job.id).collect();
     let looks = session.get_all(&ids)?;
     let same = dead.iter().zip(looks).filter(|(job, look)| match look {
         Ok(it) => it.status == Status::Failed && it.finished_ms == job.finished_ms,
         // Any error except `NotFound` means that the job was too large for the response.
         Err(failure) => failure.exit != Exit::NotFound,
     });
-    Ok(same.map(|(job, _)| job.id).collect())
+    Ok(same.map(|(it, _)| it.job.id).collect())
 }
 
 /// Returns the command that resumes after a job.

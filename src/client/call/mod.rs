@@ -4,4 +4,4 @@ pub mod decisions;
 pub(super) mod driver;
 pub(super) mod forwarding;
 pub mod known_nodes;
-mod request_info;
+pub(super) mod request_info;

@@ -12,17 +12,12 @@ use crate::format::job_options::JobOptions;
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
 use crate::format::schema::merge_variants;
-use crate::jobs::options::Options;
-use crate::jobs::retry_order::retry_order;
-use crate::net::replica_queries;
-use crate::queue::machine::Machine;
 use crate::types::JobId;
 use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayloads;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
-use crate::wire::message::{Code, Refusal, Submitted, WAIT_JOBS_MAX};
-use crate::wire::reads::Consistency;
+use crate::wire::message::{Code, Refusal, Submitted};
 
 /// Maximum jobs per request.
 const JOBS_MAX: usize = 10_000;
@@ -201,29 +196,9 @@ pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'s
     let results = if ignore_after {
         call.client().retry_ignoring_after(&ids).await?
     } else {
-        retry_in_order(&call, &ids).await?
+        call.client().retry(&ids).await?
     };
     Ok(changed(&ids, &results, |()| "pending"))
-}
-
-/// Retries jobs, in retry order if that takes several requests. Returns the results in the order of
-/// `ids`.
-async fn retry_in_order(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Refusal> {
-    if ids.len() <= WAIT_JOBS_MAX {
-        return Ok(call.client().retry(ids).await?);
-    }
-    let listed = ids.to_vec();
-    let order = move |machine: &Machine| {
-        let options = |id| machine.job(id).map_or(Options::NONE, |job| job.options());
-        let jobs: Vec<_> = listed.iter().map(|id| (*id, options(*id))).collect();
-        retry_order(&jobs, machine.level())
-    };
-    let positions = replica_queries::queue(&call.ctx, Consistency::Linearizable, order).await?;
-    let ordered: Vec<JobId> = positions.iter().filter_map(|at| ids.get(*at).copied()).collect();
-    let results = call.client().retry(&ordered).await?;
-    let mut results: Vec<_> = positions.into_iter().zip(results).collect();
-    results.sort_unstable_by_key(|(at, _)| *at);
-    Ok(results.into_iter().map(|(_, result)| result).collect())
 }
 
 pub(super) async fn run_now(call: Call, body: IdsBody) -> Result<Json<Results<'static>>, Refusal> {

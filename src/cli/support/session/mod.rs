@@ -3,11 +3,13 @@
 mod job;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::cli::support::addresses::{Origin, Target};
 use crate::cli::support::credentials;
 use crate::cli::support::exit::{Effect, Exit, Failure, exit_of};
+use crate::client::blocked_retries::Outline;
 use crate::client::blocking::{Client, OutputReader, Watcher};
 use crate::client::client::CallOptions;
 use crate::client::error::Error;
@@ -276,6 +278,22 @@ impl Session {
         self.each_written(self.client.retry_ignoring_after(ids))
     }
 
+    pub(in crate::cli) fn run_now(
+        &self,
+        ids: &[JobId],
+    ) -> Result<Vec<Result<(), Failure>>, Failure> {
+        self.each_written(self.client.run_now(ids))
+    }
+
+    /// Returns the jobs whose retry would block an ordered group, each with an explanation.
+    pub(in crate::cli) fn blocked_retries(
+        &self,
+        jobs: &[Outline],
+    ) -> Result<BTreeMap<JobId, String>, Failure> {
+        let found = crate::tasks::block_on(self.async_client().blocked_retries(jobs));
+        self.told(found, Effect::Reads)
+    }
+
     pub(in crate::cli) fn limits(&self) -> Result<Limits, Failure> {
         self.told(self.client.limits(), Effect::Reads)
     }
@@ -415,19 +433,6 @@ impl Session {
     /// Returns the tokens, and whether they are required.
     pub fn tokens(&self) -> Result<(bool, Vec<TokenView>), Failure> {
         self.told(self.client.tokens(), Effect::Reads)
-    }
-
-    /// Sends a write whose response is [`Reply::Retried`], and returns each job's result, in order.
-    pub(in crate::cli) fn change_jobs(
-        &self,
-        request: Request,
-    ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
-        let answer = self.client.call(request, options);
-        let Reply::Retried(results) = self.told(answer, Effect::Writes)? else {
-            return Err(Failure::other("a node sent an unexpected response"));
-        };
-        Ok(results.into_iter().map(|result| each(result, Effect::Writes)).collect())
     }
 
     /// Leaves a note on a running attempt. The request times out after `limit`, if that is set.

@@ -2,9 +2,8 @@
 
 use maud::{Markup, html};
 
+use crate::client::blocked_retries::Outline;
 use crate::jobs::job::Status;
-use crate::jobs::options::Options;
-use crate::jobs::retry_order::retry_order;
 use crate::net::replica_queries;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -16,11 +15,13 @@ use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{jobs, number};
 use crate::web::query::Query;
 use crate::web::request::Call;
-use crate::wire::message::{Refusal, WAIT_JOBS_MAX};
+use crate::wire::message::Refusal;
 use crate::wire::reads::Consistency;
 
-/// Maximum jobs that one action changes.
+/// Maximum jobs that an action selects by id.
 const JOBS_MAX: usize = 10_000;
+
+const SEARCH_TIMED_OUT: &str = "the search timed out: narrow the filter, or use the command line";
 
 /// Jobs that a confirmation lists as examples.
 const EXAMPLES: usize = 5;
@@ -211,8 +212,7 @@ async fn confirm_similar(
 fn similar_failures(machine: &Machine, like: JobId) -> Vec<&Job> {
     let key = |job: &Job| (job.queue.clone(), failure::cause(job));
     let wanted = machine.job(like).map(|job| key(job));
-    let grouped = machine.failures().take(failure::GROUPED_MAX).map(|job| &**job);
-    grouped.filter(|job| Some(key(job)) == wanted).collect()
+    machine.failures().map(|job| &**job).filter(|job| Some(key(job)) == wanted).collect()
 }
 
 pub(super) async fn confirm_matching(
@@ -228,12 +228,13 @@ pub(super) async fn confirm_matching(
     let filter = parse_filter(frame, &query)?;
     at_entry(call, entry, move |machine| {
         let eligible = |job: &Job| operation.applies_to(State::of(job));
-        let found = filter.select(machine, JOBS_MAX, Budget::CONFIRMATION, eligible);
+        let found = filter.select(machine, usize::MAX, Budget::CONFIRMATION, eligible);
+        // Changing only some of the jobs could start the others, or change their order.
+        if found.is_partial && (found.jobs.is_empty() || operation != Operation::Purge) {
+            return Err(Refusal::invalid(SEARCH_TIMED_OUT));
+        }
         if found.jobs.is_empty() {
-            return Err(Refusal::invalid(match found.is_partial {
-                true => "the search timed out without a result: narrow the filter".into(),
-                false => format!("Nothing to do. {}", operation.rule()),
-            }));
+            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule())));
         }
         let scope = html! {
             p .chips { @for (name, value) in filter.terms.pairs() {
@@ -268,12 +269,12 @@ async fn targets(
     let ids: Vec<JobId> = match (filter, like, entry) {
         (Some(filter), _, Some(entry)) if is_confirmed => {
             let filter = parse_filter(frame, &filter)?;
-            let limit = count.unwrap_or(JOBS_MAX).min(JOBS_MAX);
+            let limit = count.unwrap_or(usize::MAX);
             let select = move |machine: &Machine| {
                 let eligible = |job: &Job| operation.applies_to(State::of(job));
                 let found = filter.select(machine, limit, Budget::ACTION, eligible);
                 if found.is_partial && found.jobs.len() < limit {
-                    return Err(Refusal::invalid("the search timed out: narrow the filter"));
+                    return Err(Refusal::invalid(SEARCH_TIMED_OUT));
                 }
                 Ok(found.jobs.iter().map(|job| job.id).collect())
             };
@@ -303,7 +304,7 @@ pub(super) async fn perform(
     let client = call.client();
     let results: Vec<Result<(), Refusal>> = match operation {
         Operation::RunNow => client.run_now(&ids).await?,
-        Operation::Retry => client.retry(&in_retry_order(call, &ids).await?).await?,
+        Operation::Retry => retry(call, &ids).await?,
         Operation::Cancel => {
             client.cancel(&ids).await?.into_iter().map(|it| it.map(drop)).collect()
         }
@@ -326,19 +327,20 @@ pub(super) async fn perform(
     }
 }
 
-/// Puts prerequisites first if the retry needs more than one request.
-async fn in_retry_order(call: &Call, ids: &[JobId]) -> Result<Vec<JobId>, Refusal> {
-    let ids = ids.to_vec();
-    if ids.len() <= WAIT_JOBS_MAX {
-        return Ok(ids);
+/// Retries jobs, except those that would block an ordered group. The results are in no order.
+async fn retry(call: &Call, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Refusal> {
+    let (client, listed) = (call.client(), ids.to_vec());
+    if let [_] = ids {
+        return Ok(client.retry(ids).await?);
     }
-    let ordered = move |machine: &Machine| {
-        let options = |id| machine.job(id).map_or(Options::NONE, |job| job.options());
-        let jobs: Vec<_> = ids.iter().map(|id| (*id, options(*id))).collect();
-        retry_order(&jobs, machine.level())
-            .into_iter()
-            .filter_map(|at| ids.get(at).copied())
-            .collect()
+    let outlines = move |machine: &Machine| {
+        let jobs = listed.iter().filter_map(|id| machine.job(*id));
+        let jobs = jobs.filter(|job| matches!(job.status, Status::Failed | Status::Cancelled));
+        jobs.map(|job| Outline::of(job.view(false))).collect::<Vec<_>>()
     };
-    replica_queries::queue(&call.ctx, Consistency::Linearizable, ordered).await
+    let jobs = replica_queries::queue(&call.ctx, Consistency::Linearizable, outlines).await?;
+    let skipped = client.blocked_retries(&jobs).await?;
+    let rest: Vec<JobId> = ids.iter().copied().filter(|id| !skipped.contains_key(id)).collect();
+    let refusal = |(id, why)| Err(Refusal::failed_precondition(format!("job {id}: {why}")));
+    Ok(skipped.into_iter().map(refusal).chain(client.retry(&rest).await?).collect())
 }

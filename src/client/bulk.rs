@@ -1,0 +1,152 @@
+//! Cancels, retries, starts or purges any number of jobs as one operation.
+
+use std::time::Duration;
+
+use crate::client::call::request_info::describe;
+use crate::client::client::{Client, misplaced};
+use crate::client::error::{Error, Story};
+use crate::client::job::new_id;
+use crate::jobs::bulk::{Action, OperationId};
+use crate::jobs::job::JobView;
+use crate::jobs::options::Options;
+use crate::jobs::retry_order::retry_order;
+use crate::types::JobId;
+use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
+
+/// Jobs that are fetched at once. Each may have a large output.
+const FETCHED_MAX: usize = 128;
+
+/// A result for each job, in the caller's order.
+type Results = Vec<Result<(), Refusal>>;
+
+impl Client {
+    /// Applies an action to jobs. From level 8 on, the result does not depend on the number or the
+    /// order of the ids.
+    pub(super) async fn change_jobs(
+        &self,
+        action: Action,
+        ids: &[JobId],
+    ) -> Result<Results, Error> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        if ids.len() <= WAIT_JOBS_MAX {
+            match self.change_in_one_entry(action, ids).await {
+                // The searches for cycles are too much work for one entry.
+                Err(error)
+                    if action == Action::Retry && has_code(&error, Code::InvalidArgument) => {}
+                result => return result,
+            }
+        }
+        let Ok(count) = u32::try_from(ids.len()) else {
+            return Err(Error::Invalid(format!("too many ids: the limit is {}", u32::MAX)));
+        };
+        let operation = OperationId(new_id());
+        for (offset, part) in (0..count).step_by(WAIT_JOBS_MAX).zip(ids.chunks(WAIT_JOBS_MAX)) {
+            match self
+                .ask(Request::StageJobs { operation, action, offset, ids: part.to_vec() })
+                .await
+            {
+                Ok(_) => {}
+                Err(error) if offset == 0 && has_code(&error, Code::FailedPrecondition) => {
+                    return self.change_in_parts(action, ids).await;
+                }
+                // Staging changes no job, whether or not the request took effect.
+                Err(error @ Error::Unknown(_)) => {
+                    return Err(Error::Timeout(story(&error, action, ids)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let (mut results, mut from, mut has_started) = (vec![Ok(()); ids.len()], 0, false);
+        // Each request is a log entry that advances the operation, so the loop needs no pause.
+        loop {
+            let state = match self.ask(Request::RunStaged { operation, count, from }).await {
+                Ok(Reply::BulkState(state)) => state,
+                Ok(_) => return Err(misplaced()),
+                Err(error) if !has_started && error.is_definite() => return Err(error),
+                Err(error) => return Err(Error::Unknown(story(&error, action, ids))),
+            };
+            has_started = true;
+            for refusal in state.refused {
+                let item = refusal.item.filter(|item| *item >= from).ok_or_else(misplaced)?;
+                let result = results.get_mut(item as usize).ok_or_else(misplaced)?;
+                *result = Err(Refusal { item: None, ..refusal });
+                from = item + 1;
+            }
+            if state.done {
+                return Ok(results);
+            }
+        }
+    }
+
+    async fn change_in_one_entry(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "no other response is expected")]
+        match self.ask(action.request(ids.to_vec())).await? {
+            Reply::Cancelled(results) => Ok(results.into_iter().map(|it| it.map(drop)).collect()),
+            Reply::Retried(results) | Reply::Purged(results) => Ok(results),
+            _ => Err(misplaced()),
+        }
+    }
+
+    /// Applies an action below level 8, where jobs may start between two requests. The jobs are
+    /// ordered to make that as harmless as their timestamps allow.
+    async fn change_in_parts(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
+        let mut jobs: Vec<_> = ids.iter().copied().enumerate().collect();
+        if action != Action::Purge {
+            let found = self
+                .fetch_each(ids, |job| ((job.members.is_some(), job.created_ms), job.options))
+                .await?;
+            let found = |at: usize| found.get(at).and_then(Option::as_ref);
+            // A callback is older than its members, but must be cancelled before them.
+            let key = |(is_callback, at_ms)| (is_callback && action == Action::Cancel, at_ms);
+            jobs.sort_by_key(|(at, _)| found(*at).map(|it| key(it.0)));
+            if action == Action::Cancel {
+                jobs.reverse();
+            } else if action == Action::Retry {
+                let options =
+                    |at| found(at).and_then(|it| it.1.as_deref()).unwrap_or(Options::NONE);
+                let listed: Vec<_> = jobs.iter().map(|(at, id)| (*id, options(*at))).collect();
+                let order = retry_order(&listed, self.cluster_status().await?.level);
+                jobs = order.into_iter().filter_map(|at| jobs.get(at).copied()).collect();
+            }
+        }
+        let mut results = Vec::with_capacity(ids.len());
+        for part in jobs.chunks(WAIT_JOBS_MAX) {
+            let (positions, part): (Vec<usize>, Vec<JobId>) = part.iter().copied().unzip();
+            match self.change_in_one_entry(action, &part).await {
+                Ok(changed) => results.extend(positions.into_iter().zip(changed)),
+                Err(error) if results.is_empty() => return Err(error),
+                Err(error) => return Err(Error::Unknown(story(&error, action, ids))),
+            }
+        }
+        results.sort_unstable_by_key(|(at, _)| *at);
+        Ok(results.into_iter().map(|(_, result)| result).collect())
+    }
+
+    /// Fetches jobs, and returns what `keep` takes from each job that exists.
+    pub(super) async fn fetch_each<T>(
+        &self,
+        ids: &[JobId],
+        keep: impl Fn(JobView) -> T,
+    ) -> Result<Vec<Option<T>>, Error> {
+        let mut found = Vec::with_capacity(ids.len());
+        for part in ids.chunks(FETCHED_MAX) {
+            let jobs = self.wait(part, Some(Duration::ZERO)).await?;
+            found.extend(jobs.into_iter().map(|job| job.ok().map(&keep)));
+        }
+        Ok(found)
+    }
+}
+
+fn has_code(error: &Error, code: Code) -> bool {
+    error.refusal().is_some_and(|refusal| refusal.code == code)
+}
+
+/// Describes the failure of one request as a failure of the whole operation.
+fn story(error: &Error, action: Action, ids: &[JobId]) -> Box<Story> {
+    let story = error.story().cloned().unwrap_or_default();
+    let last = error.refusal().map_or_else(|| story.last.clone(), ToString::to_string);
+    let what = describe(&action.request(ids.to_vec()));
+    Box::new(Story { what, ids: ids.to_vec(), last, ..story })
+}
