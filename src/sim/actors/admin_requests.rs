@@ -47,6 +47,7 @@ pub(super) fn is_decision(request: &Request) -> bool {
             | Request::ChangeWorker { .. }
             | Request::AddCron(..)
             | Request::ChangeCron { .. }
+            | Request::RunStaged { .. }
     ) || workflows::is_request(request)
 }
 

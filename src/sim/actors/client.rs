@@ -11,6 +11,7 @@ use crate::jobs::job::{Body, JobView, NewJob, Status};
 use crate::jobs::options::Options;
 use crate::queue::payload_store::STORED_BYTES_MIN;
 use crate::sim::actors::admin_requests;
+use crate::sim::actors::bulk::BulkCaller;
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::crons;
 use crate::sim::history::generate::{seen, tagged};
@@ -78,6 +79,7 @@ pub struct Client {
     enforces_timeouts: bool,
     /// When the client stopped starting new calls.
     quiet_since: Option<u64>,
+    bulk: BulkCaller,
 }
 
 impl Client {
@@ -98,6 +100,7 @@ impl Client {
             rules_changed: false,
             enforces_timeouts: false,
             quiet_since: None,
+            bulk: BulkCaller::default(),
         }
     }
 
@@ -180,6 +183,7 @@ impl Client {
         if let Some(request) = admin_requests::draw(now, self.enforces_timeouts, &mut self.rng) {
             let began = recorder.moment(now);
             self.rules_changed = true;
+            let request = self.bulk.replace(request, &mut self.rng);
             return self.calling.begin((), request, now, PATIENCE, began);
         }
         let draw = self.rng.u32(0..100);
@@ -308,6 +312,11 @@ impl Client {
     fn settle(&mut self, now: u64, recorder: &mut Recorder) {
         for done in self.calling.take_done() {
             if admin_requests::is_decision(&done.request) {
+                if done.result.is_ok()
+                    && let Some(next) = self.bulk.next(&done.request)
+                {
+                    self.calling.begin((), next, now, PATIENCE, recorder.moment(now));
+                }
                 self.enforces_timeouts |= done.result.is_ok()
                     && matches!(*done.request, Request::RetryJobsIgnoringAfter { .. });
                 self.rules_changed |=

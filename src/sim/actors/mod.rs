@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 mod admin_requests;
+mod bulk;
 pub mod calls;
 pub mod client;
 pub mod crons;

@@ -1,6 +1,7 @@
 //! The invariants that are checked after every step and at the end of each round.
 
 mod bounded;
+mod bulk;
 mod fairness;
 mod groups;
 pub(super) mod healing;

@@ -20,6 +20,7 @@ use crate::replica::membership::level;
 use crate::sim::actors::crons::CronWatch;
 use crate::sim::actors::watcher::Told;
 use crate::sim::checks::bounded::keep_last;
+use crate::sim::checks::bulk::BulkStep;
 use crate::sim::checks::fairness::FairnessWatch;
 use crate::sim::checks::groups::{Failures, GroupWatch};
 use crate::sim::checks::inputs::InputWatch;
@@ -202,13 +203,16 @@ impl Reference {
                     let together = Together::before(&self.machine, command);
                     let before = Before::of(&self.machine, command);
                     let failures = Failures::of(&self.machine, command);
+                    let bulk = BulkStep::before(&self.machine, command)?;
                     let applied = self.machine.apply(entry.index, &stamped);
+                    bulk.check_starts(&self.machine, &applied.events)?;
                     self.order.applied(&self.machine, command, before)?;
                     self.inputs.applied(&self.machine, command)?;
                     self.order.assigned(&self.machine, &applied.events, &self.members)?;
                     self.groups.applied(&self.machine, command, failures)?;
                     self.groups.assigned(&self.machine, &applied.events, &self.order)?;
                     self.place_named(command, entry.index);
+                    bulk.jobs().for_each(|job| self.place(job, entry.index));
                     self.told.push(entry.index, self.machine.now(), applied.changes);
                     self.release_held(entry.index);
                     self.check_dependencies()?;
@@ -390,7 +394,9 @@ impl Reference {
         }
         for (name, queue) in self.machine.queues() {
             let rules = queue.rules.as_deref().copied().unwrap_or_default();
-            if !(Rules { per_group: GroupRules::default(), ..rules }).is_empty() {
+            if !(Rules { per_group: GroupRules::default(), ..rules }).is_empty()
+                || self.machine.bulk_operations().is_changing(name)
+            {
                 self.ruled.insert(name.clone(), index);
             }
             if !rules.per_group.is_empty() {
