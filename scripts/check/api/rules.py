@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Sequence
 
 from surface import Item, by_path, namespace
@@ -48,12 +49,20 @@ def _is_nameable(path: str) -> bool:
     return not path.startswith("<")
 
 
+def _is_longer_array(old: str, new: str) -> bool:
+    """A constant that lists every variant grows with its type."""
+    pattern = re.compile(r"((?:constant|assoc_const) \[.*); (\d+)\]")
+    before, after = pattern.fullmatch(old), pattern.fullmatch(new)
+    return bool(before and after and before[1] == after[1] and int(before[2]) < int(after[2]))
+
+
 def _losses(old: Item, new: Item, may_grow: bool) -> Iterator[str]:
     for name, signature in old.members.items():
         if name not in new.members:
             yield f"{name}: lost member"
         elif new.members[name] != signature:
-            yield f"{name}: changed from `{signature}` to `{new.members[name]}`"
+            if not (may_grow and _is_longer_array(signature, new.members[name])):
+                yield f"{name}: changed from `{signature}` to `{new.members[name]}`"
         elif old.supported and name in new.hidden_members and name not in old.hidden_members:
             yield f"{name}: no longer in the documentation"
     # A private field breaks even the literals that end with `..Default::default()`.

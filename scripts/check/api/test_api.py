@@ -79,6 +79,12 @@ HIDDEN = [
     ("pub struct Extensible { pub a: u8, «|pub b: u8, c: u8» }", None),
     ("#[derive(Default)] pub struct Extensible { pub a: u8, «|b: u8» }", "new private field"),
     ("pub struct Extensible { pub a: «u8|u16» }", CHANGED),
+    ("pub const Extensible: [u8; «1|2»] = [0; _];", None),
+    ("pub const Extensible: [u8; «2|1»] = [0; _];", CHANGED),
+    ("pub const A: [u8; «1|2»] = [0; _];", CHANGED),
+    ("pub struct Extensible(pub [u8; «1|2»]);", CHANGED),
+    ("pub enum Extensible {} impl Extensible { pub const ALL: [u8; «1|2»] = [0; _]; }", None),
+    ("«|mod m { pub struct B; }» pub enum Extensible { A, «|B(m::B)» }", None),
     ("pub struct A; «|pub use A as Restored;»", None),
 ]
 
