@@ -342,6 +342,11 @@ pub(crate) mod cli_why {
 }
 
 #[cfg(feature = "server")]
+pub(crate) mod net_inbox {
+    pub use crate::net::inbox::{FastPath as ShortWay, InlineRunner as Attendant};
+}
+
+#[cfg(feature = "server")]
 pub(crate) mod net_shared {
     pub use crate::net::permits::{IMAGES_MAX, IMAGES_WAITING_MAX, Images, Place, Places, Working};
 }

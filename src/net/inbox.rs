@@ -1,5 +1,6 @@
 //! The bounded, prioritized channels ("lanes") from the sessions to the Raft thread.
 
+pub use crate::compat::net_inbox::*;
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -10,6 +10,7 @@ const _: () = {
     use raftq::cli::asks::Span;
     use raftq::jobs::{afters::Afters, books::Books};
     use raftq::net::flights::Flights;
+    use raftq::net::inbox::{Attendant, ShortWay};
     use raftq::sim::shadow::Shadow;
     use raftq::worker::runner::{BuiltIn, BuiltInConfig};
 };
