@@ -18,12 +18,18 @@ pub(crate) use raftq::{jobs, msgpack, queue, raft, replica, seeded_bugs, types, 
 
 /// Stands in for the library's aliases of old paths.
 mod compat {
+    pub(crate) mod net_inbox {}
     pub(crate) mod storage {}
 }
 
 mod disk;
 #[path = "../../src/net/inbox.rs"]
-#[expect(dead_code, unreachable_pub, reason = "only a part of it is called from here")]
+#[expect(
+    dead_code,
+    unreachable_pub,
+    unused_imports,
+    reason = "only a part of it is called from here"
+)]
 mod inbox;
 mod lanes;
 mod sessions;
