@@ -287,7 +287,11 @@ impl Machine {
     /// Returns the command that a new job would replace, if `token` may not change that command.
     pub(crate) fn denied_replacement(&self, token: &Token, new: &NewJob) -> Option<JobId> {
         let options = new.options.as_ref().filter(|it| it.replace && !self.is_known(new.id))?;
-        self.to_replace(new, options).ok()?.filter(|old| self.is_command_denied_to(token, *old))
+        self.to_replace(new, options)
+            .ok()?
+            .into_iter()
+            .flatten()
+            .find(|old| self.is_command_denied_to(token, *old))
     }
 
     pub(in crate::queue) fn change_keys(&mut self, change: &KeyChange) -> KeyOutcome {

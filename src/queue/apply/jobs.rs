@@ -101,7 +101,7 @@ impl Machine {
             Ok(replaced) => replaced,
             Err(outcome) => return outcome,
         };
-        if let Some(old) = replaced.filter(|old| self.is_denied_command(*old)) {
+        if let Some(old) = replaced.into_iter().flatten().find(|old| self.is_denied_command(*old)) {
             return SubmitOutcome::Untied(Untied::HolderIsCommand(old));
         }
         if self.is_full_for(new) {
