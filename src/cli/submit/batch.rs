@@ -11,6 +11,7 @@ use crate::cli::submit::atomic;
 use crate::cli::submit::batch_lines::{Defaults, Form, Item, Items};
 use crate::cli::submit::local_options::resolve;
 use crate::cli::submit::past_start_times::PastStartTimes;
+use crate::cli::submit::template::reject_placeholders;
 use crate::cli::submit::unique_conflicts::Keys;
 use crate::cli::submit::{self, SubmitArgs};
 use crate::cli::support::deadline::Deadline;
@@ -431,6 +432,7 @@ fn form(args: &SubmitArgs) -> Result<Form, Failure> {
             ..JobOptions::default()
         })));
     }
+    reject_placeholders(&args.options)?;
     match &args.lines {
         Some(lines) if args.batch.is_some() && lines != Path::new("-") => Err(Failure::usage(
             "--batch and --lines both specify a file: submit one file at a \

@@ -1,5 +1,6 @@
 //! `submit --csv`: each row of a table is a job.
 
+use std::collections::VecDeque;
 use std::io::Read;
 
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
@@ -30,6 +31,8 @@ struct Header {
     /// The header has one cell, and whole rows become payloads. It may then be a title instead.
     may_be_title: bool,
     template: Template,
+    /// The rows that [`Header::skip_padded_titles`] has read ahead, with their line numbers.
+    read_ahead: VecDeque<(u64, Result<Vec<String>, String>)>,
 }
 
 impl<'a> Rows<'a> {
@@ -46,6 +49,10 @@ impl<'a> Rows<'a> {
             self.header = Header::find(self.pattern, text, line)?;
         }
         let Some(header) = &mut self.header else { return Ok(None) };
+        if let Some((at, cells)) = header.read_ahead.pop_front() {
+            *line = at;
+            return header.job(&cells?).map(Some);
+        }
         while let Some(first) = filled_line(text, line)? {
             if header.may_be_title && unquoted(&first).any(|byte| SEPARATORS.contains(&byte)) {
                 return Err("the header has one column, but this line seems to have several: \
@@ -53,7 +60,7 @@ impl<'a> Rows<'a> {
                     .into());
             }
             let cells = row(&mut header.parser, first, text)?;
-            if cells.iter().any(|cell| !cell.trim().is_empty()) {
+            if filled_width(&cells) > 0 {
                 return header.job(&cells).map(Some);
             }
         }
@@ -88,24 +95,26 @@ impl Header {
                 Err(_) if fault.is_some() => continue,
                 cells => cells?,
             };
-            let names: Vec<String> = cells.iter().map(|cell| cell.trim().to_owned()).collect();
-            let width = names.iter().filter(|name| name.contains(char::is_alphabetic)).count();
+            let (names, width) = (trimmed(&cells), name_count(&cells));
             if fault.is_some() && width <= widest {
                 continue;
             }
             match Template::new(pattern, &names) {
                 Ok(template) => {
-                    let is_padded =
-                        cells.len() > 1 && cells.iter().skip(1).all(|cell| cell.starts_with(' '));
                     let takes_whole_rows = pattern.command.is_none() && pattern.payload.is_none();
-                    return Ok(Some(Self {
+                    let mut header = Self {
                         parser,
                         may_be_title: takes_whole_rows && names.len() == 1 && named.is_none(),
                         names,
-                        is_padded,
+                        is_padded: is_padded(&cells),
                         below_titles: fault.map(|_| *line),
                         template,
-                    }));
+                        read_ahead: VecDeque::new(),
+                    };
+                    if takes_whole_rows {
+                        header.skip_padded_titles(pattern, text, line)?;
+                    }
+                    return Ok(Some(header));
                 }
                 Err(why) => (widest, fault) = (width, Some((*line, why))),
             }
@@ -115,6 +124,37 @@ impl Header {
         };
         *line = at;
         Err(why)
+    }
+
+    /// A header that ends in a separator may be a title, which a spreadsheet pads with empty cells.
+    /// If one of the next rows names those columns, that row becomes the header.
+    fn skip_padded_titles(
+        &mut self,
+        pattern: &JobOptions,
+        text: &mut TextStream<impl Read>,
+        line: &mut u64,
+    ) -> Result<(), String> {
+        for _ in 0..TITLE_ROWS_MAX {
+            let width = filled_width(&self.names);
+            if width == self.names.len() {
+                break;
+            }
+            let Some(first) = filled_line(text, line)? else { break };
+            let cells = row(&mut self.parser, first, text);
+            if let Ok(cells) = &cells
+                && name_count(cells) > name_count(&self.names) && filled_width(cells) > width
+                // Below several names, a row that also ends in a separator is more likely data.
+                && (width == 1 || filled_width(cells) == cells.len())
+                && let Ok(template) = Template::new(pattern, &trimmed(cells))
+            {
+                (self.names, self.is_padded) = (trimmed(cells), is_padded(cells));
+                (self.template, self.below_titles) = (template, Some(*line));
+                self.read_ahead.clear();
+            } else if !cells.as_ref().is_ok_and(|cells| filled_width(cells) == 0) {
+                self.read_ahead.push_back((*line, cells));
+            }
+        }
+        Ok(())
     }
 
     fn job(&self, cells: &[String]) -> Result<JobOptions, String> {
@@ -136,6 +176,25 @@ impl Header {
             cells.iter().map(|cell| if self.is_padded { cell.trim() } else { cell }).collect();
         self.template.fill(&cells)
     }
+}
+
+fn trimmed(cells: &[String]) -> Vec<String> {
+    cells.iter().map(|cell| cell.trim().to_owned()).collect()
+}
+
+/// Counts the cells that could be column names.
+fn name_count(cells: &[String]) -> usize {
+    cells.iter().filter(|cell| cell.contains(char::is_alphabetic)).count()
+}
+
+/// Counts the cells up to the last one that is not blank.
+fn filled_width(cells: &[String]) -> usize {
+    cells.iter().rposition(|cell| !cell.trim().is_empty()).map_or(0, |at| at + 1)
+}
+
+fn is_padded(header: &[String]) -> bool {
+    let mut later = header.iter().skip(1).filter(|cell| !cell.is_empty()).peekable();
+    later.peek().is_some() && later.all(|cell| cell.starts_with(' '))
 }
 
 fn unquoted(line: &str) -> impl Iterator<Item = u8> {

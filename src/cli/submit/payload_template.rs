@@ -9,7 +9,7 @@ use crate::cli::submit::word::Word;
 const JSON_STARTS: [&str; 3] = ["{\"", "[\"", "[{\""];
 
 pub(super) enum PayloadTemplate {
-    /// A JSON object of all cells, with these column names as keys.
+    /// A JSON object of all cells, with these column names as keys. Further cells must be empty.
     Row(Vec<String>),
     /// A JSON object or array. Cells are escaped inside strings, and must be literals elsewhere.
     Json(Word),
@@ -39,9 +39,12 @@ impl PayloadTemplate {
     }
 
     fn row(names: &[String]) -> Result<Self, String> {
+        // Lines that end in a separator give unnamed last columns.
+        let last_named = names.iter().rposition(|name| !name.is_empty());
+        let names = last_named.and_then(|at| names.get(..=at)).unwrap_or(names);
         for (at, name) in names.iter().enumerate() {
             if name.is_empty() {
-                return Err(format!("column {} has no name: name it, or use --payload", at + 1));
+                return Err(unnamed(at));
             }
             if names.iter().take(at).any(|other| other == name) {
                 return Err(format!("two columns are called {name}: rename one"));
@@ -60,6 +63,10 @@ impl PayloadTemplate {
     pub(super) fn fill(&self, cells: &[&str]) -> Result<String, String> {
         match self {
             Self::Row(names) => {
+                let last_filled = cells.iter().rposition(|cell| !cell.trim().is_empty());
+                if let Some(at) = last_filled.filter(|at| *at >= names.len()) {
+                    return Err(unnamed(at));
+                }
                 let pair = |(name, cell): (&String, &&str)| {
                     format!("{}:{}", Value::from(name.as_str()), Value::from(*cell))
                 };
@@ -73,6 +80,10 @@ impl PayloadTemplate {
             }),
         }
     }
+}
+
+fn unnamed(at: usize) -> String {
+    format!("column {} has no name: name it, or use --payload", at + 1)
 }
 
 fn append_json(json: &mut String, column: &str, cell: &str) -> Result<(), String> {

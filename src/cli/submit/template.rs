@@ -1,7 +1,8 @@
 //! Fills `{column}` placeholders in a job from CSV rows. A cell is never split or run as code.
 
 use crate::cli::submit::payload_template::PayloadTemplate;
-use crate::cli::submit::word::{Word, columns};
+use crate::cli::submit::word::{Word, columns, has_placeholder};
+use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
 use crate::format::metadata::MetaEntry;
 use crate::format::variable::Variable;
@@ -123,6 +124,27 @@ impl Template {
             ..JobOptions::default()
         })
     }
+}
+
+/// Checks the options of a batch that is not CSV, in which nothing fills a placeholder. All jobs
+/// would share one group or key, so those are rejected. Elsewhere, braces may be meant for the job.
+pub(super) fn reject_placeholders(options: &JobOptions) -> Result<(), Failure> {
+    let group = options.group.as_ref().map(|name| ("group", name.as_str()));
+    let unique = options.unique.as_ref().map(|key| ("unique", key.as_str()));
+    if let Some((flag, text)) = group.into_iter().chain(unique).find(|it| has_placeholder(it.1)) {
+        let message =
+            format!("--{flag} '{text}' has a placeholder, but only --csv fills placeholders");
+        let hint = format!(r#"Use --csv, or set "{flag}" in each line of a --batch file."#);
+        return Err(Failure::usage(message).hint(hint));
+    }
+    let chdir = options.chdir.iter().map(|dir| ("--chdir".to_owned(), dir));
+    let env = options.env.iter().flatten();
+    let env = env.filter_map(|it| Some((format!("--env {}", it.name), it.value.as_ref()?)));
+    let meta = options.meta.iter().flatten().map(|it| (format!("--meta {}", it.name), &it.value));
+    for (flag, _) in chdir.chain(env).chain(meta).filter(|(_, text)| has_placeholder(text)) {
+        narrate(&format!("raftq: {flag} keeps its braces, because only --csv fills placeholders"));
+    }
+    Ok(())
 }
 
 /// Finds a well-known program in `words` that would run the following word as code.

@@ -30,9 +30,6 @@ impl Word {
                 inner.strip_suffix('?').filter(|_| !names.iter().any(|name| name == inner));
             let name = optional.unwrap_or(inner);
             let is_doubled = before.ends_with('{') && behind.starts_with('}');
-            let is_name = name.starts_with(char::is_alphanumeric)
-                && !name.contains("..")
-                && name.chars().all(|c| c.is_alphanumeric() || " _-.()/".contains(c));
             match column(name, names)? {
                 Some(_) if is_doubled => {
                     return Err(format!("write {{{name}}} with single braces"));
@@ -41,7 +38,7 @@ impl Word {
                     Piece::Text(before.into()),
                     Piece::Cell { at, name: name.into(), may_be_empty: optional.is_some() },
                 ]),
-                None if !is_name => pieces.push(as_it_is),
+                None if !is_name(name) => pieces.push(as_it_is),
                 None if is_doubled => pieces.push(Piece::Text(format!("{before}{inner}"))),
                 None => {
                     return Err(format!(
@@ -96,6 +93,25 @@ impl Word {
         }
         Ok(word)
     }
+}
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(char::is_alphanumeric)
+        && !text.contains("..")
+        && text.chars().all(|c| c.is_alphanumeric() || " _-.()/".contains(c))
+}
+
+/// Returns whether a text seems to name a column. A number or a GUID in braces is data.
+pub(super) fn has_placeholder(text: &str) -> bool {
+    let is_data = |name: &str| {
+        let is_guid = name.len() == 36 && name.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
+        is_guid || !name.contains(char::is_alphabetic)
+    };
+    let braced = text.split_inclusive('}').filter_map(|it| it.strip_suffix('}')?.rsplit_once('{'));
+    braced
+        .filter(|(before, _)| !before.ends_with(['$', '{']))
+        .map(|(_, inner)| inner.strip_suffix('?').unwrap_or(inner))
+        .any(|name| is_name(name) && !is_data(name))
 }
 
 /// Finds a column by name. If there is no exact match, the search ignores case and treats `_` and

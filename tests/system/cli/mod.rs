@@ -9,6 +9,7 @@ mod doctor;
 mod fake_node;
 mod node;
 mod outcomes;
+mod placeholders;
 mod program;
 mod queue;
 mod reference;

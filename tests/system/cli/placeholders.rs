@@ -1,0 +1,47 @@
+//! Placeholders outside CSV, and CSV columns that have no name.
+
+use crate::cli::fake_node::{stderr, stdout};
+use crate::support::harness::Cluster;
+
+#[test]
+fn placeholders_need_csv() {
+    let cluster = Cluster::start("placeholders", 1, &["--slots", "0"]);
+    for (form, line) in [("--batch", r#"{"command":["true"]}"#), ("--lines", "true")] {
+        for (flag, value, exit, is_reported) in [
+            ("--group", "{customer}", 2, true),
+            ("--unique", "order-{id?}", 2, true),
+            ("--meta", "who={customer}", 0, true),
+            ("--env", "FORMAT={message}", 0, true),
+            ("--env", "TEXT=${HOME} {} {\"a\":1}", 0, false),
+            ("--group", "{3F2504E0-4F89-11D3-9A0C-0305E82C3301}", 0, false),
+        ] {
+            let output = cluster.raftq_in(&["submit", form, "-", flag, value], line.as_bytes());
+            let result = (output.status.code(), stderr(&output).contains("only --csv"));
+            assert_eq!(result, (Some(exit), is_reported), "{form} {flag} {value}");
+        }
+    }
+}
+
+#[test]
+fn csv_lines_may_end_in_a_separator() {
+    let cluster = Cluster::start("csv separators", 1, &[]);
+    let submit =
+        |table: &str| cluster.raftq_in(&["submit", "--csv", "-", "--queue", "q"], table.as_bytes());
+    for table in [
+        "to,n,\nann,1,\nbob,,\n",
+        "to;n;;\r\nann;1;;\r\n;;;\r\nbob;;;",
+        "to, n,\nann, 1,\nbob, ,\n",
+        "Report,\n2026-01-01,\nto,n\nann,1\nbob,\n",
+        "Report,,\n,,\nto,n,\nann,1,\nbob,,\n",
+    ] {
+        let ids = stdout(&submit(table));
+        let payloads: Vec<_> =
+            ids.lines().map(|id| cluster.json(&["get", id])["payload"].clone()).collect();
+        assert_eq!(payloads, [r#"{"to":"ann","n":"1"}"#, r#"{"to":"bob","n":""}"#], "{table}");
+    }
+    for rows in [1, 20] {
+        let output = submit(&format!("to,n,\n{}bob,2,lost\n", "ann,1,\n".repeat(rows)));
+        let error = format!("line {} of the batch: column 3 has no name", rows + 2);
+        assert!(stderr(&output).contains(&error), "{}", stderr(&output));
+    }
+}
