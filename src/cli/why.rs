@@ -22,7 +22,7 @@ use crate::jobs::reason::Explanation;
         once nothing blocks it. The exit code is 3 if there is no such job.\n\n\
         With --json, the output is one object with the keys id, queue, status, now_ms, index and \
         reasons. Each element of \"reasons\" has a sentence in \"text\", its details, and a code \
-        in \"reason\". The codes include delayed, retry, after, batch, queue_paused, \
+        in \"reason\". The codes include deadlock, delayed, retry, after, batch, queue_paused, \
         no_worker, no_worker_with_tags, queue_at_limit, queue_rate, group_held, group_order, \
         group_at_limit, group_rate, unique_key_in_use, workers_full, holders_waiting, behind, \
         turn, next, expires, running and ended. More codes may be added."
@@ -38,20 +38,20 @@ pub struct WhyArgs {
 }
 
 pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
-    let explanation =
-        args.reads.why(job_ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?;
+    let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
+    let explanation = args.reads.why_in_detail(id, session)?;
     // A historical read uses the log's time, not the current time.
     let explanation = match args.reads.at_index {
         Some(_) => explanation,
-        None => explanation.as_of(clock::wall()),
+        None => explanation.with_time(clock::wall()),
     };
     if session.json() {
-        out.json(&WhyShape::from(&explanation))?;
+        out.json(&WhyShape::new(&explanation))?;
         return out.flush().map(|()| Exit::Ok);
     }
-    let Explanation { id, queue, status, .. } = &explanation;
+    let Explanation { id, queue, status, .. } = &explanation.plain;
     out.line(&format!("job {id}, {} in queue {queue}", status.as_str()))?;
-    for line in lines(&explanation) {
+    for line in lines(&explanation.plain) {
         out.line(&format!("  {}", plain(&line)))?;
     }
     out.flush().map(|()| Exit::Ok)

@@ -88,13 +88,15 @@ pub struct Builder {
 pub struct CallOptions {
     timeout: Duration,
     node: Option<String>,
+    /// Whether the response may be [`Reply::ExplainedInDetail`].
+    pub(crate) keeps_details: bool,
 }
 
 impl CallOptions {
     /// Creates options with a timeout for the call, including retries.
     #[must_use]
     pub fn timeout(timeout: Duration) -> Self {
-        Self { timeout, node: None }
+        Self { timeout, node: None, keeps_details: false }
     }
 
     /// Sends the request only to the node at `addr` (`HOST:PORT`).
@@ -598,7 +600,8 @@ impl Client {
     pub async fn call(&self, request: Request, options: CallOptions) -> Result<Reply, Error> {
         let deadline = clock::now().after(options.timeout);
         let only = options.node.map(|addr| Addr::from(addr.as_str()));
-        self.call_until(request, only, deadline).await
+        let reply = self.call_until(request, only, deadline).await?;
+        Ok(if options.keeps_details { reply } else { reply.without_details() })
     }
 
     /// Closes all connections. Requests in flight get an unknown outcome, and later requests fail.

@@ -83,8 +83,11 @@ impl Client {
         }
         let request = Request::ReadAt { consistency, read: Box::new(read) };
         let is_past = matches!(consistency, Consistency::AtIndex(_)) && !options.names_node();
+        let keeps_details = options.keeps_details;
         let reply = match self.call(request.clone(), options).await {
-            Err(error) if is_past && is_gone(&error) => self.ask_everybody(request, error).await?,
+            Err(error) if is_past && is_gone(&error) => {
+                self.ask_everybody(request, keeps_details, error).await?
+            }
             answer => answer?,
         };
         match told_index(reply) {
@@ -94,9 +97,15 @@ impl Client {
     }
 
     /// Tries every node, because nodes discard history at different times.
-    async fn ask_everybody(&self, request: Request, error: Error) -> Result<Reply, Error> {
+    async fn ask_everybody(
+        &self,
+        request: Request,
+        keeps_details: bool,
+        error: Error,
+    ) -> Result<Reply, Error> {
         for addr in self.addrs() {
-            let options = CallOptions::timeout(LOOK_TIME).node(addr.to_string());
+            let mut options = CallOptions::timeout(LOOK_TIME).node(addr.to_string());
+            options.keeps_details = keeps_details;
             if let Ok(reply) = self.call(request.clone(), options).await {
                 return Ok(reply);
             }

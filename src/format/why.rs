@@ -8,6 +8,7 @@ use crate::format::display::moment;
 use crate::format::number::{EXACT_MAX, Number};
 use crate::jobs::job::Status;
 use crate::jobs::reason::Explanation;
+use crate::jobs::reason::details::DetailedExplanation;
 use crate::wire::reasons::{self, ReasonBody};
 
 /// The reasons why a job has its status, most important first.
@@ -33,6 +34,9 @@ struct ReasonShape {
     /// The id in `job`, as text.
     #[serde(skip_serializing_if = "Option::is_none")]
     job_id: Option<String>,
+    /// The first few jobs that hold the slots, or that form the deadlock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job_ids: Option<Vec<String>>,
 }
 
 /// Formats each reason as a sentence, and appends the reason's time, if any.
@@ -50,8 +54,18 @@ pub fn lines(explanation: &Explanation) -> Vec<String> {
 
 impl From<&Explanation> for WhyShape {
     fn from(explanation: &Explanation) -> Self {
-        let object = |details: ReasonBody| {
-            let reason = ReasonShape { job_id: details.job.map(|id| id.to_string()), details };
+        Self::new(&explanation.clone().into())
+    }
+}
+
+impl WhyShape {
+    pub(crate) fn new(why: &DetailedExplanation) -> Self {
+        let explanation = &why.plain;
+        let object = |mut details: ReasonBody| {
+            let job_ids =
+                details.jobs.take().map(|ids| ids.iter().map(ToString::to_string).collect());
+            let reason =
+                ReasonShape { job_id: details.job.map(|id| id.to_string()), job_ids, details };
             exact(serde_json::to_value(reason).expect("a reason is a map of strings and numbers"))
         };
         Self {
@@ -60,7 +74,7 @@ impl From<&Explanation> for WhyShape {
             status: explanation.status.as_str(),
             now_ms: Number(explanation.now_ms.0),
             index: Number(explanation.index.0),
-            reasons: reasons::flat(explanation).into_iter().map(object).collect(),
+            reasons: reasons::flat(why).into_iter().map(object).collect(),
         }
     }
 }

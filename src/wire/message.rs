@@ -14,6 +14,7 @@ use crate::jobs::job::{Assignment, JobView, Serves, Status};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{Rate, Retain, in_words};
 use crate::jobs::reason::Explanation;
+use crate::jobs::reason::details::DetailedExplanation;
 use crate::msgpack::unpack::list;
 use crate::types::{
     ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,
@@ -117,6 +118,9 @@ pub enum Reply {
     Output(Box<Output>),
     Inputs(Box<InputPage>),
     Explained(Box<Explanation>),
+    /// The same frame as `Explained`, with keys that [`Explanation`] cannot hold. Public functions
+    /// return `Explained` instead.
+    ExplainedInDetail(Box<DetailedExplanation>),
     /// The response to a `Request::ReadAt`.
     ReadAt {
         /// The last entry that the read saw.
@@ -126,6 +130,24 @@ pub enum Reply {
         reply: Box<Self>,
     },
     Refused(Refusal),
+}
+
+impl Reply {
+    pub(crate) fn explained(why: DetailedExplanation) -> Self {
+        match why.has_details() {
+            true => Self::ExplainedInDetail(Box::new(why)),
+            false => Self::Explained(Box::new(why.plain)),
+        }
+    }
+
+    /// Converts the response to the form that programs outside this crate expect.
+    pub(crate) fn without_details(self) -> Self {
+        if let Self::ExplainedInDetail(why) = self {
+            Self::Explained(Box::new(why.plain))
+        } else {
+            self
+        }
+    }
 }
 
 /// A page of events.

@@ -95,6 +95,10 @@ pub fn told_index(reply: Reply) -> (Reply, Option<Index>) {
             let index = explanation.index;
             (Reply::Explained(explanation), Some(index))
         }
+        Reply::ExplainedInDetail(why) => {
+            let index = why.plain.index;
+            (Reply::ExplainedInDetail(why), Some(index))
+        }
         other => (other, None),
     }
 }

@@ -1,7 +1,7 @@
 //! The body of `EXPLAINED` (`wire-spec.md` §11, `WHY_JOB`).
 //!
 //! Each reason is a map with a name, a text and details. For an unknown reason, the decoder keeps
-//! the name and the text.
+//! the name, the text and the keys that it knows.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::job::Status;
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::Rate;
+use crate::jobs::reason::details::{DetailedExplanation, DetailedReason, Details};
 use crate::jobs::reason::{Chosen, Explanation, Reason};
 use crate::msgpack::unpack::list;
-use crate::types::{Fence, Index, JobId, Millis, QueueName, Tag, WorkerId};
+use crate::types::{Fence, GroupName, Index, JobId, Millis, QueueName, Tag, WorkerId};
 use crate::wire::error::{WireError, check_count};
 use crate::wire::named;
 
@@ -33,7 +34,7 @@ struct Body {
 }
 
 /// A flattened reason, whose keys depend on `reason`.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
 pub(crate) struct ReasonBody {
     /// The kind of reason, such as `delayed` or `no_worker`. Later releases may add kinds.
@@ -101,32 +102,55 @@ pub(crate) struct ReasonBody {
     submitted: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     is_closed: Option<bool>,
+    /// The job's group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<GroupName>,
+    /// JSON has `job_ids` instead.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) jobs: Option<Vec<JobId>>,
+    /// Members of the batch that did not complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed: Option<u64>,
+    /// Combinations of priority and tags among the group's ready jobs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    combinations: Option<u64>,
+    /// Other groups whose turn comes first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    groups: Option<u64>,
+    /// Other queues whose turn comes first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queues: Option<u64>,
 }
 
 #[must_use]
-pub(crate) fn flat(explanation: &Explanation) -> Vec<ReasonBody> {
-    explanation.reasons.iter().map(|it| out(it, explanation.sentence(it))).collect()
+pub(crate) fn flat(why: &DetailedExplanation) -> Vec<ReasonBody> {
+    why.reasons().map(|(it, details)| out(it, details, why.plain.sentence(it))).collect()
 }
 
-pub(in crate::wire) fn write(explanation: &Explanation) -> Bytes {
+pub(in crate::wire) fn write(why: &DetailedExplanation) -> Bytes {
+    let explanation = &why.plain;
     named::encode(&Body {
         id: explanation.id,
         queue: explanation.queue.clone(),
         status: explanation.status,
         now_ms: explanation.now_ms,
         index: explanation.index,
-        reasons: flat(explanation),
+        reasons: flat(why),
     })
 }
 
-pub(in crate::wire) fn read(name: &'static str, body: &[u8]) -> Result<Explanation, WireError> {
+pub(in crate::wire) fn read(
+    name: &'static str,
+    body: &[u8],
+) -> Result<DetailedExplanation, WireError> {
     let Body { id, queue, status, now_ms, index, reasons } = named::decode(name, body)?;
     check_count(name, "reasons", reasons.len(), REASONS_MAX)?;
-    let reasons = reasons.into_iter().map(known).collect();
-    Ok(Explanation { id, queue, status, now_ms, index, reasons })
+    let plain = Explanation { id, queue, status, now_ms, index, reasons: Vec::new() };
+    Ok(DetailedExplanation::new(plain, reasons.into_iter().map(known).collect()))
 }
 
-fn out(reason: &Reason, text: String) -> ReasonBody {
+fn out(reason: &Reason, details: &Details, text: String) -> ReasonBody {
     let name = reason.name().to_owned();
     let body = ReasonBody { reason: name, text, ..ReasonBody::default() };
     match reason.clone() {
@@ -190,14 +214,61 @@ fn out(reason: &Reason, text: String) -> ReasonBody {
             error,
             ..body
         },
-        Reason::Next | Reason::Other { .. } => body,
+        Reason::Next => body,
+        Reason::Other { .. } => with_details(body, details.clone()),
+    }
+}
+
+fn with_details(body: ReasonBody, details: Details) -> ReasonBody {
+    ReasonBody {
+        group: details.group,
+        until_ms: details.until_ms,
+        rate: details.rate,
+        running: details.running,
+        limit: details.limit,
+        job: details.job,
+        jobs: details.jobs,
+        worker: details.worker,
+        workers: details.workers,
+        timeout_ms: details.timeout_ms,
+        ahead: details.ahead,
+        is_more: details.is_more,
+        more: details.more,
+        failed: details.failed,
+        submitted: details.submitted,
+        combinations: details.combinations,
+        groups: details.groups,
+        queues: details.queues,
+        ..body
     }
 }
 
 /// Falls back to the reason's text if its name is unknown or a required key is missing.
-fn known(body: ReasonBody) -> Reason {
-    let (name, text) = (body.reason.clone(), body.text.clone());
-    typed(body).unwrap_or(Reason::Other { name, text })
+fn known(body: ReasonBody) -> DetailedReason {
+    if let Some(reason) = typed(body.clone()) {
+        return reason.into();
+    }
+    let details = Details {
+        group: body.group,
+        until_ms: body.until_ms,
+        rate: body.rate,
+        running: body.running,
+        limit: body.limit,
+        job: body.job,
+        jobs: body.jobs,
+        worker: body.worker,
+        workers: body.workers,
+        timeout_ms: body.timeout_ms,
+        ahead: body.ahead,
+        is_more: body.is_more,
+        more: body.more,
+        failed: body.failed,
+        submitted: body.submitted,
+        combinations: body.combinations,
+        groups: body.groups,
+        queues: body.queues,
+    };
+    DetailedReason::other(&body.reason, body.text, details)
 }
 
 fn typed(body: ReasonBody) -> Option<Reason> {
@@ -277,10 +348,13 @@ mod tests {
             ..ReasonBody::default()
         };
         let other = Reason::Other { name: "moon_phase".into(), text: "The moon is waning.".into() };
-        assert_eq!(known(body), other);
+        assert_eq!(known(body).reason, other);
         // A known reason with missing keys also keeps its text.
         let body =
             ReasonBody { reason: "delayed".into(), text: "Later.".into(), ..ReasonBody::default() };
-        assert_eq!(known(body), Reason::Other { name: "delayed".into(), text: "Later.".into() });
+        assert_eq!(
+            known(body).reason,
+            Reason::Other { name: "delayed".into(), text: "Later.".into() }
+        );
     }
 }

@@ -79,7 +79,7 @@ impl Reply {
             Self::CronAdded(_) => kind::CRON_ADDED,
             Self::CronChanged(_) => kind::CRON_CHANGED,
             Self::Crons { .. } => kind::CRONS,
-            Self::Explained(_) => kind::EXPLAINED,
+            Self::Explained(_) | Self::ExplainedInDetail(_) => kind::EXPLAINED,
             Self::Output(_) => kind::OUTPUT,
             Self::Inputs(_) => kind::INPUTS,
             Self::ReadAt { reply, .. } => reply.kind(),
@@ -168,6 +168,7 @@ impl Reply {
             }
             Self::Crons { crons, .. } => crons.iter().map(cron_bytes_max).sum(),
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
+            Self::ExplainedInDetail(it) => it.plain.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.bytes_max(),
             Self::ReadAt { reply, .. } => reply.bytes_max(),
@@ -204,6 +205,10 @@ impl Reply {
     }
 
     pub fn from_frame(frame: &Frame) -> Result<Self, WireError> {
+        Self::from_frame_in_detail(frame).map(Self::without_details)
+    }
+
+    pub(crate) fn from_frame_in_detail(frame: &Frame) -> Result<Self, WireError> {
         let name = kind_name(frame, kind::is_reply, "a reply")?;
         check_header(frame)?;
         let reply = Self::read(name, frame)?;
@@ -242,8 +247,10 @@ impl Reply {
             }
             kind::CRON_ADDED => named::decode(name, body).map(Self::CronAdded),
             kind::CRON_CHANGED => named::decode(name, body).map(Self::CronChanged),
-            kind::CRONS => named::decode(name, body)
-                .map(|CronsBody { crons, more }| Self::Crons { crons, more }),
+            kind::CRONS => named::decode(name, body).map(|CronsBody { crons, more }| Self::Crons {
+                crons: crons.into_iter().map(|cron| *cron).collect(),
+                more,
+            }),
             kind::RELEASED => {
                 named::decode(name, body).map(|CountBody { count }| Self::Released { count })
             }
@@ -286,7 +293,7 @@ impl Reply {
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
-            kind::EXPLAINED => reasons::read(name, body).map(|it| Self::Explained(Box::new(it))),
+            kind::EXPLAINED => reasons::read(name, body).map(Self::explained),
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
             _ => Err(not("a reply", frame)),
         }
@@ -365,7 +372,8 @@ impl Reply {
             Self::BatchClosed(members) => named::encode(members),
             Self::WorkerChanged { running } => named::encode(&RunningBody { running: *running }),
             Self::Refused(refusal) => named::encode(refusal),
-            Self::Explained(explanation) => reasons::write(explanation),
+            Self::Explained(why) => reasons::write(&(**why).clone().into()),
+            Self::ExplainedInDetail(why) => reasons::write(why),
             Self::Output(output) => named::encode(&**output),
             Self::Inputs(page) => named::encode(&**page),
             Self::ReadAt { index, reply } => reads::put_index(*index, &reply.body()),
@@ -388,6 +396,7 @@ impl Reply {
                 | Self::Watched(_)
                 | Self::Crons { .. }
                 | Self::Explained(_)
+                | Self::ExplainedInDetail(_)
                 | Self::Output(_)
                 | Self::Inputs(_)
                 | Self::ReadAt { .. }
@@ -660,7 +669,8 @@ struct CronsOut<'a> {
 #[derive(Deserialize)]
 struct CronsBody {
     #[serde(deserialize_with = "list")]
-    crons: Vec<CronView>,
+    #[expect(clippy::vec_box, reason = "a page of short crons exceeds the decoder's allowance")]
+    crons: Vec<Box<CronView>>,
     #[serde(default)]
     more: bool,
 }

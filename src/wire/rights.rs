@@ -214,6 +214,9 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
     match reply {
         Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(no_job(job.id)),
         Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
+        Reply::ExplainedInDetail(why) if !pass.is_for(&why.plain.queue) => {
+            Reply::Refused(no_job(why.plain.id))
+        }
         Reply::Waited(results) => {
             let seen = results.into_iter();
             let seen = seen.map(|it| {

@@ -20,12 +20,15 @@ pub(crate) fn expects(request: &Request, reply: &Reply) -> bool {
         (_, Reply::Refused(_)) => true,
         (Request::By { request, .. }, reply) => expects(request, reply),
         (Request::ReadAt { read, .. }, Reply::ReadAt { reply, .. }) => expects(read, reply),
-        (Request::ReadAt { read, .. }, reply @ Reply::Explained(_)) => expects(read, reply),
+        (Request::ReadAt { read, .. }, Reply::Explained(_) | Reply::ExplainedInDetail(_)) => {
+            expects(read, reply)
+        }
         (Request::ReadAt { .. }, _) | (_, Reply::ReadAt { .. }) => false,
         _ if request.call().reply != reply.kind() => false,
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => is_of(job, submitted),
         (Request::GetJob { id }, Reply::Job(job)) => *id == job.id,
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
+        (Request::WhyJob { id }, Reply::ExplainedInDetail(it)) => *id == it.plain.id,
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()
                 && jobs.iter().zip(results).all(|(job, result)| {

@@ -1,5 +1,7 @@
 //! The reasons why a job is in its current state, and the sentences that `raftq why` prints.
 
+pub(crate) mod details;
+
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
@@ -135,13 +137,13 @@ pub enum Reason {
         /// Their total slots.
         slots: u64,
     },
-    /// Other jobs with the same queue, group, kind and tags are ahead of this job.
+    /// Other jobs of the queue are ahead of this job.
     Behind {
         /// This job's priority.
         priority: u8,
-        /// Earlier jobs with the same priority.
+        /// Earlier jobs with the same priority, group, kind and tags.
         ahead: u64,
-        /// Jobs with a higher priority.
+        /// Jobs of any group that have a higher priority and compete with this job.
         higher: u64,
         /// Whether counting stopped early, so that the counts are lower bounds.
         is_more: bool,
@@ -203,6 +205,7 @@ pub enum Reason {
 const ATTEMPT_STOPPING: &str = "attempt_stopping";
 const BATCH_FAILED: &str = "batch_failed";
 const WORKERS_STOPPING: &str = "workers_stopping";
+pub(crate) const DEADLOCK: &str = "deadlock";
 pub(crate) const KEY_IN_USE: &str = "unique_key_in_use";
 pub(crate) const GROUP_HELD: &str = "group_held";
 pub(crate) const GROUP_ORDER: &str = "group_order";
@@ -211,7 +214,8 @@ pub(crate) const GROUP_RATE: &str = "group_rate";
 pub(crate) const GROUP_TAG_LIMIT: &str = "group_tag_limit";
 
 /// The names of the [`Reason::Other`] reasons that prevent an assignment.
-const BLOCKING: [&str; 9] = [
+const BLOCKING: [&str; 10] = [
+    DEADLOCK,
     ATTEMPT_STOPPING,
     BATCH_FAILED,
     WORKERS_STOPPING,

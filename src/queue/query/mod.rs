@@ -5,5 +5,7 @@ mod inputs;
 pub mod list;
 mod summaries;
 pub mod why;
+mod why_ahead;
+mod why_deadlock;
 mod why_groups;
 mod why_slots;

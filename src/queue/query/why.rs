@@ -1,14 +1,15 @@
 //! Explains a job's status from the replicated state.
 
 use crate::jobs::job::Status;
+use crate::jobs::reason::details::{DetailedExplanation, DetailedReason, Details};
 use crate::jobs::reason::{Chosen, Explanation, KEY_IN_USE, Reason};
 use crate::queue::apply::retries::{GIVEN_BACK, INTERRUPTION_MS_MIN};
 use crate::queue::apply::stopping_attempts::StoppingAttempt;
-use crate::queue::index::ready_lines::{Class, Lane, Work};
+use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::why_slots::{AHEAD_LEAVES_MAX, Shortage};
+use crate::queue::query::why_slots::Shortage;
 use crate::queue::queues::Queue;
 use crate::types::{JobId, Tag};
 
@@ -18,22 +19,29 @@ impl Machine {
     /// worker and part of a ready line.
     #[must_use]
     pub fn why(&self, id: JobId) -> Option<Explanation> {
+        self.why_in_detail(id).map(|why| why.plain)
+    }
+
+    /// Like [`Machine::why`], with the details of every reason.
+    pub(crate) fn why_in_detail(&self, id: JobId) -> Option<DetailedExplanation> {
         let job = self.jobs.get(&id)?;
+        let interrupted = plain(interrupted(job));
         let reasons = match job.status {
-            Status::Pending => self.waits_for(job).into_iter().chain(interrupted(job)).collect(),
-            Status::Running => running(job).into_iter().chain(interrupted(job)).collect(),
+            Status::Pending => self.waits_for(job).into_iter().chain(interrupted).collect(),
+            Status::Running => plain(running(job)).into_iter().chain(interrupted).collect(),
             Status::Completed | Status::Failed | Status::Cancelled => {
-                ended(job).into_iter().chain(self.stopping.get(id).map(stopping)).collect()
+                plain(ended(job)).into_iter().chain(self.stopping.get(id).map(stopping)).collect()
             }
         };
-        Some(Explanation {
+        let explanation = Explanation {
             id,
             queue: job.queue.clone(),
             status: job.status,
             now_ms: self.now,
             index: self.applied,
-            reasons,
-        })
+            reasons: Vec::new(),
+        };
+        Some(DetailedExplanation::new(explanation, reasons))
     }
 
     /// Captures the state of the candidates for an assignment.
@@ -48,14 +56,15 @@ impl Machine {
 
     /// Returns all reasons why a job is pending. The list starts with the reasons that a free slot
     /// would not fix.
-    fn waits_for(&self, job: &Job) -> Vec<Reason> {
+    fn waits_for(&self, job: &Job) -> Vec<DetailedReason> {
         let known = self.indexes.queues().get(&job.queue);
         let rules = known.and_then(|queue| queue.rules.as_deref()).copied().unwrap_or_default();
         let running = known.map_or(0, Queue::active);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
         let rate = rules.wakes_ms().zip(rules.rate);
         let (lack, full) = match self.offer_for(job) {
-            Offer::None(reason) => (Some(reason), None),
+            Offer::None(reason) => (Some(reason.into()), None),
+            Offer::Stopping(workers) => (Some(workers_stopping(workers)), None),
             Offer::Full(reason) => (None, Some(reason)),
             Offer::Free => (None, None),
         };
@@ -67,37 +76,39 @@ impl Machine {
             group_limit: group_limit.is_some(),
         };
         let found = [
-            time(job),
+            self.deadlock(job),
+            plain(time(job)),
             self.prerequisites(job),
             batch(job),
             self.stopping.blocker_of(job).or(self.stopping.in_batch(job.id)).map(stopping),
             self.key_user(job).map(key_in_use),
-            rules.paused_ms.map(|since_ms| Reason::Paused { since_ms }),
+            rules.paused_ms.map(|since_ms| Reason::Paused { since_ms }.into()),
             lack,
             self.group_hold(job),
             self.group_order(job),
             self.group_tag_limit(job),
             group_limit,
             self.group_rate(job),
-            limit.map(|limit| Reason::AtLimit { running, limit }),
-            rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }),
-            full,
+            limit.map(|limit| Reason::AtLimit { running, limit }.into()),
+            rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }.into()),
+            plain(full),
             self.waiting_holders(job, shortage),
-            self.behind(job),
+            plain(self.behind(job, shortage)),
             self.turn(job, shortage),
         ];
-        let mut reasons: Vec<Reason> = found.into_iter().flatten().collect();
-        if !reasons.iter().any(|it| it.holds() || matches!(it, Reason::Behind { .. })) {
-            reasons.push(Reason::Next);
+        let mut reasons: Vec<DetailedReason> = found.into_iter().flatten().collect();
+        if !reasons.iter().any(|it| it.reason.holds() || matches!(it.reason, Reason::Behind { .. }))
+        {
+            reasons.push(Reason::Next.into());
         }
         let expires = job.extra.as_ref().and_then(|extra| extra.expires_ms);
-        reasons.extend(expires.map(|until_ms| Reason::Expires { until_ms }));
+        reasons.extend(expires.map(|until_ms| Reason::Expires { until_ms }.into()));
         reasons
     }
 
     /// Prefer to report a prerequisite that needs a retry, and otherwise a prerequisite that is
     /// running.
-    fn prerequisites(&self, job: &Job) -> Option<Reason> {
+    fn prerequisites(&self, job: &Job) -> Option<DetailedReason> {
         let waits = job.waits();
         let after = job.options().after.as_slice().iter().enumerate();
         let open: Vec<JobId> =
@@ -110,14 +121,15 @@ impl Machine {
             return Some(stopping(attempt));
         }
         let other = kept(&id);
-        Some(Reason::After {
+        let reason = Reason::After {
             job: id,
             status: other.map(|other| other.status),
             worker: other
                 .filter(|other| other.status == Status::Running)
                 .and_then(|other| other.worker().cloned()),
             more: open.len() as u64 - 1,
-        })
+        };
+        Some(reason.into())
     }
 
     /// Finds out whether any live worker can take a job.
@@ -149,7 +161,7 @@ impl Machine {
         let fitting: Vec<_> =
             fitting.iter().filter(|it| !self.is_worker_draining(&it.id)).collect();
         if fitting.is_empty() {
-            return Offer::None(Reason::workers_stopping(workers));
+            return Offer::Stopping(workers);
         }
         if fitting.iter().any(|worker| worker.is_free()) {
             return Offer::Free;
@@ -160,38 +172,26 @@ impl Machine {
             slots: fitting.iter().map(|worker| u64::from(worker.slots)).sum(),
         })
     }
-
-    /// Counts the jobs of the same queue, group and class that are ahead of this job. Returns
-    /// `None` if the job is not ready, or if [`Machine::group_order`] does the counting.
-    fn behind(&self, job: &Job) -> Option<Reason> {
-        let group = self.group_of(job);
-        if job.is_held() || group.is_some() && self.indexes.group_rules(&job.queue).ordered {
-            return None;
-        }
-        let own = job.lane();
-        let lane_at = |rank| Lane { rank, ..own.clone() };
-        let count = |lane: Lane| match group {
-            Some(group) => group.lines().get(&lane).map(|line| line.jobs.len() as u64),
-            None => self.indexes.lines().get(&lane).map(|line| line.jobs().len() as u64),
-        };
-        let higher = (0..own.rank).map(lane_at).filter_map(count).sum();
-        let (sequence, leaves_max) = (&job.sequence, AHEAD_LEAVES_MAX);
-        let (ahead, is_all) = match group {
-            Some(group) => group.lines().get(&own)?.jobs.count_below(sequence, leaves_max),
-            None => self.indexes.lines().get(&own)?.jobs().count_below(sequence, leaves_max),
-        };
-        let (priority, is_more) = (job.priority(), !is_all);
-        (ahead + higher > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
-    }
 }
 
 /// Whether workers can take a job.
 enum Offer {
     /// No worker could take the job, even if it had a free slot.
     None(Reason),
+    /// All eligible workers, of which there are this many, accept no jobs.
+    Stopping(u64),
     /// The eligible workers have no free slot.
     Full(Reason),
     Free,
+}
+
+fn plain(reason: Option<Reason>) -> Option<DetailedReason> {
+    reason.map(DetailedReason::from)
+}
+
+fn workers_stopping(workers: u64) -> DetailedReason {
+    let details = Details { workers: Some(workers), ..Details::default() };
+    DetailedReason { reason: Reason::workers_stopping(workers), details }
 }
 
 /// Describes a pending retry, or the delay before the first attempt.
@@ -211,25 +211,40 @@ fn time(job: &Job) -> Option<Reason> {
 }
 
 /// Describes the batch that a callback waits for.
-fn batch(job: &Job) -> Option<Reason> {
+fn batch(job: &Job) -> Option<DetailedReason> {
     let members = job.members().filter(|members| !members.released)?;
     let (open, submitted) = (members.open, members.submitted());
     if members.is_done() && members.ended_badly() > 0 {
-        let awaits_retries = job.constraints().awaits_retries;
-        return awaits_retries.then(|| Reason::batch_failed(members.ended_badly(), submitted));
+        let failed = members.ended_badly();
+        return job.constraints().awaits_retries.then(|| DetailedReason {
+            reason: Reason::batch_failed(failed, submitted),
+            details: Details {
+                failed: Some(failed),
+                submitted: Some(submitted),
+                ..Details::default()
+            },
+        });
     }
-    Some(Reason::Batch { open, submitted, is_closed: members.closed })
+    Some(Reason::Batch { open, submitted, is_closed: members.closed }.into())
 }
 
-fn stopping(attempt: &StoppingAttempt) -> Reason {
+fn stopping(attempt: &StoppingAttempt) -> DetailedReason {
     let grace_ms = attempt.deadline_ms.since(attempt.withdrawn_ms);
-    Reason::attempt_stopping(attempt.job, &attempt.worker, grace_ms)
+    DetailedReason {
+        reason: Reason::attempt_stopping(attempt.job, &attempt.worker, grace_ms),
+        details: Details {
+            job: Some(attempt.job),
+            worker: Some(attempt.worker.clone()),
+            timeout_ms: Some(grace_ms),
+            ..Details::default()
+        },
+    }
 }
 
-fn key_in_use(user: JobId) -> Reason {
+fn key_in_use(user: JobId) -> DetailedReason {
     let text =
         format!("It is waiting for job {user}, which has the same unique key and has started.");
-    Reason::Other { name: KEY_IN_USE.into(), text }
+    DetailedReason::other(KEY_IN_USE, text, Details { job: Some(user), ..Details::default() })
 }
 
 fn interrupted(job: &Job) -> Option<Reason> {

@@ -1,32 +1,58 @@
 //! Explains how a pending job's group blocks the job.
 //!
-//! These reasons are [`Reason::Other`], because a new variant would break programs that match on
+//! These reasons are `Reason::Other`, because a new variant would break programs that match on
 //! `Reason`. Their sentences are final, so they give absolute times.
 
 use crate::jobs::job::Status;
 use crate::jobs::queue_rules::in_words;
+use crate::jobs::reason::details::{DetailedReason, Details};
 use crate::jobs::reason::{
-    GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, GROUP_TAG_LIMIT, Reason, count,
+    GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, GROUP_TAG_LIMIT, count,
 };
 use crate::queue::index::groups::OFFERS_MAX;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::why_slots::{AHEAD_LEAVES_MAX, NAMED_MAX};
-use crate::types::Millis;
+use crate::types::{JobId, Millis};
+
+/// Maximum number of jobs to examine for one that can end a hold.
+const EXAMINED_MAX: usize = 4096;
 
 impl Machine {
-    pub(super) fn group_hold(&self, job: &Job) -> Option<Reason> {
-        let until = utc(self.group_of(job)?.state().held_until_ms?);
+    pub(super) fn group_hold(&self, job: &Job) -> Option<DetailedReason> {
+        let until_ms = self.group_of(job)?.state().held_until_ms?;
+        let target = self.job_to_end_hold(job);
+        let advice = match target {
+            Some(it) if it.held_ms().is_none() => {
+                format!("To end the hold: raftq run-now {}", it.id)
+            }
+            Some(it) => format!("To end the hold and a retry delay: raftq run-now {}", it.id),
+            None => "Ending the hold would start a scheduled job early.".into(),
+        };
         let text = format!(
-            "is on hold until {until}, at the request of a failed attempt. To end the hold: raftq \
-             run-now {}",
-            job.id
+            "is on hold until {}, at the request of a failed attempt. {advice}",
+            utc(until_ms)
         );
-        about_group(GROUP_HELD, job, &text)
+        let details =
+            Details { until_ms: Some(until_ms), job: target.map(|it| it.id), ..Details::default() };
+        about_group(GROUP_HELD, job, &text, details)
+    }
+
+    /// Finds a job of the group for `run-now`, which also skips that job's own delay. Prefers a job
+    /// without a delay, then one that waits for a retry. Never returns a job before its start time.
+    pub(crate) fn job_to_end_hold<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
+        let lines = self.group_of(job)?.lines();
+        let candidates = || {
+            let ready = lines.iter().filter_map(|line| line.jobs.get_min());
+            let others = ready.chain(lines.order().iter()).take(EXAMINED_MAX);
+            std::iter::once(job).chain(others.filter_map(|(_, id)| Some(&**self.jobs.get(id)?)))
+        };
+        let is_due = |it: &&Job| it.start_ms().is_none_or(|at| at <= self.now);
+        candidates().find(|it| it.held_ms().is_none()).or_else(|| candidates().find(is_due))
     }
 
     /// Counts the earlier pending jobs of an ordered group, and says what the first one waits for.
-    pub(super) fn group_order(&self, job: &Job) -> Option<Reason> {
+    pub(super) fn group_order(&self, job: &Job) -> Option<DetailedReason> {
         let order = self.group_of(job)?.lines().order();
         if !self.indexes.group_rules(&job.queue).ordered {
             return None;
@@ -45,11 +71,18 @@ impl Machine {
             count(ahead, "job is", "jobs are"),
             first.id
         );
-        about_group(GROUP_ORDER, job, &text)
+        let details = Details {
+            ahead: Some(ahead),
+            is_more: Some(!is_all),
+            job: Some(first.id),
+            until_ms: first.held_ms(),
+            ..Details::default()
+        };
+        about_group(GROUP_ORDER, job, &text, details)
     }
 
     /// Explains that a ready job's lane is beyond the lanes that its group offers.
-    pub(super) fn group_tag_limit(&self, job: &Job) -> Option<Reason> {
+    pub(super) fn group_tag_limit(&self, job: &Job) -> Option<DetailedReason> {
         let group = self.group_of(job)?;
         let is_ordered = self.indexes.group_rules(&job.queue).ordered;
         if is_ordered || job.is_held() || group.considers(&job.lane()) {
@@ -61,11 +94,16 @@ impl Machine {
              other jobs, or cancel them.",
             group.lines().count()
         );
-        about_group(GROUP_TAG_LIMIT, job, &text)
+        let details = Details {
+            combinations: Some(group.lines().count() as u64),
+            limit: u32::try_from(OFFERS_MAX).ok(),
+            ..Details::default()
+        };
+        about_group(GROUP_TAG_LIMIT, job, &text, details)
     }
 
     /// Names the attempts that fill the group's limit.
-    pub(super) fn group_limit(&self, job: &Job) -> Option<Reason> {
+    pub(super) fn group_limit(&self, job: &Job) -> Option<DetailedReason> {
         let group = self.group_of(job)?;
         let (active, limit) = (group.active(), self.indexes.group_rules(&job.queue).limit?);
         if active < u64::from(limit) {
@@ -79,11 +117,12 @@ impl Machine {
         let stopping =
             stopping.filter(|it| it.queue == job.queue && it.group.as_ref() == job.group());
         let stopping = stopping.map(|attempt| match self.status_of(attempt.job) {
-            Some(Status::Cancelled) => format!("{} (cancelled, still stopping)", attempt.job),
-            Some(_) | None => format!("{} (still stopping)", attempt.job),
+            Some(Status::Cancelled) => (attempt.job, " (cancelled, still stopping)"),
+            Some(_) | None => (attempt.job, " (still stopping)"),
         });
-        let holders = running.map(|other| other.id.to_string()).chain(stopping);
-        let mut holders: Vec<String> = holders.take(NAMED_MAX).collect();
+        let holders = running.map(|other| (other.id, "")).chain(stopping).take(NAMED_MAX);
+        let (jobs, mut holders): (Vec<JobId>, Vec<String>) =
+            holders.map(|(id, state)| (id, format!("{id}{state}"))).unzip();
         if let unnamed @ 1.. = active.saturating_sub(holders.len() as u64) {
             holders.push(format!("{unnamed} more"));
         }
@@ -91,24 +130,34 @@ impl Machine {
             "is at its limit: {active} of {limit} jobs are running: {}.",
             holders.join(", ")
         );
-        about_group(GROUP_AT_LIMIT, job, &text)
+        let details = Details {
+            running: Some(active),
+            limit: Some(limit),
+            jobs: Some(jobs),
+            ..Details::default()
+        };
+        about_group(GROUP_AT_LIMIT, job, &text, details)
     }
 
-    pub(super) fn group_rate(&self, job: &Job) -> Option<Reason> {
+    pub(super) fn group_rate(&self, job: &Job) -> Option<DetailedReason> {
         let state =
             self.group_of(job)?.state().under(self.indexes.group_rules(&job.queue), self.now);
-        let (rate, next) = (state.rules.rate?, utc(state.next_start_ms()?));
+        let (rate, until_ms) = (state.rules.rate?, state.next_start_ms()?);
+        let next = utc(until_ms);
         let text = format!(
             "starts at most {} in {}; the next starts at {next}.",
             count(u64::from(rate.count), "job", "jobs"),
             in_words(rate.per_ms)
         );
-        about_group(GROUP_RATE, job, &text)
+        let details = Details { until_ms: Some(until_ms), rate: Some(rate), ..Details::default() };
+        about_group(GROUP_RATE, job, &text, details)
     }
 }
 
-fn about_group(name: &str, job: &Job, predicate: &str) -> Option<Reason> {
-    Some(Reason::Other { name: name.into(), text: format!("Group '{}' {predicate}", job.group()?) })
+fn about_group(name: &str, job: &Job, predicate: &str, details: Details) -> Option<DetailedReason> {
+    let group = job.group()?;
+    let details = Details { group: Some(group.clone()), ..details };
+    Some(DetailedReason::other(name, format!("Group '{group}' {predicate}"), details))
 }
 
 /// Formats a time as in `2026-11-27T10:00:00Z`, rounded up to a second.

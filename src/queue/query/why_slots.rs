@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::jobs::reason::{Reason, count};
+use crate::jobs::reason::count;
+use crate::jobs::reason::details::{DetailedReason, Details};
 use crate::queue::index::ready_lines::{Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
@@ -46,7 +47,7 @@ impl Machine {
     ///
     /// The caller's token may be limited to this job's queue. A job of another queue is therefore
     /// named only if it waits for this job.
-    pub(super) fn waiting_holders(&self, job: &Job, shortage: Shortage) -> Option<Reason> {
+    pub(super) fn waiting_holders(&self, job: &Job, shortage: Shortage) -> Option<DetailedReason> {
         if !(shortage.workers || shortage.queue_limit || shortage.group_limit) {
             return None;
         }
@@ -61,14 +62,17 @@ impl Machine {
                 || shortage.group_limit && is_sibling && holder.group() == job.group();
             total += u64::from(holds_slot);
             if holds_slot && awaited.id == job.id {
-                named.insert(0, format!("job {} waits for this job", holder.id));
+                named.insert(0, (holder.id, "this job".to_owned()));
             } else if holds_slot && is_sibling && awaited.queue == job.queue {
-                named.push(format!("job {} waits for {}", holder.id, awaited.id));
+                named.push((holder.id, awaited.id.to_string()));
             } else if holds_slot && is_sibling {
-                named.push(format!("job {} waits for a job of another queue", holder.id));
+                named.push((holder.id, "a job of another queue".into()));
             }
             named.truncate(NAMED_MAX);
         }
+        let jobs = Some(named.iter().map(|(id, _)| *id).collect());
+        let named: Vec<_> =
+            named.iter().map(|(id, it)| format!("job {id} waits for {it}")).collect();
         let examples =
             if named.is_empty() { String::new() } else { format!(": {}", named.join("; ")) };
         let text = format!(
@@ -76,11 +80,12 @@ impl Machine {
              can start: add slots, or use --after instead of waiting inside a job.",
             count(total, "running job holds a slot", "running jobs hold slots")
         );
-        (total > 0).then(|| Reason::Other { name: HOLDERS_WAITING.into(), text })
+        let details = Details { running: Some(total), jobs, ..Details::default() };
+        (total > 0).then(|| DetailedReason::other(HOLDERS_WAITING, text, details))
     }
 
     /// Counts the other groups and queues whose turn comes before this job's.
-    pub(super) fn turn(&self, job: &Job, shortage: Shortage) -> Option<Reason> {
+    pub(super) fn turn(&self, job: &Job, shortage: Shortage) -> Option<DetailedReason> {
         let is_contended = shortage.workers || shortage.queue_limit || shortage.queue_rate;
         if self.level < Level::GROUPS || !is_contended || job.is_held() {
             return None;
@@ -96,9 +101,16 @@ impl Machine {
             (queues > 0).then(|| count(queues, "other queue", "other queues")),
         ];
         let ahead: Vec<String> = ahead.into_iter().flatten().collect();
-        let at_least = if has_all_groups && has_all_queues { "" } else { "at least " };
+        let is_more = !(has_all_groups && has_all_queues);
+        let at_least = if is_more { "at least " } else { "" };
         let text = format!("It is waiting for its turn, behind {at_least}{}.", ahead.join(" and "));
-        (!ahead.is_empty()).then(|| Reason::Other { name: TURN.into(), text })
+        let details = Details {
+            groups: Some(groups),
+            queues: Some(queues),
+            is_more: Some(is_more),
+            ..Details::default()
+        };
+        (!ahead.is_empty()).then(|| DetailedReason::other(TURN, text, details))
     }
 
     /// Counts the groups that are ahead of a ready job in its line. The jobs without a group count

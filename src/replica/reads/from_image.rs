@@ -37,7 +37,7 @@ const LIST_JOBS_DEFAULT: usize = 100;
 /// Responds to a request that needs only an image.
 #[must_use]
 pub fn answer(machine: &Machine, request: &Request) -> Reply {
-    answer_for(machine, request, None)
+    answer_for(machine, request, None).without_details()
 }
 
 /// Like [`answer`], but a wait treats the jobs outside the queues of `pass` as unknown. The caller
@@ -79,8 +79,8 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             }
         }
         Request::WaitJobs { ids, .. } => waited_for(machine, ids, pass),
-        Request::WhyJob { id } => match machine.why(*id) {
-            Some(explanation) => Reply::Explained(Box::new(explanation)),
+        Request::WhyJob { id } => match machine.why_in_detail(*id) {
+            Some(explanation) => Reply::explained(explanation),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
         Request::ReadAt { read, .. } => read_at(machine, answer_for(machine, read, pass)),
@@ -134,7 +134,7 @@ fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
 /// unchanged.
 #[must_use]
 pub fn read_at(machine: &Machine, reply: Reply) -> Reply {
-    if matches!(reply, Reply::Refused(_) | Reply::Explained(_)) {
+    if matches!(reply, Reply::Refused(_) | Reply::Explained(_) | Reply::ExplainedInDetail(_)) {
         return reply;
     }
     Reply::ReadAt { index: machine.applied_index(), reply: Box::new(reply) }

@@ -144,11 +144,11 @@ pub(super) async fn why(mut call: Call) -> Result<Read<WhyShape>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, move |machine| {
-        let why = machine.why(id).filter(|why| call.pass.is_for(&why.queue));
+        let why = machine.why_in_detail(id).filter(|why| call.pass.is_for(&why.plain.queue));
         let why = why.ok_or_else(|| no_such_job(machine, id))?;
         // A historical read uses the log's clock.
         let is_past = matches!(consistency, Consistency::AtIndex(_));
-        Ok(WhyShape::from(&if is_past { why } else { why.as_of(clock::wall()) }))
+        Ok(WhyShape::new(&if is_past { why } else { why.with_time(clock::wall()) }))
     })
     .await
 }

@@ -29,4 +29,5 @@ mod stopping_slots;
 mod support;
 mod unique;
 mod why;
+mod why_groups;
 mod workers;

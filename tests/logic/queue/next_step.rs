@@ -14,7 +14,7 @@ use super::groups::{NONE, rig, with};
 use super::support::{Rig, id, update};
 
 impl Rig {
-    fn fail(&mut self, number: u64, next: NextStep) {
+    pub(super) fn fail(&mut self, number: u64, next: NextStep) {
         let report = AttemptReport::new(update(number, self.fence(number), false), next);
         let outcome = self.apply(Command::ReportAttempts(vec![report]));
         assert_eq!(outcome, Outcome::Updated(vec![UpdateOutcome::Applied]));

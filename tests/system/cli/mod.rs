@@ -19,3 +19,4 @@ mod sim;
 mod tutorial;
 mod waiting;
 mod why;
+mod why_groups;

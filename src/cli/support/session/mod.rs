@@ -176,6 +176,16 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Failure> {
+        self.read_in_detail(read, consistency)
+            .map(|(reply, index)| (reply.without_details(), index))
+    }
+
+    /// Like [`Session::read`], but the response may be [`Reply::ExplainedInDetail`].
+    pub(in crate::cli) fn read_in_detail(
+        &self,
+        read: Request,
+        consistency: Option<Consistency>,
+    ) -> Result<(Reply, Option<Index>), Failure> {
         self.told_read(self.send_read(read, consistency), consistency)
     }
 
@@ -198,7 +208,8 @@ impl Session {
         read: Request,
         consistency: Option<Consistency>,
     ) -> Result<(Reply, Option<Index>), Error> {
-        let options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
+        let mut options = CallOptions::timeout(self.timeout.unwrap_or(REQUEST_TIME));
+        options.keeps_details = true;
         let Some(consistency) = consistency else {
             return self.client.call(read, options).map(told_index);
         };

@@ -102,9 +102,11 @@ fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &Reason) -> Markup 
             confirmed(frame, "Close batch", "close", &[("id", &job.id.to_string())])
         }
         Reason::Closed { .. } => resume_workers(seen, frame, job),
-        Reason::Other { name, .. } if name == GROUP_HELD => {
-            button(frame, "End hold", "run-now", &[("id", &job.id.to_string())])
-        }
+        Reason::Other { name, .. } if name == GROUP_HELD => html! {
+            @if let Some(target) = seen.machine.job_to_end_hold(job) {
+                (button(frame, "End hold", "run-now", &[("id", &target.id.to_string())]))
+            }
+        },
         Reason::Other { name, .. }
             if [GROUP_AT_LIMIT, GROUP_ORDER, GROUP_RATE].contains(&&**name) =>
         {
