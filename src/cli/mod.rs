@@ -43,7 +43,7 @@ pub use crate::compat::cli::*;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand};
 
 use crate::cli::backup::BackupArgs;
 use crate::cli::backup::recover::{RecoverArgs, run as recover};
@@ -245,7 +245,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Runs a subcommand, and returns its exit code.
-fn dispatch(cli: &Cli, partial: bool) -> Result<u8, Failure> {
+fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
     let (json, out) = (cli.global.json, &mut Out::stdout());
     let session = || open_in_job(cli).map_or_else(|| open(cli), Ok);
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
@@ -268,7 +268,9 @@ fn dispatch(cli: &Cli, partial: bool) -> Result<u8, Failure> {
         #[cfg(feature = "tls")]
         Verb::Cert(args) => cert::run(args, out),
         Verb::Cluster(args) => cluster::run(args, &session()?, out),
-        Verb::Cron(args) => cron::run(args, &session()?, out),
+        Verb::Cron(args) => {
+            cron::run_with(args, cron::import::on_failure(matches), &session()?, out)
+        }
         Verb::Dead(args) => dead::run(args, &session()?, out),
         Verb::Doctor(args) => doctor::run(args, json, out),
         Verb::Get(args) => jobs::get(args, &session()?, out),
@@ -280,7 +282,10 @@ fn dispatch(cli: &Cli, partial: bool) -> Result<u8, Failure> {
         Verb::Progress(args) => progress_and_result::progress(args, &session()?),
         Verb::Queue(args) => queues::run(args, &session()?, out),
         Verb::Recover(args) => recover(args, json, out),
-        Verb::Result(args) => progress_and_result::result_with(args, partial, &session()?, out),
+        Verb::Result(args) => {
+            let partial = progress_and_result::wants_partial(matches);
+            progress_and_result::result_with(args, partial, &session()?, out)
+        }
         Verb::RetryAfter(args) => delays::retry_after(args, &session()?),
         Verb::RunNow(args) => delays::run_now(args, &session()?, out),
         Verb::Service(verb) => {

@@ -6,14 +6,14 @@ use std::process::ExitCode;
 
 use async_global_executor::{GlobalExecutorConfig, init_with_config};
 use clap::error::{ContextKind, ErrorKind};
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use crate::cli::config::flags;
 #[cfg(feature = "tls")]
 use crate::cli::node::join;
 use crate::cli::support::container_init;
 use crate::cli::support::exit::{Exit, Failure, narrate};
-use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help, progress_and_result};
+use crate::cli::{Cli, GROUPS, Verb, backup, dispatch, help};
 use crate::worker::guard::reset_inherited_signals;
 
 /// Runs the program with these arguments (the first is its own name).
@@ -33,13 +33,13 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(failure.exit.code());
         }
     };
-    let (cli, partial) = match parse(args) {
+    let (cli, matches) = match parse(args) {
         Ok(parsed) => parsed,
         Err(error) => return ExitCode::from(report_parse_error(&error).code()),
     };
     start_logging(log_level(&cli.verb));
     limit_executor(&cli.verb);
-    let code = match dispatch(&cli, partial) {
+    let code = match dispatch(&cli, &matches) {
         Ok(code) => code,
         // In `raftq list | head -1`, the reader has closed the pipe on purpose.
         Err(failure) if failure.is_unread && is_shown(&cli.verb) => Exit::Ok.code(),
@@ -72,12 +72,11 @@ fn limit_executor(verb: &Verb) {
     }
 }
 
-/// Parses a command line. The flag is true for `result --partial`.
-fn parse(args: Vec<OsString>) -> Result<(Cli, bool), clap::Error> {
-    let mut matches = help::grouped(Cli::command(), &GROUPS).try_get_matches_from(args)?;
-    let partial = progress_and_result::wants_partial(&matches);
-    let cli = Cli::from_arg_matches_mut(&mut matches);
-    Ok((cli.map_err(|error| error.format(&mut Cli::command()))?, partial))
+/// Parses a command line. The matches have the flags that are not fields of [`Cli`].
+fn parse(args: Vec<OsString>) -> Result<(Cli, ArgMatches), clap::Error> {
+    let matches = help::grouped(Cli::command(), &GROUPS).try_get_matches_from(args)?;
+    let cli = Cli::from_arg_matches(&matches);
+    Ok((cli.map_err(|error| error.format(&mut Cli::command()))?, matches))
 }
 
 /// Returns whether a subcommand only displays data. Losing such output is harmless.

@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::format::json::SetupShape;
 use crate::format::number::Number;
 use crate::format::schedule;
-use crate::jobs::cron::{CronView, Missed};
+use crate::jobs::cron::{CronOutcome, CronView, Missed};
 use crate::jobs::job::{Body, Status};
 use crate::jobs::options::Options;
 use crate::types::{CronName, JobId, Millis, QueueName};
@@ -30,6 +30,12 @@ pub struct CronShape<'a> {
     last_job: Option<String>,
     last_error: Option<&'a str>,
     last_outcome: Option<OutcomeShape>,
+    /// When a job last completed.
+    last_success_ms: Option<Number>,
+    /// Set if the cron has stalled: the time since which no job has finished.
+    stalled_since_ms: Option<Number>,
+    /// How the `on-failure` command last ended.
+    on_failure_outcome: Option<OutcomeShape>,
     fired: Number,
     skipped: Number,
     missed_count: Number,
@@ -58,6 +64,18 @@ struct OutcomeShape {
     exit_code: Option<i32>,
     /// The number of consecutive failed jobs.
     failures: Number,
+}
+
+impl From<CronOutcome> for OutcomeShape {
+    fn from(it: CronOutcome) -> Self {
+        Self {
+            job: it.job.to_string(),
+            status: it.status.as_str(),
+            finished_ms: Number(it.finished_ms.0),
+            exit_code: it.exit_code,
+            failures: Number(it.failures),
+        }
+    }
 }
 
 /// The output of `cron add`.
@@ -123,13 +141,10 @@ impl<'a> From<&'a CronView> for CronShape<'a> {
             last_slot_ms: number(cron.last_slot_ms),
             last_job: cron.last_job.map(|id| id.to_string()),
             last_error: cron.last_error.as_deref(),
-            last_outcome: cron.last_outcome().map(|it| OutcomeShape {
-                job: it.job.to_string(),
-                status: it.status.as_str(),
-                finished_ms: Number(it.finished_ms.0),
-                exit_code: it.exit_code,
-                failures: Number(it.failures),
-            }),
+            last_outcome: cron.last_outcome().map(OutcomeShape::from),
+            last_success_ms: number(cron.last_success_ms()),
+            stalled_since_ms: number(cron.stalled_since_ms()),
+            on_failure_outcome: cron.on_failure_outcome().map(OutcomeShape::from),
             fired: Number(cron.fired),
             skipped: Number(cron.skipped),
             missed_count: Number(cron.missed_count()),

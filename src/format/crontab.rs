@@ -193,9 +193,8 @@ impl Reader<'_> {
         variable_fault(name, value).map_or(Ok(()), Err)?;
         let note = match name {
             "MAILTO" if !value.is_empty() => Some(
-                "no mail is sent: output is stored with each job. For mail about failures, put \
-                 `# options: --on-failure 'mail -s \"$RAFTQ_CRON failed\" \"$MAILTO\"'` \
-                 above a line",
+                "no mail is sent: output is stored with each job. For mail about failures, add \
+                 --on-failure 'mail -s \"$RAFTQ_CRON failed\" \"$MAILTO\"'",
             ),
             "TZ" => Some("TZ affects only the commands: use CRON_TZ or --tz for the schedules"),
             _ if OF_THE_DAEMON.contains(&name) => {

@@ -169,12 +169,13 @@ pub struct JobOptions {
     #[serde(alias = "keep_output", deserialize_with = "said")]
     pub keep_output: Option<OutputSize>,
 
-    /// Run this shell command whenever a job of the cron has failed. Its stdin is the job's error
-    /// and output, and RAFTQ_CRON, RAFTQ_SLOT and RAFTQ_FAILED_JOB are set.
+    /// Run this shell command whenever a job of the cron has failed, and once if the cron stalls.
+    /// Its stdin is the job's error and output, and RAFTQ_CRON, RAFTQ_SLOT and RAFTQ_FAILED_JOB
+    /// are set.
     #[arg(long, value_name = "SHELL_COMMAND", hide = true)]
     #[serde(alias = "on_failure")]
     #[schemars(description = "Only for a cron: a shell command that runs whenever one of its \
-        jobs has failed.")]
+        jobs has failed, and once if it stalls.")]
     pub on_failure: Option<String>,
 
     /// Working directory on the node that runs the command. A dot (.) means your current directory

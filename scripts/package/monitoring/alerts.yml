@@ -199,6 +199,30 @@ groups:
           summary: "The last job of the cron {{ $labels.cron }} has failed."
           description: See raftq list --cron NAME --newest.
 
+      - alert: RaftqCronStalled
+        expr: max by (job, cron) (raftq_cron_stalled) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cron {{ $labels.cron }} has stalled: its jobs no longer finish or start."
+          description: See raftq cron show NAME, and raftq why for its unfinished job.
+
+      - alert: RaftqCronLosesSlots
+        expr: max by (job, cron) (raftq_cron_consecutive_lost_slots) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last slot of the cron {{ $labels.cron }} produced no job."
+          description: See raftq cron show NAME. To run it now, use raftq cron trigger NAME.
+
+      - alert: RaftqCronOnFailureFails
+        expr: max by (job, cron) (raftq_cron_on_failure_errors) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The on-failure command of the cron {{ $labels.cron }} has failed."
+          description: See raftq cron show NAME. Correct the command, or retry its job.
+
       - alert: RaftqFailedJobsDropped
         expr: sum by (job) (increase(raftq_dead_dropped_total[1h])) > 0
         labels: {severity: warning}

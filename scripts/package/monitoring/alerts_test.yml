@@ -304,6 +304,36 @@ tests:
         eval_time: 14m
         exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
 
+  - name: RaftqCronStalled
+    interval: 1m
+    input_series:
+      - {series: 'raftq_cron_stalled{job="raftq-bad",cron="backup"}', values: 0x5 1x10}
+      - {series: 'raftq_cron_stalled{job="raftq-good",cron="backup"}', values: 1x10 0x5}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqCronStalled",alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqCronLosesSlots
+    interval: 1m
+    input_series:
+      - {series: 'raftq_cron_consecutive_lost_slots{job="raftq-bad",cron="backup"}', values: 0x5 1x40}
+      - {series: 'raftq_cron_consecutive_lost_slots{job="raftq-good",cron="backup"}', values: 1x20 0 1x25}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqCronLosesSlots",alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqCronOnFailureFails
+    interval: 1m
+    input_series:
+      - {series: 'raftq_cron_on_failure_errors{job="raftq-bad",cron="backup"}', values: 0x5 1x10}
+      - {series: 'raftq_cron_on_failure_errors{job="raftq-good",cron="backup"}', values: 1x10 0x5}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqCronOnFailureFails",alertstate="firing"})
+        eval_time: 14m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
   - name: RaftqFailedJobsDropped
     interval: 1m
     input_series:

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use clap::Args;
 use clap::builder::BoolishValueParser;
+use clap::{Arg, ArgMatches, Args};
 use serde::Serialize;
 
 use crate::cli::cron::matching;
@@ -28,7 +29,7 @@ use crate::format::{new_job, schedule, times};
 use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::Tags;
+use crate::jobs::options::{Tags, on_failure_fault};
 use crate::queue::cron_slots::{Zones, following};
 use crate::types::{CronName, JobId, Millis, QueueName, Tag};
 
@@ -53,7 +54,15 @@ Examples:
 
 /// Options of `cron import` and `cron apply`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = HELP)]
+#[command(
+    after_help = HELP,
+    // This flag is not a field, because existing programs may build this struct with a literal.
+    arg = Arg::new(ON_FAILURE)
+        .long(ON_FAILURE)
+        .value_name("SHELL_COMMAND")
+        .value_parser(failure_command)
+        .help("Run this command when a cron fails or stalls, unless its `# options:` name another")
+)]
 pub struct FileArgs {
     /// The crontab file, or - for stdin.
     #[arg(value_name = "FILE|-")]
@@ -93,6 +102,19 @@ pub struct FileArgs {
     pub tags: Vec<Tag>,
 }
 
+const ON_FAILURE: &str = "on-failure";
+
+fn failure_command(text: &str) -> Result<String, String> {
+    on_failure_fault(text).map_or_else(|| Ok(text.into()), Err)
+}
+
+/// Returns `--on-failure`, if a command line is `cron import` or `cron apply`.
+pub(in crate::cli) fn on_failure(matches: &ArgMatches) -> Option<&str> {
+    let ("cron", cron) = matches.subcommand()? else { return None };
+    let ("import" | "apply", file) = cron.subcommand()? else { return None };
+    file.get_one::<String>(ON_FAILURE).map(String::as_str)
+}
+
 /// Options of `cron apply`.
 #[derive(Clone, Debug, Args)]
 pub struct ApplyArgs {
@@ -110,8 +132,13 @@ pub struct ApplyArgs {
 }
 
 /// Runs `cron import`, which never changes or removes a cron.
-pub(super) fn import(args: &FileArgs, session: &Session, out: &mut Out) -> Outcome {
-    let plan = Plan::new(&read(&args.file)?, args, Scope::Nothing, session)?;
+pub(super) fn import(
+    args: &FileArgs,
+    on_failure: Option<&str>,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let plan = Plan::new(&read(&args.file)?, args, on_failure, Scope::Nothing, session)?;
     plan.carry_out(session, out)?;
     if plan.steps.iter().all(|step| matches!(step.action, Action::Set(_))) {
         narrate("raftq: nothing to import: the file has no schedules");
@@ -134,10 +161,15 @@ pub(super) fn import(args: &FileArgs, session: &Session, out: &mut Out) -> Outco
     }
 }
 
-pub(in crate::cli) fn apply(args: &ApplyArgs, session: &Session, out: &mut Out) -> Outcome {
+pub(in crate::cli) fn apply(
+    args: &ApplyArgs,
+    on_failure: Option<&str>,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     let text = read(&args.read.file)?;
-    let mut plan =
-        Plan::new(&text, &args.read, if args.all { Scope::All } else { Scope::Own }, session)?;
+    let scope = if args.all { Scope::All } else { Scope::Own };
+    let mut plan = Plan::new(&text, &args.read, on_failure, scope, session)?;
     stop_at_refusals(plan.refused(), session, out)?;
     let (gone, others) = (plan.without_line(true), plan.without_line(false));
     let lost = [gone.as_slice(), &plan.rewritten].concat();
@@ -224,7 +256,11 @@ enum Parsed {
 }
 
 /// Returns each line's number, content and notes.
-fn parse(text: &str, args: &FileArgs) -> Vec<(usize, Result<Parsed, String>, Vec<String>)> {
+fn parse(
+    text: &str,
+    args: &FileArgs,
+    on_failure: Option<&str>,
+) -> Vec<(usize, Result<Parsed, String>, Vec<String>)> {
     // Check both paths, because either the argument or /etc/crontab itself may be a symbolic link.
     let paths =
         [std::path::absolute(&args.file), args.file.canonicalize()].map(Result::unwrap_or_default);
@@ -239,10 +275,15 @@ fn parse(text: &str, args: &FileArgs) -> Vec<(usize, Result<Parsed, String>, Vec
         queue: args.queue.clone(),
         missed: args.missed,
         tags: (!args.tags.is_empty()).then(|| Tags::new(args.tags.iter().cloned())),
+        on_failure: on_failure.map(|command| Arc::new(command.into())),
         options: None,
     };
     let lines = crontab::parse_with_options(text, users, is_in_cron_d).into_iter();
-    let lines = lines.map(|(Line { number, read, notes }, comment)| {
+    let lines = lines.map(|(Line { number, read, mut notes }, comment)| {
+        if on_failure.is_some() && matches!(&read, Ok(Item::Variable(name)) if name == "MAILTO") {
+            // Do not recommend a flag that is already given.
+            notes.retain(|note| !note.contains(ON_FAILURE));
+        }
         let parsed = read.and_then(|item| match item {
             Item::Variable(name) => Ok(Parsed::Variable(name)),
             Item::Entry(entry) => {
@@ -275,10 +316,11 @@ impl<'a> Plan<'a> {
     fn new(
         text: &str,
         args: &'a FileArgs,
+        on_failure: Option<&str>,
         reach: Scope,
         session: &Session,
     ) -> Result<Self, Failure> {
-        let mut lines = parse(text, args);
+        let mut lines = parse(text, args, on_failure);
         let file = args.file.file_name().filter(|name| *name != "-");
         let file = name_from(&file.map_or("stdin".into(), |name| name.to_string_lossy()));
         let mut plan = Self {

@@ -24,7 +24,7 @@ use crate::format::display::{command_line, moment, or_nothing, plain, quote};
 use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
 use crate::format::{new_job, schedule, times};
-use crate::jobs::cron::{CronChange, CronView, Missed, NewCron, Placing, UTC};
+use crate::jobs::cron::{CronChange, CronOutcome, CronView, Missed, NewCron, Placing, UTC};
 use crate::jobs::cron_spec::Spec;
 use crate::jobs::job::{Body, NewJob};
 use crate::types::{CronName, JobId, Millis, QueueName};
@@ -182,10 +182,20 @@ impl CronArgs {
 }
 
 pub fn run(args: &CronArgs, session: &Session, out: &mut Out) -> Outcome {
+    run_with(args, None, session, out)
+}
+
+/// Runs `cron`. `on_failure` is the flag of `import` and `apply`.
+pub(super) fn run_with(
+    args: &CronArgs,
+    on_failure: Option<&str>,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     match &args.verb {
         CronVerb::Add(args) => add(args, session, out),
-        CronVerb::Import(args) => import::import(args, session, out),
-        CronVerb::Apply(args) => import::apply(args, session, out),
+        CronVerb::Import(args) => import::import(args, on_failure, session, out),
+        CronVerb::Apply(args) => import::apply(args, on_failure, session, out),
         CronVerb::List => list(session, out),
         CronVerb::Show(args) => show(&args.name, session, out),
         CronVerb::Pause(args) => change(&args.name, CronChange::Pause, session, out),
@@ -350,6 +360,8 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         None => String::new(),
     };
     let time = |at: Option<Millis>| at.map(moment).unwrap_or_default();
+    let outcome = |it: CronOutcome| format!("job {} {}", it.job, it.in_words());
+    let stall = |at| format!("no job has finished since {}", moment(at));
     for (key, value) in [
         ("cron", cron.name.to_string()),
         ("spec", cron.spec.clone()),
@@ -366,12 +378,10 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         ("slots", next_slots(&cron.spec, &cron.tz, cron.next_ms).join("; ")),
         ("last slot", time(cron.last_slot_ms)),
         ("last job", cron.last_job.map(|id| id.to_string()).unwrap_or_default()),
-        (
-            "outcome",
-            cron.last_outcome()
-                .map(|it| format!("job {} {}", it.job, it.in_words()))
-                .unwrap_or_default(),
-        ),
+        ("outcome", cron.last_outcome().map(outcome).unwrap_or_default()),
+        ("succeeded", time(cron.last_success_ms())),
+        ("stalled", cron.stalled_since_ms().map(stall).unwrap_or_default()),
+        ("on-failure", cron.on_failure_outcome().map(outcome).unwrap_or_default()),
         ("last error", cron.last_error.clone().unwrap_or_default()),
         ("fired", cron.fired.to_string()),
         ("skipped", cron.skipped.to_string()),

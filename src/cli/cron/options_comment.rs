@@ -28,6 +28,7 @@ pub(in crate::cli) struct Stated {
     pub(in crate::cli) queue: Option<QueueName>,
     pub(in crate::cli) missed: Option<Missed>,
     pub(in crate::cli) tags: Option<Tags>,
+    pub(in crate::cli) on_failure: Option<Arc<String>>,
     /// All other options. A comment replaces all options, so that deleting an option from the
     /// comment takes effect.
     pub(in crate::cli) options: Option<Options>,
@@ -62,15 +63,22 @@ impl Stated {
         let options = asked.options().map_err(|why| wrong(&why))?;
         let options = options.as_deref().unwrap_or(Options::NONE).clone();
         let tags = asked.tags.is_some().then(|| options.tags.clone());
-        Ok(Self { queue, missed, tags, options: Some(options) })
+        Ok(Self {
+            queue,
+            missed,
+            tags,
+            on_failure: options.on_failure.clone(),
+            options: Some(options),
+        })
     }
 
-    /// Uses `defaults` for an unspecified queue, tag list or `missed` setting.
+    /// Uses `defaults` for an unspecified queue, tag list, failure command or `missed` setting.
     pub(in crate::cli) fn or(self, defaults: &Self) -> Self {
         Self {
             queue: self.queue.or_else(|| defaults.queue.clone()),
             missed: self.missed.or(defaults.missed),
             tags: self.tags.or_else(|| defaults.tags.clone()),
+            on_failure: self.on_failure.or_else(|| defaults.on_failure.clone()),
             options: self.options,
         }
     }
@@ -83,6 +91,7 @@ impl Stated {
             options.setup.as_deref().unwrap_or(Setup::NONE).for_payload();
         let setup = Setup { kill_after_ms, ok_codes, final_codes, ..line.clone() };
         let tags = self.tags.as_ref().unwrap_or(&kept.tags).clone();
+        let on_failure = self.on_failure.clone().or_else(|| options.on_failure.clone());
         Settings {
             queue: self
                 .queue
@@ -91,7 +100,12 @@ impl Stated {
                 .cloned()
                 .unwrap_or_default(),
             missed: self.missed.or(known.map(|known| known.missed)).unwrap_or_default(),
-            options: Options::shared(Options { tags, setup: setup.shared(), ..options.clone() }),
+            options: Options::shared(Options {
+                tags,
+                on_failure,
+                setup: setup.shared(),
+                ..options.clone()
+            }),
         }
     }
 }

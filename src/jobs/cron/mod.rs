@@ -1,16 +1,21 @@
 //! Cron definitions, changes and views. A *slot* is one scheduled firing time.
 
+pub(crate) mod health;
+
 use std::str::FromStr;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Serialize, Serializer};
 
+use crate::jobs::cron::health::CronHealth;
 use crate::jobs::cron_spec::{SPEC_BYTES_MAX, Spec};
 use crate::jobs::job::Body;
 use crate::jobs::options::{Options, known};
 use crate::jobs::status::Status;
 use crate::types::{CronName, JobId, Level, Millis, QueueName};
 
+pub use crate::jobs::cron::health::CronOutcome;
 pub use crate::jobs::cron_origin::CronOrigin;
 pub use crate::jobs::options::ON_FAILURE_BYTES_MAX;
 
@@ -31,35 +36,6 @@ pub const LEFT_OUT_MAX: u32 = 1000;
 
 /// Maximum length of a cron's `last_error`.
 pub const CRON_ERROR_BYTES_MAX: usize = 256;
-
-/// How the most recently finished job of a cron ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct CronOutcome {
-    /// The job, which may have been purged since.
-    pub job: JobId,
-    /// The job's final status.
-    pub status: Status,
-    /// When the job finished.
-    pub finished_ms: Millis,
-    /// The number of the cron's jobs that have failed since one last completed.
-    pub failures: u64,
-    /// The command's exit code.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub exit_code: Option<i32>,
-}
-
-impl CronOutcome {
-    /// Describes the outcome, such as `failed with exit code 1 (3 in a row)`.
-    pub(crate) fn in_words(&self) -> String {
-        let mut text = self.status.as_str().to_owned();
-        if self.status == Status::Failed {
-            text.extend(self.exit_code.map(|code| format!(" with exit code {code}")));
-            text.extend((self.failures > 1).then(|| format!(" ({} in a row)", self.failures)));
-        }
-        text
-    }
-}
 
 /// What to do with missed slots. A slot is missed if the cluster has no leader for a minute or
 /// more.
@@ -205,7 +181,7 @@ impl Placing {
 }
 
 /// Slots that produced no job. These slots are counted only at [`Level::CORRECTIONS`] and above.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct LostSlots {
     /// Missed slots that `skipped` does not count. Each sequence of consecutive missed slots adds
@@ -218,12 +194,41 @@ pub struct LostSlots {
     /// The latest slot whose job was rejected.
     pub last_refused_ms: Option<Millis>,
     /// See [`CronView::last_outcome`]. It is kept here because a new field in `CronView` would
-    /// break existing struct literals. Must stay last, because `None` is not serialized.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// break existing struct literals.
     pub last_outcome: Option<CronOutcome>,
+    /// Read it through the methods of [`CronView`]. It is kept here for the same reason.
+    pub health: CronHealth,
+}
+
+/// Snapshots store the fields by position, so only unset fields at the end may be omitted. Earlier
+/// releases need that omission.
+impl Serialize for LostSlots {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let has_health = !self.health.is_empty();
+        let has_outcome = has_health || self.last_outcome.is_some();
+        let count = 4 + usize::from(has_outcome) + usize::from(has_health);
+        let mut fields = serializer.serialize_struct("LostSlots", count)?;
+        fields.serialize_field("left_out", &self.left_out)?;
+        fields.serialize_field("last_missed_ms", &self.last_missed_ms)?;
+        fields.serialize_field("refused", &self.refused)?;
+        fields.serialize_field("last_refused_ms", &self.last_refused_ms)?;
+        if has_outcome {
+            fields.serialize_field("last_outcome", &self.last_outcome)?;
+        }
+        if has_health {
+            fields.serialize_field("health", &self.health)?;
+        }
+        fields.end()
+    }
 }
 
 impl LostSlots {
+    /// Below level 8, a success is known only while it is the last outcome.
+    pub(crate) fn last_success_ms(&self) -> Option<Millis> {
+        let completed = self.last_outcome.filter(|it| it.status == Status::Completed);
+        completed.map(|it| it.finished_ms).or(self.health.last_success_ms)
+    }
+
     /// Returns whether this is the default, which is not serialized.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -250,6 +255,27 @@ impl CronView {
         self.lost.last_outcome
     }
 
+    /// Returns when a job of the cron last completed.
+    #[must_use]
+    pub fn last_success_ms(&self) -> Option<Millis> {
+        self.lost.last_success_ms()
+    }
+
+    /// Returns since when no job has finished, if the cron has stalled: its job hangs or cannot
+    /// start, or its slots are refused. A paused cron is not stalled. Requires
+    /// [`Level::RESILIENCE`].
+    #[must_use]
+    pub fn stalled_since_ms(&self) -> Option<Millis> {
+        let awaited = self.lost.health.awaited?;
+        (awaited.is_stalled && self.paused_ms.is_none()).then_some(awaited.since_ms)
+    }
+
+    /// Returns how the cron's `on_failure` command last ended. Requires [`Level::RESILIENCE`].
+    #[must_use]
+    pub fn on_failure_outcome(&self) -> Option<CronOutcome> {
+        self.lost.health.failure_command
+    }
+
     /// Returns the number of skipped slots. A result of [`LEFT_OUT_MAX`] or more is a lower bound.
     #[must_use]
     pub fn missed_count(&self) -> u64 {
@@ -273,13 +299,16 @@ impl CronView {
 
     /// Returns a short status note, or `-` if there is nothing to report.
     pub fn note(&self, time: impl Fn(Millis) -> String) -> String {
-        let mut notes = self.losses(time);
+        let stall = self.stalled_since_ms().map(|at| format!("stalled since {}", time(at)));
+        let mut notes: Vec<String> = stall.into_iter().chain(self.losses(time)).collect();
         notes.extend(match (self.paused_ms, self.next_ms) {
             (Some(_), _) => Some("paused".into()),
             (None, None) => Some("never fires again".into()),
             (None, Some(_)) => self.last_error.clone(),
         });
         notes.extend(self.last_outcome().map(|it| format!("last job {}", it.in_words())));
+        let command = self.lost.health.failed_command();
+        notes.extend(command.map(|it| format!("on-failure command {}", it.in_words())));
         if notes.is_empty() { "-".into() } else { notes.join("; ") }
     }
 }

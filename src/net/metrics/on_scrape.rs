@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use async_std::future::timeout;
 
+use crate::jobs::cron::CronView;
 use crate::net::metrics::prometheus::Page;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
-use crate::queue::index::crons::Cron;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::raft::quorum::majority;
@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// Maximum number of queues with their own series. The queues with the longest wait are reported.
 const QUEUES_MAX: usize = 100;
 
-/// Maximum number of crons with their own series. The crons with the most failures are reported.
+/// Maximum number of crons in one metric. The crons with the worst values are reported.
 const CRONS_MAX: usize = 100;
 
 pub(in crate::net) async fn render(ctx: &Ctx) -> String {
@@ -120,12 +120,36 @@ fn queues(machine: &Machine, now: Millis, page: &mut Page) {
 }
 
 fn crons(machine: &Machine, page: &mut Page) {
-    let failures = |cron: &Cron| cron.lost.last_outcome.map_or(0, |outcome| outcome.failures);
-    let mut rows: Vec<_> =
-        machine.crons().after(None).map(|it| (&it.new.name, failures(it))).collect();
-    rows.sort_by_key(|(_, failures)| Reverse(*failures));
+    let crons: Vec<CronView> = machine.crons().after(None).map(|it| it.view(false)).collect();
+    let mut highest = |name, help, value: fn(&CronView) -> u64| {
+        let mut rows: Vec<_> = crons.iter().map(|it| (&it.name, value(it))).collect();
+        rows.sort_by_key(|(_, value)| Reverse(*value));
+        page.gauges(name, help, "cron", rows.into_iter().take(CRONS_MAX));
+    };
     let help = "Jobs of this cron that have failed since one last completed.";
-    page.gauges("cron_consecutive_failures", help, "cron", rows.into_iter().take(CRONS_MAX));
+    highest("cron_consecutive_failures", help, |cron| {
+        cron.last_outcome().map_or(0, |it| it.failures)
+    });
+    let help = "Consecutive failures of this cron's on-failure command.";
+    highest("cron_on_failure_errors", help, |cron| {
+        cron.on_failure_outcome().map_or(0, |it| it.failures)
+    });
+    let help = "1 if this cron's jobs no longer finish or its slots are refused, otherwise 0.";
+    highest("cron_stalled", help, |cron| cron.stalled_since_ms().is_some().into());
+    let help = "Slots without a job since this cron last submitted or finished one; 0 if paused.";
+    highest("cron_consecutive_lost_slots", help, |cron| {
+        if cron.paused_ms.is_some() { 0 } else { cron.lost.health.lost_in_a_row }
+    });
+    highest("cron_refused_slots", "Slots of this cron whose job was rejected.", |it| {
+        it.lost.refused
+    });
+    highest("cron_missed_slots", "Slots that this cron has missed.", CronView::missed_count);
+
+    let seconds = |cron: &CronView| cron.last_success_ms().map_or(0, |at| at.0 / 1000);
+    let mut rows: Vec<_> = crons.iter().map(|it| (&it.name, seconds(it))).collect();
+    rows.sort_by_key(|(_, seconds)| *seconds);
+    let help = "Unix time at which a job of this cron last completed, or 0.";
+    page.gauges("cron_last_success_seconds", help, "cron", rows.into_iter().take(CRONS_MAX));
 }
 
 /// Returns when the job began to wait: at its submission, its requested start or the end of its

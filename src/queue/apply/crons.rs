@@ -62,6 +62,10 @@ impl Machine {
                 cron.next_ms = add.next_ms;
             }
         }
+        if cron.new.options != add.cron.options {
+            // The new options may correct the failure command, or its variables.
+            cron.lost.health.failure_command = None;
+        }
         (cron.new, cron.content, cron.made_up) = (Arc::clone(&add.cron), content(&add.cron), 0);
         cron.source = add.placing.source.clone().or(cron.source);
         let growth = cron.weight().saturating_sub(weight_before);
@@ -167,6 +171,9 @@ impl Machine {
             Fired::Skipped => Err("it was missed, and is left out"),
         };
         self.note_fired(&cron, Some(slot), came_to);
+        if self.level >= Level::RESILIENCE {
+            self.detect_stall(&mut cron, slot, fired, events);
+        }
         self.crons.put(cron);
         fired
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use crate::jobs::cron::health::{AwaitedRun, CronHealth, CronOutcome};
 use crate::jobs::cron::{
     CRON_ERROR_BYTES_MAX, CronView, LostSlots, MADE_UP_MAX, Missed, NewCron, ON_TIME_MS,
 };
@@ -159,14 +160,31 @@ impl Cron {
             fold.u64(lost.refused).u64(number(lost.last_refused_ms));
             fold.bytes(source.as_ref().map_or("", CronName::as_str).as_bytes());
             if let Some(it) = lost.last_outcome {
-                fold.id(&it.job.0)
-                    .u8(job::status_code(it.status))
-                    .millis(it.finished_ms)
-                    .u64(it.failures);
-                fold.u64(it.exit_code.map_or(u64::MAX, |code| code.cast_unsigned().into()));
+                fold_outcome(it, &mut fold);
+            }
+            if !lost.health.is_empty() {
+                fold_health(lost.health, &mut fold);
             }
         }
         fold.finish()
+    }
+}
+
+fn fold_outcome(it: CronOutcome, fold: &mut Fold) {
+    fold.id(&it.job.0).u8(job::status_code(it.status)).millis(it.finished_ms).u64(it.failures);
+    fold.u64(it.exit_code.map_or(u64::MAX, |code| code.cast_unsigned().into()));
+}
+
+fn fold_health(health: CronHealth, fold: &mut Fold) {
+    let CronHealth { last_success_ms, lost_in_a_row, awaited, failure_command, watched_command } =
+        health;
+    fold.u8(b'h').millis(last_success_ms.unwrap_or_default()).u64(lost_in_a_row);
+    fold.id(&watched_command.unwrap_or_default().0);
+    if let Some(AwaitedRun { job, since_ms, is_stalled }) = awaited {
+        fold.u8(b'a').id(&job.0).millis(since_ms).u8(is_stalled.into());
+    }
+    if let Some(outcome) = failure_command {
+        fold_outcome(outcome, fold.u8(b'f'));
     }
 }
 

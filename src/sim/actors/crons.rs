@@ -6,6 +6,7 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use crate::jobs::command::{CronFire, Fired};
+use crate::jobs::cron::health::ON_FAILURE_QUEUE;
 use crate::jobs::cron::{CronChange, Missed, NewCron, ON_TIME_MS, Placing};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
@@ -29,10 +30,10 @@ pub const OBSERVED_MS: u64 = 12_000;
 
 const _: () = assert!(OBSERVED_MS > FIRES_MS_MAX);
 
-/// Returns whether this is the queue of cron jobs.
+/// Returns whether this is a queue of cron jobs or their failure commands.
 #[must_use]
 pub fn is_of_cron(queue: &QueueName) -> bool {
-    queue.as_str() == QUEUE
+    [QUEUE, ON_FAILURE_QUEUE].contains(&queue.as_str())
 }
 
 fn name(which: bool) -> CronName {

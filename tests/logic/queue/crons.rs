@@ -35,7 +35,7 @@ pub(crate) fn cron(text: &str, missed: Missed) -> NewCron {
     }
 }
 
-fn add(rig: &mut Rig, cron: NewCron, next: u64) -> CronAddOutcome {
+pub(super) fn add(rig: &mut Rig, cron: NewCron, next: u64) -> CronAddOutcome {
     let add =
         AddCron { cron: Arc::new(cron), next_ms: Some(Millis(next)), placing: Placing::default() };
     let Outcome::CronAdded(outcome) = rig.apply(Command::AddCron(add)) else {
@@ -44,7 +44,12 @@ fn add(rig: &mut Rig, cron: NewCron, next: u64) -> CronAddOutcome {
     outcome
 }
 
-fn change(rig: &mut Rig, text: &str, change: CronChange, next: Option<u64>) -> CronChangeOutcome {
+pub(super) fn change(
+    rig: &mut Rig,
+    text: &str,
+    change: CronChange,
+    next: Option<u64>,
+) -> CronChangeOutcome {
     let command = Command::ChangeCron(name(text), change, next.map(Millis));
     let Outcome::CronChanged(outcome) = rig.apply(command) else {
         panic!("not the outcome of a change")
@@ -52,12 +57,12 @@ fn change(rig: &mut Rig, text: &str, change: CronChange, next: Option<u64>) -> C
     outcome
 }
 
-fn view(rig: &Rig, text: &str) -> CronView {
+pub(super) fn view(rig: &Rig, text: &str) -> CronView {
     rig.machine.crons().get(&name(text)).unwrap().view(true)
 }
 
 /// Proposes a slot together with the next slot, as a leader does.
-fn fire(rig: &mut Rig, text: &str, slot: u64, next: u64) -> Fired {
+pub(super) fn fire(rig: &mut Rig, text: &str, slot: u64, next: u64) -> Fired {
     let created = rig.machine.crons().get(&name(text)).map_or(Index(0), |cron| cron.created);
     let (slot_ms, next_ms) = (Millis(slot), Some(Millis(next)));
     let fire = CronFire { name: name(text), created, slot_ms, next_ms, left_out: None };

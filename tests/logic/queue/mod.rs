@@ -5,6 +5,7 @@ mod atomic;
 mod changes;
 mod codec;
 mod commands;
+mod cron_alerts;
 mod crons;
 mod cycles;
 mod group_properties;

@@ -12,7 +12,7 @@ use crate::queue::query::list::Filter;
 use crate::types::CronName;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
 use crate::web::pages::search::{Failing, JobFilter, Terms};
-use crate::web::pages::views::crons::run_and_pause;
+use crate::web::pages::views::crons::{alerts, run_and_pause};
 use crate::web::pages::widgets::buttons::confirmed;
 use crate::web::pages::widgets::display::{badge, number, sentence};
 use crate::web::pages::widgets::links::{
@@ -45,6 +45,9 @@ pub(crate) async fn page(mut call: Call, name: CronName) -> Result<Response, Ref
             div .columns {
                 div {
                     (last_failure(seen, frame, cron))
+                    @for alert in alerts(seen, frame, cron) {
+                        p .notice .bad { "This cron " (alert) }
+                    }
                     (problems(frame, cron))
                     (runs(seen, frame, cron))
                     (body::section(&cron.new.body, None))
@@ -151,6 +154,9 @@ fn timetable(frame: &Frame, cron: &Cron) -> Markup {
                     dt { "Group" } dd { (to_group(frame, &cron.new.queue, group)) }
                 }
                 dt { "Runs so far" } dd { (number(cron.fired)) " on schedule" }
+                @if let Some(at) = cron.lost.last_success_ms() {
+                    dt { "Last success" } dd { (frame.when(at)) }
+                }
                 dt { "Created" } dd { (frame.when(cron.created_ms)) }
                 @if let Some(source) = &cron.source { dt { "Imported from" } dd { (source) } }
             }

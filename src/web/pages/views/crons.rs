@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
-use crate::types::CronName;
+use crate::types::{CronName, JobId};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
 use crate::web::pages::search::{Failing, State, failure};
 use crate::web::pages::widgets::body::{body_preview, task_name};
@@ -68,6 +68,9 @@ fn row(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
                         " " span .detail .nowrap { (number(failing.count)) " in a row" }
                     }
                 }
+                @if cron.view(false).stalled_since_ms().is_some() {
+                    " " (badge("failed", "Stalled"))
+                }
                 div .detail .mono {
                     @if let Some(task) = task { bdi .task { (task) } " " }
                     (body_preview(&cron.new.body))
@@ -106,8 +109,34 @@ fn last_run(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Markup {
         @if let Some(error) = cron.last_error.as_deref() {
             " " div .detail .error { "Not submitted: " (error) }
         }
+        @if let Some(command) = cron.lost.health.failed_command() {
+            " " div .detail .error { "The on-failure command " (command.in_words()) }
+        }
         @if !losses.is_empty() { " " div .detail { (losses.join("; ")) } }
     }
+}
+
+/// Describes a stall and a failed on-failure command. Each text continues a sentence whose subject
+/// is the cron.
+pub(super) fn alerts(seen: &Seen<'_>, frame: &Frame, cron: &Cron) -> Vec<Markup> {
+    let link = |id: JobId| {
+        html! {
+            @if seen.machine.job(id).is_some() { " " a href=(job_url(frame, id)) { "View job" } }
+        }
+    };
+    let health = cron.lost.health;
+    let stall = cron.view(false).stalled_since_ms().zip(health.awaited).map(|(since, run)| {
+        html! {
+            "has stalled: no job has finished since " (frame.clock(since)) "." (link(run.job))
+        }
+    });
+    let command = health.failed_command().map(|it| {
+        html! {
+            "could not report a problem: its on-failure command " (it.in_words()) "."
+            (link(it.job))
+        }
+    });
+    stall.into_iter().chain(command).collect()
 }
 
 pub(super) fn run_and_pause(frame: &Frame, cron: &Cron) -> Markup {

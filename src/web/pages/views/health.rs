@@ -8,6 +8,7 @@ use crate::jobs::reason::Reason;
 use crate::types::{JobId, Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::search::{Failing, failure};
+use crate::web::pages::views::crons::alerts;
 use crate::web::pages::views::wait_reasons;
 use crate::web::pages::widgets::buttons::button;
 use crate::web::pages::widgets::display::{count, jobs, number};
@@ -179,6 +180,9 @@ fn crons(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
     let mut found = Vec::new();
     for cron in seen.machine.crons().after(None).filter(|cron| cron.paused_ms.is_none()) {
         let name = || to_cron(frame, &cron.new.name);
+        for alert in alerts(seen, frame, cron) {
+            found.push(warn(html! { span { "Cron " (name()) " " (alert) } }));
+        }
         if let Some(error) = cron.last_error.as_deref() {
             let text = html! { span { "Cron " (name()) " could not submit a job: " (error) } };
             found.push(warn(text));

@@ -306,7 +306,7 @@ fn cron_view() -> impl Strategy<Value = CronView> {
                 last_missed_ms: next_ms,
                 refused: fired,
                 last_refused_ms: paused_ms,
-                last_outcome: None,
+                ..LostSlots::default()
             },
         },
     )

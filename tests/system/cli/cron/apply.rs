@@ -149,3 +149,22 @@ fn only_the_system_crontabs_are_known_to_have_users() {
     let unclear = import("app/cron.d/more", "deploy /srv/job");
     assert!(!unclear.status.success() && stdout(&unclear).contains("--user-column yes"));
 }
+
+#[test]
+fn on_failure_flag_covers_lines_without_their_own_command() {
+    let cluster = Cluster::start("cron on-failure", 1, &[]);
+    let file = "@yearly ./a\n# options: --retries 2\n@yearly ./b\n\
+                # options: --on-failure own\n@yearly ./c\n";
+    let commands = || -> Value {
+        crons(&cluster).iter().map(|cron| cron["options"]["on_failure"].clone()).collect()
+    };
+    let import = ["cron", "import", "-", "--tz", "UTC", "--on-failure", "mail"];
+    assert!(cluster.raftq_in(&import, file.as_bytes()).status.success());
+    assert_eq!(commands(), json!(["mail", "mail", "own"]));
+    assert_eq!(apply(&cluster, &["--on-failure", "page"], file).0, 0);
+    assert_eq!(apply(&cluster, &["--on-failure", &"x".repeat(4097)], file).0, 2);
+    assert_eq!(commands(), json!(["page", "page", "own"]));
+    // A comment lists all options of its line.
+    assert_eq!(apply(&cluster, &[], file).0, 0);
+    assert_eq!(commands(), json!(["page", null, "own"]));
+}

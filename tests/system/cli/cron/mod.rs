@@ -1,5 +1,6 @@
 //! The `cron` subcommand against a fake node.
 
+mod alerts;
 mod apply;
 mod crontabs;
 mod times;
