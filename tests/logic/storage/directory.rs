@@ -266,6 +266,37 @@ fn any_file_but_the_last_that_is_removed_is_missed() {
 }
 
 #[test]
+fn missing_tail_of_any_length_is_refused() {
+    let scratch = Scratch::new("tail");
+    let node = Node::start(&scratch.data());
+    node.fill(60);
+    node.stop();
+    let mut segments = files(&scratch.data(), "log-");
+    fs::remove_file(segments.pop().unwrap()).unwrap();
+    for file in segments.iter().skip(1).rev() {
+        fs::remove_file(file).unwrap();
+        let error = refusal(&scratch.data(), NODE);
+        assert!(error.can_heal() && error.to_string().contains("end of the log"), "{error}");
+    }
+}
+
+/// An earlier version, or a crash, leaves an identity that does not name the newest segment.
+#[test]
+fn lagging_identity_is_accepted_and_updated() {
+    let scratch = Scratch::new("lagging-identity");
+    let node = Node::start(&scratch.data());
+    let identity = fs::read(scratch.data().join("identity")).unwrap();
+    node.fill(60);
+    node.stop();
+    fs::write(scratch.data().join("identity"), identity).unwrap();
+    let node = Node::start(&scratch.data());
+    assert_eq!(node.recovered.last_index, Index(60));
+    node.stop();
+    files(&scratch.data(), "log-").iter().rev().take(2).for_each(|it| fs::remove_file(it).unwrap());
+    assert!(refusal(&scratch.data(), NODE).is_damage());
+}
+
+#[test]
 fn handle_persists_reads_releases_and_writes_snapshots() {
     let scratch = Scratch::new("handle");
     let node = Node::start(&scratch.data());

@@ -56,7 +56,7 @@ fn flip(cluster: &Cluster, node: usize, prefix: &str, number: usize) -> bool {
 }
 
 /// Reads a payload from one node's own copy.
-fn read(cluster: &Cluster, node: usize, id: JobId) -> Result<Body, Code> {
+pub(super) fn read(cluster: &Cluster, node: usize, id: JobId) -> Result<Body, Code> {
     let read = Box::new(Request::GetJob { id });
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
     let mut guest = Guest::client(cluster.addr(node));
@@ -84,13 +84,13 @@ fn assert_intact(cluster: &Cluster, node: usize, ids: &[JobId]) {
     }
 }
 
-fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
+pub(super) fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
     let page = cluster.text(node, "GET /metrics HTTP/1.0\r\n\r\n");
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     value.unwrap_or_else(|| panic!("no {name} in {page}"))
 }
 
-fn wait_repaired(cluster: &Cluster, node: usize) {
+pub(super) fn wait_repaired(cluster: &Cluster, node: usize) {
     until("a repair", || {
         let is_repaired = metric(cluster, node, "raftq_repaired_files_total") > 0
             && metric(cluster, node, "raftq_storage_damaged") == 0;
