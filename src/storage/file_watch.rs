@@ -14,6 +14,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
+
 use crate::storage::damage::DataFile;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, remove_if_present};
@@ -273,8 +275,17 @@ impl FileWatch {
     }
 
     fn has_name(&self, file: &File, name: &str) -> io::Result<bool> {
-        let open = file.metadata()?;
-        let found = find(&self.disk.path().join(name))?;
+        let path = self.disk.path().join(name);
+        // Ask only for the inode. Since Linux 6.13, reading a file's timestamps makes the next
+        // write update them, which can slow down its sync.
+        let id = |it: Statx| (it.stx_dev_major, it.stx_dev_minor, it.stx_ino);
+        if let Ok(open) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::INO)
+            && let Ok(found) = statx(CWD, &path, AtFlags::empty(), StatxFlags::INO)
+        {
+            return Ok(id(open) == id(found));
+        }
+        // The name is missing, or a seccomp filter denies `statx`.
+        let (open, found) = (file.metadata()?, find(&path)?);
         Ok(found.is_some_and(|found| (found.dev(), found.ino()) == (open.dev(), open.ino())))
     }
 
