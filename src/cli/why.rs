@@ -23,9 +23,9 @@ use crate::jobs::reason::Explanation;
         With --json, the output is one object with the keys id, queue, status, now_ms, index and \
         reasons. Each element of \"reasons\" has a sentence in \"text\", its details, and a code \
         in \"reason\". The codes include deadlock, delayed, retry, after, batch, queue_paused, \
-        no_worker, no_worker_with_tags, queue_at_limit, queue_rate, group_held, group_order, \
-        group_at_limit, group_rate, unique_key_in_use, workers_full, holders_waiting, behind, \
-        turn, next, expires, running and ended. More codes may be added."
+        no_worker, no_worker_with_tags, queue_at_limit, queue_rate, slot_reserved, \
+        group_held, group_order, group_at_limit, group_rate, unique_key_in_use, workers_full, \
+        holders_waiting, behind, turn, next, expires, running and ended. More codes may be added."
 )]
 pub struct WhyArgs {
     /// The job's id, or its first or last digits.

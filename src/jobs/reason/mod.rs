@@ -212,9 +212,10 @@ pub(crate) const GROUP_ORDER: &str = "group_order";
 pub(crate) const GROUP_AT_LIMIT: &str = "group_at_limit";
 pub(crate) const GROUP_RATE: &str = "group_rate";
 pub(crate) const GROUP_TAG_LIMIT: &str = "group_tag_limit";
+pub(crate) const SLOT_RESERVED: &str = "slot_reserved";
 
 /// The names of the [`Reason::Other`] reasons that prevent an assignment.
-const BLOCKING: [&str; 10] = [
+const BLOCKING: &[&str] = &[
     DEADLOCK,
     ATTEMPT_STOPPING,
     BATCH_FAILED,
@@ -225,6 +226,7 @@ const BLOCKING: [&str; 10] = [
     GROUP_AT_LIMIT,
     GROUP_RATE,
     GROUP_TAG_LIMIT,
+    SLOT_RESERVED,
 ];
 
 #[cfg(feature = "server")]

@@ -48,7 +48,7 @@ impl Machine {
     pub(in crate::queue) fn chosen(&self, worker: &Worker, class: &Class) -> Chosen {
         let free = self.registry.offers().get(&class.work).copied().unwrap_or_default();
         Chosen {
-            running: u32::try_from(worker.running.len()).unwrap_or(u32::MAX),
+            running: self.occupied_slots(worker),
             slots: worker.slots,
             free_workers: u32::try_from(free).unwrap_or(u32::MAX),
         }
@@ -89,6 +89,7 @@ impl Machine {
             self.group_tag_limit(job),
             group_limit,
             self.group_rate(job),
+            self.reserved_slot(job),
             limit.map(|limit| Reason::AtLimit { running, limit }.into()),
             rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }.into()),
             plain(full),
@@ -163,12 +164,12 @@ impl Machine {
         if fitting.is_empty() {
             return Offer::Stopping(workers);
         }
-        if fitting.iter().any(|worker| worker.is_free()) {
+        if fitting.iter().any(|worker| self.is_worker_free(worker)) {
             return Offer::Free;
         }
         Offer::Full(Reason::Full {
             workers: fitting.len() as u64,
-            running: fitting.iter().map(|worker| worker.running.len() as u64).sum(),
+            running: fitting.iter().map(|worker| u64::from(self.occupied_slots(worker))).sum(),
             slots: fitting.iter().map(|worker| u64::from(worker.slots)).sum(),
         })
     }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::jobs::reason::count;
 use crate::jobs::reason::details::{DetailedReason, Details};
+use crate::jobs::reason::{SLOT_RESERVED, count};
 use crate::queue::index::ready_lines::{Lane, Position};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
+use crate::queue::scheduler::LastSlots;
 use crate::types::Level;
 
 /// Maximum number of jobs that one reason names.
@@ -41,6 +42,32 @@ impl Machine {
         let ids =
             self.registry.iter().flat_map(|it| it.running.values().map(move |id| (&**it, id)));
         ids.take(RUNNING_MAX).filter_map(|(worker, id)| Some((worker, &**self.jobs.get(id)?)))
+    }
+
+    /// Names the job for which a ready job's group or queue reserves its last slot.
+    pub(super) fn reserved_slot(&self, job: &Job) -> Option<DetailedReason> {
+        let queue = self.queue(&job.queue).filter(|_| job.is_ready())?;
+        let (rules, lane) = (queue.rules.as_ref()?, job.lane());
+        let is_last = |limit: Option<u32>, active: u64| limit.map(u64::from) == Some(active + 1);
+        let is_alive = |_: &_, _| true;
+        let mut slots = LastSlots::new(self, &is_alive);
+        let group = self
+            .group_of(job)
+            .filter(|it| !rules.per_group.ordered && is_last(rules.per_group.limit, it.active()));
+        let (urgent, group) = match group.and_then(|group| slots.of_group(group, &lane)) {
+            Some(urgent) => (urgent, job.group().cloned()),
+            None if is_last(rules.limit, queue.active()) => (slots.of_queue(&lane)?, None),
+            None => return None,
+        };
+        let owner = group
+            .as_ref()
+            .map_or_else(|| format!("Queue '{}'", job.queue), |group| format!("Group '{group}'"));
+        let text = format!(
+            "{owner} reserves its last slot for job {urgent}, which comes first and is waiting for \
+             a worker."
+        );
+        let details = Details { group, job: Some(urgent), ..Details::default() };
+        Some(DetailedReason::other(SLOT_RESERVED, text, details))
     }
 
     /// Finds running jobs that hold a slot which this job needs while they wait for other jobs.

@@ -52,7 +52,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 
 fn machine() -> Machine {
     let mut machine = Machine::new();
-    machine.apply_level(machine.applied_index().next(), Level::GROUPS);
+    machine.apply_level(machine.applied_index().next(), Level::NEWEST);
     machine
 }
 

@@ -70,6 +70,7 @@ fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
         rig.submit(gpu_job(11, "a", 9));
         rig.submit(gpu_job(12, "a", 9));
         assert_eq!(rig.start(), [1, 2]);
+        assert!(rig.reason(3, "slot_reserved").contains(&format!("last slot for job {}", id(11))));
         rig.finish(100, true);
         assert_eq!(rig.start(), [11]);
         rig.finish(1, true);

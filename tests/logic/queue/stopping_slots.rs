@@ -2,6 +2,7 @@
 
 use raftq::jobs::command::Command;
 use raftq::jobs::job::Serves;
+use raftq::jobs::reason::Reason;
 use raftq::queue::scheduler::{Proposed, place};
 use raftq::replica::reads::from_image::answer;
 use raftq::types::Level;
@@ -52,6 +53,8 @@ fn slot_is_free_once_the_attempt_has_ended() {
         rig.pass(8_000);
         assert_eq!(rig.start(), NONE);
         assert_eq!(rig.assign(vec![pair(2, "w", 1)]), 0);
+        let reasons = rig.machine.why(id(2)).unwrap().reasons;
+        assert_eq!(reasons, [Reason::Full { workers: 1, running: 1, slots: 1 }]);
         end(&mut rig);
         assert_eq!(rig.start(), [2]);
     }
