@@ -1,6 +1,7 @@
 //! The `dead` subcommand: lists, retries and purges failed jobs.
 
 mod dependents;
+mod purged_inputs;
 
 use std::collections::BTreeMap;
 
@@ -319,6 +320,7 @@ fn named(
         |status| deed.applies_to(status) || cancelled_too && status == Status::Cancelled;
     let stopped = |failure: &Failure| name_unchanged(ids, deed.done(), failure, session);
     let (mut checks, mut picked, mut tied) = (Vec::new(), Vec::new(), Vec::new());
+    let mut outlines = Vec::new();
     for chunk in ids.chunks(ASKED_AT_ONCE_MAX) {
         for found in session.get_all(chunk).inspect_err(stopped)? {
             checks.push(found.and_then(|job| {
@@ -329,9 +331,13 @@ fn named(
                 if deed == Operation::Retry && dependents::options(&job).is_tied() {
                     tied.push(job.id);
                 }
+                outlines.push(Outline::of(job));
                 Ok(())
             }));
         }
+    }
+    if deed != Operation::Purge {
+        purged_inputs::warn(outlines.iter(), session);
     }
     let mut sent = deed.send(&picked, session).inspect_err(stopped)?.into_iter();
     let omitted = || Err(Failure::other("the node's response omits this job"));
@@ -374,6 +380,9 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
     // A retry is one operation. A purge starts no job and cannot be undone, so it proceeds in small
     // parts, and checks each part again just before.
     let is_purge = deed == Operation::Purge;
+    if !is_purge {
+        purged_inputs::warn(dead.iter().map(|it| &it.job), session);
+    }
     let mut after = args.after;
     for chunk in dead.chunks(if is_purge { ASKED_AT_ONCE_MAX } else { usize::MAX }) {
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());

@@ -1,0 +1,48 @@
+//! Warns before a retry about jobs whose inputs were purged.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::cli::support::deadline::Deadline;
+use crate::cli::support::exit::narrate;
+use crate::cli::support::session::Session;
+use crate::client::blocked_retries::Outline;
+use crate::jobs::dependencies::inputs::ReadInputs;
+use crate::jobs::reason::count;
+use crate::wire::message::{Reply, Request};
+
+/// Each job takes one request, so this bounds the delay of a large retry.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Names the jobs that have lost inputs. Not every job reads its inputs, so this is no error. Call
+/// it before the retry, because a job that completes releases its inputs.
+pub(super) fn warn<'a>(jobs: impl Iterator<Item = &'a Outline> + Clone, session: &Session) {
+    let stored: BTreeSet<_> = jobs.clone().map(|job| job.id).collect();
+    let mut doubtful = jobs.filter(|job| {
+        job.options().hold || job.options().after.as_slice().iter().any(|id| !stored.contains(id))
+    });
+    let deadline = Deadline::after(Some(CHECK_TIME_MAX));
+    let obstacle = doubtful.find_map(|&Outline { id, .. }| {
+        if deadline.has_passed() {
+            return Some("that would take too long".into());
+        }
+        // A page past the last input has the count, but no results.
+        let read =
+            ReadInputs { cursor: Some(u64::MAX), partial: true, ..ReadInputs::new(id, None) };
+        match session.read_if_supported(Request::ReadInputs(read), None) {
+            Ok(Some(Reply::Inputs(page))) if page.purged > 0 => narrate(&format!(
+                "raftq: {} of job {id} {} purged. If the job reads its inputs, it will fail again: \
+                 submit its workflow again",
+                count(page.purged, "input", "inputs"),
+                if page.purged == 1 { "was" } else { "were" }
+            )),
+            Ok(_) => {}
+            Err(failure) => return Some(failure.message),
+        }
+        None
+    });
+    if let Some(why) = obstacle {
+        let jobs = count(doubtful.count() as u64 + 1, "job was", "jobs were");
+        narrate(&format!("raftq: {jobs} not checked for purged inputs: {why}"));
+    }
+}
