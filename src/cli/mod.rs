@@ -280,7 +280,9 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
         Verb::Log(args) => log::run(args, &session()?, out),
         Verb::Logs(args) => logs::run(args, &session()?, out),
         Verb::Progress(args) => progress_and_result::progress(args, &session()?),
-        Verb::Queue(args) => queues::run(args, &session()?, out),
+        Verb::Queue(args) => {
+            queues::run_with(args, queues::purge_flags(matches)?, &session()?, out)
+        }
         Verb::Recover(args) => recover(args, json, out),
         Verb::Result(args) => {
             let partial = progress_and_result::wants_partial(matches);

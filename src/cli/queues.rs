@@ -4,7 +4,7 @@ pub use crate::compat::cli_queues::*;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
 use serde::Serialize;
 
 use crate::cli::cluster::limits;
@@ -14,12 +14,14 @@ use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
+use crate::cli::support::purge_preview::{Purge, PurgeFlags};
 use crate::cli::support::queue_advice::{again, warn_if_unused};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::format::json::{QueueShape, RetainShape};
 use crate::format::number::Number;
 use crate::format::values;
+use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain, in_words};
 use crate::types::QueueName;
 use crate::wire::message::{QueueChanged, QueueView};
@@ -141,7 +143,10 @@ pub struct RateArgs {
 #[command(
     after_help = "The cluster's limits (raftq cluster limits) always apply, so a rule can only \
         reduce what a queue keeps. A job is kept for at least 5 s, so that a waiting client can \
-        still read its result. A new rule replaces the previous rule."
+        still read its result. A new rule replaces the previous rule. The command says how many \
+        jobs the rule purges, and asks first on a terminal.",
+    // These flags are not fields, because existing programs may build this struct with a literal.
+    args = PurgeFlags::augment_args(clap::Command::new("retain")).get_arguments().cloned()
 )]
 #[command(group = clap::ArgGroup::new("rule").required(true).multiple(true))]
 pub struct RetainArgs {
@@ -195,7 +200,26 @@ impl QueueArgs {
     }
 }
 
+/// Returns the flags of `queue retain`, or the defaults for any other command line.
+pub(super) fn purge_flags(matches: &ArgMatches) -> Result<PurgeFlags, Failure> {
+    match matches.subcommand().map(|(name, queue)| (name, queue.subcommand())) {
+        Some(("queue", Some(("retain", retain)))) => {
+            PurgeFlags::from_arg_matches(retain).map_err(|it| Failure::usage(it.to_string()))
+        }
+        Some(_) | None => Ok(PurgeFlags::default()),
+    }
+}
+
 pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
+    run_with(args, PurgeFlags::default(), session, out)
+}
+
+pub(super) fn run_with(
+    args: &QueueArgs,
+    flags: PurgeFlags,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     match &args.verb {
         QueueVerb::List(args) => list(args, session, out),
         QueueVerb::Groups(args) => groups::list(args, session, out),
@@ -209,17 +233,39 @@ pub fn run(args: &QueueArgs, session: &Session, out: &mut Out) -> Outcome {
         }
         QueueVerb::Limit(args) => change(&args.queue, args.limit, session, out),
         QueueVerb::Rate(args) => change(&args.queue, args.rate, session, out),
-        QueueVerb::Retain(args) => {
-            let rule = args.change();
-            rule.fault().map_or(Ok(()), |fault| Err(Failure::usage(fault)))?;
-            let exit = change(&args.queue, rule, session, out)?;
-            if let QueueChange::Retain(Some(rule)) = rule {
-                limits::warn_if_overridden(&rule, session);
-            }
-            Ok(exit)
-        }
+        QueueVerb::Retain(args) => retain(args, flags, session, out),
         QueueVerb::Drain(args) => drain(args, session, out),
     }
+}
+
+/// The JSON output of `queue retain --dry-run`.
+#[derive(Serialize)]
+struct DryRunShape<'a> {
+    queue: &'a QueueName,
+    purge: Purge,
+    dry_run: bool,
+}
+
+fn retain(args: &RetainArgs, flags: PurgeFlags, session: &Session, out: &mut Out) -> Outcome {
+    let (queue, asked) = (&args.queue, args.change());
+    asked.fault().map_or(Ok(()), |fault| Err(Failure::usage(fault)))?;
+    let rule = if let QueueChange::Retain(rule) = asked { rule } else { None };
+    let preview =
+        || Purge::preview(LimitsChange::default(), rule.map(|it| (queue.clone(), it)), session);
+    if flags.dry_run {
+        let purge = preview()?;
+        match session.json() {
+            true => out.json(&DryRunShape { queue, purge, dry_run: true })?,
+            false => out.line(&purge.dry_run_line())?,
+        }
+        return out.flush().map(|()| Exit::Ok);
+    }
+    let Some(rule) = rule else { return change(queue, asked, session, out) };
+    let purge = flags.confirm(preview())?;
+    let exit = change(queue, asked, session, out)?;
+    purge.into_iter().for_each(Purge::report);
+    limits::warn_if_overridden(&rule, session);
+    Ok(exit)
 }
 
 fn list(args: &QueueListArgs, session: &Session, out: &mut Out) -> Outcome {

@@ -106,6 +106,7 @@ impl<W> Replica<W> {
             | Request::ReadInputs(_)
             | Request::ListTokens
             | Request::GetLimits
+            | Request::PreviewPurge { .. }
             | Request::ListWorkers => {
                 self.reads.arriving.push(Read::Client { waiter, request, arrived });
             }

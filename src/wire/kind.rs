@@ -79,6 +79,8 @@ kinds! {
     STAGE_JOBS = 0x2a in crate,
     /// Starts a bulk operation, or reads its result.
     RUN_STAGED = 0x2b in crate,
+    /// Counts the jobs that a change of retention would purge.
+    PREVIEW_PURGE = 0x2c in crate,
 
     /// Reads a page of a job's inputs.
     READ_INPUTS = 0x2f,
@@ -208,6 +210,8 @@ kinds! {
     BATCH_CLOSED = 0xa6,
     /// The response to [`STAGE_JOBS`] and [`RUN_STAGED`].
     BULK_STATE = 0xaa in crate,
+    /// The response to [`PREVIEW_PURGE`].
+    PURGE_PREVIEW = 0xac in crate,
     /// The response to [`READ_INPUTS`].
     INPUTS = 0xaf,
     /// The response to [`ADD_CRON`].

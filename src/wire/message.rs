@@ -78,6 +78,14 @@ pub enum Reply {
         to: NodeId,
     },
     Limits(Box<Limits>),
+    /// How many jobs of each status a change of retention would purge.
+    PurgePreview {
+        completed: u64,
+        cancelled: u64,
+        failed: u64,
+        /// Counting stopped early, so the counts are lower bounds.
+        more: bool,
+    },
     LevelHeld {
         hold: bool,
     },

@@ -64,6 +64,7 @@ impl Reply {
             Self::MembersChanged(_) => kind::MEMBERS_CHANGED,
             Self::LevelHeld { .. } => kind::LEVEL_HELD,
             Self::Limits(_) => kind::LIMITS,
+            Self::PurgePreview { .. } => kind::PURGE_PREVIEW,
             Self::KeysChanged => kind::KEYS_CHANGED,
             Self::Tokens { .. } => kind::TOKENS,
             Self::Queues { .. } => kind::QUEUES,
@@ -279,6 +280,7 @@ impl Reply {
             }
             kind::MEMBERS_CHANGED => named::decode(name, body).map(Self::MembersChanged),
             kind::LIMITS => named::decode(name, body).map(Self::Limits),
+            kind::PURGE_PREVIEW => named::decode(name, body).map(PurgePreviewBody::into_reply),
             kind::LEVEL_HELD => {
                 named::decode(name, body).map(|HoldBody { hold }| Self::LevelHeld { hold })
             }
@@ -366,6 +368,9 @@ impl Reply {
             Self::Transferred { to } => named::encode(&ToBody { to: *to }),
             Self::MembersChanged(done) => named::encode(done),
             Self::Limits(limits) => named::encode(limits),
+            &Self::PurgePreview { completed, cancelled, failed, more } => {
+                named::encode(&PurgePreviewBody { completed, cancelled, failed, more })
+            }
             Self::LevelHeld { hold } => named::encode(&HoldBody { hold: *hold }),
             Self::Watched(watched) => named::encode(watched),
             Self::BulkState(state) => named::encode(state),
@@ -406,6 +411,21 @@ impl Reply {
             "the response is too large ({bytes} bytes, limit {BODY_BYTES_MAX}): request less data"
         );
         Refusal { unknown: !is_read, ..Refusal::new(Code::ResourceExhausted, message) }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct PurgePreviewBody {
+    completed: u64,
+    cancelled: u64,
+    failed: u64,
+    more: bool,
+}
+
+impl PurgePreviewBody {
+    fn into_reply(self) -> Reply {
+        let Self { completed, cancelled, failed, more } = self;
+        Reply::PurgePreview { completed, cancelled, failed, more }
     }
 }
 

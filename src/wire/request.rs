@@ -15,7 +15,7 @@ use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
-use crate::jobs::queue_rules::QueueChange;
+use crate::jobs::queue_rules::{QueueChange, Retain};
 use crate::msgpack::unpack::list;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
@@ -309,6 +309,20 @@ requests! {
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
         } = PURGE_JOBS,
+        /// Counts the jobs that a change of retention would purge: `Reply::PurgePreview`.
+        /// Linearizable on any node.
+        PreviewPurge {
+            #[serde(default)]
+            limits: Box<LimitsChange>,
+            /// The queue that would get the rule `retain`. Each needs the other.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            queue: Option<QueueName>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            retain: Option<Box<Retain>>,
+            /// When the change would be made. The default is now.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            at_ms: Option<Millis>,
+        } = PREVIEW_PURGE,
         /// Adds ids to a bulk operation: `Reply::BulkState`. Leader only.
         StageJobs {
             operation: OperationId,
@@ -391,6 +405,7 @@ impl Request {
             Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, CHANGES | SIGNED, "change the limits").since(Level::ORDERING) },
             // Reads.
             Self::GetLimits => const { &row((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits").since(Level::ORDERING) },
+            Self::PreviewPurge { .. } => const { &row((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits").since(Level::RESILIENCE) },
             Self::GetJob { .. } => const { &row((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
             Self::ListJobs(_) => const { &row((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
@@ -458,6 +473,11 @@ impl Request {
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
             Self::ChangeQueue { change, .. } => check_fault(name, change.fault())?,
             Self::ChangeGroupRules { change, .. } => check_fault(name, change.fault())?,
+            Self::PreviewPurge { limits, queue, retain, .. } => {
+                let is_half = queue.is_some() != retain.is_some();
+                check_fault(name, is_half.then(|| "`queue` and `retain` need each other".into()))?;
+                check_fault(name, limits.fault().or_else(|| retain.as_ref()?.fault()))?;
+            }
             // The types of their fields limit these requests.
             Self::GetJob { .. }
             | Self::WhyJob { .. }
@@ -632,6 +652,7 @@ impl Request {
             | Self::ChangeQueue { .. }
             | Self::ChangeGroupRules { .. }
             | Self::ListGroups { .. }
+            | Self::PreviewPurge { .. }
             | Self::GetLimits
             | Self::ChangeLimits(_)
             | Self::Watch(_)

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::purge_preview::{Purge, PurgeFlags};
 use crate::cli::support::session::Session;
 use crate::format::number::Number;
 use crate::format::values;
@@ -17,9 +18,11 @@ use crate::jobs::queue_rules::{Retain, in_words};
 /// Options of `cluster limits`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  raftq cluster limits\n  \
-    raftq cluster limits --finished-keep 1000000 --finished-age 30d\n\n\
+    raftq cluster limits --finished-keep 1000000 --finished-age 30d\n  \
+    raftq cluster limits --dead-bytes 100MiB --dry-run\n\n\
     Limits that you do not specify are unchanged. Lowering a limit purges the completed, cancelled \
-    or failed jobs that exceed it, oldest first. Pending and running jobs are never purged.")]
+    or failed jobs that exceed it, oldest first. The command says how many, and asks first on a \
+    terminal. Pending and running jobs are never purged.")]
 #[non_exhaustive]
 pub struct LimitsArgs {
     /// The number of completed and cancelled jobs to keep.
@@ -46,6 +49,9 @@ pub struct LimitsArgs {
     /// limit.
     #[arg(long, value_name = "SIZE", value_parser = values::size, allow_hyphen_values = true)]
     pub resident_max: Option<u64>,
+
+    #[command(flatten)]
+    purge: PurgeFlags,
 }
 
 /// The output with `--json`. Ages are in milliseconds, and sizes in bytes.
@@ -57,6 +63,10 @@ struct LimitsShape {
     dead_age_ms: Number,
     dead_bytes: Number,
     resident_max: Number,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    purge: Option<Purge>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
 }
 
 pub(in crate::cli) fn run(args: &LimitsArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -71,16 +81,28 @@ pub(in crate::cli) fn run(args: &LimitsArgs, session: &Session, out: &mut Out) -
     if let Some(fault) = change.fault() {
         return Err(Failure::usage(fault));
     }
-    let is_read = change == LimitsChange::default();
-    let limits = if is_read { session.limits()? } else { session.change_limits(change)? };
-    show(&limits, session, out)?;
+    let (limits, purge) = if args.purge.dry_run {
+        (change.applied_to(session.limits()?), Some(Purge::preview(change, None, session)?))
+    } else if change == LimitsChange::default() {
+        (session.limits()?, None)
+    } else {
+        let purge = args.purge.confirm(Purge::preview(change, None, session))?;
+        (session.change_limits(change)?, purge.inspect(|purge| purge.report()))
+    };
+    show(&limits, purge, args.purge.dry_run, session, out)?;
     if let Some(warning) = memory_warning(&limits) {
         narrate(&format!("raftq: {warning}"));
     }
     Ok(Exit::Ok)
 }
 
-fn show(limits: &Limits, session: &Session, out: &mut Out) -> Result<(), Failure> {
+fn show(
+    limits: &Limits,
+    purge: Option<Purge>,
+    dry_run: bool,
+    session: &Session,
+    out: &mut Out,
+) -> Result<(), Failure> {
     if session.json() {
         out.json(&LimitsShape {
             finished_keep: Number(limits.finished_count_max),
@@ -89,6 +111,8 @@ fn show(limits: &Limits, session: &Session, out: &mut Out) -> Result<(), Failure
             dead_age_ms: Number(limits.dead_age_ms_max),
             dead_bytes: Number(limits.dead_bytes_max),
             resident_max: Number(limits.resident_bytes_max),
+            purge,
+            dry_run,
         })?;
         return out.flush();
     }
@@ -104,6 +128,9 @@ fn show(limits: &Limits, session: &Session, out: &mut Out) -> Result<(), Failure
         table.row(vec![name.into(), value]);
     }
     table.write(out, true)?;
+    if let Some(purge) = purge.filter(|_| dry_run) {
+        out.line(&purge.dry_run_line())?;
+    }
     out.flush()
 }
 

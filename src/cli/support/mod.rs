@@ -13,6 +13,7 @@ pub(in crate::cli) mod own_attempt;
 #[cfg(feature = "tls")]
 pub(super) mod owned_files;
 pub mod progress_line;
+pub(super) mod purge_preview;
 pub(super) mod queue_advice;
 pub mod read_options;
 pub(super) mod result_collector;

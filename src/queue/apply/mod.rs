@@ -14,6 +14,7 @@ mod intake_and_progress;
 pub(super) mod job_changes;
 mod jobs;
 mod prediction;
+mod purge_preview;
 mod queue_rules;
 pub(super) mod results;
 mod retention;

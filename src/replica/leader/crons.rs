@@ -174,7 +174,7 @@ impl<W> Replica<W> {
     }
 
     /// Returns the timestamp that an entry proposed now would get.
-    pub(super) fn log_time(&self) -> Millis {
+    pub(in crate::replica) fn log_time(&self) -> Millis {
         let voters = self.raft.configuration().voters.len();
         self.clock.peek(self.wall, self.now, voters)
     }

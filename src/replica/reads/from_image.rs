@@ -55,6 +55,12 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
         }
         Request::ListCrons(filter) => list_crons(machine, filter),
         Request::GetLimits => Reply::Limits(Box::new(*machine.limits())),
+        Request::PreviewPurge { limits, queue, retain, at_ms } => {
+            let rule = queue.as_ref().zip(retain.as_deref().copied());
+            let ([completed, cancelled, failed], more) =
+                machine.preview_purge(at_ms.unwrap_or_default(), limits, rule);
+            Reply::PurgePreview { completed, cancelled, failed, more }
+        }
         Request::ListTokens => Reply::Tokens {
             required: machine.keys().are_required(),
             tokens: machine.keys().iter().map(Token::view).collect(),

@@ -153,6 +153,16 @@ impl<W> Replica<W> {
             Request::WaitJobs { ids, wait_ms } => {
                 self.wait_jobs(waiter, ids.clone(), deadline(arrived, *wait_ms));
             }
+            Request::PreviewPurge { limits, queue, retain, at_ms } => {
+                // The clock of an image stands at its last entry, which may be days old. On a
+                // restarted follower, the log clock lags too.
+                let at_ms = at_ms.or_else(|| Some(self.log_time().max(self.wall)));
+                let (limits, queue, retain) = (limits.clone(), queue.clone(), retain.clone());
+                self.answer_from_image(
+                    waiter,
+                    Request::PreviewPurge { limits, queue, retain, at_ms },
+                );
+            }
             Request::ListJobs(_)
             | Request::ListWorkers
             | Request::ListQueues(_)

@@ -50,6 +50,9 @@ fn node() -> FakeNode {
         Request::ListGroups { queues, .. } => {
             Some(Reply::Groups(queues.iter().map(|it| Machine::new().groups(it, 0)).collect()))
         }
+        Request::PreviewPurge { .. } => {
+            Some(Reply::PurgePreview { completed: 0, cancelled: 0, failed: 0, more: false })
+        }
         Request::GetLimits => Some(Reply::Limits(Box::default())),
         _ => None,
     })
@@ -111,7 +114,8 @@ fn changes_are_sent_as_they_were_written() {
         let queue = QueueName::new("mail").unwrap();
         let mut expected = vec![Request::ChangeQueue { queue, change }];
         expected.extend((change == keep).then_some(Request::GetLimits));
-        assert_eq!(node.asked(), expected);
+        let previews = usize::from(change == keep);
+        assert_eq!(node.asked()[previews..], expected);
     }
     let object = json(&node().raftq(&["queue", "rate", "mail", "5/1s", "--json"]));
     assert_eq!(

@@ -18,6 +18,7 @@ mod open_files;
 mod ordering;
 mod private_files;
 mod repair;
+mod retention;
 mod service;
 mod specification;
 mod watching;

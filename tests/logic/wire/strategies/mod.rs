@@ -716,6 +716,9 @@ fn replies() -> impl Strategy<Value = Reply> {
         any::<bool>().prop_map(|hold| Reply::LevelHeld { hold }),
         Just(Reply::KeysChanged),
         Just(Reply::Limits(Box::default())),
+        any::<([u64; 3], bool)>().prop_map(|([completed, cancelled, failed], more)| {
+            Reply::PurgePreview { completed, cancelled, failed, more }
+        }),
         keys::tokens(),
         refusal().prop_map(Reply::Refused),
     ]
@@ -954,6 +957,12 @@ fn next_step() -> impl Strategy<Value = NextStep> {
 fn level_7_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::GetLimits),
+        any::<Option<u64>>().prop_map(|at| Request::PreviewPurge {
+            limits: Box::default(),
+            queue: None,
+            retain: None,
+            at_ms: at.map(Millis)
+        }),
         option::of(number()).prop_map(|count| {
             let mut change = raftq::jobs::limits::LimitsChange::default();
             change.finished_count_max = count;

@@ -1,0 +1,50 @@
+//! The questions that subcommands ask on a terminal.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use crate::needs::{Need, Test, tests};
+use crate::support::harness::{Cluster, path_with_raftq, until};
+
+const SCRIPT: Need = Need { what: "script and a terminal", probe: "script -qec true /dev/null" };
+
+pub(crate) fn tests() -> Vec<Test> {
+    tests! {
+        [SCRIPT] => {
+            terminal_is_asked_before_a_purge,
+        }
+    }
+}
+
+fn terminal_is_asked_before_a_purge() {
+    let cluster = Cluster::start("purge-question", 1, &["--slots", "0"]);
+    let failed = || cluster.ok(&["dead", "list", "--json"]).lines().count();
+    let submit = ["submit", "--queue", "q", "--ttl", "1ms", "--lines", "-"];
+    assert!(cluster.raftq_in(&submit, "true\n".repeat(50).as_bytes()).status.success());
+    until("the failures", || (failed() == 50).then_some(()));
+    for (args, answer, is_asked, code) in [
+        ("cluster limits --dead-bytes 1", "\n", true, 1),
+        ("queue retain q --dead-count 0", "n\n", true, 1),
+        ("cluster limits --dead-bytes 1GiB", "", false, 0),
+        ("cluster limits --dead-bytes 10000 --yes", "", false, 0),
+        ("cluster limits --dead-bytes 1", "y\n", true, 0),
+    ] {
+        let mut terminal = Command::new("script")
+            .args(["-qec", &format!("raftq --addrs {} {args}", cluster.addrs()), "/dev/null"])
+            .env("PATH", path_with_raftq())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        terminal.stdin.take().unwrap().write_all(answer.as_bytes()).unwrap();
+        let output = terminal.wait_with_output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(
+            (text.contains("failed jobs. Continue?"), output.status.code()),
+            (is_asked, Some(code)),
+            "{text}"
+        );
+        assert!(code == 0 || failed() == 50);
+    }
+    until("the purge", || (failed() == 0).then_some(()));
+}
