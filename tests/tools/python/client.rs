@@ -62,6 +62,13 @@ with Client(sys.argv[1].split(",")) as client:
     each = client.submit_batch([{"command": ["true"], "queue": "part"}] * 130 + [{"payload": b"x", "queue": "slow"}])
     assert [job["created"] for job in each[:130]] == [True] * 130 and each[130].name == "FAILED_PRECONDITION", each[130]
     assert len(client.list(queue="part", limit=1000)) == 130
+    # Split into requests, this cancel would fail the dependents in the later requests.
+    first = client.submit(payload=b"x", queue="bulk")
+    ids = [first] + [job["id"] for job in client.submit_batch([{"payload": b"x", "queue": "bulk", "after": [first]}] * 1100)]
+    assert ids == sorted(ids)
+    results = client.cancel(ids + [bytes(16)])
+    assert results.pop(bytes(16)).name == "NOT_FOUND"
+    assert results == {job: {"status": "cancelled"} for job in ids}
 print("all is well")
 "#;
 
