@@ -1,5 +1,6 @@
 //! The most expensive known log entry of each command.
 
+use crate::jobs::bulk::{Action, OperationId, Stage};
 use crate::jobs::command::{Command, Outcome, Release, StatusUpdate};
 use crate::jobs::cron::{Missed, NewCron, Placing};
 use crate::jobs::dependencies::AFTER_MAX;
@@ -10,7 +11,7 @@ use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::Options;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::QueueChange;
-use crate::types::{CronName, Incarnation, Level, QueueName, UniqueKey};
+use crate::types::{CronName, Incarnation, JobId, Level, QueueName, UniqueKey};
 use crate::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
 
 use super::node::{Cost, Made, Node, after, id, ids, job, payload, registration, tags, worker};
@@ -19,7 +20,7 @@ use super::node::{Cost, Made, Node, after, id, ids, job, payload, registration, 
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 39] = [
+pub(crate) const ROWS: [Row; 40] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -67,6 +68,7 @@ pub(crate) const ROWS: [Row; 39] = [
     ),
     ("CancelJob", "unique jobs, at the retention limit", cancelled, 18_000),
     ("ReleaseJob", "a fully occupied worker leaves", released, 16_000),
+    ("RunStaged", "cancel all jobs, which are unique", cancelled_in_bulk, 18_000),
     ("RetryJob", "batch members with a waiting prerequisite", retried, 30_000),
     ("RetryJob", "the first half of a chain whose second half waits", retried_chain, 22_000),
     ("CancelJob", "all jobs of a fully occupied worker", stopped, 5_200),
@@ -399,6 +401,25 @@ fn cancelled(jobs: u64) -> Cost {
     let mut node = Node::new(made);
     let ids = ids(0..WAIT_JOBS_MAX as u64);
     node.longest(|node| drop(node.ask(Request::CancelJobs { ids })))
+}
+
+fn cancelled_in_bulk(jobs: u64) -> Cost {
+    let mut made = unique(jobs);
+    made.0.apply_level(made.0.applied_index().next(), Level::RESILIENCE);
+    let (operation, action, mut count) = (OperationId(JobId::default()), Action::Cancel, 0);
+    for part in ids(0..jobs).chunks(WAIT_JOBS_MAX) {
+        made.apply(Command::StageJobs(Stage {
+            operation,
+            action,
+            offset: count,
+            ids: part.into(),
+        }));
+        count += u32::try_from(part.len()).expect("a part is short");
+    }
+    Node::new(made).longest(|node| {
+        let reply = node.ask(Request::RunStaged { operation, count, from: 0 });
+        assert!(matches!(reply, Reply::BulkState(_)), "{reply:?}");
+    })
 }
 
 fn retried(jobs: u64) -> Cost {

@@ -168,6 +168,29 @@ fn revoking_a_certificate_is_idempotent_and_needs_its_level() {
     assert!(matches!(add(&mut rig, disguised), KeyOutcome::Invalid(_)));
 }
 
+#[test]
+fn command_jobs_need_the_commands_right_from_level_8() {
+    for level in [Level::ACCESS, Level::RESILIENCE] {
+        let mut rig = at_level(level);
+        add(&mut rig, NewToken { commands: false, ..numbered(1) });
+        let options = Options { unique: "key".parse().ok(), replace: true, ..Options::default() };
+        let job = |number| NewJob {
+            options: Options::shared(options.clone()),
+            ..payload(number, "mail.a", b"x")
+        };
+        rig.submit(NewJob { body: raftq::Body::Command(vec!["true".into()]), ..job(1) });
+        let replacement = SubmitOutcome::Untied(Untied::HolderIsCommand(id(1)));
+        for (command, denial) in [
+            (Command::RunNow(vec![id(1)]), Outcome::CommandDenied(id(1))),
+            (Command::SubmitJob(vec![job(2)]), Outcome::Submitted(vec![replacement])),
+        ] {
+            let by = By { name: "alice".into(), token: Some(numbered(1).id) };
+            let outcome = rig.apply(Command::By(by, Box::new(command)));
+            assert_eq!(outcome == denial, level == Level::RESILIENCE, "{outcome:?}");
+        }
+    }
+}
+
 /// The leader cannot check a job that is in its log but not applied, so the state machine does.
 #[test]
 fn jobs_of_other_queues_do_not_exist_for_a_token() {

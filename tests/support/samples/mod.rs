@@ -1,5 +1,6 @@
 //! One sample message of each kind, for the wire protocol tests.
 
+mod bulk;
 mod groups;
 mod inputs;
 mod seeing;
@@ -197,6 +198,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(tied());
     samples.extend(queues());
     samples.extend(groups::samples());
+    samples.extend(bulk::samples());
     samples.extend(crons());
     samples.extend(seeing::samples());
     samples.extend(inputs::samples());

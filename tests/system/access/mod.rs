@@ -1,5 +1,6 @@
 //! Access control on real nodes: every caller, in every state of a node, through every protocol.
 
+mod commands;
 mod node_states;
 mod proxies;
 mod revocation;

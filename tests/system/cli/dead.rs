@@ -156,12 +156,16 @@ fn many(count: u32, answer: impl Fn(&[JobId]) -> Reply + Send + Sync + 'static) 
             Some(Reply::Waited(ids.iter().map(|id| Ok(seen(*id))).collect()))
         }
         Request::RetryJobs { ids } | Request::PurgeJobs { ids } => Some(answer(ids)),
+        Request::StageJobs { .. } => {
+            Some(Reply::Refused(Refusal::failed_precondition("this request needs level 8")))
+        }
+        Request::GetClusterStatus { .. } => Some(Reply::ClusterStatus(Box::default())),
         _ => None,
     })
 }
 
 #[test]
-fn dead_with_all_goes_through_thousands() {
+fn retry_of_all_is_split_below_level_8() {
     let node = many(3001, |ids| Reply::Retried(vec![Ok(()); ids.len()]));
     let output = node.raftq(&["dead", "retry", "--all"]);
     let (code, text) = (output.status.code(), stdout(&output));

@@ -1,5 +1,6 @@
 //! The client library over real sockets, against scripted nodes and a real cluster.
 
+mod bulk;
 mod calls;
 mod examples;
 mod fan_in;

@@ -1,0 +1,45 @@
+//! A token without `--commands` cannot change a command job.
+
+use serde_json::json;
+
+use crate::support::harness::Cluster;
+use crate::support::http;
+use crate::support::probe::add_token;
+
+#[test]
+fn changing_a_command_needs_the_commands_right() {
+    let cluster = Cluster::start("command right", 1, &["--slots", "0"]);
+    let plain =
+        [add_token(&cluster, "all", &[]), add_token(&cluster, "mail", &["--queue", "mail"])];
+    let trusted = add_token(&cluster, "trusted", &["--commands"]);
+    let command = |args: &[&str]| {
+        cluster.ok(&[args, &["--queue", "mail", "--", "true"]].concat()).trim().to_owned()
+    };
+    let (delayed, cancelled) = (command(&["submit", "--in", "30d"]), command(&["submit"]));
+    let (callback, pending) = (command(&["batch", "open"]), command(&["submit"]));
+    command(&["submit", "--unique", "key"]);
+    cluster.ok(&["cancel", &cancelled]);
+    let many: Vec<_> =
+        (0..2000).map(|_| raftq::new_id().to_string()).chain([delayed.clone()]).collect();
+    let requests = [
+        ("jobs:run-now".into(), json!({"ids": [delayed]})),
+        ("jobs:run-now".into(), json!({"ids": many})),
+        ("jobs:retry".into(), json!({"ids": [cancelled]})),
+        ("jobs:retry".into(), json!({"ids": [cancelled], "ignore_after": true})),
+        ("jobs:cancel".into(), json!({"ids": [pending]})),
+        (format!("batches/{callback}:close"), json!({})),
+        ("jobs".into(), json!({"queue": "mail", "payload": "x", "unique": "key", "replace": true})),
+    ];
+    let check = |token: &str, statuses: &[u16]| {
+        let headers = [&format!("Authorization: Bearer {token}"), "Content-Type: application/json"];
+        for (path, body) in &requests {
+            let path = format!("/api/v1/{path}");
+            let answer = http::request(cluster.addr(1), "POST", &path, &headers, &body.to_string());
+            assert!(statuses.contains(&answer.status), "{path}: {}", answer.text());
+        }
+    };
+    let before = cluster.ok(&["list", "--json"]);
+    plain.iter().for_each(|token| check(token, &[403]));
+    assert_eq!(cluster.ok(&["list", "--json"]), before);
+    check(&trusted, &[200, 201]);
+}

@@ -1,0 +1,164 @@
+//! Cancelling and retrying many jobs, on real nodes.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Output, Stdio};
+use std::sync::{Arc, Mutex};
+
+use async_std::task;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use raftq::blocking::Client;
+use raftq::{Code, JobId, Status, Worker};
+use serde_json::{Value, json};
+
+use crate::support::harness::{Cluster, until};
+
+fn start(name: &str, nodes: usize) -> (Cluster, Client) {
+    let cluster = Cluster::start(name, nodes, &["--slots", "0"]);
+    cluster.ok(&["queue", "limit", "o", "1", "--per-group", "--ordered"]);
+    let client =
+        raftq::Client::builder().seeds(cluster.addrs().split(',')).build().expect("a client");
+    (cluster, client.into())
+}
+
+/// Returns an id whose order is unrelated to `number`.
+fn id(number: u64) -> JobId {
+    JobId(fastrand::Rng::with_seed(number).u128(..).to_be_bytes())
+}
+
+/// Submits jobs to the ordered queue. Each job has its number as the payload.
+fn submit(cluster: &Cluster, count: u64, options: impl Fn(u64) -> Value) {
+    let lines = (0..count).map(|number| {
+        let mut job = options(number);
+        (job["id"], job["payload"]) = (json!(id(number).to_string()), json!(number.to_string()));
+        job.to_string() + "\n"
+    });
+    let file = cluster.dir().join("jobs.jsonl");
+    std::fs::write(&file, lines.collect::<String>()).expect("a batch file");
+    cluster.ok(&["submit", "--queue", "o", "--batch", &file.to_string_lossy()]);
+}
+
+/// Runs a subcommand, and kills the leader as soon as `has_begun` returns true.
+fn through_leader_kill(
+    cluster: &mut Cluster,
+    args: &[&str],
+    has_begun: impl Fn() -> bool,
+) -> Output {
+    let leader = cluster.leader();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
+    command.args(["--addrs", &cluster.addrs(), "--timeout", "60s"]).args(args);
+    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("raftq");
+    until("the operation has begun", || has_begun().then_some(()));
+    cluster.kill(leader);
+    let output = child.wait_with_output().expect("the output");
+    cluster.spawn(leader);
+    cluster.wait_whole();
+    output
+}
+
+#[test]
+fn cancel_and_retry_keep_order_through_leader_kills() {
+    const GROUPS: u64 = 200;
+    const JOBS: u64 = GROUPS + 10_000;
+    let prerequisite = |number: u64| {
+        (number > 3 * GROUPS && number.is_multiple_of(3)).then(|| number - GROUPS - 1)
+    };
+    let (mut cluster, client) = start("bulk order", 3);
+    submit(&cluster, JOBS, |number| {
+        let group = (number % GROUPS).to_string();
+        let policy = if number.is_multiple_of(2) { "run" } else { "fail" };
+        match prerequisite(number) {
+            Some(other) => {
+                json!({"group": group, "after": [id(other).to_string()], "after-failed": policy})
+            }
+            None if number < GROUPS => json!({"group": group, "in": "1h"}),
+            None => json!({"group": group}),
+        }
+    });
+    let (started, (stop, stopped)) = (Arc::new(Mutex::new(Vec::new())), oneshot::channel::<()>());
+    let record = Arc::clone(&started);
+    let worker = Worker::new(client.as_async()).slots(200).queue("o", move |_, payload| {
+        record.lock().unwrap().push(String::from_utf8_lossy(&payload).parse::<u64>().unwrap());
+        async { Ok::<_, String>("") }
+    });
+    let worker = std::thread::spawn(|| task::block_on(worker.run(stopped.map(drop))));
+    until("the worker", || (!client.workers().ok()?.is_empty()).then_some(()));
+    let file = cluster.dir().join("ids");
+    let list = |from| {
+        let mut ids: Vec<String> = (from..JOBS).map(|number| id(number).to_string()).collect();
+        ids.sort();
+        std::fs::write(&file, ids.join("\n")).unwrap();
+        format!("@{}", file.display())
+    };
+    let is_cancelled = || client.get(id(GROUPS)).unwrap().status == Status::Cancelled;
+
+    let output = through_leader_kill(&mut cluster, &["cancel", &list(0)], is_cancelled);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(*started.lock().unwrap(), [0; 0]);
+
+    let retry = ["dead", "retry", "--cancelled", &list(GROUPS)];
+    let output = through_leader_kill(&mut cluster, &retry, || !is_cancelled());
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.ok(&["wait", "--timeout", "5m", &list(JOBS - GROUPS)]);
+    drop(stop);
+    worker.join().unwrap().unwrap();
+    // A job whose lease expired starts again, so only its first start counts.
+    let order: BTreeMap<u64, usize> = started
+        .lock()
+        .unwrap()
+        .iter()
+        .enumerate()
+        .rev()
+        .map(|(at, number)| (*number, at))
+        .collect();
+    assert_eq!(order.len() as u64, JOBS - GROUPS);
+    for number in 2 * GROUPS..JOBS {
+        for earlier in prerequisite(number).into_iter().chain([number - GROUPS]) {
+            assert!(order[&earlier] < order[&number], "job {number} started before job {earlier}");
+        }
+    }
+}
+
+#[test]
+fn each_id_gets_its_own_result() {
+    let (cluster, client) = start("bulk results", 1);
+    submit(&cluster, 1500, |_| json!({}));
+    client.cancel(&[id(7)]).unwrap();
+    let results = client.retry(&(0..3000).map(id).collect::<Vec<_>>()).unwrap();
+    let codes: Vec<_> = results.into_iter().map(|it| it.err().map(|no| no.code)).collect();
+    let mut expected =
+        [[Some(Code::FailedPrecondition); 1500], [Some(Code::NotFound); 1500]].concat();
+    expected[7] = None;
+    assert_eq!(codes, expected);
+}
+
+#[test]
+fn retry_of_all_skips_jobs_that_would_block_a_group() {
+    let (cluster, client) = start("blocked retries", 1);
+    submit(&cluster, 45, |number| match number {
+        0 => json!({}),
+        1..40 => json!({"after": [id(number - 1).to_string()]}),
+        40 => json!({"group": "direct", "after": [id(0).to_string()]}),
+        41 => json!({"group": "indirect", "after": [id(39).to_string()]}),
+        42 => json!({"group": "behind", "after": [id(40).to_string()]}),
+        43 => json!({"ttl": "1s"}),
+        _ => json!({"group": "free", "after": [id(43).to_string()]}),
+    });
+    client.cancel(&[id(0)]).unwrap();
+    client.wait(&(0..45).map(id).collect::<Vec<_>>(), None).unwrap();
+    // In the second round, the chain before job 41 is pending instead of being retried with it.
+    for round in 0..2 {
+        let output = cluster.raftq(&["dead", "retry", "--all", "--json"]);
+        let (counts, text) = (
+            serde_json::from_slice::<Value>(&output.stdout).unwrap(),
+            String::from_utf8_lossy(&output.stderr),
+        );
+        assert_eq!((output.status.code(), &counts["left"]), (Some(1), &json!(3)), "{text}");
+        assert!(round > 0 || counts["retried"] == 41, "{counts}");
+        assert!(
+            text.contains(&format!("\"indirect\" while it waits for the cancelled job {}", id(0))),
+            "{text}"
+        );
+        assert!((40..43).all(|number| client.get(id(number)).unwrap().status == Status::Failed));
+    }
+}
