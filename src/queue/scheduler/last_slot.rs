@@ -15,13 +15,31 @@ use crate::queue::index::ready_lines::Lane;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::types::{GroupName, Incarnation, JobId, Level, WorkerId};
+use crate::types::{GroupName, Incarnation, JobId, Level, Millis, WorkerId};
 
 /// Maximum number of workers that are searched for suitable ones.
 const WORKERS_MAX: usize = 1024;
 
 /// Maximum number of suitable workers, of their jobs, and of rival classes to examine for one lane.
 const EXAMINED_MAX: usize = 64;
+
+/// No slot is reserved behind attempts that have run for this long. Handlers do not report that they
+/// wait for another job, and that job may need the slot.
+const AWAITED_ATTEMPT_MS_MAX: u64 = 300_000;
+
+/// How far the log clock may fall behind while a slot may be reserved.
+const RECHECK_MS: u64 = 60_000;
+
+impl Machine {
+    /// Returns when the log clock must advance so that a reservation can lapse.
+    pub(crate) fn reservation_wake_ms(&self) -> Option<Millis> {
+        let may_reserve = self.level() >= Level::RESILIENCE
+            && self.indexes.totals().running > 0
+            && self.indexes.lines().len() > 1
+            && !self.registry.offers().is_empty();
+        may_reserve.then(|| Millis(self.now().0.saturating_add(RECHECK_MS)))
+    }
+}
 
 /// Finds the reservations in one state.
 pub(in crate::queue) struct LastSlots<'a> {
@@ -111,9 +129,12 @@ impl<'a> LastSlots<'a> {
         worker.running.values().filter_map(|id| Some(&**self.machine.job(*id)?))
     }
 
-    /// Returns whether a worker is full of jobs that wait for other jobs. Those may need the slot.
+    /// Returns whether a worker is full of jobs that may be waiting for the reserved slot.
     fn is_stuck(&self, worker: &Worker) -> bool {
-        let waits = |job: &Job| job.constraints().awaits_job.is_some();
+        let waits = |job: &Job| {
+            let ran_ms = job.run.as_ref().map_or(0, |run| self.machine.now().since(run.started_ms));
+            job.constraints().awaits_job.is_some() || ran_ms >= AWAITED_ATTEMPT_MS_MAX
+        };
         !worker.has_slot() && self.jobs_of(worker).take(EXAMINED_MAX).all(waits)
     }
 

@@ -155,7 +155,8 @@ impl<W> Replica<W> {
 
     /// Advances the log clock if a timer has expired and no other entry is in flight.
     fn move_clock(&mut self) {
-        let Some(at) = self.machine.next_wake_ms() else { return };
+        let timers = [self.machine.next_wake_ms(), self.machine.reservation_wake_ms()];
+        let Some(at) = timers.into_iter().flatten().min() else { return };
         if self.raft.last_index() > self.machine.applied_index() {
             return;
         }
