@@ -48,6 +48,12 @@ impl Raft {
         self.commit_index.min(self.disk.durable_index())
     }
 
+    /// Sets the maximum number of entries that one turn applies.
+    #[cfg(feature = "server")]
+    pub(crate) fn set_apply_entries_max(&mut self, max: usize) {
+        self.config.apply_entries_max = max;
+    }
+
     /// Returns the next entry to apply, if its body is in memory.
     pub(super) fn next_to_apply(&self) -> Option<&Entry> {
         self.applying.loaded.front().or_else(|| self.log.get(self.applied_index.next()))

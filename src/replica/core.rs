@@ -37,6 +37,9 @@ use crate::types::{
 };
 use crate::wire::message::Refusal;
 
+/// Maximum entries that one turn applies during a bulk operation, when each changes many jobs.
+const BULK_ENTRIES_PER_TURN_MAX: usize = 8;
+
 #[derive(Clone, Debug)]
 pub struct Config {
     pub raft: crate::raft::core::Config,
@@ -440,6 +443,9 @@ impl<W> Replica<W> {
                 self.apply(&entry);
             }
         }
+        let is_bulk = self.machine.bulk_operations().running().next().is_some();
+        let entries_max = if is_bulk { BULK_ENTRIES_PER_TURN_MAX } else { usize::MAX };
+        self.raft.set_apply_entries_max(entries_max.min(self.config.raft.apply_entries_max));
         for (to, message) in send {
             let envelope = self.envelope(to, message);
             self.out.send.push((to, envelope));
