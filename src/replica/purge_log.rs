@@ -34,7 +34,7 @@ impl PurgeLog {
         let [dropped, _] = machine.totals();
         let by_limits = dropped - dropped_before;
         let mut on_request = 0;
-        if matches!(applied.outcome, Outcome::Purged(_)) {
+        if matches!(applied.outcome, Outcome::Purged(_)) || !machine.bulk_operations().is_empty() {
             let purged = applied.changes.iter().filter(|change| change.what == What::Forgotten);
             let statuses = purged.filter_map(|change| machine.status_of(change.job?));
             let failed = statuses.filter(|status| *status == Status::Failed).count() as u64;

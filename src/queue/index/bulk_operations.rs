@@ -125,7 +125,7 @@ impl Operations {
         oldest.and_then(|(_, id)| self.0.remove(&id)).is_some()
     }
 
-    pub(in crate::queue) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
