@@ -184,7 +184,11 @@ impl Machine {
         ignores_after: bool,
         events: &mut Vec<Event>,
     ) -> Vec<RetryOutcome> {
-        let place = |id: JobId| self.jobs.get(&id).map(|job| job.sequence);
+        let place = |id: JobId| {
+            self.jobs
+                .get(&id)
+                .map(|job| (!ignores_after && self.is_retried_last(job), job.sequence))
+        };
         let mut order: Vec<_> =
             ids.iter().enumerate().map(|(at, id)| (place(*id), at, *id)).collect();
         order.sort_unstable();
@@ -214,6 +218,12 @@ impl Machine {
         }
         outcomes.sort_unstable_by_key(|(at, ..)| *at);
         outcomes.into_iter().map(|(.., outcome)| outcome).collect()
+    }
+
+    /// Returns whether a job has a purged prerequisite, and so fails again at once. Such a job is
+    /// retried last, so that the dependents that are retried with it fail too.
+    pub(super) fn is_retried_last(&self, job: &Job) -> bool {
+        self.level >= Level::RESILIENCE && self.unmet_prerequisites(job).purged.is_some()
     }
 
     /// Fails retried jobs, each of which is paired with its purged prerequisite.

@@ -154,9 +154,7 @@ impl Machine {
                 operation.add(Record::Rejected((position.item, Rejection::NotFound)));
                 continue;
             };
-            // A job with a purged prerequisite fails again at once. It is retried last, so that the
-            // dependents that are retried with it fail too.
-            if is_retry && !position.is_deferred && self.unmet_prerequisites(job).purged.is_some() {
+            if is_retry && !position.is_deferred && self.is_retried_last(job) {
                 operation.add(Record::Remaining((Position { is_deferred: true, ..position }, id)));
             } else {
                 step.push((position.item, id));
