@@ -107,12 +107,24 @@ impl Operations {
         self.remove_oldest(|it| it.expires_ms().is_some_and(|at| at <= now));
     }
 
-    /// Removes reported operations until operation `id` may grow. Returns whether that succeeded.
-    pub(in crate::queue) fn make_room(&mut self, id: OperationId, ids_max: usize) -> bool {
+    /// Removes operations until operation `id` may grow, and returns whether that succeeded.
+    /// Reported operations go first, and then idle ones whose token `may_displace` accepts.
+    pub(in crate::queue) fn make_room(
+        &mut self,
+        id: OperationId,
+        ids_max: usize,
+        may_displace: impl Fn(TokenId) -> bool,
+    ) -> bool {
+        let is_displaced = |it: &Operation| {
+            let token = it.header.by.as_ref().and_then(|by| by.token);
+            it.expires_ms().is_some() && token.is_some_and(&may_displace)
+        };
         while self.0.len() >= OPERATIONS_MAX && !self.0.contains_key(&id)
             || self.0.values().map(Operation::id_count).sum::<usize>() >= ids_max
         {
-            if !self.remove_oldest(|it| it.header.phase == Phase::Reported) {
+            if !self.remove_oldest(|it| it.header.phase == Phase::Reported)
+                && !self.remove_oldest(is_displaced)
+            {
                 return false;
             }
         }

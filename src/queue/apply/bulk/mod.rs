@@ -12,7 +12,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use crate::jobs::access::By;
+use crate::jobs::access::{By, Role};
 use crate::jobs::bulk::{Action, BulkOutcome, Rejection, RunStaged, Stage};
 use crate::jobs::command::{CancelOutcome, Event, PurgeOutcome, RetryOutcome};
 use crate::queue::index::bulk_operations::{
@@ -60,7 +60,11 @@ impl Machine {
             }
             Some(_) | None => return BulkOutcome::NotFound,
         }
-        if !self.bulk.make_room(part.operation, self.jobs.len() + SPARE_IDS_MAX) {
+        // A submitter must not be able to block an admin's cancel.
+        let is_admin = |token| self.keys.get(&token).is_some_and(|it| it.new.role == Role::Admin);
+        let by_admin = self.by.as_ref().and_then(|by| by.token).is_none_or(is_admin);
+        let may_displace = |token| by_admin && !is_admin(token);
+        if !self.bulk.make_room(part.operation, self.jobs.len() + SPARE_IDS_MAX, may_displace) {
             return BulkOutcome::Exhausted;
         }
         let (action, by) = (part.action, self.by.clone());

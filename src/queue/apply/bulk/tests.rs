@@ -170,6 +170,21 @@ fn incomplete_list_never_runs() {
 }
 
 #[test]
+fn submitter_cannot_block_or_run_the_operation_of_an_admin() {
+    let (mut machine, ids) = with_jobs(1, |_| Options::default());
+    let by = By { name: "web".into(), token: "t0000001".parse().ok() };
+    let signed = |command| Command::By(by.clone(), Box::new(command));
+    for operation in 0..=64 {
+        let outcome = apply(&mut machine, signed(stage(operation, Action::Cancel, 0, &[])));
+        assert_eq!(outcome == Outcome::Bulk(BulkOutcome::Exhausted), operation == 64);
+    }
+    start(&mut machine, 65, Action::Cancel, &ids);
+    assert_eq!(apply(&mut machine, signed(run(65, 1))), Outcome::Bulk(BulkOutcome::NotFound));
+    finish(&mut machine);
+    assert_eq!(machine.counts().cancelled, 1);
+}
+
+#[test]
 fn only_reported_operations_are_evicted() {
     let (mut machine, ids) = with_jobs(1, |_| Options::default());
     (0..64).for_each(|operation| start(&mut machine, operation, Action::Cancel, &ids));
