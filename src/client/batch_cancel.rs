@@ -33,11 +33,15 @@ impl Client {
         if job.members.is_none() {
             return Err(Error::Invalid(format!("job {callback} is not the callback of a batch")));
         }
-        let mut callback_to_cancel = (with_callback && !job.status.is_final()).then_some(callback);
         let mut total = 0;
+        if with_callback && !job.status.is_final() {
+            // Cancel nothing if the caller may not list the members.
+            let (batch, queue) = (Some(callback), queue.clone());
+            self.page(Filter { batch, queue, limit: 1, ..Filter::default() }).await?;
+            total += self.cancel_counting(&[callback]).await?;
+        }
         for _ in 0..PASSES_MAX {
-            let mut ids = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
-            ids.extend(callback_to_cancel.take());
+            let ids = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
             if ids.is_empty() {
                 return Ok(total);
             }

@@ -35,6 +35,8 @@ impl Client {
                 // The searches for cycles are too much work for one entry.
                 Err(error)
                     if action == Action::Retry && has_code(&error, Code::InvalidArgument) => {}
+                // A bulk operation rejects only the jobs that the token may not change.
+                Err(error) if ids.len() > 1 && has_code(&error, Code::PermissionDenied) => {}
                 result => return result,
             }
         }

@@ -55,6 +55,8 @@ pub enum Rejection {
     Taken(JobId),
     /// The job would wait for this other job in a cycle.
     Cycle(JobId),
+    /// This job is a command, and the caller's token allows no commands.
+    Denied(JobId),
 }
 
 /// The result of [`Stage`] and [`RunStaged`].

@@ -255,7 +255,8 @@ impl Command {
         }
     }
 
-    /// Returns the existing jobs that this command changes at the request of a submitter.
+    /// Returns the existing jobs that this command changes at the request of a submitter. A bulk
+    /// operation checks its jobs itself.
     #[cfg(feature = "server")]
     #[expect(clippy::wildcard_enum_match_arm, reason = "submitters change jobs in no other way")]
     pub(crate) fn changed_jobs(&self) -> &[JobId] {
@@ -263,8 +264,7 @@ impl Command {
             Self::CancelJob(ids)
             | Self::RetryJob(ids)
             | Self::RetryJobIgnoringAfter(ids)
-            | Self::RunNow(ids)
-            | Self::StageJobs(Stage { ids, .. }) => ids,
+            | Self::RunNow(ids) => ids,
             Self::CloseBatch(callback) => std::slice::from_ref(callback),
             _ => &[],
         }

@@ -120,8 +120,8 @@ pub(super) fn untied(why: Untied) -> Refusal {
 
 pub(super) fn command_denied(id: JobId) -> Refusal {
     let text = format!(
-        "job {id} is a command, and this token does not allow commands: leave that job out, or \
-         create a token with `raftq token add --commands`"
+        "job {id} is a command, and this token does not allow commands: create a token with \
+         `raftq token add --commands`"
     );
     Refusal::new(Code::PermissionDenied, text)
 }
@@ -291,6 +291,7 @@ fn bulk_state(outcome: &BulkOutcome) -> Result<BulkState, Refusal> {
 fn bulk_result(action: Action, why: Rejection) -> Result<(), Refusal> {
     match why {
         Rejection::NotFound => retried(&RetryOutcome::NotFound),
+        Rejection::Denied(id) => Err(command_denied(id)),
         Rejection::Taken(other) => retried(&RetryOutcome::Taken(other)),
         Rejection::Cycle(other) => retried(&RetryOutcome::Cycle(other)),
         Rejection::Status(status) => match action {

@@ -205,7 +205,10 @@ impl<W> Replica<W> {
                 "no job {id} in the queues that this token allows"
             )));
         }
-        if let Some(id) = ids.iter().find(|id| self.machine.is_command_denied_to(token, **id)) {
+        // A bulk operation rejects only the commands among its jobs.
+        if !matches!(request, Request::StageJobs { .. })
+            && let Some(id) = ids.iter().find(|id| self.machine.is_command_denied_to(token, **id))
+        {
             return Err(command_denied(*id));
         }
         self.limit_to_own(Owner::Token(id), request)

@@ -19,11 +19,8 @@ fn changing_a_command_needs_the_commands_right() {
     let (callback, pending) = (command(&["batch", "open"]), command(&["submit"]));
     command(&["submit", "--unique", "key"]);
     cluster.ok(&["cancel", &cancelled]);
-    let many: Vec<_> =
-        (0..2000).map(|_| raftq::new_id().to_string()).chain([delayed.clone()]).collect();
     let requests = [
         ("jobs:run-now".into(), json!({"ids": [delayed]})),
-        ("jobs:run-now".into(), json!({"ids": many})),
         ("jobs:retry".into(), json!({"ids": [cancelled]})),
         ("jobs:retry".into(), json!({"ids": [cancelled], "ignore_after": true})),
         ("jobs:cancel".into(), json!({"ids": [pending]})),
@@ -41,5 +38,14 @@ fn changing_a_command_needs_the_commands_right() {
     let before = cluster.ok(&["list", "--json"]);
     plain.iter().for_each(|token| check(token, &[403]));
     assert_eq!(cluster.ok(&["list", "--json"]), before);
+    let client = raftq::Client::builder().seeds([cluster.addr(1)]).token(plain[0].clone());
+    let client = raftq::blocking::Client::from(client.build().unwrap());
+    for count in [2, 2000] {
+        let mut ids = vec![pending.parse().unwrap(); count];
+        ids[0] = client.submit(raftq::Job::payload("mail", "x")).unwrap().id;
+        let mut results = client.cancel(&ids).unwrap().into_iter();
+        assert_eq!(results.next(), Some(Ok(raftq::Status::Cancelled)));
+        assert!(results.all(|it| it.unwrap_err().code == raftq::Code::PermissionDenied));
+    }
     check(&trusted, &[200, 201]);
 }

@@ -77,6 +77,10 @@ impl Machine {
                 operation.add(Record::Rejected((item, Rejection::NotFound)));
                 continue;
             };
+            if self.is_denied_command(id) {
+                operation.add(Record::Rejected((item, Rejection::Denied(id))));
+                continue;
+            }
             let is_deferred = is_planted(Bug::BulkInListOrder) && part.offset > 0;
             let position = Position { is_deferred, sequence: job.sequence, item };
             operation.add(Record::Remaining((position, id)));
