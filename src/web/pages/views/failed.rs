@@ -49,6 +49,7 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
 pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>) -> Markup {
     let newest = seen.machine.failures().take(GROUPED_MAX).map(|job| &**job);
     let groups = failure::groups(newest.filter(|job| queue.is_none_or(|it| job.queue == *it)));
+    let is_complete = seen.machine.counts().failed <= GROUPED_MAX as u64;
     html! {
         section #causes {
             h2 { "Failures by cause" }
@@ -58,14 +59,14 @@ pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>
                     (hidden_heading("Actions"))
                 } }
                 tbody data-hold {
-                    @for group in groups.iter().take(GROUPS_SHOWN) { (row(frame, group)) }
+                    @for group in groups.iter().take(GROUPS_SHOWN) { (row(frame, group, is_complete)) }
                 }
             } } }
             @if groups.len() > GROUPS_SHOWN { p .note {
                 "Showing the " (GROUPS_SHOWN) " largest of " (number(groups.len() as u64))
                 " groups."
             } }
-            @if seen.machine.counts().failed > GROUPED_MAX as u64 { p .note {
+            @if !is_complete { p .note {
                 "The groups cover only the cluster's last " (number(GROUPED_MAX as u64))
                 " failures."
             } }
@@ -73,13 +74,14 @@ pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>
     }
 }
 
-fn row(frame: &Frame, group: &Group<'_>) -> Markup {
+/// Unless the groups are complete, a retry may include older jobs than those counted.
+fn row(frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
     let Group { cause, count, newest } = group;
     let terms = Terms::default().with("status", "failed").with("queue", &newest.queue);
     let (like, entry) = (newest.id.to_string(), frame.applied.to_string());
-    let label = format!("Retry {}", jobs(*count));
+    let label = if is_complete { format!("Retry {}", jobs(*count)) } else { "Retry all".into() };
     // The next row moves up after a retry, so a repeated click must not retry all of its jobs.
-    let button = if *count > 1 { confirmed } else { button };
+    let button = if *count > 1 || !is_complete { confirmed } else { button };
     let example = failure::summary(newest).filter(|summary| !cause.starts_with(summary.as_str()));
     html! {
         tr data-key={ (newest.queue) " " (cause) } {
