@@ -6,10 +6,10 @@ use crate::client::call::request_info::describe;
 use crate::client::client::{Client, misplaced};
 use crate::client::error::{Error, Story};
 use crate::client::job::new_id;
+use crate::client::retry_order::retry_order;
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
-use crate::jobs::retry_order::retry_order;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
 

@@ -32,6 +32,7 @@ pub mod moment;
 pub mod output;
 pub(crate) mod poll_interval;
 pub mod reads;
+mod retry_order;
 #[cfg(feature = "json")]
 pub(crate) mod task;
 pub(crate) mod wait;

@@ -21,8 +21,6 @@ pub mod output_layout;
 pub mod output_limit;
 pub mod queue_rules;
 pub mod reason;
-#[cfg(feature = "server")]
-pub(crate) mod retry_order;
 pub mod status;
 pub mod terminal;
 pub mod text_search;

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::bulk::Action;
 use crate::msgpack::unpack::list;
 use crate::types::JobId;
-use crate::wire::message::{Refusal, Request};
+use crate::wire::refusal::Refusal;
+use crate::wire::request::Request;
 
 /// The state of a bulk operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -86,7 +86,7 @@ fn bearer_token<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use crate::Failure;
+    use crate::client::worker::failure::Failure;
 
     #[test]
     fn failure_hides_the_marked_parts() {
