@@ -177,6 +177,12 @@ impl Operation {
         status == Status::Failed || status == Status::Pending && self == Self::RetryIgnoringAfter
     }
 
+    /// Returns how many jobs are changed at once. A retry is one operation. A purge starts no job
+    /// and cannot be undone, so each small part is checked just before it is purged.
+    fn part_len(self) -> usize {
+        if self == Self::Purge { ASKED_AT_ONCE_MAX } else { usize::MAX }
+    }
+
     /// The job's status after the operation.
     fn word(self) -> &'static str {
         match self {
@@ -228,7 +234,9 @@ fn pick(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> O
         return all(deed, args, session, out);
     }
     let ids = job_ids::all(&args.ids, Purpose::Change, session)?;
-    named(deed, &ids, args.cancelled, session, out)
+    ids.chunks(deed.part_len()).try_fold(Exit::Ok, |exit, part| {
+        Ok(worse(exit, named(deed, part, args.cancelled, session, out)?))
+    })
 }
 
 fn list(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outcome {
@@ -377,14 +385,12 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
     }
     let (mut done, mut left) = (0u64, skipped.len() as u64);
     let mut exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
-    // A retry is one operation. A purge starts no job and cannot be undone, so it proceeds in small
-    // parts, and checks each part again just before.
     let is_purge = deed == Operation::Purge;
     if !is_purge {
         purged_inputs::warn(dead.iter().map(|it| &it.job), session);
     }
     let mut after = args.after;
-    for chunk in dead.chunks(if is_purge { ASKED_AT_ONCE_MAX } else { usize::MAX }) {
+    for chunk in dead.chunks(deed.part_len()) {
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
         let ids = if is_purge { still_dead(chunk, session) } else { listed() };
         let (results, ids) =
