@@ -79,6 +79,18 @@ fn only_the_last_slot_is_reserved_and_only_until_the_worker_runs_a_sibling() {
 }
 
 #[test]
+fn reservation_lapses_behind_a_long_attempt() {
+    let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
+    rig.submit(gpu_job(1, "a", 9));
+    rig.submit_to(2, &["a"]);
+    for (passed_ms, started) in [(299_000, &[][..]), (1000, &[2])] {
+        rig.now += passed_ms;
+        rig.apply(Command::Tick);
+        assert_eq!(rig.start(), started);
+    }
+}
+
+#[test]
 fn only_the_group_whose_turn_is_next_waits() {
     let mut rig = busy_gpu(Level::RESILIENCE, per_group(1));
     rig.submit_to(1, &["a", "b", "c"]);
