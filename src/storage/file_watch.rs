@@ -86,6 +86,9 @@ impl Watch<Directory> for FileWatch {
                     return Ok(());
                 }
                 Err(error) if is_transient(&error) => {
+                    if error.kind() != ErrorKind::NotFound {
+                        self.free_space(&mut watched)?;
+                    }
                     if (retry + 1).is_power_of_two() {
                         log::error!(
                             "cannot restore the files yet: {error}. Do not stop this node. If the \
@@ -115,6 +118,17 @@ impl FileWatch {
         self.check_segments(watched.log, watched.is_complete)?;
         self.check_spare(watched.log, watched.background)?;
         self.check_snapshots()
+    }
+
+    /// Drops the files that hold no data. One segment's space is enough for a restore, because each
+    /// copy frees its original.
+    fn free_space(&self, watched: &mut Watched<'_, Directory>) -> io::Result<()> {
+        while watched.log.remove_parked()? {}
+        if watched.background.spare().is_some() {
+            remove_if_present(&self.disk, &segment_name(watched.log.segment() + 1))?;
+            watched.background.discard_spare();
+        }
+        Ok(())
     }
 
     /// Recreates a deleted directory. A moved directory still has all data, and a second copy would
@@ -270,7 +284,9 @@ impl FileWatch {
         }
         let value = work()?;
         self.alarm.damage().count_restored();
-        log::warn!("{name} is repaired; keep any moved copy outside the data directory");
+        log::warn!(
+            "{name} is repaired; a moved copy is out of date, so never start a node from it"
+        );
         Ok(value)
     }
 
