@@ -29,6 +29,9 @@ const HEALTH_CHECKS_MAX: u32 = 400;
 /// Extends the start timeout by a minute, because loading a large queue can exceed any fixed limit.
 const LOADING: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
+/// Extends the stop timeout, because killing a node during a repair may lose its only copy.
+const REPAIRING: &str = "EXTEND_TIMEOUT_USEC=360000000";
+
 /// The connection to the service manager. Does nothing if there is none.
 #[derive(Debug)]
 pub(super) struct Notifier(Option<Arc<Link>>);
@@ -62,6 +65,7 @@ impl Notifier {
 
     pub(super) fn stopping(&self) {
         self.0.iter().for_each(|link| link.tell("STOPPING=1\nSTATUS=stopping"));
+        self.0.iter().for_each(|link| link.tell(REPAIRING));
     }
 
     /// Shows why the start failed in `systemctl status`, even if restarts flood the journal.
