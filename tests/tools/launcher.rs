@@ -19,7 +19,7 @@ pub(crate) fn tests() -> Vec<Test> {
             command_env_is_in_no_argument_list,
             command_env_must_fit_the_kernel_limit,
             backup_command_is_in_no_argument_list,
-            descriptors_are_inherited_only_with_the_environment,
+            same_user_inherits_descriptors,
         }
         [ENV_SIGNALS] => {
             ignored_and_blocked_signals_are_reset,
@@ -108,8 +108,8 @@ fn backup_command_is_in_no_argument_list() {
     assert!(seen.contains("backup-then") && !seen.contains("hunter2"));
 }
 
-fn descriptors_are_inherited_only_with_the_environment() {
-    assert!(!Node::passes_descriptor(""));
+fn same_user_inherits_descriptors() {
+    assert!(Node::passes_descriptor(""));
     assert!(Node::passes_descriptor("inherit-env = true"));
 }
 

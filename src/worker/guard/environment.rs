@@ -120,7 +120,7 @@ impl Surroundings {
         let defaults = &self.defaults;
         let is_clean = defaults.clean_env || start.clean && !defaults.inherit_env;
         let mut found = if is_clean { self.clean() } else { Environment::inherited() };
-        found.inherits_descriptors = !is_clean && self.user.is_none();
+        found.inherits_descriptors = self.user.is_none();
         if let Some(user) = self.user.as_ref().or_else(|| is_clean.then(|| &*OWN_USER)) {
             found.dir = user.home().into();
             user.environment().into_iter().for_each(|(name, value)| found.set(name, value));
