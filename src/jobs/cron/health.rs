@@ -23,6 +23,8 @@ pub struct CronHealth {
     /// A job of the failure command. It is replaced only once it is no longer pending, so its age
     /// shows whether such jobs start at all.
     pub(crate) watched_command: Option<JobId>,
+    /// How long the last successful job took, from its submit.
+    pub(crate) usual_ms: u64,
 }
 
 /// A slot after which none of the cron's jobs has finished.

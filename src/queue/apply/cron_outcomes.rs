@@ -106,6 +106,9 @@ impl Machine {
             if has_health {
                 lost.health.last_success_ms = lost.last_success_ms().or(earlier_success);
                 (lost.health.awaited, lost.health.lost_in_a_row) = (None, 0);
+                if job.status == Status::Completed {
+                    lost.health.usual_ms = ending.finished_ms.since(job.created_ms);
+                }
             }
             if job.status == Status::Failed {
                 let output = output.as_deref().unwrap_or_else(|| ending.output());
@@ -154,7 +157,15 @@ impl Machine {
             health.awaited.get_or_insert(AwaitedRun { job, since_ms: at, is_stalled: false });
         let waited_ms = at.since(awaited.since_ms);
         let is_overdue = waited_ms >= STALL_MS.saturating_add(options.delay_ms.unwrap_or(0));
-        if awaited.is_stalled || !(is_overdue || health.lost_in_a_row >= STALL_LOST_SLOTS) {
+        // A job may regularly span several slots, and one that has a timeout fails by itself.
+        let awaited_job = self.jobs.get(&awaited.job);
+        let is_expected = waited_ms < health.usual_ms.saturating_mul(2)
+            || awaited_job
+                .is_some_and(|it| it.status == Status::Running && it.timeout_ms().is_some());
+        if awaited.is_stalled
+            || is_expected
+            || !(is_overdue || health.lost_in_a_row >= STALL_LOST_SLOTS)
+        {
             return;
         }
         awaited.is_stalled = true;

@@ -176,10 +176,16 @@ fn fold_outcome(it: CronOutcome, fold: &mut Fold) {
 }
 
 fn fold_health(health: CronHealth, fold: &mut Fold) {
-    let CronHealth { last_success_ms, lost_in_a_row, awaited, failure_command, watched_command } =
-        health;
+    let CronHealth {
+        last_success_ms,
+        lost_in_a_row,
+        awaited,
+        failure_command,
+        watched_command,
+        usual_ms,
+    } = health;
     fold.u8(b'h').millis(last_success_ms.unwrap_or_default()).u64(lost_in_a_row);
-    fold.id(&watched_command.unwrap_or_default().0);
+    fold.id(&watched_command.unwrap_or_default().0).u64(usual_ms);
     if let Some(AwaitedRun { job, since_ms, is_stalled }) = awaited {
         fold.u8(b'a').id(&job.0).millis(since_ms).u8(is_stalled.into());
     }

@@ -121,6 +121,10 @@ fn third_refused_slot_reports_a_stall_once_from_level_8() {
         let mut rig = rig(level, unique());
         for earlier in [0, reports] {
             let hung = slot(&mut rig, 10_000).unwrap();
+            // The first job takes 40 s, so the second may take 80 s after its slot.
+            for _ in 0..5 * earlier {
+                assert_eq!(slot(&mut rig, 10_000), None);
+            }
             for expected in [0, 0, reports, reports] {
                 assert_eq!(slot(&mut rig, 10_000), None);
                 assert_eq!(failure_commands(&rig).len(), earlier + expected);
