@@ -90,6 +90,7 @@ impl Machine {
             group_limit,
             self.group_rate(job),
             self.reserved_slot(job),
+            self.is_held_for_bulk(&job.queue).then(bulk_operation),
             limit.map(|limit| Reason::AtLimit { running, limit }.into()),
             rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }.into()),
             plain(full),
@@ -184,6 +185,11 @@ enum Offer {
     /// The eligible workers have no free slot.
     Full(Reason),
     Free,
+}
+
+fn bulk_operation() -> DetailedReason {
+    let text = "Many jobs of its queue are being changed at once. None starts until that is done.";
+    DetailedReason::other("bulk_operation", text.into(), Details::default())
 }
 
 fn plain(reason: Option<Reason>) -> Option<DetailedReason> {
