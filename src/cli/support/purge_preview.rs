@@ -103,7 +103,7 @@ impl PurgeFlags {
         let (purge, effect) = match preview {
             Ok(purge) if purge.is_empty() => return Ok(Some(purge)),
             Ok(purge) => (Some(purge), format!("permanently deletes {purge}")),
-            Err(failure) if failure.exit == Exit::Failure => {
+            Err(failure) if matches!(failure.exit, Exit::Failure | Exit::Unreachable) => {
                 failure.report();
                 (None, "may permanently delete finished jobs".into())
             }
