@@ -21,6 +21,9 @@ const _: () = assert!(VALUES_MAX > STDIN_BYTES_MAX);
 /// Maximum number of lists and objects among those values. They take the most memory.
 const CONTAINERS_MAX: usize = 10_000;
 
+/// Maximum number of values in a JSON payload. A value and its separator take at least two bytes.
+const PAYLOAD_VALUES_MAX: usize = BODY_BYTES_MAX / 2;
+
 /// Maximum length of a string as it is written. A fully escaped word of a command fits.
 const STRING_BYTES_MAX: usize = BODY_BYTES_MAX;
 
@@ -72,6 +75,7 @@ struct Scope<'a> {
     key: &'a [u8],
     values: usize,
     containers: usize,
+    payload_values: usize,
 }
 
 #[derive(Default)]
@@ -142,7 +146,12 @@ impl<'a> Scan<'a> {
                     return Err(format!("a request can contain at most {JOBS_MAX} jobs"));
                 }
             }
-            if self.scope().key == b"payload" {
+            let scope = self.scope();
+            if scope.key == b"payload" {
+                scope.payload_values += 1;
+                if scope.payload_values > PAYLOAD_VALUES_MAX {
+                    return Err(format!("too large: the limit is {BODY_BYTES_MAX} bytes"));
+                }
                 return Ok(());
             }
         }
@@ -197,6 +206,7 @@ mod tests {
             for (key, value) in [
                 ("stdin", list("-1.5E+3", VALUES_MAX - 2 + extra)),
                 ("meta", list("{}", CONTAINERS_MAX - 2 + extra)),
+                ("payload", list("1", PAYLOAD_VALUES_MAX - 1 + extra)),
                 ("ids", list(r#""a""#, JOBS_MAX + extra)),
                 ("chdir", format!("{:?}", "x".repeat(STRING_BYTES_MAX + extra))),
             ] {
