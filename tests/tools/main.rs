@@ -25,6 +25,8 @@ mod job_tokens;
 mod launcher;
 mod memory;
 mod needs;
+mod oversized;
+mod proxies;
 mod python;
 mod service;
 mod users;
@@ -45,6 +47,8 @@ fn main() -> ExitCode {
     }
     // The longest tests start first.
     let tests = [
+        oversized::tests(),
+        proxies::tests(),
         memory::tests(),
         browser::tests(),
         http_workers::tests(),
