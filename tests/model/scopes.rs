@@ -288,6 +288,9 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::GroupRateForgotten
         | Bug::GroupOrderSkipsRetry
         | Bug::GroupKeepsTurn
+        | Bug::BulkStartsJobs
+        | Bug::BulkInListOrder
+        | Bug::BulkNotifiesEarly
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly
