@@ -66,10 +66,10 @@ const NOTICES_MAX: usize = 4096;
 const STORAGE_EVENTS_MAX: usize = 1024;
 
 /// How long a stopping node waits for a leadership transfer.
-const HANDOVER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long sessions may take to send their last responses.
-const CLOSING: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node and returns its exit code, which is 0 after SIGTERM or SIGINT. A fatal error is
 /// logged and determines the exit code.
@@ -349,13 +349,13 @@ impl Node {
         let (verdicts, mut retired) = (self.net.verdicts(), None);
         loop {
             crossbeam_channel::select! {
-                recv(self.ended) -> word => return last_word(word.ok()),
+                recv(self.ended) -> result => return fatal_exit_code(result.ok()),
                 recv(verdicts) -> verdict => match verdict {
-                    Ok(Verdict::Retired(word)) => {
-                        retired = Some(self.retire(&word));
+                    Ok(Verdict::Retired(reason)) => {
+                        retired = Some(self.retire(&reason));
                         break;
                     }
-                    Ok(Verdict::Emptied) => self.marked(self.keeper.forbid_founding()),
+                    Ok(Verdict::Emptied) => self.log_identity_error(self.keeper.forbid_founding()),
                     Err(_closed) => unreachable!("the network layer holds the sender"),
                 },
                 recv(polls) -> _ => certificates.poll(),
@@ -370,29 +370,29 @@ impl Node {
             }
         }
         notifier.stopping();
-        let code = self.wind_down();
-        retired.map_or(code, |why| last_word(Some(Err(why))))
+        let code = self.shut_down();
+        retired.map_or(code, |why| fatal_exit_code(Some(Err(why))))
     }
 
     /// Handles this node's removal: stops accepting clients, but lets running commands finish.
-    fn retire(&self, word: &str) -> Stop {
-        log::warn!("{word}: stopping gracefully");
+    fn retire(&self, reason: &str) -> Stop {
+        log::warn!("{reason}: stopping gracefully");
         self.is_retired.store(true, Ordering::Relaxed);
         self.net.stop_listening();
-        self.marked(self.keeper.retire());
-        Stop::Retired(format!("{word}. {} can be deleted", self.config.data.display()))
+        self.log_identity_error(self.keeper.retire());
+        Stop::Retired(format!("{reason}. {} can be deleted", self.config.data.display()))
     }
 
-    fn marked(&self, outcome: std::io::Result<()>) {
+    fn log_identity_error(&self, outcome: std::io::Result<()>) {
         if let Err(error) = outcome {
             log::warn!("cannot update the identity in {}: {error}", self.config.data.display());
         }
     }
 
     /// Lets the worker and any repair finish, transfers leadership, and stops everything else.
-    fn wind_down(&mut self) -> i32 {
+    fn shut_down(&mut self) -> i32 {
         // A second signal or a disk failure aborts the wait.
-        let (done, gentle) = bounded(1);
+        let (done, stopped) = bounded(1);
         let worker = self.worker.take();
         let (repairs, is_retired) =
             (Arc::clone(&self.repairs), self.is_retired.load(Ordering::Relaxed));
@@ -408,40 +408,40 @@ impl Node {
             return 1;
         }
         let is_intact = crossbeam_channel::select! {
-            recv(gentle) -> is_intact => is_intact == Ok(true),
-            recv(self.ended) -> word => return last_word(word.ok()),
+            recv(stopped) -> is_intact => is_intact == Ok(true),
+            recv(self.ended) -> result => return fatal_exit_code(result.ok()),
             recv(self.signals.stops) -> _ => {
                 log::warn!("received a second signal: exiting immediately");
                 return 1;
             }
         };
-        self.hand_over();
+        self.transfer_leadership();
         block_on(async {
             let closing = self.net.close();
-            if async_std::future::timeout(CLOSING, closing).await.is_err() {
+            if async_std::future::timeout(CLOSE_TIMEOUT, closing).await.is_err() {
                 log::warn!("some connections did not close in time");
             }
         });
-        self.tell(Control::Quit);
-        match self.ended.recv_timeout(CLOSING) {
+        self.send_control(Control::Quit);
+        match self.ended.recv_timeout(CLOSE_TIMEOUT) {
             Ok(Ok(())) | Err(RecvTimeoutError::Timeout) => {
                 log::info!("node {} has stopped", self.config.id);
                 i32::from(!is_intact)
             }
-            Ok(Err(why)) => last_word(Some(Err(why))),
-            Err(RecvTimeoutError::Disconnected) => last_word(None),
+            Ok(Err(why)) => fatal_exit_code(Some(Err(why))),
+            Err(RecvTimeoutError::Disconnected) => fatal_exit_code(None),
         }
     }
 
     /// Stops accepting work and, on the leader, waits for a successor.
-    fn hand_over(&self) {
-        let led = self.shared.view.load().leads;
-        self.tell(Control::Stop);
-        if !led || self.shared.view.load().configuration.voters.len() == 1 {
+    fn transfer_leadership(&self) {
+        let was_leader = self.shared.view.load().leads;
+        self.send_control(Control::Stop);
+        if !was_leader || self.shared.view.load().configuration.voters.len() == 1 {
             return;
         }
         let began = clock::monotonic();
-        while clock::monotonic().saturating_sub(began) < HANDOVER {
+        while clock::monotonic().saturating_sub(began) < TRANSFER_TIMEOUT {
             let leader = self.shared.view.load().leader.as_ref().map(|hint| hint.id);
             if leader.is_some_and(|id| id != self.config.id) {
                 log::info!("transferred leadership to node {}", leader.unwrap_or_default());
@@ -452,11 +452,11 @@ impl Node {
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        log::warn!("no other node took over within {HANDOVER:?}");
+        log::warn!("no other node took over within {TRANSFER_TIMEOUT:?}");
     }
 
-    fn tell(&self, control: Control) {
-        if self.control.send_timeout(control, CLOSING).is_err() {
+    fn send_control(&self, control: Control) {
+        if self.control.send_timeout(control, CLOSE_TIMEOUT).is_err() {
             log::warn!("the Raft thread is not responding");
         }
         self.shared.inbox.wake_raft_thread();
@@ -464,8 +464,8 @@ impl Node {
 }
 
 /// Logs a fatal error or an unexpected exit of the Raft thread, and returns the exit code.
-fn last_word(word: Option<Result<(), Stop>>) -> i32 {
-    let why = match word {
+fn fatal_exit_code(result: Option<Result<(), Stop>>) -> i32 {
+    let why = match result {
         Some(Err(why)) => why,
         Some(Ok(())) | None => Stop::Fault("the Raft thread exited unexpectedly".into()),
     };
@@ -474,10 +474,10 @@ fn last_word(word: Option<Result<(), Stop>>) -> i32 {
 }
 
 fn spawn_raft(raft_thread: RaftThread) -> Result<Receiver<Result<(), Stop>>, String> {
-    let (word, ended) = bounded(1);
+    let (sender, ended) = bounded(1);
     spawn("raft", move || {
         let outcome = raft_thread.run();
-        if word.send(outcome).is_err() {
+        if sender.send(outcome).is_err() {
             log::debug!("the Raft thread's result was not received");
         }
     })?;
@@ -486,8 +486,8 @@ fn spawn_raft(raft_thread: RaftThread) -> Result<Receiver<Result<(), Stop>>, Str
 
 /// Opens the Unix socket in the data directory. A failure is not fatal.
 fn open_socket(data: &Path, net: &Net) -> Option<LocalSocket> {
-    let told = |error| log::info!("cannot create a socket in {}: {error}", data.display());
-    LocalSocket::open(data, net.local_addr()).map_err(told).ok()
+    let log_error = |error| log::info!("cannot create a socket in {}: {error}", data.display());
+    LocalSocket::open(data, net.local_addr()).map_err(log_error).ok()
 }
 
 fn start_worker(
@@ -595,8 +595,8 @@ fn signals() -> Result<ReceivedSignals, String> {
     let ((stop, stops), (reload, reloads)) = (bounded(4), bounded(1));
     spawn("signals", move || {
         for number in without_echoes(&mut signals) {
-            let heard = if number == SIGHUP { &reload } else { &stop };
-            if heard.try_send(number).is_err() {
+            let sender = if number == SIGHUP { &reload } else { &stop };
+            if sender.try_send(number).is_err() {
                 log::debug!("dropped a signal: the channel is full");
             }
         }

@@ -101,14 +101,14 @@ pub trait Host: Send + 'static {
 #[derive(Debug)]
 pub struct Runner {
     inbox: Sender<Message>,
-    shown: Arc<Shown>,
+    status: Arc<SharedStatus>,
     grace: Duration,
     task: RemoteHandle<Option<StopReport>>,
 }
 
 /// Worker state that other threads can read.
 #[derive(Debug)]
-struct Shown {
+struct SharedStatus {
     incarnation: AtomicU64,
     running: AtomicUsize,
 }
@@ -145,20 +145,20 @@ impl Runner {
         let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
         let (runs, timing) = (Runs::Commands, Timing::default());
         let profile = Profile { worker, serves, tags, slots, source, runs, timing };
-        let left = config.notes.as_deref().and_then(saved_reports::read);
-        let shown = Arc::new(Shown { incarnation: first.0.into(), running: 0.into() });
+        let saved = config.notes.as_deref().and_then(saved_reports::read);
+        let status = Arc::new(SharedStatus { incarnation: first.0.into(), running: 0.into() });
         let driver = Driver {
-            supervisor: Supervisor::new(profile, exec, first, left, seed, Moment::now()),
+            supervisor: Supervisor::new(profile, exec, first, saved, seed, Moment::now()),
             config,
             host: Box::new(host),
             inbox: inbox.clone(),
             link: Some(link),
             generation: 0,
-            keeping: None,
+            pending_save: None,
         };
-        let (run, task) = driver.run(messages, Arc::clone(&shown)).remote_handle();
+        let (run, task) = driver.run(messages, Arc::clone(&status)).remote_handle();
         tasks::spawn(run);
-        Ok(Self { inbox, shown, grace, task })
+        Ok(Self { inbox, status, grace, task })
     }
 
     /// Stops the worker gracefully. Commands that outlast the grace period are killed and their
@@ -196,12 +196,12 @@ impl Runner {
     /// Returns the number of running commands, including those being stopped.
     #[must_use]
     pub fn running(&self) -> usize {
-        self.shown.running.load(Ordering::Relaxed)
+        self.status.running.load(Ordering::Relaxed)
     }
 
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
-        Incarnation(self.shown.incarnation.load(Ordering::Relaxed))
+        Incarnation(self.status.incarnation.load(Ordering::Relaxed))
     }
 }
 
@@ -221,24 +221,28 @@ struct Driver {
     /// The number of the current guard.
     generation: u64,
     /// The pending write of the saved reports.
-    keeping: Option<JoinHandle<()>>,
+    pending_save: Option<JoinHandle<()>>,
 }
 
 impl Driver {
     /// Runs until the worker stops. Returns `None` if it was dropped.
-    async fn run(mut self, messages: Receiver<Message>, shown: Arc<Shown>) -> Option<StopReport> {
+    async fn run(
+        mut self,
+        messages: Receiver<Message>,
+        status: Arc<SharedStatus>,
+    ) -> Option<StopReport> {
         let (mut timer, mut timer_at) = (pin!(Fuse::terminated()), Moment::NEVER);
         loop {
             // Drain the inbox before deciding, so that the process catches up after a freeze.
             let waiting = std::iter::from_fn(|| messages.try_recv().ok());
-            waiting.take(INBOX_MAX).for_each(|message| self.hear(message));
+            waiting.take(INBOX_MAX).for_each(|message| self.handle_message(message));
             let actions = self.supervisor.step(Moment::now());
-            shown.incarnation.store(self.supervisor.incarnation().0, Ordering::Relaxed);
-            shown.running.store(self.supervisor.running(), Ordering::Relaxed);
-            actions.into_iter().for_each(|action| self.carry_out(action));
+            status.incarnation.store(self.supervisor.incarnation().0, Ordering::Relaxed);
+            status.running.store(self.supervisor.running(), Ordering::Relaxed);
+            actions.into_iter().for_each(|action| self.execute(action));
             if let Some(report) = self.supervisor.ended_with() {
-                if let Some(keeping) = self.keeping.take() {
-                    keeping.await;
+                if let Some(pending_save) = self.pending_save.take() {
+                    pending_save.await;
                 }
                 return Some(report);
             }
@@ -251,13 +255,13 @@ impl Driver {
                 timer_at = wake_at;
             }
             futures::select_biased! {
-                message = messages.recv().fuse() => self.hear(message.ok()?),
+                message = messages.recv().fuse() => self.handle_message(message.ok()?),
                 () = timer => {}
             }
         }
     }
 
-    fn hear(&mut self, message: Message) {
+    fn handle_message(&mut self, message: Message) {
         let input = match message {
             Message::Input(input) => input,
             Message::Guard(of, _) | Message::Started(of, _) if of != self.generation => return,
@@ -284,18 +288,20 @@ impl Driver {
         self.supervisor.hear(input, Moment::now());
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn execute(&mut self, action: Action) {
         match action {
             Action::Call { ask, request, timeout } => {
                 let call = self.host.call(request, timeout);
-                self.later(call.map(move |answer| Message::Input(Input::Answer(ask, answer))));
+                self.deliver_when_ready(
+                    call.map(move |answer| Message::Input(Input::Answer(ask, answer))),
+                );
             }
             Action::Order(order) => {
                 if let Order::Start(start) = &order
                     && let Some(verdict) = self.host.starting(start)
                 {
                     let input = Input::NotStarted(start.fence, verdict);
-                    self.later(async { Message::Input(input) });
+                    self.deliver_when_ready(async { Message::Input(input) });
                 } else if let Some(link) = &self.link {
                     link.order(order);
                 }
@@ -303,31 +309,31 @@ impl Driver {
             Action::StartGuard => {
                 let (config, of, inbox) =
                     (self.config.clone(), self.generation, self.inbox.clone());
-                self.later(tasks::spawn_blocking(move || {
+                self.deliver_when_ready(tasks::spawn_blocking(move || {
                     Message::Started(of, open_link(&config, of, inbox))
                 }));
             }
             Action::KillGuard => self.link.iter().for_each(Link::kill),
-            Action::Keep(parting) => self.keep(parting),
+            Action::Keep(reports) => self.save_reports(reports),
         }
     }
 
     /// Awaits `message` in a separate task and sends it to the inbox.
-    fn later(&self, message: impl Future<Output = Message> + Send + 'static) {
+    fn deliver_when_ready(&self, message: impl Future<Output = Message> + Send + 'static) {
         let inbox = self.inbox.clone();
         tasks::spawn(async move { deliver(&inbox, message.await).await });
     }
 
     /// Writes or removes the saved reports in the background, after any earlier write.
-    fn keep(&mut self, parting: Option<SavedReports>) {
+    fn save_reports(&mut self, reports: Option<SavedReports>) {
         let Some(dir) = self.config.notes.clone() else { return };
-        let before = self.keeping.take();
-        self.keeping = Some(tasks::spawn(async move {
+        let before = self.pending_save.take();
+        self.pending_save = Some(tasks::spawn(async move {
             if let Some(before) = before {
                 before.await;
             }
-            let write = move || match &parting {
-                Some(parting) => saved_reports::write(&dir, parting),
+            let write = move || match &reports {
+                Some(reports) => saved_reports::write(&dir, reports),
                 None => saved_reports::remove(&dir),
             };
             if let Err(error) = tasks::spawn_blocking(write).await {
