@@ -397,7 +397,8 @@ impl<D: Disk> Storage<D> {
         }
     }
 
-    /// Sets the handler for durable batches. Call this method once, before the first batch.
+    /// Sets the handler for durable batches. Call this method once, before the first batch. It
+    /// exists only for compatibility: a node sets no handler.
     pub fn set_inline(&self, handler: InlineHandler) {
         if self.log.try_send(LogTask::SetInline(handler)).is_err() {
             self.fail("the log thread did not accept the inline handler".into());
@@ -491,7 +492,8 @@ impl<D: Disk> Storage<D> {
 }
 
 impl Storage {
-    /// Starts watching for lost files. Call this method once, before the first batch.
+    /// Starts watching for lost files. Call this method once, before the first batch. It
+    /// exists only for compatibility: a node sets no handler.
     pub(crate) fn watch_files(&self) {
         let alarm = lock(&self.catalogue).alarm.clone();
         let watch = FileWatch::new(self.keeper(), self.snapshots(), alarm);
@@ -706,7 +708,7 @@ fn read_thread<F: DiskFile>(
 const BACKGROUND_NICENESS: i32 = 10;
 
 /// Lowers the priority of this thread only. Linux keeps a niceness for each thread.
-pub(crate) fn lower_priority() {
+fn lower_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, BACKGROUND_NICENESS) {
         log::debug!("cannot lower a background thread's priority: {error}");
     }

@@ -332,7 +332,7 @@ fn work(args: &WorkerArgs, session: &Session) -> Outcome {
     let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
     let runner =
         Runner::start(config, jobs, ExecHost::new(session.async_client().clone(), args.verbose))
-            .map_err(|error| cannot(format!("its guard or event loop failed: {error}")))?;
+            .map_err(|error| cannot(format!("its guard process failed: {error}")))?;
     let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
     narrate(&format!(
         "raftq: worker {name} serves {} (slots: {}); SIGTERM stops it gracefully",

@@ -72,7 +72,7 @@ metrics! {
         applied_index: gauge "applied_index", "Index of the last applied entry.";
         last_index: gauge "last_index", "Index of the last log entry.";
         turns_visited: counter "turns_visited_total",
-            "Raft loop iterations run inline by another thread while the Raft thread was idle.";
+            "Always 0, because only the Raft thread runs Raft. Kept for compatibility.";
         turn_cpu_micros_max: gauge "turn_cpu_micros_max",
             "Maximum CPU time used by one Raft loop iteration, excluding time spent waiting.";
         proposals_waiting: gauge "proposals_waiting", "Proposals in the Raft thread's inbox.";

@@ -548,9 +548,8 @@ impl Session {
         }
     }
 
-    /// Sends a request to the Raft thread, or rejects it if the lane is full. A request gets an
-    /// inline turn of its own only if it arrived alone. A turn for every request of a burst would
-    /// starve the other sessions on this thread.
+    /// Sends a request to the Raft thread, or rejects it if the lane is full. Whether it arrived
+    /// alone matters only to an embedder's `InlineRunner`.
     fn ask(&mut self, ask: Ask) {
         let inbox = &self.ctx.shared.inbox;
         let is_alone = self.frames_left == 0 && !self.has_asked;
