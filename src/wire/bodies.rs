@@ -32,7 +32,7 @@ use crate::wire::request::{
     LIST_JOBS_MAX, LIST_QUEUES_MAX, QueueFilter, RELEASE_JOBS_MAX, Request, WAIT_JOBS_MAX,
     WAIT_MS_MAX, Watch, derived_request,
 };
-use crate::wire::{batch_decoding, fast_path, kind, named, reads, rights, worker_fast_path};
+use crate::wire::{batch_decoding, fast_path, kind, named, reads, rights};
 
 impl Request {
     /// Builds the frame. If the frame is too large, the codec rejects it and sends nothing. Use
@@ -97,9 +97,8 @@ impl Request {
             }
             Self::UpdateJobStatus(update) => named::append(&UpdateBody::from(update), out),
             Self::BatchUpdateJobStatus(updates) => {
-                worker_fast_path::write_reports(updates, out, |update, out| {
-                    named::append(&UpdateBody::from(update), out);
-                });
+                let updates = updates.iter().map(UpdateBody::from).collect();
+                named::append(&UpdatesBody { updates }, out);
             }
             Self::ReportAttempts(reports) => {
                 let updates = reports.iter().map(UpdateBody::from).collect();
@@ -310,14 +309,6 @@ fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
 
 fn batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     check_count(name, "bytes of body", body.len(), BATCH_BYTES_MAX)?;
-    match worker_fast_path::reports(body) {
-        Some(updates) => Ok(Request::BatchUpdateJobStatus(updates)),
-        None => any_batch_update(name, body),
-    }
-}
-
-/// Decodes any form that the fast path does not handle.
-pub(super) fn any_batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let UpdatesBody { updates } = named::decode(name, body)?;
     check_count(name, "reports", updates.len(), BATCH_UPDATES_MAX)?;
     let updates = updates.into_iter().map(|update| update.checked(name));
@@ -376,7 +367,7 @@ impl From<&Registration> for RegisterBody {
 /// The report of an attempt's result. The body has no nested maps, so a report can be as short as
 /// `{job, fence, completed}`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct UpdateBody {
+struct UpdateBody {
     job: JobId,
     fence: Fence,
     completed: bool,

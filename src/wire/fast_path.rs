@@ -16,16 +16,16 @@ use crate::wire::message::{BATCH_JOBS_MAX, Refusal, Submitted};
 use crate::wire::named;
 
 /// The keys of a job, each with the bytes up to its value.
-pub(super) const ID: &[u8] = b"\xa2id\xc4\x10";
-pub(super) const QUEUE: &[u8] = b"\xa5queue";
-pub(super) const PAYLOAD: &[u8] = b"\xa4body\x81\xa7payload";
+const ID: &[u8] = b"\xa2id\xc4\x10";
+const QUEUE: &[u8] = b"\xa5queue";
+const PAYLOAD: &[u8] = b"\xa4body\x81\xa7payload";
 
 /// The start of a batch and of its response, each up to its array.
-pub(super) const JOBS: &[u8] = b"\x81\xa4jobs";
-pub(super) const RESULTS: &[u8] = b"\x81\xa7results";
+const JOBS: &[u8] = b"\x81\xa4jobs";
+const RESULTS: &[u8] = b"\x81\xa7results";
 
 /// The start of a successful result in a batch.
-pub(super) const OK: &[u8] = b"\x81\xa2ok";
+const OK: &[u8] = b"\x81\xa2ok";
 const CREATED: &[u8] = b"\xa7created";
 const INDEX: &[u8] = b"\xa5index";
 

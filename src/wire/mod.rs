@@ -29,6 +29,5 @@ pub mod refusal;
 pub mod reply;
 pub mod request;
 pub mod rights;
-mod worker_fast_path;
 
 pub use crate::compat::wire::*;

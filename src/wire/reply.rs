@@ -21,7 +21,7 @@ use crate::wire::message::{
 };
 use crate::wire::reasons::{self, REASON_BYTES_MAX};
 use crate::wire::request::body_bytes_max;
-use crate::wire::{fast_path, kind, named, reads, worker_fast_path};
+use crate::wire::{fast_path, kind, named, reads};
 
 /// Upper bound on the fixed part of a list item: its keys, names and numbers.
 const ITEM_OVERHEAD_BYTES: usize = 512;
@@ -235,9 +235,7 @@ impl Reply {
                     Self::HeartbeatAck { term, intake, withdrawn }
                 })
             }
-            kind::UPDATED => worker_fast_path::updated(body)
-                .map_or_else(|| done(name, body), Ok)
-                .map(Self::Updated),
+            kind::UPDATED => done(name, body).map(Self::Updated),
             kind::RETRIED => done(name, body).map(Self::Retried),
             kind::PURGED => done(name, body).map(Self::Purged),
             kind::QUEUES => named::decode(name, body)
@@ -255,9 +253,9 @@ impl Reply {
             kind::RELEASED => {
                 named::decode(name, body).map(|CountBody { count }| Self::Released { count })
             }
-            kind::RESERVED => worker_fast_path::reserved(body)
-                .map_or_else(|| assignments(name, body), Ok)
-                .map(Self::Reserved),
+            kind::RESERVED => {
+                named::decode(name, body).map(|Assignments { jobs }| Self::Reserved(jobs))
+            }
             kind::JOB => named::decode(name, body).map(Self::Job),
             kind::JOBS => named::decode(name, body)
                 .map(|JobsBody { jobs, more, after }| Self::Jobs { jobs, more, after }),
@@ -340,8 +338,7 @@ impl Reply {
                 named::encode(&AckBody { term, intake, withdrawn })
             }
             Self::Updated(results) | Self::Retried(results) | Self::Purged(results) => {
-                worker_fast_path::encode_updated(results)
-                    .unwrap_or_else(|| encode_results(results, |()| Nothing {}))
+                encode_results(results, |()| Nothing {})
             }
             Self::Queues { queues, more } => named::encode(&QueuesOut { queues, more: *more }),
             Self::QueueChanged(changed) => named::encode(changed),
@@ -350,7 +347,7 @@ impl Reply {
             Self::CronChanged(changed) => named::encode(changed),
             Self::Crons { crons, more } => named::encode(&CronsOut { crons, more: *more }),
             Self::Released { count } => named::encode(&CountBody { count: *count }),
-            Self::Reserved(jobs) => worker_fast_path::encode_reserved(jobs),
+            Self::Reserved(jobs) => named::encode(&List { key: "jobs", items: jobs }),
             Self::Job(job) => named::encode(job),
             Self::Jobs { jobs, more, after } => {
                 named::encode(&JobsOut { jobs, more: *more, after: *after })
@@ -566,12 +563,8 @@ pub(super) fn results<T: DeserializeOwned>(
     Ok(results.collect())
 }
 
-pub(super) fn assignments(name: &'static str, body: &[u8]) -> Result<Vec<Assignment>, WireError> {
-    named::decode(name, body).map(|Assignments { jobs }| jobs)
-}
-
 /// Decodes results whose `ok` is empty.
-pub(super) fn done(name: &'static str, body: &[u8]) -> Result<Vec<Result<(), Refusal>>, WireError> {
+fn done(name: &'static str, body: &[u8]) -> Result<Vec<Result<(), Refusal>>, WireError> {
     let results: Vec<Result<Nothing, Refusal>> = results(name, body)?;
     Ok(results.into_iter().map(|item| item.map(|Nothing {}| ())).collect())
 }
