@@ -19,11 +19,11 @@ use crate::wire::message::{Reply, Request};
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(in crate::cli) struct PurgeFlags {
     /// Show how many jobs the change would purge, and change nothing.
-    #[arg(long)]
+    #[arg(long, display_order = 10)]
     pub(in crate::cli) dry_run: bool,
 
     /// Do not ask before purging jobs. The question appears only on a terminal.
-    #[arg(long, short)]
+    #[arg(long, short, display_order = 11)]
     yes: bool,
 }
 
