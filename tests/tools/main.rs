@@ -29,6 +29,7 @@ mod oversized;
 mod proxies;
 mod python;
 mod service;
+mod terminal;
 mod users;
 
 use std::env;
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
         job_tokens::tests(),
         launcher::tests(),
         service::tests(),
+        terminal::tests(),
         users::tests(),
     ];
     let trials = tests.into_iter().flatten().map(|test| test.into_trial(are_tools_required));
