@@ -732,6 +732,21 @@ fn views() -> Vec<(&'static str, u32, Any)> {
             change.finished_count_max = Some(5000);
             Any::Request(Request::ChangeLimits(change))
         }),
+        ("PREVIEW_PURGE", 14, {
+            let mut limits = Box::<raftq::jobs::limits::LimitsChange>::default();
+            limits.dead_bytes_max = Some(1024);
+            Any::Request(Request::PreviewPurge { limits, queue: None, retain: None, at_ms: None })
+        }),
+        (
+            "PURGE_PREVIEW",
+            14,
+            Any::Reply(Reply::PurgePreview {
+                completed: 0,
+                cancelled: 0,
+                failed: 1999,
+                more: false,
+            }),
+        ),
         ("LIMITS", 14, Any::Reply(Reply::Limits(Box::default()))),
         ("EXTEND_ATTEMPT", 15, {
             let extension =
