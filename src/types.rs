@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn starts_rise_with_the_clock_and_after_each_other_and_end_at_the_highest() {
+    fn incarnations_increase_and_saturate() {
         for random in [0, 1, u64::MAX] {
             let first = Incarnation::first(Millis(1_800_000_000_000), random);
             assert!(first < Incarnation::first(Millis(1_800_000_000_001), 0));
@@ -634,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn names_refuse_what_a_shell_would_trip_over() {
+    fn names_reject_shell_metacharacters() {
         assert!(QueueName::new("mail.high-1_x").is_ok());
         for bad in ["", "a b", "é", "a/b", &"x".repeat(65)] {
             assert!(QueueName::new(bad).is_err(), "{bad:?}");

@@ -9,7 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 run() { cargo test --profile release-test --test model "$@" -- --nocapture; }
 case ${1:-middle} in
     small | middle | large) RAFTQ_MODEL=${1:-middle} run scopes ;;
-    prints) RAFTQ_MODEL=middle RAFTQ_STATES=${RAFTQ_STATES:-100000} run states_of_one_print ;;
+    prints) RAFTQ_MODEL=middle RAFTQ_STATES=${RAFTQ_STATES:-100000} run equal_fingerprints ;;
     planted)
         for bug in ack-before-sync vote-not-persisted old-term-commit commit-unverified \
             truncate-without-conflict stale-read snapshot-without-term; do

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_named_newest_first_and_forgotten() {
+    fn cleanup_takes_newest_jobs_first() {
         let traces = Traces::default();
         let (one, two) = (traces.block(256), traces.block(256));
         let old = [one.make(), one.make()];
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn large_jobs_are_named_few_at_a_time() {
+    fn large_jobs_are_cleaned_up_in_small_batches() {
         let traces = Traces::default();
         let large = traces.block(1 << 20);
         let made = [large.make(), large.make(), large.make()];

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn picture_has_every_point_and_stays_inside() {
+    fn plot_keeps_every_point_in_bounds() {
         let point =
             |in_flight, per_s, p50_ms| Point { in_flight, per_s, p50_ms, p99_ms: 3.0 * p50_ms };
         let points = vec![point(1, 1_000.0, 0.9), point(64, 30_000.0, 2.0)];
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_an_empty_picture() {
+    fn no_data_gives_an_empty_plot() {
         assert!(draw("nothing", &[]).ends_with("</svg>\n"));
     }
 }

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_a_character_waits_for_its_rest_or_for_the_end() {
+    fn partial_character_is_buffered() {
         let mut unfinished = Vec::new();
         let mut hear = |heard| {
             printed_part(&mut unfinished, &heard, 1)

@@ -458,7 +458,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_and_rates_are_read_or_refused_in_words() {
+    fn limits_and_rates_are_parsed_or_rejected() {
         assert_eq!(limit("4"), Ok(QueueChange::Limit(Some(4))));
         assert_eq!(limit("none"), Ok(QueueChange::Limit(None)));
         for (text, why) in [

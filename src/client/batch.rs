@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn job_that_may_have_been_taken_stays_unknown_through_later_refusals() {
+    fn unknown_outcome_survives_later_rejections() {
         let unknown = Err(Refusal::deadline_exceeded());
         let full = keep_unknown(&unknown, Err(Refusal::exhausted("full", 5)));
         assert!(full.is_err_and(|refusal| refusal.unknown));

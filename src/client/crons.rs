@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cron_that_cannot_be_right_is_refused_before_it_is_sent() {
+    fn invalid_cron_is_rejected_locally() {
         let of = |name: &str, spec: &str| Cron::new(name, spec, Job::command(["true"])).into_new();
         assert_eq!(of("nightly", "@daily").map(|cron| cron.tz), Ok("UTC".into()));
         for (name, spec, why) in

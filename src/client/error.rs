@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_text_says_what_whom_how_long_and_what_to_try() {
+    fn error_text_has_cause_nodes_duration_and_hint() {
         let story = Box::new(Story {
             what: "submit job 00000000000000000000000000000000".into(),
             asked: vec!["n1:7101".into(), "n2:7102".into()],

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn job_that_cannot_be_right_is_refused_before_it_is_sent() {
+    fn invalid_job_is_rejected_locally() {
         let empty = Job::command(Vec::<String>::new()).into_new();
         assert!(matches!(empty, Err(Error::Invalid(text)) if text.contains("name a program")));
         let queue = Job::payload("no such/queue", "x").into_new();

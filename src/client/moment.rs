@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moment_before_another_is_no_time_after_it() {
+    fn elapsed_time_saturates_at_zero() {
         let later = Moment(5).after(Duration::from_secs(1));
         assert_eq!(later, Moment(1005));
         assert_eq!(later.since(Moment(5)), Duration::from_secs(1));

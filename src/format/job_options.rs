@@ -696,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_asked_for_is_nothing_sent() {
+    fn default_options_are_omitted() {
         assert_eq!(JobOptions::default().options(), Ok(None));
         assert_eq!(JobOptions::default().flags(), "");
         let as_any = JobOptions {
@@ -708,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_ask_for_the_same_again() {
+    fn options_round_trip_through_flags() {
         let asked = JobOptions {
             priority: Some(Priority(9)),
             group: GroupName::new("customer 42").ok(),
@@ -742,7 +742,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_that_was_named_moves_the_one_that_was_not() {
+    fn explicit_backoff_bound_adjusts_the_default_one() {
         let pauses = |backoff: Option<u64>, backoff_max: Option<u64>| {
             let (backoff, backoff_max) = (backoff.map(Pause), backoff_max.map(Pause));
             let asked = JobOptions { backoff, backoff_max, ..JobOptions::default() };
@@ -756,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_line_says_wins_over_the_command_line() {
+    fn line_options_override_flags() {
         let line = JobOptions { delay: Some(Pause(1)), ..JobOptions::default() };
         let defaults = JobOptions {
             at: Some(At(Millis(7))),

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_time_is_told_the_forms() {
+    fn invalid_time_error_lists_formats() {
         for text in [
             "",
             "10",
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_has_been_is_some_time_ago_or_the_last_such_time() {
+    fn past_times_are_relative_or_most_recent() {
         let read = |text: &str| written(past(text, NOW, berlin).unwrap());
         assert_eq!(read("10m"), "2026-11-27T09:20:00Z");
         assert_eq!(read("1h30m"), "2026-11-27T08:00:00Z");

@@ -467,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_one_queue_or_all_that_begin_so() {
+    fn patterns_match_a_name_or_prefix() {
         let means = |pattern: &str, queue: &str| {
             pattern.parse::<QueuePattern>().unwrap().means(&QueueName::new(queue).unwrap())
         };

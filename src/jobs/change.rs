@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_survive_their_text() {
+    fn positions_round_trip_through_text() {
         for (text, index, n) in [("7", 7, 0), ("7.0", 7, 0), ("1042.3", 1042, 3)] {
             assert_eq!(text.parse(), Ok(Position { index: Index(index), n }));
         }
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_those_of_the_wire() {
+    fn names_match_the_wire_format() {
         for what in What::ALL {
             let told = serde_json::to_string(&what).unwrap();
             assert_eq!(told, format!("\"{}\"", what.as_str()));

@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_field() {
+    fn errors_name_the_invalid_field() {
         for (text, why) in [
             ("0 25 * * *", "field 2 (hour): 25 is outside 0 to 23"),
             ("60 * * * *", "field 1 (minute): 60 is outside 0 to 59"),

@@ -652,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn options_survive_their_bytes_and_the_default_has_none() {
+    fn options_round_trip_and_defaults_are_empty() {
         assert_eq!(Options::default(), *Options::NONE);
         assert!(Options::NONE.to_bytes().is_empty());
         let options = Options {

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_written_in_the_largest_unit_that_says_them() {
+    fn durations_use_the_largest_exact_unit() {
         let words = [90_000, 60_000, 1500, 7_200_000, 86_400_000, 0].map(in_words);
         assert_eq!(words, ["90s", "1m", "1500ms", "2h", "1d", "0ms"]);
     }

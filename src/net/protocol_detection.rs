@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn http_is_told_from_commands() {
+    fn http_is_distinguished_from_text_commands() {
         for line in [
             "GET / HTTP/1.1\r",
             "HEAD /metrics HTTP/1.0",

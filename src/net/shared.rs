@@ -598,7 +598,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn same_line_is_said_once_a_minute_and_any_once_a_second() {
+    fn log_lines_are_rate_limited() {
         let sparing = Sparing::default();
         assert!(sparing.may_say("a", Ticks(0)));
         assert!(!sparing.may_say("b", Ticks(99)));
@@ -608,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn places_and_bytes_are_given_back() {
+    fn permits_and_bytes_are_released() {
         let places = Places::new(1);
         let taken = places.take();
         assert!(taken.is_some() && places.take().is_none());
@@ -618,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn lane_is_taken_from_its_holder_and_ended_with_a_word() {
+    fn lane_can_be_superseded_or_ended_explicitly() {
         let lanes = Lanes::default();
         let former = lanes.take(Lane::Receiving);
         let newer = lanes.take(Lane::Receiving);

@@ -371,7 +371,7 @@ mod tests {
 
     /// P8: a recorded name stays in the configuration as long as it resolves to the node.
     #[test]
-    fn a_node_says_where_it_is_by_its_flags_and_keeps_its_recorded_name() {
+    fn flags_set_the_address_and_the_recorded_name_persists() {
         let alone = config(&[]);
         assert_eq!(alone.advertised(Some("localhost:7101")).unwrap(), "localhost:7101");
         assert_eq!(alone.advertised(Some("127.0.0.1:7109")).unwrap(), "127.0.0.1:7101");
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_address_needs_a_word() {
+    fn exposed_address_needs_an_explicit_flag() {
         let mut open = config(&[(1, "127.0.0.1:7101")]);
         open.listen = "0.0.0.0:7101".into();
         assert!(fault(&open).contains("--insecure"));

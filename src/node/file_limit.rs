@@ -143,13 +143,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn high_limit_leaves_every_connection_and_needs_no_word() {
+    fn high_limit_gives_no_warning() {
         let shared = share_out(FILES_MAX, 33, 4096).unwrap();
         assert_eq!(shared, (CONNECTIONS_MAX, Vec::new()));
     }
 
     #[test]
-    fn low_limit_is_told_with_what_follows_and_how_to_raise_it() {
+    fn low_limit_warns_with_a_remedy() {
         let (connections, warnings) = share_out(1024, 33, 4).unwrap();
         assert_eq!(connections, 1024 - OWN_FILES - 33);
         let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };

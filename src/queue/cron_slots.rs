@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_day_fields_either_will_do_and_with_a_star_both_must() {
+    fn day_fields_are_ored_unless_one_is_a_star() {
         let after = "2026-11-27T00:00:00Z"; // a Friday
         let of = |spec: &str| slots(spec, "UTC", after, 4).join(", ").replace(" 00:00:00+0000", "");
         assert_eq!(of("0 0 13,30 * fri"), "11-30, 12-04, 12-11, 12-13");
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn every_so_often_keeps_its_beat_when_slots_are_left_out() {
+    fn interval_keeps_its_phase_after_skipped_slots() {
         let spec = Spec::parse("@every 7s").unwrap();
         let next = |slot, after| following(&spec, &TimeZone::UTC, Millis(slot), Millis(after));
         assert_eq!(next(1000, 1000), Some(Millis(8000)));

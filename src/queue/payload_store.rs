@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_bytes_are_accused_and_not_returned() {
+    fn corrupt_payload_is_reported_and_not_returned() {
         let payload = Bytes::from(vec![7; STORED_BYTES_MIN]);
         let kept = Kept::payload(&payload);
         let wrong = file(vec![8; STORED_BYTES_MIN]);

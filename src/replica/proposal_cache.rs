@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_of_another_term_is_not_taken_for_ones_own() {
+    fn entry_of_another_term_misses_the_cache() {
         let mut own = ProposalCache::default();
         (5..=7).for_each(|index| keep(&mut own, index, 2));
         assert_eq!(own.take(&entry(5, 2, 5)), Some(command(5)));
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn full_is_full_by_count_and_by_bytes() {
+    fn cache_is_bounded_by_count_and_bytes() {
         let mut own = ProposalCache::default();
         (1..=2000).for_each(|index| keep(&mut own, index, 1));
         assert_eq!(own.kept.len(), KEPT_MAX);

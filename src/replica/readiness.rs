@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn answer_that_took_too_long_makes_nobody_ready_for_long() {
+    fn slow_response_shortens_readiness() {
         let mut readiness = Readiness::default();
         assert!(readiness.asks(LEADER, Ticks(10)));
         assert!(!readiness.asks(LEADER, Ticks(400)));

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_is_found_in_whatever_order_they_came() {
+    fn waiters_are_found_in_any_insertion_order() {
         let mut waiters = Waiters::default();
         for (index, term) in [(7, 1), (9, 1), (8, 2), (7, 3), (8, 1)] {
             let name = u32::try_from(index * 10 + term).unwrap();

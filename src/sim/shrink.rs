@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fail_again_is_told() {
+    fn unreproducible_failure_is_reported() {
         assert_eq!(shrink(vec![1, 2, 3], 50, &mut |_| false), None);
     }
 

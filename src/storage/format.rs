@@ -424,7 +424,7 @@ mod tests {
     const PLACE: Place = Place { salt: 7, segment: 3 };
 
     #[test]
-    fn numbers_that_nobody_can_have_reached_are_damage() {
+    fn implausible_numbers_are_corruption() {
         for number in [NUMBER_MAX + 1, u64::MAX] {
             let bytes = [&[COMMIT][..], &number.to_le_bytes()].concat();
             let impossible = Err(Unreadable::Damaged("an invalid index or term"));

@@ -116,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn deaf_address_gives_way_and_the_good_one_is_first_from_then_on() {
+    fn unresponsive_address_yields_to_a_working_one() {
         let names = names(4);
         assert_eq!(call(&names, 1).unwrap(), addr(4));
         assert_eq!(names.addrs(NAME), [addr(4), addr(1), addr(2), addr(3)]);
     }
 
     #[test]
-    fn failures_are_told_by_address_whatever_their_order() {
+    fn failures_are_reported_per_address() {
         let names = names(3);
         let error = call(&names, 0).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn address_in_numbers_is_not_looked_up() {
+    fn numeric_address_skips_dns() {
         let names = Names::new(|name| panic!("{name} is looked up"));
         let done = reach(&names, "192.0.2.4:7101", Duration::ZERO, |at| async move { Ok(at) });
         assert_eq!(block_on(done).unwrap(), addr(4));

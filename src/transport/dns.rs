@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn name_without_an_address_is_told_with_the_reason() {
+    fn lookup_failure_has_a_reason() {
         let (names, say, _) = played();
         say.send(Err(io::Error::other("no such name"))).unwrap();
         assert_eq!(find(&names, LONG).unwrap_err().to_string(), "no such name");

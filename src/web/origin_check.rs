@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn host_is_ours_or_the_request_is_turned_away_reads_too() {
+    fn foreign_host_header_is_rejected() {
         let mut methods = vec![Method::GET, Method::HEAD, Method::POST, Method::PUT];
         methods.extend([Method::DELETE, Method::PATCH, Method::OPTIONS]);
         for method in &methods {

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_twice_or_unknown_is_named() {
+    fn invalid_duplicate_and_unknown_parameters_are_named() {
         let mut query = Query::new(b"after=zz&limit=1&limit=2&stauts=running");
         let said = |refusal: Refusal| refusal.message;
         assert!(said(query.get::<JobId>("after").unwrap_err()).starts_with("after=zz: "));

@@ -237,7 +237,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn changed_batch_is_read_alike_or_left(
+        fn mutated_batch_matches_serde_or_falls_back(
             payload in 0..300_usize,
             changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             cut in 0..4_usize,
@@ -250,7 +250,7 @@ mod tests {
         }
 
         #[test]
-        fn changed_results_are_read_alike_or_left(
+        fn mutated_results_match_serde_or_fall_back(
             changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             cut in 0..4_usize,
         ) {
@@ -262,7 +262,7 @@ mod tests {
 
         /// Whenever the fast path accepts a body, it agrees with the general decoder.
         #[test]
-        fn changed_submit_is_read_alike_or_left(
+        fn mutated_submit_matches_serde_or_falls_back(
             payload in 0..300_usize,
             changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
             cut in 0..4_usize,

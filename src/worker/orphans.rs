@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn torn_and_foreign_notes_name_nobody() {
+    fn torn_and_foreign_records_are_ignored() {
         assert_eq!(parse("0123456789abcdef\n"), Some("0123456789abcdef"));
         for text in [
             "",

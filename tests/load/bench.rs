@@ -53,7 +53,7 @@ fn check(object: &Value, what: &str) {
 }
 
 #[test]
-fn submits_are_measured_beside_the_floor_and_removed() {
+fn submits_are_compared_with_the_baseline_and_purged() {
     let _part = exclusive::part();
     let cluster = Cluster::start("bench", 3, &["--slots", "0"]);
     let dir = scratch("bench-floor");
@@ -216,7 +216,7 @@ fn wait_for_jobs(cluster: &Cluster) {
 }
 
 #[test]
-fn a_bench_that_is_told_to_stop_cancels_its_jobs_and_ends_its_floor() {
+fn stopped_bench_cancels_jobs_and_stops_its_baseline() {
     let _part = exclusive::part();
     let dir = scratch("bench-stopped");
     let floor = dir.join("floor");
@@ -344,7 +344,7 @@ fn a_second_signal_ends_a_bench_at_once_and_what_it_leaves_can_be_cancelled() {
 }
 
 #[test]
-fn a_failover_that_is_told_to_stop_leaves_nothing() {
+fn stopped_failover_bench_cleans_up() {
     let _part = exclusive::part();
     for (signal, code) in [("-INT", 130), ("-TERM", 143)] {
         let dir = scratch("bench-failover-stopped");
@@ -390,7 +390,7 @@ fn what_a_killed_bench_leaves_ends_with_it_or_goes_at_the_next_start() {
 }
 
 #[test]
-fn what_cannot_be_measured_is_said() {
+fn impossible_measurement_is_reported() {
     let _part = exclusive::part();
     let nobody = free_addr();
     for (args, code, word) in [

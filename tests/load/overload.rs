@@ -216,7 +216,7 @@ fn drain(addrs: &str, acks: &Receiver<JobId>) -> u64 {
 }
 
 #[test]
-fn three_times_the_capacity_is_refused_and_kills_nobody() {
+fn triple_load_is_rejected_without_a_crash() {
     let _machine = exclusive::machine();
     let machine = match proof_secs() {
         Some(_) => Machine::watched(),

@@ -219,7 +219,7 @@ fn folders_stay_small() {
 }
 
 #[test]
-fn every_file_says_first_what_it_is_for() {
+fn every_file_starts_with_a_doc_comment() {
     let mut faults = Vec::new();
     for source in sources() {
         let first = source.text.lines().next().unwrap_or_default();

@@ -113,7 +113,7 @@ fn hint_is_followed_at_once_without_a_pause() {
 }
 
 #[test]
-fn hint_to_a_node_nobody_named_is_followed_too() {
+fn hint_to_an_unknown_node_is_followed() {
     let mut world = World::new(submit(), 1);
     world.sends_to();
     world.hears("a", Refusal::not_leader(hint("elsewhere", 5)));
@@ -160,7 +160,7 @@ fn nodes_that_disagree_are_left_alone_after_three_hops() {
 }
 
 #[test]
-fn leader_told_in_the_welcome_saves_the_detour() {
+fn leader_in_welcome_avoids_a_redirect() {
     let mut world = World::new(submit(), 1);
     let Step::Reach(addrs) = world.step() else { panic!() };
     let first = addrs.first().unwrap().clone();
@@ -194,7 +194,7 @@ fn node_reached_in_place_of_a_silent_leader_is_asked() {
 }
 
 #[test]
-fn full_node_is_asked_again_no_earlier_than_it_said() {
+fn retry_honours_retry_after() {
     for seed in 0..100 {
         let mut world = World::new(submit(), seed);
         assert_eq!(world.sends_to(), "a");
@@ -251,7 +251,7 @@ fn pauses_double_with_full_jitter_up_to_the_cap() {
 }
 
 #[test]
-fn same_dice_make_the_same_decisions() {
+fn same_seed_gives_the_same_decisions() {
     let life = |seed| {
         let mut world = World::new(submit(), seed);
         (0..6)
@@ -347,7 +347,7 @@ fn read_is_never_unknown() {
 }
 
 #[test]
-fn definite_refusal_after_an_unknown_try_speaks_for_itself_alone() {
+fn later_rejection_does_not_settle_an_unknown_attempt() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
     world.loses(&addr, true);
@@ -398,7 +398,7 @@ fn last_second_is_used_for_another_try() {
 }
 
 #[test]
-fn nodes_that_answer_without_a_leader_are_told_from_nodes_that_do_not_answer() {
+fn leaderless_and_unreachable_are_distinguished() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
     world.hears(&addr, Refusal::not_leader(hint("gone", 3)));
@@ -409,7 +409,7 @@ fn nodes_that_answer_without_a_leader_are_told_from_nodes_that_do_not_answer() {
 }
 
 #[test]
-fn answer_to_another_question_is_not_taken() {
+fn mismatched_response_is_rejected() {
     let mut world = World::new(submit(), 1);
     let addr = world.sends_to();
     assert_eq!(world.replies(&addr, Reply::Pong), None);
@@ -495,7 +495,7 @@ fn nodes_that_all_reject_the_client_end_the_call_at_once() {
 }
 
 #[test]
-fn leadership_handed_to_nobody_in_particular_is_not_asked_for_twice() {
+fn untargeted_transfer_is_not_retried() {
     let mut world = World::new(Request::TransferLeadership { to: None }, 1);
     let addr = world.sends_to();
     world.loses(&addr, true);

@@ -149,7 +149,7 @@ fn impossible(first: &Record, second: &Record) -> Vec<Op> {
 }
 
 #[test]
-fn every_spoilt_history_is_illegal() {
+fn corrupted_histories_are_not_linearizable() {
     let (mut spoilt, mut rng) = (0u64, fastrand::Rng::with_seed(3));
     for seed in 0..histories() {
         let records = history(shape(seed, 300));

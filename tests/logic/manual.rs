@@ -19,7 +19,7 @@ fn pages() -> Vec<PathBuf> {
 }
 
 #[test]
-fn links_of_the_manual_lead_somewhere() {
+fn manual_links_resolve() {
     let mut faults = Vec::new();
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();

@@ -68,13 +68,13 @@ const MOUNTED: &str =
     "29 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
 
 #[test]
-fn machine_without_groups_has_what_is_available() {
+fn host_without_cgroups_uses_available_memory() {
     assert_eq!(Played::new("machine").look(), memory(Bound::Machine, 1024, 900));
 }
 
 /// The parent cgroup has the tighter limit, and half of its usage is page cache.
 #[test]
-fn limit_of_a_group_above_counts() {
+fn parent_cgroup_limit_applies() {
     let (used, cache) = (200 * MIB, 100 * MIB);
     let played = Played::new("above")
         .write("proc/self/mountinfo", MOUNTED)
@@ -101,7 +101,7 @@ fn container_finds_its_limit_at_the_top() {
 }
 
 #[test]
-fn version_one_has_names_of_its_own() {
+fn cgroup_v1_files_are_read() {
     let mounted = "36 32 0:33 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n\
                    37 32 0:34 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n";
     let top = "sys/fs/cgroup/memory";
@@ -117,7 +117,7 @@ fn version_one_has_names_of_its_own() {
 }
 
 #[test]
-fn load_that_cannot_fit_is_given_up_before_the_end_and_says_what_it_needs() {
+fn oversized_load_aborts_with_required_memory() {
     let (before, now) = (memory(Bound::Group, 64, 60), memory(Bound::Group, 64, 1));
     assert_eq!(check_load(&before, &memory(Bound::Group, 64, 3), 50, 100), Ok(()));
     let why = check_load(&before, &now, 50, 100).unwrap_err();

@@ -26,7 +26,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 #[test]
-fn worlds_with_faults_keep_every_promise() {
+fn faulty_worlds_preserve_invariants() {
     let mut sum = Report::default();
     let mut failures = Vec::new();
     // Each simulation is single-threaded, so run one per core.
@@ -78,7 +78,7 @@ const ONCE_RED: [(u64, u64, u64); 4] =
     [(81, 5, 0), (20, 7, 0), (5_000_022, 3, 20), (1_000_001, 5, 16)];
 
 #[test]
-fn worlds_that_were_red_once_are_green() {
+fn regression_seeds_pass() {
     for (seed, nodes, world) in ONCE_RED {
         let setup = Setup { world: Some(world), ..setup(seed, nodes) };
         if let Err(broken) = run(setup.plan(world)) {

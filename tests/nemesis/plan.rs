@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plan_of_a_seed_is_always_the_same_and_another_for_another() {
+    fn plan_is_determined_by_its_seed() {
         assert_eq!(plan(7, 300_000, 5), plan(7, 300_000, 5));
         assert_ne!(plan(7, 300_000, 5), plan(8, 300_000, 5));
     }

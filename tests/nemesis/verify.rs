@@ -265,14 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn honest_history_is_green() {
+    fn valid_history_passes() {
         let ops = [submit(), assigned(1, 7), report(7), look(Status::Completed, 1, 7, 9)];
         let lines = history_of(ops.map(|op| (JOB, op)));
         assert_eq!(found(&lines, &[(JOB, Status::Completed, 7)]), Vec::<String>::new());
     }
 
     #[test]
-    fn job_that_is_gone_or_was_never_there_is_red() {
+    fn lost_or_phantom_job_is_detected() {
         let lines = history_of([(JOB, submit())]);
         assert_red(&lines, &[], "no acknowledged job is lost");
         let last = [(JOB, Status::Cancelled, 0), (OTHER, Status::Cancelled, 0)];
@@ -281,14 +281,14 @@ mod tests {
     }
 
     #[test]
-    fn look_at_the_past_is_red() {
+    fn stale_read_is_detected() {
         let ops = [submit(), assigned(1, 7), report(7), look(Status::Running, 1, 7, 0)];
         let lines = history_of(ops.map(|op| (JOB, op)));
         assert_red(&lines, &[(JOB, Status::Completed, 7)], "linearizable");
     }
 
     #[test]
-    fn second_report_and_report_under_an_old_fence_are_red() {
+    fn duplicate_and_stale_reports_are_detected() {
         let check = "no job takes two reports";
         let twice = [submit(), assigned(1, 7), report(7), assigned(2, 8), report(8)];
         let last = [(JOB, Status::Completed, 8)];
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_of_two_jobs_and_fence_that_falls_are_red() {
+    fn reused_or_decreasing_fence_is_detected() {
         let last = [(JOB, Status::Cancelled, 7), (OTHER, Status::Cancelled, 7)];
         let both = [(JOB, submit()), (OTHER, submit()), (JOB, assigned(1, 7))];
         let lines = history_of(both.into_iter().chain([(OTHER, assigned(1, 7))]));

@@ -9,7 +9,7 @@ use crate::cluster::healing::{Damage, contents, files, fill, kill_with_snapshot,
 use crate::support::harness::Cluster;
 
 #[test]
-fn majority_that_is_damaged_stops_says_so_and_deletes_nothing() {
+fn damaged_majority_stops_and_keeps_its_data() {
     let mut cluster = small("majority damage", 3);
     let mut rng = fastrand::Rng::with_seed(3);
     fill(&cluster, 1500);

@@ -194,7 +194,7 @@ fn handle_inline(storage: &Storage<Explored>) -> (Receiver<u64>, Receiver<Storag
 }
 
 #[test]
-fn every_order_of_a_disk_that_is_handled_inline_tells_of_each_batch_once() {
+fn inline_disk_reports_each_batch_once_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);
@@ -253,7 +253,7 @@ fn explore(body: impl Fn() + Send + Sync + 'static) {
 }
 
 #[test]
-fn every_order_on_the_disk_ends_with_each_answer_once() {
+fn disk_responds_once_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);
@@ -293,7 +293,7 @@ fn every_order_of_a_stop_lets_all_threads_end() {
 }
 
 #[test]
-fn every_order_of_a_failing_disk_keeps_what_was_said() {
+fn failing_disk_keeps_acknowledged_writes_in_any_interleaving() {
     explore(|| {
         let disk = Memory::default();
         let (storage, events, _) = open(&disk, true);

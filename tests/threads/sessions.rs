@@ -66,7 +66,7 @@ fn serve(outlets: &Outlets) -> usize {
 }
 
 #[test]
-fn every_order_of_asks_and_an_end_gives_each_ask_one_end() {
+fn each_request_ends_once_in_any_interleaving() {
     shuttle::check_random(
         || {
             let (inbox, outlets) = lanes();

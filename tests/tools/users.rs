@@ -14,8 +14,8 @@ use crate::support::harness::{Cluster, until};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [ROOT] => {
-            owner_needs_no_key_and_a_stranger_needs_one,
-            open_cluster_is_closed_by_somebody_who_stays_inside,
+            only_other_users_need_a_token,
+            requiring_tokens_does_not_lock_out_the_caller,
             command_runs_as_the_user_that_the_node_names,
         }
     }
@@ -73,7 +73,7 @@ fn say(addr: &str, words: &str) -> String {
     text(&answer)
 }
 
-fn owner_needs_no_key_and_a_stranger_needs_one() {
+fn only_other_users_need_a_token() {
     let cluster = Cluster::start("keys", 3, &[]);
     cluster.wait_whole();
     // The owner needs no token for the command line, text mode or HTTP.
@@ -111,7 +111,7 @@ fn owner_needs_no_key_and_a_stranger_needs_one() {
 
 /// S6, S12: a user who would be locked out cannot enable authentication, and enabling it causes no
 /// outage.
-fn open_cluster_is_closed_by_somebody_who_stays_inside() {
+fn requiring_tokens_does_not_lock_out_the_caller() {
     let cluster = Cluster::start("open", 1, &[]);
     cluster.ok(&["auth", "off"]);
     let stranger = Stranger::of(&cluster);

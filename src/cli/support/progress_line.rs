@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn line_tells_pace_and_what_is_left() {
+    fn line_shows_rate_and_remaining_work() {
         let words =
             |sent, refused, ms| sent_in_words(sent, refused, 1000, Duration::from_millis(ms));
         assert_eq!(words(0, 0, 0), "0 of 1000 jobs sent");

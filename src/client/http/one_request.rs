@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_http_is_an_answer() {
+    fn non_http_response_is_rejected() {
         assert_eq!(parse("HTTP/1.1 200 OK\r\nA: b\r\n\r\nready\n"), Ok((200, "ready\n".into())));
         assert_eq!(parse("HTTP/1.1 503 Service Unavailable\r\n\r\n"), Ok((503, String::new())));
         assert_eq!(parse("SSH-2.0-OpenSSH_9.2 200 OK"), Err("SSH-2.0-OpenSSH_9.2 200 OK".into()));

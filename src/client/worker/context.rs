@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn handler_that_wakes_after_the_lease_knows_it_before_its_worker_does() {
+    fn handler_detects_lease_expiry_before_its_worker() {
         let (context, hold, _woken) = context();
         assert!(!context.is_abandoned() && !hold.is_let_go());
         context.state.lease.set(clock::now());
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn cancelled_says_why_and_only_the_first_reason_stays() {
+    fn first_cancellation_reason_wins() {
         let (context, hold, _woken) = context();
         assert!(!context.is_abandoned() && !context.is_cancelled());
         hold.let_go(Abandoned::Cancelled);

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn one_report_a_second_is_under_way_and_the_newest_wins() {
+    fn progress_is_throttled_to_the_newest_per_second() {
         let mut notes = ProgressThrottle::default();
         let mut sent = Vec::new();
         for now in 0..3500 {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn last_word_of_a_job_is_sent_before_its_end() {
+    fn final_progress_precedes_the_report() {
         let mut notes = ProgressThrottle::default();
         notes.say(JOB, Fence(1), (40, String::new()), Moment(0));
         assert_eq!(percents(&notes.due(Moment(0))), [40]);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_are_under_way_and_no_more() {
+    fn reports_in_flight_are_bounded() {
         let mut notes = ProgressThrottle::default();
         for fence in 0..100 {
             notes.say(JOB, Fence(fence), (1, String::new()), Moment(0));

@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_told_as_of_a_later_time_and_no_earlier_one() {
+    fn durations_only_advance() {
         let explanation = Explanation {
             id: JobId([1; 16]),
             queue: QueueName::default(),
@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn sentences_say_what_holds_a_job_up() {
+    fn reasons_explain_why_a_job_waits() {
         let error = "exited with code 3".to_owned();
         let tags = ["gpu", "zone=a"].map(|tag| Tag::new(tag).unwrap());
         let asked = Tags::new(tags.clone());
@@ -676,7 +676,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_something_took_is_short() {
+    fn elapsed_time_is_formatted_compactly() {
         let all = [0, 999, 3450, 125_000, 12_000_000, 187_200_000].map(roughly);
         assert_eq!(all, ["0ms", "999ms", "3.4s", "2m05s", "3h20m", "2d04h"]);
     }

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_says_who_calls_in_both_ways() {
+    fn both_kernel_lookups_identify_the_caller() {
         let me = Some(rustix::process::geteuid().as_raw());
         for (listen, to) in
             [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1"), ("[::]:0", "127.0.0.1")]
@@ -217,7 +217,7 @@ mod tests {
 
     /// The kernel reports such a socket as owned by root.
     #[test]
-    fn who_has_gone_is_nobody() {
+    fn disconnected_caller_has_no_user() {
         let (mut caller, accepted) = connected("127.0.0.1:0", "127.0.0.1");
         caller.write_all(b"x").unwrap();
         drop(caller);

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_tells_of_the_cluster_behind_it() {
+    fn rejection_identifies_its_cluster() {
         let log = Some(Holding { cluster: CLUSTER, ..Holding::default() });
         let refusal =
             Reject { log, ..Reject::new(Code::FailedPrecondition, "forgotten its votes") };

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn unique_beginning_will_do_and_another_is_named() {
+    fn unique_prefix_selects_a_command() {
         assert_eq!(parse("stat"), Ok(Command::Status));
         assert_eq!(parse("le"), Ok(Command::Leader));
         assert_eq!(parse("l"), Err("l could be leader or log".into()));
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_verb_gets_the_nearest() {
+    fn misspelt_command_gets_a_suggestion() {
         assert!(parse("staus").expect_err("misspelt").contains("did you mean status?"));
         assert!(parse("xyzzyplugh").expect_err("nonsense").ends_with("try: help"));
         let long = "x".repeat(4000);

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_that_nobody_offers_cost_no_look_each() {
+    fn unserved_classes_are_skipped_in_bulk() {
         let mut registry = Registry::default();
         put(&mut registry, "a", Serves::Commands, &["gpu", "host=m"]);
         let queue = QueueName::new("mail").unwrap();

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn small_queue_is_not_refused_for_what_others_take() {
+    fn small_queue_ignores_other_disk_usage() {
         let room = room(100 * GIB, RESERVE_BYTES_MIN + 100, 0, 100);
         assert_eq!(room.missing(100), None);
         assert!(room.missing(101).is_some());

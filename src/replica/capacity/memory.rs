@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_refused_before_the_first_look_or_while_enough_is_free() {
+    fn jobs_are_accepted_before_sampling_or_with_free_memory() {
         let mut room = Room::default();
         assert_eq!(room.short_of(u64::MAX), None);
         room.look(group(512, 64), 300 * MIB);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_since_the_last_look_is_refused_before_the_next_one() {
+    fn growth_between_samples_counts() {
         let mut room = Room::default();
         room.look(group(512, 164), 100 * MIB);
         assert_eq!(room.short_of(150 * MIB), None);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn small_queue_is_not_refused_for_what_others_take() {
+    fn small_queue_ignores_other_memory_usage() {
         let mut room = Room::default();
         room.look(group(512, 1), MIB);
         assert_eq!(room.short_of(16 * MIB - 1), None);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn brink_is_below_the_reserve() {
+    fn critical_level_is_below_the_reserve() {
         assert!(!group(512, 16).is_at_the_brink());
         assert!(group(512, 15).is_at_the_brink());
     }

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn reader_goes_on_from_any_place() {
+    fn reader_resumes_from_any_position() {
         let mut history = History::new(Index(4), 1 << 20);
         history.push(Index(5), Millis(1), changes(2));
         history.push(Index(6), Millis(1), changes(0));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_makes_room_and_the_first_place_says_so() {
+    fn eviction_advances_the_first_position() {
         let mut history = History::new(Index(0), 4000);
         for index in 1..=100 {
             history.push(Index(index), Millis(1), changes(3));

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_name_so_many_jobs_together_and_no_more() {
+    fn awaited_jobs_are_bounded() {
         let mut lot = Lot::default();
         let wait = |count: usize| {
             let ids = vec![JobId([1; 16]); count];

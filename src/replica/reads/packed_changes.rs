@@ -234,7 +234,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_comes_out_again(first in changes(), second in changes()) {
+        fn packed_changes_round_trip(first in changes(), second in changes()) {
             let mut packer = Packer::default();
             for changes in [first, second] {
                 let packed = packer.pack(changes.clone());

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn as_much_log_as_was_asked_for_can_be_gone_back() {
+    fn history_covers_the_configured_log_length() {
         let mut machine = Machine::new();
         let mut past = Past::new(&machine, 4 * STEP_BYTES_MIN / BEYOND_CHANGES);
         // Four entries a step.

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_goes_red() {
+    fn each_fault_is_detected() {
         let mut twice = CronWatch::default();
         assert_eq!(watch(&mut twice, 100_000, 102_000, submitted(100_000), 100_005), Ok(()));
         let again = watch(&mut twice, 100_000, 102_000, submitted(100_000), 100_005);

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_is_who_holds_the_goal_and_has_used_its_vote_up() {
+    fn healed_node_has_reached_its_goal_and_spent_its_vote() {
         let mut questions = asked();
         assert!(questions.healed(HEALS, &disk(9, hard(6, None))).is_err(), "nobody answered");
         let told = || {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_heals_has_no_say() {
+    fn healing_node_does_not_count() {
         let outcome = AppendOutcome::Accepted { match_index: Index(1) };
         let reply = |healing| Message::AppendReply {
             term: Term(5),

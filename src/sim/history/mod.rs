@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn assignment_is_older_than_whoever_tells_of_it() {
+    fn assignment_precedes_its_observers() {
         let told = Op::Assigned { attempt: 1, fence: 4096 };
         let seen = Seen { status: Status::Running, attempt: 1, fence: 4096, result: 0 };
         let look = Op::Look { seen: Some(seen) };

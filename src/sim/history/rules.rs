@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_goes_red() {
+    fn each_violation_is_detected() {
         assert_red(&good(), &[], "is lost");
         assert_red(&good(), &[(ONE, ENDED), (JobId([3; 16]), ENDED)], "nobody submitted");
         let pending = Seen { status: Status::Pending, ..ENDED };

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_that_were_ended_are_named_in_part() {
+    fn long_process_list_is_truncated() {
         let ended = |count| Ended((1..=count).map(|pid| (pid, "tee".into())).collect());
         assert_eq!(ended(1).in_words(), "ended 1 process that it left behind: tee (1)");
         let many = ended(10).in_words();

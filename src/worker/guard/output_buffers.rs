@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn look_waits_for_the_next_byte_and_hears_of_the_end() {
+    fn read_waits_for_output_or_exit() {
         let outputs = Outputs::default();
         let sink = outputs.open(Fence(1), JOB, 2);
         assert_eq!(outputs.look(look(1, 0), Moment(0)), None);
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_outputs_and_waiting_looks_are_bounded() {
+    fn finished_outputs_and_pending_reads_are_bounded() {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1);
         for ticket in 0..LOOKS_MAX as u64 {

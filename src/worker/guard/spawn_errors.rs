@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_meant_is_said() {
+    fn errors_suggest_corrections() {
         let folder = Folder::new("unstarted");
         folder.file("windows.sh", b"#!/bin/sh\r\necho hello\r\n", 0o755);
         folder.file("strange.sh", b"#!/usr/bin/no-such-shell -e\n", 0o755);

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guard_dies_of_who_is_on_probation_and_never_of_who_has_outlived_one() {
+    fn guard_death_is_blamed_only_on_jobs_on_probation() {
         let job = |fence| (JobId([7; 16]), Fence(fence));
         let all = || vec![job(1), job(2), job(3)];
         let mut trials = Probations::default();

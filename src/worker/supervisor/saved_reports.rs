@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn parting_written_is_read_back_until_it_is_removed() {
+    fn saved_reports_persist_until_removed() {
         let dir = folder("parting");
         assert_eq!(read(&dir), None);
         write(&dir, &parting()).unwrap();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn parting_cut_or_changed_anywhere_counts_as_none() {
+    fn corrupt_saved_reports_are_ignored() {
         let dir = folder("parting-damaged");
         write(&dir, &parting()).unwrap();
         let whole = fs::read(dir.join(NAME)).unwrap();

@@ -216,12 +216,12 @@ impl Ways {
 }
 
 #[test]
-fn nuisances_of_every_kind_harm_no_good_client_and_leave_nothing_behind() {
+fn hostile_clients_harm_no_others_and_leak_nothing() {
     harm_nobody(false);
 }
 
 #[test]
-fn nor_do_they_through_encryption() {
+fn hostile_tls_clients_harm_no_others() {
     harm_nobody(true);
 }
 

@@ -34,7 +34,7 @@ fn node_with(first_byte: Duration) -> Node {
 }
 
 #[test]
-fn crowd_of_connections_disturbs_nobody_and_leaves_nothing_behind() {
+fn many_connections_cause_no_disruption_or_leak() {
     exclusive::process(exclusive::part, || {
         let node = node_with(Duration::from_secs(3));
         let mut good = Client::connect(node.addr);

@@ -56,7 +56,7 @@ impl Flood {
 }
 
 #[test]
-fn floods_hold_up_nobody_else() {
+fn floods_do_not_delay_other_clients() {
     exclusive::process(exclusive::machine, || {
         init_with_config(GlobalExecutorConfig::default().with_min_threads(1).with_max_threads(1));
         let node = Node::start();

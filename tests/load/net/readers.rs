@@ -97,7 +97,7 @@ fn clients_that_ask_for_everything_and_read_nothing_are_cut_off_and_cost_little(
 const IDLE: u32 = 300;
 
 #[test]
-fn clients_that_do_nothing_cost_next_to_nothing() {
+fn idle_clients_are_cheap() {
     exclusive::process(exclusive::part, || {
         let node = Plan::default().start();
         Client::connect(node.addr).ping();

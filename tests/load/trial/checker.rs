@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn every_promise_that_is_broken_is_found() {
+    fn every_violation_is_detected() {
         use What::{Assigned, Completed, Submitted};
         let two = [(0, Submitted, 1), (0, Submitted, 2)];
         let then = |more: &[(u64, What, u8)]| [&two[..], more].concat();

@@ -121,7 +121,7 @@ fn work(
 }
 
 #[test]
-fn history_of_many_jobs_of_every_kind_across_dead_leaders_keeps_every_promise() {
+fn mixed_jobs_preserve_invariants_across_failovers() {
     let _machine = exclusive::machine();
     let jobs = usize::try_from(number("RAFTQ_TRIAL_JOBS", 4_000)).unwrap();
     let gap = Duration::from_millis(number("RAFTQ_TRIAL_KILL_MS", 1_500));

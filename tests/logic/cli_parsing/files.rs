@@ -270,7 +270,7 @@ fn noise(rng: &mut fastrand::Rng) -> String {
 }
 
 #[test]
-fn any_words_come_back_however_the_file_is_saved() {
+fn arguments_round_trip_in_any_file_encoding() {
     let table = csv(&["{p}", "{a?}", "{b?}"]);
     for seed in 0..60 {
         let rng = &mut fastrand::Rng::with_seed(seed);

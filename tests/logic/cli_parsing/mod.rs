@@ -65,7 +65,7 @@ fn numbers_are_digits() {
 }
 
 #[test]
-fn a_time_limit_of_nothing_is_refused() {
+fn zero_timeout_is_rejected() {
     assert!(values::limit("0ms").is_err());
     assert_eq!(values::limit("1ms"), Ok(Duration::from_millis(1)));
 }
@@ -225,7 +225,7 @@ fn batch_line_asks_for_what_flags_ask_for() {
 }
 
 #[test]
-fn batch_line_that_is_wrong_says_why() {
+fn invalid_batch_line_has_a_reason() {
     for (text, why) in [
         (r#"{"command":["a"],"priority":10}"#, "priority: a priority must be from 0 (lowest) to 9"),
         (r#"{"command":["a"],"priority":-1}"#, "-1"),
@@ -272,7 +272,7 @@ fn batch_line_that_is_wrong_says_why() {
 }
 
 #[test]
-fn word_that_no_program_can_be_started_with_is_refused() {
+fn invalid_argument_is_rejected() {
     let command = |bytes: usize| Body::Command(vec!["echo".into(), "x".repeat(bytes)]);
     assert_eq!(WORD_BYTES_MAX, 131_071, "MAX_ARG_STRLEN less the zero byte");
     assert_eq!(fault(&command(WORD_BYTES_MAX)), None);
@@ -487,7 +487,7 @@ fn what_a_job_asks_for_and_its_timeline_are_in_its_json() {
 }
 
 #[test]
-fn job_whose_output_was_cut_says_so_in_json() {
+fn json_marks_truncated_output() {
     let cut = JobView { output_cut: true, ..job() };
     let value = serde_json::to_value(JobShape::from(&cut)).unwrap();
     assert_eq!(value["output_cut"], true);
@@ -556,7 +556,7 @@ fn nodes_are_those_given_then_those_started_here_then_the_default() {
 }
 
 #[test]
-fn grammar_is_sound_and_every_verb_has_help() {
+fn every_subcommand_is_valid_and_has_help() {
     let mut command = Cli::command();
     command.clone().debug_assert();
     let verbs: Vec<String> =

@@ -124,7 +124,7 @@ impl Rig {
 }
 
 #[test]
-fn job_begins_once_all_that_it_is_after_have_completed() {
+fn job_starts_after_all_prerequisites_complete() {
     let mut rig = rig();
     rig.take([command(1), command(2), after(3, &[1, 2]), command(4)]);
     assert_eq!(rig.ready(), [id(1), id(2), id(4)]);
@@ -141,7 +141,7 @@ fn job_begins_once_all_that_it_is_after_have_completed() {
 }
 
 #[test]
-fn one_that_fails_for_good_decides_as_was_asked() {
+fn failed_prerequisite_applies_the_policy() {
     let mut rig = rig();
     let first = asks(1, Options { retries: 1, backoff_ms: 0, ..Options::default() });
     rig.take([first, after(2, &[1])]);
@@ -161,7 +161,7 @@ fn one_that_fails_for_good_decides_as_was_asked() {
 }
 
 #[test]
-fn what_has_ended_counts_at_once() {
+fn finished_prerequisite_counts_immediately() {
     let mut rig = rig();
     rig.take([command(1), command(2)]);
     rig.run(1, true);
@@ -176,7 +176,7 @@ fn what_has_ended_counts_at_once() {
 }
 
 #[test]
-fn unknown_jobs_and_cycles_are_refused_each_in_its_own_words() {
+fn unknown_prerequisites_and_cycles_have_distinct_errors() {
     let mut rig = rig();
     let untied = |other| SubmitOutcome::Untied(Untied::NoPrerequisite(id(other)));
     assert_eq!(rig.submit(after(1, &[9])), untied(9));
@@ -215,7 +215,7 @@ fn unknown_jobs_and_cycles_are_refused_each_in_its_own_words() {
 }
 
 #[test]
-fn thousand_that_wait_for_one_are_decided_over_several_entries() {
+fn many_dependents_resolve_over_several_entries() {
     let mut rig = rig();
     rig.take([command(1)]);
     let jobs = (2..1002).map(|number| after(number, &[1])).collect();
@@ -360,7 +360,7 @@ fn callback_runs_once_its_batch_is_closed_and_all_have_ended() {
 }
 
 #[test]
-fn empty_batch_runs_when_it_is_closed_and_what_is_none_is_refused() {
+fn closing_runs_an_empty_batch_and_rejects_a_non_batch() {
     let mut rig = rig();
     rig.take([callback(1), command(2)]);
     rig.close(1);
@@ -373,7 +373,7 @@ fn empty_batch_runs_when_it_is_closed_and_what_is_none_is_refused() {
 }
 
 #[test]
-fn callback_of_a_batch_in_which_some_failed_does_as_it_was_asked() {
+fn callback_applies_its_failure_policy() {
     for (policy, status) in [
         (AfterFailed::Fail, Status::Failed),
         (AfterFailed::Cancel, Status::Cancelled),
@@ -556,7 +556,7 @@ fn later_callback_of_the_same_id_does_not_count_the_former_ones_jobs() {
 }
 
 #[test]
-fn waiting_job_says_for_whom() {
+fn waiting_job_names_its_prerequisites() {
     let mut rig = rig();
     rig.take([command(1), command(2), after(3, &[1, 2]), callback(4), member(5, 4)]);
     rig.assign_one(2, "w", 1);
@@ -574,7 +574,7 @@ fn waiting_job_says_for_whom() {
 }
 
 #[test]
-fn waiting_is_weighed_and_weighs_nothing_afterwards() {
+fn dependency_memory_is_counted_and_released() {
     let mut rig = rig();
     rig.take([command(1), command(2)]);
     let before = rig.machine.resident_bytes();

@@ -37,7 +37,7 @@ fn fault(outcome: SubmitOutcome) -> String {
 }
 
 #[test]
-fn all_are_taken_in_order_by_one_entry() {
+fn batch_is_accepted_in_order_in_one_entry() {
     let mut rig = Rig::new();
     let jobs = vec![command(3), payload(1, "mail", b"x"), unique(2, "k")];
     assert_eq!(together(&mut rig, jobs.clone()), Ok(vec![true; 3]));
@@ -50,7 +50,7 @@ fn all_are_taken_in_order_by_one_entry() {
 }
 
 #[test]
-fn one_that_cannot_be_taken_keeps_out_all() {
+fn one_rejected_job_rejects_the_batch() {
     let mut rig = Rig::new();
     rig.submit_commands([9]);
     rig.submit(unique(8, "k"));
@@ -69,7 +69,7 @@ fn one_that_cannot_be_taken_keeps_out_all() {
 }
 
 #[test]
-fn id_or_key_that_stands_twice_keeps_out_all() {
+fn duplicate_id_or_key_rejects_the_batch() {
     let mut rig = Rig::new();
     let twice = [command(1), command(2), command(1)];
     assert!(
@@ -83,7 +83,7 @@ fn id_or_key_that_stands_twice_keeps_out_all() {
 }
 
 #[test]
-fn room_is_wanted_for_all_of_them() {
+fn whole_batch_must_fit() {
     let mut full = Rig::new();
     full.submit_commands(1..=3);
     let resident_bytes_max = full.machine.resident_bytes();
@@ -101,7 +101,7 @@ fn room_is_wanted_for_all_of_them() {
 
 /// Some jobs may already exist, because of other submits or purged ids. On success, all exist.
 #[test]
-fn what_is_there_in_part_is_made_whole() {
+fn partly_known_batch_is_completed() {
     let mut rig = Rig::new();
     rig.submit(unique(2, "k"));
     let jobs = vec![command(1), unique(2, "k"), command(3)];
@@ -117,7 +117,7 @@ fn what_is_there_in_part_is_made_whole() {
 proptest! {
     /// Success is equivalent to one entry of single submits, and rejection to no entry.
     #[test]
-    fn together_is_each_for_itself_or_nothing(
+    fn atomic_batch_equals_single_submits_or_nothing(
         ops in properties::ops(),
         batch in prop::collection::vec((0u64..24, 0u8..108), 0..6),
     ) {

@@ -27,7 +27,7 @@ fn asks(number: u64, options: Options) -> NewJob {
 }
 
 #[test]
-fn life_of_a_job_is_told_step_by_step() {
+fn job_lifecycle_emits_changes() {
     let mut rig = Rig::new();
     rig.register_commands("w", 2);
     assert_eq!(only(&rig).what, What::WorkerRegistered);
@@ -55,7 +55,7 @@ fn life_of_a_job_is_told_step_by_step() {
 }
 
 #[test]
-fn failures_tell_why_and_when_it_goes_on() {
+fn failure_change_has_reason_and_retry_time() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit(asks(1, Options { retries: 1, ..Options::default() }));
@@ -85,7 +85,7 @@ fn failures_tell_why_and_when_it_goes_on() {
 }
 
 #[test]
-fn worker_that_is_lost_is_told_before_its_jobs() {
+fn worker_loss_precedes_its_job_changes() {
     let mut rig = Rig::new();
     rig.register_commands("w", 2);
     rig.submit_commands([1, 2]);
@@ -101,7 +101,7 @@ fn worker_that_is_lost_is_told_before_its_jobs() {
 }
 
 #[test]
-fn rules_and_what_limits_forget_are_told() {
+fn rules_and_purges_emit_changes() {
     let mut rig = Rig::with_limits(Limits { finished_count_max: 0, ..Limits::default() });
     let change = QueueChange::Limit(Some(3));
     rig.apply(Command::ChangeQueue(queue("mail"), change));
@@ -121,7 +121,7 @@ fn rules_and_what_limits_forget_are_told() {
 }
 
 #[test]
-fn what_users_decide_about_workers_and_what_jobs_say_is_told() {
+fn worker_controls_and_progress_emit_changes() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     let decide = |rig: &mut Rig, intake| {
@@ -151,7 +151,7 @@ fn what_users_decide_about_workers_and_what_jobs_say_is_told() {
 }
 
 #[test]
-fn life_of_a_cron_is_told_step_by_step() {
+fn cron_lifecycle_emits_changes() {
     let mut rig = Rig::new();
     let name = CronName::new("c").unwrap();
     let cron = NewCron {

@@ -121,7 +121,7 @@ fn samples() -> Vec<Stamped> {
 }
 
 #[test]
-fn every_command_comes_back_as_it_was() {
+fn every_command_round_trips() {
     for sample in samples() {
         let bytes = encode(&sample);
         assert_eq!(decode(&bytes), Ok(sample.clone()));
@@ -174,7 +174,7 @@ fn options_follow_the_body_in_the_bytes_that_logs_on_disk_hold() {
 }
 
 #[test]
-fn jobs_that_ask_for_the_same_share_it_when_they_are_read() {
+fn decoded_jobs_share_equal_options() {
     let bytes = encode(&stamped(Command::SubmitJob(vec![asks(1, 3), command(2), asks(3, 3)])));
     let Ok(Stamped { command: Command::SubmitJob(jobs), .. }) = decode(&bytes) else {
         panic!("a submit")
@@ -191,7 +191,7 @@ fn overhead_of_a_submitted_job_is_small() {
 }
 
 #[test]
-fn decode_of_any_beginning_is_refused() {
+fn decode_rejects_truncated_input() {
     for sample in samples() {
         let bytes = encode(&sample);
         for length in 0..bytes.len() {
@@ -202,7 +202,7 @@ fn decode_of_any_beginning_is_refused() {
 }
 
 #[test]
-fn decode_with_bytes_behind_is_refused() {
+fn decode_rejects_trailing_bytes() {
     for sample in samples() {
         for tail in [&[0xc0][..], &[0xc1], &[0xc6], &[0x93, 1], &[0xff, 0xff]] {
             let mut bytes = encode(&sample).to_vec();

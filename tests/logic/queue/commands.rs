@@ -29,7 +29,7 @@ fn submit_new_id_creates_a_pending_job() {
 }
 
 #[test]
-fn submit_command_comes_back_word_by_word() {
+fn submit_preserves_command_arguments() {
     let mut rig = Rig::new();
     let words: Vec<String> = ["sh", "-c", "", "é \n", ""].map(String::from).into();
     let body = Body::Command(words);
@@ -219,7 +219,7 @@ fn report_repeated_is_applied_once() {
 }
 
 #[test]
-fn report_under_an_old_token_is_stale_and_says_who_has_it() {
+fn stale_report_names_the_current_holder() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register_commands("a", 1);
@@ -326,7 +326,7 @@ fn cancel_pending_or_running_job_ends_it_now() {
 }
 
 #[test]
-fn cancel_of_what_has_ended_or_never_was_changes_nothing() {
+fn cancel_of_finished_or_unknown_job_is_a_no_op() {
     let mut rig = Rig::new();
     rig.submit_commands([1, 2]);
     rig.register_commands("w", 1);
@@ -404,7 +404,7 @@ fn assignments_within_bytes_always_have_the_first() {
 }
 
 #[test]
-fn is_known_tells_strangers_apart() {
+fn is_known_is_false_for_unknown_jobs() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     assert!(rig.machine.is_known(id(1)));

@@ -95,7 +95,7 @@ fn count(outcomes: &[Fired]) -> usize {
 }
 
 #[test]
-fn slot_becomes_one_job_whoever_proposes_it_and_how_often() {
+fn repeated_proposals_fire_a_slot_once() {
     let mut rig = Rig::new();
     let next_ms = Some(Millis(11_000));
     assert_eq!(add(&mut rig, cron("c", Missed::Skip), 11_000), CronAddOutcome::Created { next_ms });
@@ -130,7 +130,7 @@ fn slot_that_is_not_the_next_or_not_yet_there_is_passed_over() {
 }
 
 #[test]
-fn cron_of_a_former_one_s_name_is_another_cron() {
+fn recreated_cron_is_distinct() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     let created = rig.machine.crons().get(&name("c")).unwrap().created;
@@ -167,7 +167,7 @@ fn slots_within_a_minute_are_on_time_and_later_ones_were_missed() {
 }
 
 #[test]
-fn missed_slots_are_left_out_made_up_for_by_one_or_by_all() {
+fn missed_slots_follow_the_policy() {
     // Slots are 10 s apart from 11,000, and there is no leader until 205,000. The 14 slots up to
     // 141,000 are late, and the 6 from 151,000 to 201,000 are on time.
     for (missed, jobs, entries, skipped) in
@@ -188,7 +188,7 @@ fn missed_slots_are_left_out_made_up_for_by_one_or_by_all() {
 }
 
 #[test]
-fn making_up_for_all_ends_at_its_bound() {
+fn catch_up_is_bounded() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::All), 11_000);
     rig.now = 11_000 + 10_000 * 2_000_000;
@@ -224,7 +224,7 @@ fn paused_cron_fires_nothing_and_goes_on_without_what_it_missed() {
 }
 
 #[test]
-fn triggered_cron_submits_one_job_under_the_id_it_is_told() {
+fn trigger_uses_the_given_job_id() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     let next_ms = Some(Millis(11_000));
@@ -240,7 +240,7 @@ fn triggered_cron_submits_one_job_under_the_id_it_is_told() {
 }
 
 #[test]
-fn slot_whose_job_is_refused_is_over_and_the_cron_says_why() {
+fn rejected_slot_records_its_reason() {
     let mut rig = Rig::new();
     add(&mut rig, cron("c", Missed::Skip), 11_000);
     rig.apply(Command::ChangeQueue(queue("ticks"), QueueChange::Drain));
@@ -281,7 +281,7 @@ fn crons_are_bounded_in_number_and_in_bytes() {
 }
 
 #[test]
-fn cron_that_is_none_is_refused_by_every_replica_alike() {
+fn invalid_cron_is_rejected_deterministically() {
     let plain = || cron("c", Missed::Skip);
     let options = |options| Options::shared(options);
     for (wrong, why) in [

@@ -229,7 +229,7 @@ fn jobs_tried_again_together_are_judged_as_if_each_came_alone() {
 }
 
 #[test]
-fn first_member_of_each_batch_is_judged_by_as_many_looks() {
+fn first_member_of_each_batch_gets_the_same_search_budget() {
     let max = CYCLE_JOBS_MAX as u64;
     let mut machine = Machine::new();
     // The batches have from one fewer to two more dependents than the search limit.

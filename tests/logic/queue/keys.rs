@@ -56,7 +56,7 @@ fn restored(machine: &Machine) -> Machine {
 /// A new cluster requires tokens from its first entry. An upgraded cluster stays open until they
 /// are enabled.
 #[test]
-fn cluster_that_is_founded_with_keys_asks_for_them_and_one_that_rises_to_them_does_not() {
+fn bootstrap_requires_tokens_but_upgrade_does_not() {
     let mut new = Machine::new();
     raise(&mut new, Level::NEWEST);
     assert!(new.keys().are_required());
@@ -94,7 +94,7 @@ fn tokens_are_added_once_and_gone_when_they_are_revoked() {
 }
 
 #[test]
-fn full_ring_forgets_what_expired_long_ago_and_nothing_else() {
+fn full_token_set_evicts_only_long_expired_tokens() {
     let mut rig = Rig::new();
     for number in 0..TOKENS_MAX {
         let expires_ms = (number == 3).then_some(Millis(rig.now + 1));
@@ -109,7 +109,7 @@ fn full_ring_forgets_what_expired_long_ago_and_nothing_else() {
 }
 
 #[test]
-fn the_log_says_who_did_it_and_a_worker_belongs_to_its_token() {
+fn entries_and_workers_record_their_token() {
     let mut rig = Rig::new();
     let by = |token: Option<&str>| By {
         name: "alice".into(),

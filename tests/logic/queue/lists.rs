@@ -140,7 +140,7 @@ fn list_finds_by_tag_text_and_time() {
 
 /// A page scans a limited number of jobs, and the next page continues from there.
 #[test]
-fn page_of_a_filter_that_few_pass_ends_early_and_says_where_to_go_on() {
+fn sparse_filter_returns_a_short_page_with_a_cursor() {
     let mut rig = Rig::new();
     let count = 2 * LOOKED_MAX as u64 + 10;
     for first in (0..count).step_by(100) {

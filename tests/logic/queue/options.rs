@@ -63,7 +63,7 @@ fn higher_priority_first_and_commit_order_within_one() {
 }
 
 #[test]
-fn options_are_part_of_what_a_job_is_and_those_of_no_meaning_are_none() {
+fn only_effective_options_affect_job_identity() {
     let mut rig = Rig::new();
     let options = Options { retries: 2, ..Options::default() };
     assert_eq!(rig.submit(asks(1, options.clone())), SubmitOutcome::Created);

@@ -600,7 +600,7 @@ proptest! {
     }
 
     #[test]
-    fn nobody_waits_for_ever(ops in ops()) {
+    fn no_job_waits_forever(ops in ops()) {
         let mut machine = Machine::new();
         run(&mut machine, &ops, &mut |_, _, _| {});
         // Close all batches, then assign and complete every runnable job.

@@ -37,7 +37,7 @@ fn mail(rig: &mut Rig, numbers: std::ops::RangeInclusive<u64>) {
 }
 
 #[test]
-fn paused_queue_gives_out_nothing_and_takes_everything() {
+fn paused_queue_accepts_jobs_but_starts_none() {
     let mut rig = rig();
     mail(&mut rig, 1..=2);
     rig.submit(command(3));
@@ -127,7 +127,7 @@ fn queues_with_rules_stay_known_without_jobs_and_are_gone_with_the_last_rule() {
 }
 
 #[test]
-fn change_out_of_bounds_is_refused_in_words_and_so_is_one_queue_too_many() {
+fn invalid_rules_and_excess_queues_are_rejected() {
     let mut rig = Rig::new();
     let outcome = change(&mut rig, "q", QueueChange::Limit(Some(0)));
     assert!(matches!(outcome, QueueOutcome::Invalid(why) if why.contains("pause")));

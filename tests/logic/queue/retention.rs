@@ -212,7 +212,7 @@ fn limits_of_the_cluster_hold_where_they_keep_less() {
 }
 
 #[test]
-fn rule_over_a_long_history_is_brought_about_in_bounded_steps() {
+fn retention_rule_is_applied_in_bounded_steps() {
     let mut rig = Rig::new();
     let mut now = rig.now;
     for round in 0..4u64 {

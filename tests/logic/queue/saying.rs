@@ -169,7 +169,7 @@ fn later(fence: Fence, code: i32) -> Command {
 }
 
 #[test]
-fn exit_code_that_asks_for_later_uses_up_no_attempt() {
+fn retry_later_exit_code_uses_no_attempt() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1]);
@@ -198,7 +198,7 @@ fn exit_code_that_asks_for_later_uses_up_no_attempt() {
 }
 
 #[test]
-fn pauses_of_a_job_that_asks_for_later_double_and_their_number_is_bounded() {
+fn retry_later_backs_off_and_is_bounded() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     let options = Options { backoff_ms: 100, backoff_max_ms: 800, ..Options::default() };

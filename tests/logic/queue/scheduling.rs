@@ -101,7 +101,7 @@ fn schedule_remembers_over_a_restart_who_waited_longest() {
 }
 
 #[test]
-fn schedule_job_nobody_takes_blocks_nobody() {
+fn unassignable_job_blocks_no_others() {
     let mut rig = Rig::new();
     rig.submit(payload(1, "nobody", b""));
     rig.submit(payload(2, "mail", b""));

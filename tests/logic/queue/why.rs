@@ -43,7 +43,7 @@ fn job_that_nothing_holds_up_is_next() {
 }
 
 #[test]
-fn all_that_holds_a_job_up_is_told_the_most_decisive_first() {
+fn reasons_are_ordered_by_importance() {
     let mut rig = Rig::new();
     rig.register_commands("w", 2);
     change(&mut rig, QueueChange::Limit(Some(1)));
@@ -107,7 +107,7 @@ fn workers_that_do_other_work_or_are_gone_do_not_count() {
 }
 
 #[test]
-fn tags_that_nobody_has_are_named_and_those_that_nobody_has_together() {
+fn missing_tags_and_combinations_are_named() {
     let mut rig = Rig::new();
     let serves = || registration("a", 1, 1, Serves::Commands);
     rig.register(Registration { tags: tags(&["gpu"]), ..serves() });
@@ -174,7 +174,7 @@ fn rate_names_the_next_start() {
 }
 
 #[test]
-fn attempt_that_failed_is_told_with_the_next_one() {
+fn failed_attempt_is_shown_with_its_retry() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit(asks(1, Options { retries: 1, backoff_ms: 8_000, ..Options::default() }));
@@ -194,7 +194,7 @@ fn attempt_that_failed_is_told_with_the_next_one() {
 }
 
 #[test]
-fn job_that_runs_tells_among_whom_its_worker_was_chosen() {
+fn running_job_explains_its_worker_choice() {
     let mut rig = Rig::new();
     rig.register_commands("a", 4);
     rig.register_commands("b", 4);
@@ -220,7 +220,7 @@ fn job_that_runs_tells_among_whom_its_worker_was_chosen() {
 }
 
 #[test]
-fn job_that_ended_tells_how() {
+fn finished_job_shows_its_outcome() {
     let mut rig = Rig::new();
     rig.register_commands("w", 1);
     rig.submit_commands([1, 2]);
@@ -249,7 +249,7 @@ fn job_that_ended_tells_how() {
 }
 
 #[test]
-fn line_of_many_jobs_is_counted_exactly_as_far_as_it_is_counted() {
+fn queue_position_is_exact_up_to_its_limit() {
     // Skip `assert_consistent` after each entry, because it recounts everything.
     let mut rig = Rig::new();
     for first in (0..20_000).step_by(100) {

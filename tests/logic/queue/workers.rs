@@ -131,7 +131,7 @@ fn register_start_judged_lost_or_superseded_is_refused() {
 
 /// A dead process's registration arrives after its successor has registered and started work.
 #[test]
-fn register_of_a_start_that_died_before_it_was_heard_ends_nothing() {
+fn late_registration_of_a_dead_incarnation_is_harmless() {
     let mut rig = Rig::new();
     rig.submit_commands([1]);
     rig.register(commands("w", 2));

@@ -29,7 +29,7 @@ fn found(world: &mut World) {
 }
 
 #[test]
-fn nobody_campaigns_before_every_other_node_was_heard() {
+fn campaign_waits_for_every_peer() {
     let mut world = World::strangers(3);
     assert_eq!(campaign(&mut world, 1), Role::Follower);
     world.raft_mut(1).met(NodeId(2), false);
@@ -43,7 +43,7 @@ fn nobody_campaigns_before_every_other_node_was_heard() {
 
 /// The voter may know of a cluster that the candidate does not.
 #[test]
-fn nobody_votes_for_an_empty_log_before_every_other_node_was_heard() {
+fn vote_for_an_empty_log_waits_for_every_peer() {
     let mut world = World::strangers(3);
     world.inject(2, 1, pre_vote(1, (0, 0)));
     world.inject(2, 1, vote(1, (0, 0)));
@@ -56,7 +56,7 @@ fn nobody_votes_for_an_empty_log_before_every_other_node_was_heard() {
 }
 
 #[test]
-fn a_node_that_cannot_be_heard_is_waited_for_and_then_done_without() {
+fn wait_for_an_unreachable_peer_times_out() {
     let mut world = World::strangers(3);
     world.crash(3, false);
     for (id, other) in [(1, 2), (2, 1)] {
@@ -69,7 +69,7 @@ fn a_node_that_cannot_be_heard_is_waited_for_and_then_done_without() {
 }
 
 #[test]
-fn one_that_knows_a_cluster_is_a_veto_for_good() {
+fn existing_cluster_permanently_vetoes_bootstrap() {
     let mut world = World::strangers(5);
     meet(&mut world, &[5]);
     world.crash(5, false);
@@ -90,7 +90,7 @@ fn one_that_knows_a_cluster_is_a_veto_for_good() {
 
 /// In a new cluster, only one node may have the first entry, and it needs votes from empty nodes.
 #[test]
-fn a_log_with_entries_is_voted_for_whatever_was_heard() {
+fn nonempty_log_gets_votes_regardless_of_discovery() {
     let mut world = World::strangers(3);
     meet(&mut world, &[3]);
     world.inject(2, 1, vote(2, (3, 1)));
@@ -99,7 +99,7 @@ fn a_log_with_entries_is_voted_for_whatever_was_heard() {
 }
 
 #[test]
-fn whoever_knows_a_cluster_asks_nobody() {
+fn cluster_member_skips_discovery() {
     let mut world = World::new(3);
     assert!(world.raft(1).founding().is_none());
     world.elect(1);
@@ -107,7 +107,7 @@ fn whoever_knows_a_cluster_asks_nobody() {
 
 /// Timeouts restart while a node waits, but must not delay the first election.
 #[test]
-fn whoever_has_waited_for_the_last_node_campaigns_soon() {
+fn campaign_soon_follows_the_last_peer() {
     let mut world = World::strangers(2);
     world.tick(1, 20);
     assert!(world.wire.is_empty());
@@ -117,7 +117,7 @@ fn whoever_has_waited_for_the_last_node_campaigns_soon() {
 }
 
 #[test]
-fn a_single_node_founds_at_once() {
+fn single_node_bootstraps_immediately() {
     let mut world = World::strangers(1);
     world.elect(1);
 }

@@ -98,7 +98,7 @@ fn healing_node_and_one_whole_node_of_three_commit_nothing() {
 }
 
 #[test]
-fn two_damaged_of_three_wait_and_say_so_and_nothing_is_lost() {
+fn damaged_majority_waits_without_data_loss() {
     let mut world = three();
     let held = world.node(1).machine.clone();
     damage(&mut world, 2);
@@ -124,7 +124,7 @@ fn two_damaged_of_three_wait_and_say_so_and_nothing_is_lost() {
 }
 
 #[test]
-fn hope_stays_while_enough_nodes_are_whole_or_a_leader_is_heard() {
+fn healing_continues_with_a_quorum_or_leader() {
     let mut world = three();
     damage(&mut world, 3);
     world.cut_off(3);
@@ -251,7 +251,7 @@ fn acknowledgements_of_before_do_not_make_a_damaged_node_count() {
 }
 
 #[test]
-fn every_acknowledgement_of_a_healing_node_says_so() {
+fn healing_node_flags_every_acknowledgement() {
     let mut world = three();
     damage(&mut world, 3);
     world.trace = Some(Vec::new());
@@ -340,7 +340,7 @@ fn lost_vote_in_a_term_that_no_other_has_seen_elects_nobody() {
 }
 
 #[test]
-fn late_answer_to_a_question_of_a_former_process_is_no_goal() {
+fn stale_response_sets_no_healing_goal() {
     let mut world = three();
     damage(&mut world, 3);
     let forged =
@@ -351,7 +351,7 @@ fn late_answer_to_a_question_of_a_former_process_is_no_goal() {
 }
 
 #[test]
-fn question_that_is_asked_again_makes_one_entry_while_it_waits() {
+fn repeated_healing_request_appends_one_entry() {
     let mut world = three();
     let last = world.status(1).last_index;
     world.cut.insert((1, 2));
@@ -366,7 +366,7 @@ fn question_that_is_asked_again_makes_one_entry_while_it_waits() {
 
 /// A node may be damaged again before the leader learns that it had healed.
 #[test]
-fn damaged_again_it_is_fed_again_from_the_start() {
+fn second_corruption_restarts_replication() {
     let mut world = three();
     // Block commits so that the node cannot finish healing.
     world.cut.extend([(1, 2), (2, 1)]);
@@ -453,7 +453,7 @@ fn minority_damaged_again_and_again_loses_nothing() {
 }
 
 #[test]
-fn who_led_last_does_not_say_for_ever_that_a_node_heals() {
+fn former_leader_clears_healing_status() {
     let mut world = three();
     damage(&mut world, 3);
     // Without node 2 the leader cannot respond, so the node keeps healing.

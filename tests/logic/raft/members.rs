@@ -160,7 +160,7 @@ fn m7_only_a_voter_by_id_and_directory_campaigns() {
 }
 
 #[test]
-fn m11_a_removed_node_that_nobody_told_disturbs_nobody() {
+fn m11_uninformed_removed_node_is_not_disruptive() {
     let mut world = World::new(3);
     world.elect(1);
     change(&mut world, 1, |next| next.remove(NodeId(3))).unwrap();
@@ -174,7 +174,7 @@ fn m11_a_removed_node_that_nobody_told_disturbs_nobody() {
 }
 
 #[test]
-fn m13_a_snapshot_brings_members_that_the_node_never_heard_of() {
+fn m13_snapshot_introduces_unknown_members() {
     let mut world = World::with_spares(3, 1);
     world.elect(1);
     world.cut_off(3);

@@ -316,7 +316,7 @@ fn pre_vote_is_refused_while_a_leader_is_heard() {
 
 /// Ongaro thesis §9.6: a partitioned node rejoins without raising any node's term.
 #[test]
-fn node_that_was_cut_off_disturbs_nobody() {
+fn partitioned_node_is_not_disruptive() {
     let mut world = World::tuned(3, 5, |_| {});
     world.raft_mut(1).campaign();
     world.turn(1);

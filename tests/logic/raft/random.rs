@@ -186,7 +186,7 @@ fn run(seed: u64, steps: usize) -> (u64, usize) {
 }
 
 #[test]
-fn random_runs_keep_every_promise_and_heal() {
+fn random_runs_preserve_invariants_and_recover() {
     let (mut committed, mut installs) = (0, 0);
     let first: u64 = std::env::var("RAFT_SEED").map_or(0, |seed| seed.parse().unwrap());
     let count: u64 = std::env::var("RAFT_SEEDS").map_or(200, |count| count.parse().unwrap());

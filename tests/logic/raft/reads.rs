@@ -158,7 +158,7 @@ fn read_at_a_leader_cut_off_is_answered_without_an_index() {
 }
 
 #[test]
-fn read_in_a_group_of_one_needs_nobody() {
+fn single_node_read_needs_no_peers() {
     let mut world = World::new(1);
     world.elect(1);
     let token = world.read(1);
@@ -187,7 +187,7 @@ fn read_after_a_restart_does_not_take_an_old_answer() {
 /// A leader crashes, restarts and wins a later term. A response to a message from before the crash
 /// carries the new term and reused session and round numbers. It must not confirm a read.
 #[test]
-fn read_after_a_restart_is_not_confirmed_by_an_answer_to_a_former_life() {
+fn read_ignores_confirmation_from_before_a_restart() {
     let mut world = World::new(3);
     world.elect(1);
     world.read(1);

@@ -469,7 +469,7 @@ fn log_read_of_a_released_entry_leads_to_a_snapshot() {
 /// The commit index is sent with the next entries, so consecutive entries cost one round trip each.
 /// Otherwise it is sent within a tick, or immediately if a caller is waiting.
 #[test]
-fn commit_is_told_with_the_next_entries_or_after_a_tick_or_when_it_is_announced() {
+fn commit_index_is_sent_on_append_tick_or_announcement() {
     let mut world = World::new(3);
     world.elect(1);
     world.settle();

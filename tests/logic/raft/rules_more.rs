@@ -289,7 +289,7 @@ fn r57_target_of_a_transfer_holds_the_whole_log_first() {
 
 /// A target that lacks an entry is not told to campaign, even if the leader's log is durable.
 #[test]
-fn r57_target_that_lacks_an_entry_is_not_told() {
+fn r57_lagging_target_gets_no_timeout_now() {
     let mut world = World::new(3);
     world.elect(1);
     world.cut.insert((1, 3));

@@ -48,7 +48,7 @@ fn r01_leader_that_steps_down_keeps_its_vote() {
 
 /// A crash before the sync loses the vote, so the vote must not have been sent.
 #[test]
-fn r01_crash_before_sync_leaves_a_vote_nobody_heard_of() {
+fn r01_unsynced_vote_is_never_sent() {
     let mut world = World::new(3);
     world.inject(2, 1, vote(1, (0, 0)));
     world.crash(1, false);
@@ -194,7 +194,7 @@ fn r11_late_pre_vote_replies_are_inert() {
 
 /// A non-member counts in no quorum and starts no election (NATS f618bca80, ra 56e2f0e2).
 #[test]
-fn r12_stranger_is_ignored_and_counted() {
+fn r12_unknown_peer_is_ignored_and_counted() {
     let mut world = World::new(3);
     world.elect(1);
     world.propose(1, "x");
@@ -246,7 +246,7 @@ fn r13_no_campaign_while_a_snapshot_is_being_installed() {
 /// has also lost its votes (Vanlightly's counterexample, openraft #2002). The handshake rejects its
 /// directory id, and the core does not replicate to it either.
 #[test]
-fn r48_follower_that_lost_what_it_acknowledged_is_not_fed() {
+fn r48_follower_that_lost_acknowledged_entries_gets_no_appends() {
     let mut world = World::new(3);
     world.elect(1);
     world.propose_many(1, 3);
@@ -264,7 +264,7 @@ fn r48_follower_that_lost_what_it_acknowledged_is_not_fed() {
 
 /// Time during which the node itself was stalled does not count toward timeouts (etcd #15247).
 #[test]
-fn r53_time_lost_in_a_stall_deposes_nobody() {
+fn r53_stall_does_not_depose_the_leader() {
     let mut world = World::tuned(3, 1, |_| {});
     world.raft_mut(1).campaign();
     world.turn(1);

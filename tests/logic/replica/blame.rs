@@ -98,7 +98,7 @@ fn registration_that_is_refused_gives_nothing_back() {
 
 /// A released job restarts with the same attempt number and does not count as a crash.
 #[test]
-fn job_given_back_is_none_that_a_worker_died_with() {
+fn released_job_is_not_blamed_for_a_worker_death() {
     let mut world = World::leader(1);
     start(&mut world, 5);
     submit(&mut world, &[1]);
@@ -119,7 +119,7 @@ fn job_given_back_is_none_that_a_worker_died_with() {
 
 /// After a full outage, hosts do not all restart within the same second.
 #[test]
-fn worker_that_is_late_after_the_whole_cluster_stood_still_is_waited_for() {
+fn cluster_stall_does_not_expire_a_late_worker() {
     let mut before = World::leader(1);
     start(&mut before, 5);
     submit(&mut before, &[1]);

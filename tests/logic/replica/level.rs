@@ -117,7 +117,7 @@ fn level_is_held_too_if_only_another_member_remembers() {
 
 /// A node that was down when the hold was released still reports the hold.
 #[test]
-fn level_that_was_released_rises_whatever_those_say_who_missed_it() {
+fn released_level_rises_despite_stale_holds() {
     let mut world = leader(&[(2, Level(2))]);
     for (waiter, hold) in [(8, true), (9, false)] {
         world.turn(vec![world.ask(waiter, Request::HoldLevel { hold })]);

@@ -368,7 +368,7 @@ fn a_cancel_in_the_turn_of_its_submit_cancels_it() {
 /// A turn emits work for others before it applies entries, but constant work cannot starve
 /// applying.
 #[test]
-fn entries_are_applied_behind_what_a_turn_gives_the_others_to_do() {
+fn entries_are_applied_after_dispatching_effects() {
     let mut world = World::leader(3);
     let turn = Turn { now: Ticks(world.now), wall: Millis(1000 + world.now * 10) };
     let submit =
@@ -392,7 +392,7 @@ fn entries_are_applied_behind_what_a_turn_gives_the_others_to_do() {
 
 /// All jobs are accepted or none. A retry gets the same response and has no further effect.
 #[test]
-fn batch_that_is_all_or_none_is_answered_as_a_whole() {
+fn atomic_batch_gets_one_response() {
     let room = 6 * raftq::queue::job::weight(&job(1));
     let mut world =
         World::with(1, Vec::new(), Limits { resident_bytes_max: room, ..Limits::default() });
@@ -513,7 +513,7 @@ fn watched(world: &World, waiter: u64) -> Option<(Vec<What>, Position)> {
 }
 
 #[test]
-fn a_watch_waits_for_a_change_and_goes_on_behind_it() {
+fn watch_waits_and_resumes_after_a_change() {
     let mut world = World::leader(1);
     world.turn(vec![world.ask(1, Request::Watch(Watch::default()))]);
     let (nothing, here) = watched(&world, 1).unwrap();
@@ -542,7 +542,7 @@ fn a_watch_waits_for_a_change_and_goes_on_behind_it() {
 }
 
 #[test]
-fn a_watch_of_what_is_not_kept_is_refused_with_the_first_place_there_is() {
+fn expired_watch_position_returns_the_oldest_one() {
     let mut world = World::leader(1);
     let before = Position { index: Index(0), n: 1 };
     let watch = Watch { after: Some(before), ..Watch::default() };
@@ -554,7 +554,7 @@ fn a_watch_of_what_is_not_kept_is_refused_with_the_first_place_there_is() {
 }
 
 #[test]
-fn so_many_watch_one_node_and_no_more() {
+fn watchers_per_node_are_bounded() {
     let mut world = World::leader(1);
     world.turn(vec![world.ask(0, Request::Watch(Watch::default()))]);
     let (_, here) = watched(&world, 0).unwrap();
@@ -570,7 +570,7 @@ fn so_many_watch_one_node_and_no_more() {
 /// An uncommitted configuration may be lost, and nodes with different cluster ids reject each
 /// other.
 #[test]
-fn the_clusters_id_is_told_once_it_is_committed() {
+fn cluster_id_is_published_after_commit() {
     let mut world = World::new(3);
     world.peers = Peers::DeafAfterFirst;
     world.turns(60);
@@ -612,7 +612,7 @@ fn a_leaders_disk_that_stalls_for_less_than_its_limit_loses_no_worker() {
 }
 
 #[test]
-fn a_worker_whose_loss_is_being_decided_hears_no_word_of_life() {
+fn pending_loss_prevents_lease_renewal() {
     let mut world = World::leader(3);
     world.register(1);
     world.disk_stalls = true;
@@ -674,7 +674,7 @@ fn a_long_poll_of_an_incarnation_that_is_over_ends_when_the_new_one_is_given_a_j
 }
 
 #[test]
-fn a_registration_below_one_that_stands_is_refused_and_hears_above_what_to_draw() {
+fn stale_registration_returns_the_current_incarnation() {
     let mut world = World::leader(1);
     world.register(1);
     let (worker, standing) = worker();
@@ -702,7 +702,7 @@ fn a_registration_below_one_that_stands_is_refused_and_hears_above_what_to_draw(
 /// declares the worker lost before applying the retry. A `registered` response would grant a 3 s
 /// lease that is already void.
 #[test]
-fn a_registration_behind_which_its_loss_is_decided_is_no_word_of_life() {
+fn registration_followed_by_loss_grants_no_lease() {
     let mut world = World::leader(3);
     world.register(1);
     world.disk_stalls = true;
@@ -811,7 +811,7 @@ fn answers_to_long_waits_are_made_elsewhere_and_share_what_is_long() {
 /// While replaying, the leader does not know which workers are registered. It also responds to no
 /// heartbeats, so it cannot know which workers are lost.
 #[test]
-fn a_leader_that_replays_for_longer_than_the_workers_window_judges_nobody() {
+fn long_replay_expires_no_workers() {
     let (worker, incarnation) = worker();
     let registration = Registration {
         worker,

@@ -77,7 +77,7 @@ fn read_from_an_entry_on_waits_until_it_is_applied() {
 }
 
 #[test]
-fn so_many_reads_wait_for_entries_to_come_and_no_more() {
+fn reads_of_future_entries_are_bounded() {
     let mut world = World::leader(1);
     let far = Consistency::MinIndex(Index(u64::MAX));
     let reads = (0..1100).map(|waiter| world.read(waiter, far, get())).collect();
@@ -108,7 +108,7 @@ fn told(world: &World, waiter: u64) -> (Index, Reply) {
 }
 
 #[test]
-fn past_reads_as_it_did_when_it_was_now() {
+fn historical_read_matches_past_state() {
     let mut world = World::leader(1);
     let mut seen = Vec::new();
     for number in 0..1500 {
@@ -143,7 +143,7 @@ fn past_reads_as_it_did_when_it_was_now() {
 }
 
 #[test]
-fn past_that_is_too_long_ago_is_refused_and_the_first_entry_there_is_reads() {
+fn read_before_retained_history_is_rejected() {
     let mut world = World::leader(1);
     let first = world.applied();
     let large = |number| NewJob { body: Body::Payload(vec![7; 60_000].into()), ..job(number) };

@@ -258,7 +258,7 @@ fn snapshot_and_release_that_are_cut_off_leave_a_log_and_a_snapshot_that_meet() 
 }
 
 #[test]
-fn files_that_serve_again_lose_no_entry_where_they_are_cut_off() {
+fn recycled_segments_survive_crashes() {
     let cuts = cut_everywhere(
         "recycling",
         || {
@@ -387,7 +387,7 @@ fn receive(
 
 /// Startup also writes, so it must survive a power cut too.
 #[test]
-fn start_that_is_cut_off_can_be_made_again() {
+fn interrupted_start_can_be_repeated() {
     let disk = filled(9, Some(4));
     let node = Node::start(&disk).unwrap();
     disk.fail_at(1, Fault::Cut);
@@ -417,7 +417,7 @@ fn start_that_is_cut_off_can_be_made_again() {
 /// The n-th write or sync fails, once or permanently. Nothing is acknowledged afterwards, even if a
 /// retried sync would succeed.
 #[test]
-fn nth_write_or_sync_that_fails_is_the_last_word() {
+fn failed_write_or_sync_is_final() {
     let cases = [
         (Calls::Writes, Fault::Io),
         (Calls::Syncs, Fault::Io),

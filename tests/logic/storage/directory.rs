@@ -244,7 +244,7 @@ fn log_that_is_gone_is_not_taken_for_a_new_one() {
 }
 
 #[test]
-fn any_file_but_the_last_that_is_removed_is_missed() {
+fn missing_non_final_file_is_detected() {
     let scratch = Scratch::new("removed");
     let node = Node::start(&scratch.data());
     node.fill(60);

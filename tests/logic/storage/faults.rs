@@ -76,7 +76,7 @@ fn stop((opened, events): Started) -> Vec<Event> {
 }
 
 #[test]
-fn disk_that_fails_is_heard_once_and_nothing_is_acknowledged_after() {
+fn disk_failure_is_reported_once_and_stops_acknowledgements() {
     for fault in [Fault::Io, Fault::Full] {
         let mut failures = 0;
         for call in 0..70 {

@@ -117,7 +117,7 @@ fn flip(disk: &Memory, name: &str, at: usize) {
 }
 
 #[test]
-fn what_the_disk_does_not_give_back_is_set_aside_unread() {
+fn unreadable_files_are_quarantined() {
     for prefix in ["log-", "snap-"] {
         let disk = used();
         let name = named(&disk, prefix).remove(0);
@@ -302,7 +302,7 @@ fn healing_that_is_cut_off_with_torn_names_never_comes_back_whole() {
 }
 
 #[test]
-fn mark_goes_with_the_batch_that_says_so_and_not_before() {
+fn healing_mark_is_cleared_with_its_batch() {
     let mut calls = 0;
     loop {
         let disk = used();
@@ -331,7 +331,7 @@ fn mark_goes_with_the_batch_that_says_so_and_not_before() {
 }
 
 #[test]
-fn restarts_go_on_healing_without_being_told() {
+fn healing_resumes_after_restart() {
     let disk = used();
     let (_, damage) = damages().remove(0);
     damage(&disk);
@@ -370,7 +370,7 @@ fn damage_while_it_heals_is_set_aside_under_the_next_number() {
 }
 
 #[test]
-fn whole_directory_is_left_as_it_is() {
+fn intact_directory_is_unchanged() {
     let disk = used();
     let before = identity::load(&disk).unwrap();
     let (started, aside) = heal(&disk).unwrap();

@@ -72,7 +72,7 @@ fn meta(index: u64) -> SnapshotMeta {
 }
 
 #[test]
-fn what_was_appended_is_there_again_over_many_segments() {
+fn appends_persist_across_segments() {
     let disk = Memory::default();
     assert_eq!(fill(&mut start(&disk).log, &disk, 60), 60);
     let again = start(&disk.after_power_cut());
@@ -170,7 +170,7 @@ fn every_flipped_byte_is_refused_or_cuts_only_the_last_batch() {
 }
 
 #[test]
-fn a_sealed_log_tells_damage_to_its_last_batch_from_a_torn_end() {
+fn sealed_log_distinguishes_corruption_from_a_torn_write() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     fill(&mut log, &disk, 3);

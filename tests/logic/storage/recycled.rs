@@ -209,7 +209,7 @@ fn torn_batch_over_the_remains_of_a_torn_batch_leaves_what_was_acknowledged() {
 }
 
 #[test]
-fn file_that_somebody_reads_is_not_written_again() {
+fn file_with_a_reader_is_not_recycled() {
     let disk = Memory::default();
     let mut log = start(&disk).log;
     for index in 1..=40 {
@@ -338,7 +338,7 @@ impl DiskFile for Unsynced {
 
 /// A log sync waits for all pending disk writes, including the zeroes of the next segment.
 #[test]
-fn segment_made_ahead_keeps_little_before_the_disk_unless_somebody_waits() {
+fn preallocation_is_throttled_unless_awaited() {
     let most = |filled| {
         let file = Unsynced::default();
         write_zeroes(&file, 0, 3 << 20, Pace::Ahead(&AtomicU64::new(filled))).unwrap();

@@ -85,7 +85,7 @@ fn power_cut_that_tears_sectors_and_names_loses_nothing_acknowledged() {
 /// A crash between write and sync leaves a record in the page cache. The next process reads the
 /// record and reports it to its peers (rule 31).
 #[test]
-fn record_that_was_never_synced_is_durable_before_a_start_speaks_of_it() {
+fn start_syncs_unsynced_records() {
     let mut unsynced = 0;
     for call in 0..calls_of_a_fill(25) {
         let disk = Memory::default();
@@ -393,7 +393,7 @@ fn lives(seed: u64) -> u64 {
 }
 
 #[test]
-fn random_lives_and_ends_keep_exactly_what_was_acknowledged() {
+fn random_crashes_keep_acknowledged_entries() {
     let released = (0..400).map(lives).max().unwrap();
     assert!(released > 20, "at most {released} entries were released in a life");
 }

@@ -99,7 +99,7 @@ fn damaged_head_yields_to_the_older_snapshot_only_if_the_log_reaches_back() {
 }
 
 #[test]
-fn damaged_snapshot_is_passed_over_for_good_once_a_newer_one_is_there() {
+fn newer_snapshot_supersedes_a_damaged_one() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
     write(&snapshots, 10, 3);
@@ -123,7 +123,7 @@ fn record_that_the_machine_refuses_stops_the_start() {
 }
 
 #[test]
-fn transfer_that_is_cut_off_anywhere_is_made_good_by_the_next() {
+fn interrupted_transfer_is_completed_by_the_next() {
     let source = Snapshots::open(&Memory::default()).unwrap();
     let offer = write(&source, 50, 1500);
     assert!(offer.bytes > 2 << 20);
@@ -161,7 +161,7 @@ fn transfer_that_is_cut_off_anywhere_is_made_good_by_the_next() {
 }
 
 #[test]
-fn snapshot_whose_name_was_never_synced_is_durable_before_a_start_speaks_of_it() {
+fn start_syncs_the_snapshot_directory() {
     let mut newer = 0;
     for call in 0..12 {
         let disk = Memory::default();
@@ -211,7 +211,7 @@ fn file_offered_again_while_it_is_checked_is_not_touched() {
 }
 
 #[test]
-fn file_received_twice_is_one() {
+fn duplicate_transfer_leaves_one_file() {
     let source = Snapshots::open(&Memory::default()).unwrap();
     let offer = write(&source, 50, 5);
     let disk = Memory::default();

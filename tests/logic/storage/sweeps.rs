@@ -512,7 +512,7 @@ fn changed_snapshot_is_never_loaded() {
 
 /// Checks that the sweep locates the log's records correctly.
 #[test]
-fn swept_log_is_what_it_is_meant_to_be() {
+fn sweep_fixture_is_valid() {
     let world = World::new(true, Former::Records);
     assert!(!check(&world, &world.disk.copy(), Allowed::entries(world.entries), "unchanged"));
     assert_eq!(world.spots.last().map(|spot| spot.to - spot.from), Some(HEADER_BYTES));

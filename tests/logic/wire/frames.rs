@@ -138,7 +138,7 @@ fn large_frame_that_trickles_reserves_little_ahead() {
 }
 
 #[test]
-fn stream_that_ends_in_a_frame_says_what_is_missing() {
+fn truncated_frame_reports_missing_bytes() {
     let bytes = wire(&[frame(0x10, b"\x80")]);
     for cut in 1..bytes.len() {
         let mut buffer = BytesMut::from(&bytes[..cut]);

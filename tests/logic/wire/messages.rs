@@ -143,7 +143,7 @@ fn reread(reply: &Reply) -> Reply {
 }
 
 #[test]
-fn page_too_large_for_a_frame_ends_earlier_and_says_more() {
+fn oversized_page_is_truncated_and_flagged() {
     let jobs: Vec<JobView> =
         (0..1000_u16).map(|n| job(n.to_be_bytes()[1], 16 << 10, None)).collect();
     let long = Reply::Jobs { jobs: jobs.clone(), more: false, after: Some(JobId([0xff; 16])) };
@@ -360,7 +360,7 @@ fn output_above_the_bound_is_refused_and_error_text_is_cut() {
 }
 
 #[test]
-fn handshake_fits_the_frame_of_a_stranger() {
+fn handshake_fits_the_pre_handshake_limit() {
     let addr = format!("{}:65535", "h".repeat(253));
     let welcome = Welcome {
         version: u32::MAX,
@@ -472,7 +472,7 @@ fn entries_beyond_the_bound_are_refused() {
 }
 
 #[test]
-fn entries_that_are_next_to_nothing_are_refused_before_room_is_made_for_them() {
+fn tiny_entries_are_rejected_before_allocation() {
     assert_eq!(entries_of(&append_of(vec![Bytes::new(); 800])).len(), 800);
     let frame = append_of(vec![Bytes::new(); 20_000]);
     let refused = PeerMessage::from_frame(&frame).expect_err("20,000 entries in 100 KB");
@@ -498,7 +498,7 @@ fn body_with_too_many_values_is_refused_before_anything_is_made_of_it() {
 }
 
 #[test]
-fn refusal_says_whether_to_try_again() {
+fn rejection_indicates_retryability() {
     let retryable: Vec<&str> = Code::ALL
         .into_iter()
         .filter(|code| Refusal::new(*code, "").is_retryable())

@@ -95,7 +95,7 @@ fn room_for_small_elements_grows_with_what_comes_and_not_with_the_count() {
 }
 
 #[test]
-fn wrong_text_of_any_length_is_named_in_a_few_words() {
+fn invalid_text_gives_a_short_error() {
     let mut bytes = vec![0xdb, 0, 0x10, 0, 0];
     bytes.resize(5 + (1 << 20), 1);
     let refused = unpack::<u64>(&bytes, Structs::Named).unwrap_err().to_string();

@@ -88,7 +88,7 @@ fn check(vector: &Value) {
 }
 
 #[test]
-fn every_vector_ends_as_it_must() {
+fn every_vector_has_its_expected_result() {
     let vectors: Vec<Value> =
         serde_json::from_str(include_str!("vectors.json")).expect("the file is JSON");
     assert!(vectors.len() > 90, "only {} vectors", vectors.len());

@@ -88,7 +88,7 @@ fn submit_and_wait_for_a_job_that_fails_exits_with_8() {
 }
 
 #[test]
-fn wait_that_runs_out_of_time_exits_with_6_and_says_how_to_go_on() {
+fn wait_timeout_exits_with_6_and_a_hint() {
     let node = node_that_ends_jobs_as(Status::Running);
     let id = ID.to_string();
     let output = node.raftq(&["wait", &id, "--timeout", "3s"]);
@@ -221,7 +221,7 @@ fn batch_and_wait_exits_with_8_if_one_failed() {
 }
 
 #[test]
-fn get_shows_a_job_to_people_and_to_programs() {
+fn get_prints_text_and_json() {
     let node = node_that_ends_jobs_as(Status::Failed);
     let id = ID.to_string();
     let text = stdout(&node.raftq(&["get", &id]));
@@ -246,7 +246,7 @@ fn wait_prints_a_line_a_job() {
 }
 
 #[test]
-fn cancel_tells_what_had_ended_before() {
+fn cancel_reports_already_finished_jobs() {
     let id = ID.to_string();
     let output = node_that_ends_jobs_as(Status::Cancelled).raftq(&["cancel", &id]);
     assert_eq!((output.status.code(), stdout(&output)), (Some(0), format!("{id}  cancelled\n")));

@@ -79,7 +79,7 @@ fn batch_open_submits_the_last_job_and_prints_its_id() {
 }
 
 #[test]
-fn submit_names_jobs_to_be_after_and_the_batch_to_be_in() {
+fn submit_sends_prerequisites_and_batch() {
     let node = node();
     let (one, other) = (ID.to_string(), PLAIN.to_string());
     let both = format!("{other},{one}");
@@ -122,7 +122,7 @@ fn batch_close_and_show_count_its_jobs() {
 }
 
 #[test]
-fn job_that_has_the_key_and_is_not_in_the_batch_is_told_so() {
+fn key_holder_outside_the_batch_is_reported() {
     let node = node();
     let (id, own) = (ID.to_string(), "ef".repeat(16));
     for (batch, is_outside) in [(&id, true), (&own, false)] {
@@ -138,7 +138,7 @@ fn job_that_has_the_key_and_is_not_in_the_batch_is_told_so() {
 }
 
 #[test]
-fn job_that_waits_tells_for_whom() {
+fn waiting_job_shows_its_prerequisites() {
     let node = node();
     let output = node.raftq(&["get", &PLAIN.to_string(), "--json"]);
     let told = json(&output);

@@ -37,7 +37,7 @@ impl Desk {
 }
 
 #[test]
-fn batch_is_taken_as_a_whole_or_refused_for_the_sake_of_a_line() {
+fn one_rejected_line_rejects_an_atomic_batch() {
     let dir = scratch("atomic");
     let desk = Desk {
         cluster: Cluster::start("atomic", 1, &["--slots", "0"]),
@@ -116,7 +116,7 @@ fn unknown_outcome_names_every_job_and_how_to_find_out() {
 }
 
 #[test]
-fn batch_says_how_far_it_is_when_asked() {
+fn batch_shows_progress_on_request() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let batch = "{\"command\":[\"true\"]}\n".repeat(300);
     let quiet = node.raftq_in(&["submit", "--batch", "-"], batch.as_bytes());
@@ -161,7 +161,7 @@ fn drained_worker_is_waited_for_until_it_has_ended() {
 
 /// The user must be warned when the printed id or output belongs to another job.
 #[test]
-fn submit_whose_key_another_job_has_says_what_that_one_is() {
+fn key_conflict_describes_the_holder() {
     let cluster = Cluster::start("keys", 1, &["--slots", "2"]);
     let key = ["--unique", "k", "--unique-for", "1d"];
     let submit = |more: &[&str], words: &[&str]| {

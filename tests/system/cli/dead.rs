@@ -196,7 +196,7 @@ fn dead_with_all_leaves_what_is_not_dead_any_more() {
 }
 
 #[test]
-fn dead_with_all_says_how_far_it_came_and_how_to_go_on() {
+fn interrupted_dead_all_reports_progress_and_a_hint() {
     let node = many(300, |ids| match ids.contains(&nth(0)) {
         true => {
             let was_retried = Refusal::new(Code::FailedPrecondition, "the job is pending");
@@ -299,7 +299,7 @@ fn node_of(job: JobView) -> FakeNode {
 }
 
 #[test]
-fn show_tells_what_happened_in_order() {
+fn show_prints_the_timeline() {
     let node = node_of(tried());
     let output = node.raftq(&["show", &ID.to_string()]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
@@ -339,7 +339,7 @@ ttl        1h
 }
 
 #[test]
-fn show_tells_what_a_job_waits_for() {
+fn show_prints_the_wait_reason() {
     let text = |job: JobView| stdout(&node_of(job).raftq(&["show", &ID.to_string()]));
     let new = JobView { worker: None, fence: None, started_ms: None, ..job(ID, Status::Pending) };
     assert!(text(new.clone()).ends_with("now                       waits for its turn\n"));
@@ -407,7 +407,7 @@ fn again(output: &std::process::Output) -> Vec<String> {
 }
 
 #[test]
-fn submit_that_asks_again_is_the_same_job() {
+fn retried_submit_is_the_same_job() {
     let sent = |args: &[&str]| {
         let node = node_that_refuses(Code::DeadlineExceeded, true);
         let output = node.raftq(args);

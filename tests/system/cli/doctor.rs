@@ -209,7 +209,7 @@ fn assert_broken(path: &Path, file: &str, advice: &str) -> Said {
 }
 
 #[test]
-fn good_directory_is_healthy_and_told_in_full() {
+fn healthy_directory_gets_a_full_report() {
     let scratch = Scratch::new("good");
     good(&scratch.data());
     let said = doctor(&scratch.data());
@@ -239,7 +239,7 @@ fn good_directory_is_healthy_and_told_in_full() {
 }
 
 #[test]
-fn torn_end_is_healthy_and_where_it_is_cut_is_told() {
+fn torn_tail_is_healthy_and_located() {
     let scratch = Scratch::new("torn");
     good(&scratch.data());
     let segments = files(&scratch.data(), "log-");
@@ -257,7 +257,7 @@ fn torn_end_is_healthy_and_where_it_is_cut_is_told() {
 }
 
 #[test]
-fn every_fault_of_a_log_is_told_with_its_file_and_place() {
+fn log_faults_have_file_and_offset() {
     let scratch = Scratch::new("log");
     good(&scratch.data());
     let segments = files(&scratch.data(), "log-");
@@ -285,7 +285,7 @@ fn every_fault_of_a_log_is_told_with_its_file_and_place() {
 }
 
 #[test]
-fn missing_files_are_told() {
+fn missing_files_are_reported() {
     let scratch = Scratch::new("missing");
     good(&scratch.data());
     let aside = scratch.0.join("aside");
@@ -309,7 +309,7 @@ fn missing_files_are_told() {
 }
 
 #[test]
-fn damaged_identity_is_told_and_the_rest_is_shown_unchecked() {
+fn damaged_identity_leaves_the_rest_unchecked() {
     let scratch = Scratch::new("identity");
     good(&scratch.data());
     let identity = scratch.data().join("identity");
@@ -325,7 +325,7 @@ fn damaged_identity_is_told_and_the_rest_is_shown_unchecked() {
 }
 
 #[test]
-fn damaged_snapshot_is_told_and_whether_the_node_needs_it() {
+fn damaged_snapshot_is_reported_with_its_impact() {
     let scratch = Scratch::new("snapshot");
     good(&scratch.data());
     let snapshots = files(&scratch.data(), "snap-");
@@ -359,7 +359,7 @@ fn leftovers_are_named_and_are_no_damage() {
 }
 
 #[test]
-fn what_is_no_data_directory_is_said_to_be_none() {
+fn non_data_directory_is_reported() {
     let scratch = Scratch::new("foreign");
     for (path, words) in [(scratch.data(), "does not exist"), (scratch.0.clone(), "empty")] {
         let said = doctor(&path);

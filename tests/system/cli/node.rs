@@ -66,7 +66,7 @@ impl Drop for Node {
 }
 
 #[test]
-fn node_that_listens_elsewhere_than_its_peers_are_told_warns() {
+fn mismatched_listen_address_warns() {
     let (listen, own) = (free_addr(), free_addr());
     let log = Node::start("elsewhere", &listen, &own).first_words();
     let warning = log.lines().find(|line| line.contains("WARN")).unwrap_or_default();
@@ -76,7 +76,7 @@ fn node_that_listens_elsewhere_than_its_peers_are_told_warns() {
 }
 
 #[test]
-fn node_that_listens_where_it_is_reached_warns_of_nothing_and_tells_each_setting_once() {
+fn matching_listen_address_logs_settings_without_warnings() {
     let addr = free_addr();
     let node = Node::start("settings", &addr, &addr);
     let log = node.first_words();

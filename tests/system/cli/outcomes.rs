@@ -51,7 +51,7 @@ fn words(body: &Body) -> &[String] {
 }
 
 #[test]
-fn id_that_cannot_be_printed_is_said_on_stderr_and_is_no_success() {
+fn unprintable_id_goes_to_stderr_and_fails() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let id = ID.to_string();
     for args in [
@@ -69,7 +69,7 @@ fn id_that_cannot_be_printed_is_said_on_stderr_and_is_no_success() {
 }
 
 #[test]
-fn id_is_said_on_stderr_where_stdout_was_closed_from_the_start() {
+fn id_goes_to_stderr_if_stdout_is_closed() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let id = ID.to_string();
     // The runtime substitutes /dev/null. A parent may do that on purpose, so it is not an error.
@@ -86,7 +86,7 @@ fn id_is_said_on_stderr_where_stdout_was_closed_from_the_start() {
 }
 
 #[test]
-fn ids_of_a_batch_that_cannot_be_printed_are_said_on_stderr() {
+fn unprintable_batch_ids_go_to_stderr() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let path = std::env::temp_dir().join(format!("raftq-unprinted-{}", std::process::id()));
     let batch = format!(
@@ -106,7 +106,7 @@ fn ids_of_a_batch_that_cannot_be_printed_are_said_on_stderr() {
 }
 
 #[test]
-fn reader_that_has_gone_away_is_no_failure_only_of_what_can_be_shown_again() {
+fn broken_pipe_is_ignored_only_for_repeatable_output() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let id = ID.to_string();
     let get = run_to(&mut node.command(&["get", &id]), closed_pipe());
@@ -213,7 +213,7 @@ fn wait_gives_each_job_its_own_line_and_the_worst_exit() {
 }
 
 #[test]
-fn time_limit_holds_where_nobody_leads() {
+fn timeout_applies_without_a_leader() {
     let leaderless = || node_that_refuses(Code::Unavailable, false);
     // This node responds once and then loses its leader.
     let lost = || {
@@ -249,7 +249,7 @@ fn time_limit_holds_where_nobody_leads() {
 }
 
 #[test]
-fn job_that_was_taken_is_named_when_its_end_cannot_be_seen() {
+fn failed_wait_names_the_accepted_job() {
     let node = FakeNode::new(|request| match request {
         Request::SubmitJob(job) => Some(Reply::Submitted(submitted(job))),
         _ => Some(Reply::Refused(Refusal::new(Code::Unavailable, "no leader"))),
@@ -394,7 +394,7 @@ fn batch_and_wait_prints_outputs_in_order_and_names_the_jobs_that_failed() {
 }
 
 #[test]
-fn unhealthy_cluster_stays_so_when_nobody_reads_about_it() {
+fn unhealthy_exit_code_survives_a_broken_pipe() {
     let node = node_that_refuses(Code::Unavailable, false);
     let output = run_to(&mut node.command(&["cluster", "ready"]), closed_pipe());
     assert_eq!(output.status.code(), Some(5), "{}", stderr(&output));

@@ -53,7 +53,7 @@ fn assert_usage(output: &Output, words: &[&str]) {
 }
 
 #[test]
-fn help_is_data_and_no_mistake() {
+fn help_goes_to_stdout_and_succeeds() {
     for args in [&["--help"][..], &["help"], &["submit", "--help"], &["cluster", "status", "-h"]] {
         let output = raftq(args);
         assert_eq!(output.status.code(), Some(0), "{args:?}");
@@ -85,7 +85,7 @@ fn help_lists_every_subcommand_once_under_a_task() {
 }
 
 #[test]
-fn wrong_command_lines_exit_with_2_and_say_what_to_do() {
+fn usage_errors_exit_with_2_and_a_hint() {
     assert_usage(&raftq(&[]), &["Usage: raftq", "Examples:"]);
     assert_usage(&raftq(&["frobnicate"]), &["frobnicate"]);
     assert_usage(&raftq(&["list", "--frobnicate"]), &["--frobnicate"]);
@@ -150,7 +150,7 @@ fn payload_over_the_limit_is_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn node_that_cannot_be_is_refused_with_the_reason() {
+fn invalid_node_config_is_rejected() {
     let node = |id: &str, listen: &str, peers: &str, more: &[&str]| {
         let args =
             ["node", "--id", id, "--listen", listen, "--peers", peers, "--data", "/dev/null/x"];
@@ -177,7 +177,7 @@ fn node_that_cannot_be_is_refused_with_the_reason() {
 }
 
 #[test]
-fn nobody_there_exits_with_4_and_says_whom_was_asked() {
+fn unreachable_cluster_exits_with_4_and_lists_nodes() {
     let addrs = free_addr();
     for verb in [
         &["submit", "--", "true"][..],
@@ -238,7 +238,7 @@ fn cluster_dir_without_a_cluster_is_not_replaced_by_another() {
 }
 
 #[test]
-fn batch_with_a_malformed_line_asks_nobody_anything() {
+fn malformed_batch_sends_no_request() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -256,7 +256,7 @@ fn batch_with_a_malformed_line_asks_nobody_anything() {
 }
 
 #[test]
-fn batch_of_nothing_submits_nothing_and_succeeds() {
+fn empty_batch_succeeds() {
     for input in [&b""[..], b"\n\n"] {
         let output = raftq_in(&["--addrs", &free_addr(), "submit", "--batch", "-"], input);
         assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), ""));
@@ -265,7 +265,7 @@ fn batch_of_nothing_submits_nothing_and_succeeds() {
 }
 
 #[test]
-fn batch_that_is_no_list_of_lines_is_told_what_it_is() {
+fn wrong_batch_format_is_identified() {
     for (input, line, word) in [
         (&b"gzip a.log\n"[..], "line 1", "--lines FILE"),
         (b"\xef\xbb\xbfname;size\r\n", "line 1", "--csv FILE"),
@@ -297,7 +297,7 @@ fn wrong_environment_is_named_as_such() {
 }
 
 #[test]
-fn batch_that_reaches_nobody_says_that_nothing_was_taken() {
+fn unreachable_batch_reports_nothing_accepted() {
     let batch = b"{\"command\":[\"true\"]}\n\n{\"command\":[\"true\"]}\n";
     let addrs = free_addr();
     let output =
@@ -373,7 +373,7 @@ fn cluster_ready_asks_each_node_itself() {
 }
 
 #[test]
-fn reader_that_has_gone_away_ends_the_program_silently() {
+fn broken_pipe_exits_silently() {
     let well = Ready::new("HTTP/1.1 200 OK\r\n\r\nready\n");
     let mut child = Command::new(env!("CARGO_BIN_EXE_raftq"))
         .args(["--addrs", &well.addr, "cluster", "ready"])

@@ -128,7 +128,7 @@ fn changes_are_sent_as_they_were_written() {
 }
 
 #[test]
-fn rule_that_says_nothing_or_two_things_is_a_wrong_command_line() {
+fn empty_or_conflicting_rule_is_a_usage_error() {
     for args in [&["retain", "mail"][..], &["retain", "mail", "--clear", "--count", "1"]] {
         let node = node();
         let output = node.raftq(&[&["queue"], args].concat());
@@ -138,7 +138,7 @@ fn rule_that_says_nothing_or_two_things_is_a_wrong_command_line() {
 }
 
 #[test]
-fn rule_for_a_queue_that_nobody_knows_is_made_with_a_remark() {
+fn rule_for_an_unknown_queue_warns() {
     let output = node().raftq(&["queue", "pause", "maill"]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     assert!(stderr(&output).contains("queue 'maill' has no jobs"), "{}", stderr(&output));
@@ -149,7 +149,7 @@ fn rule_for_a_queue_that_nobody_knows_is_made_with_a_remark() {
 }
 
 #[test]
-fn change_whose_outcome_is_unknown_says_that_it_can_be_made_again() {
+fn unknown_outcome_suggests_a_retry() {
     let node = node_that_refuses(Code::DeadlineExceeded, true);
     let output = node.raftq(&["queue", "pause", "mail", "--timeout", "3s"]);
     assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(6), ""));
@@ -191,7 +191,7 @@ fn drain_waits_until_nothing_is_left() {
 }
 
 #[test]
-fn drain_that_runs_out_of_time_exits_with_6_and_says_how_to_go_on() {
+fn drain_timeout_exits_with_6_and_a_hint() {
     let node = node_that_drains(1);
     let output = node.raftq(&["queue", "drain", "q", "--wait", "--timeout", "3s"]);
     assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
@@ -201,7 +201,7 @@ fn drain_that_runs_out_of_time_exits_with_6_and_says_how_to_go_on() {
 }
 
 #[test]
-fn drain_that_somebody_ends_is_no_success() {
+fn cancelled_drain_fails() {
     let node = FakeNode::new(|request| match request {
         Request::ChangeQueue { .. } => {
             Some(Reply::QueueChanged(QueueChanged { pending: 1, running: 0 }))

@@ -211,7 +211,7 @@ fn stop_ends_paused_and_stubborn_nodes_too() {
 }
 
 #[test]
-fn lost_and_wrong_pid_files_mislead_nobody() {
+fn missing_and_stale_pid_files_are_tolerated() {
     let place = Place::new();
     place.ok(&["3"]);
     let mut stranger = Command::new("sleep").arg("600").spawn().unwrap();
@@ -239,7 +239,7 @@ fn lost_and_wrong_pid_files_mislead_nobody() {
 }
 
 #[test]
-fn clean_spares_a_directory_that_somebody_holds() {
+fn clean_skips_a_locked_directory() {
     let place = Place::new();
     place.ok(&["3"]);
     place.ok(&["stop"]);
@@ -324,7 +324,7 @@ fn busy_port_is_named_and_nothing_is_written() {
 }
 
 #[test]
-fn what_the_caller_has_open_stays_out_of_the_nodes() {
+fn nodes_inherit_no_descriptors() {
     let place = Place::new();
     let open = place.dir.join("open");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster.sh");
@@ -349,7 +349,7 @@ fn what_the_caller_has_open_stays_out_of_the_nodes() {
 }
 
 #[test]
-fn other_shell_and_a_symbolic_link_do() {
+fn script_works_from_another_shell_or_symlink() {
     let place = Place::new();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster.sh");
     symlink(script, place.dir.join("link")).unwrap();
@@ -393,7 +393,7 @@ fn real_nodes_are_found_and_ended_without_a_pid_file() {
 }
 
 #[test]
-fn node_that_ends_at_once_shows_its_last_words() {
+fn failed_start_shows_the_log_tail() {
     let place = Place::new();
     let output = place.command(&["3"]).env("NODE_FLAGS", "DIES").output().unwrap();
     assert_eq!(output.status.code(), Some(1));
@@ -468,7 +468,7 @@ fn cluster_keeps_its_size_and_its_ports() {
 }
 
 #[test]
-fn wrong_words_are_refused_with_the_way_out() {
+fn invalid_arguments_are_rejected_with_a_hint() {
     let place = Place::new();
     assert_eq!(place.refused(&["frobnicate"]).0, Some(2));
     for wrong in [&["8"][..], &["0"], &["100000"], &["3x"], &[""], &["3", "4"], &["stop", "3"]] {

@@ -44,7 +44,7 @@ fn a_state_file_goes_on_with_the_next_seed() {
 /// Seeded bugs exist only in builds with debug assertions.
 #[cfg(debug_assertions)]
 #[test]
-fn a_broken_rule_is_told_and_shrunk_and_ends_with_1() {
+fn violation_is_shrunk_and_exits_with_1() {
     let arguments =
         ["--seed", "1", "--nodes", "3", "--minutes", "60", "--bug", "ack-before-sync", "--json"];
     let (code, out, told) = program(&arguments);

@@ -145,14 +145,14 @@ fn follow(steps: &[Step]) -> Result<(), &'static str> {
 }
 
 #[test]
-fn the_tutorial_is_as_it_is_told() {
+fn tutorial_matches_actual_output() {
     let steps = steps();
     assert!(steps.len() > 18);
     repeat("follow the tutorial", 3, || follow(&steps));
 }
 
 #[test]
-fn what_does_not_fit_is_found() {
+fn mismatches_are_detected() {
     let said = |lines: &[&str]| lines.iter().map(ToString::to_string).collect::<Vec<_>>();
     assert!(all_fit(&said(&["a ... b", "...", "z"]), &["a 7 b", "x", "y", "z"]));
     assert!(all_fit(&said(&["...", "z"]), &["z"]));

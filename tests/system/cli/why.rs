@@ -33,7 +33,7 @@ fn node(status: Status, reasons: Vec<Reason>) -> FakeNode {
 }
 
 #[test]
-fn why_says_every_reason_in_a_sentence_with_its_time() {
+fn why_prints_each_reason_with_its_time() {
     let reasons = vec![
         Reason::Paused { since_ms: Millis(4_102_444_740_000) },
         Reason::Rate {
@@ -95,7 +95,7 @@ fn why_of_a_running_job_names_its_worker_and_keeps_large_numbers_exact() {
 }
 
 #[test]
-fn why_of_a_job_that_is_not_there_is_3() {
+fn why_of_an_unknown_job_exits_with_3() {
     let node = node(Status::Pending, Vec::new());
     let output = node.raftq(&["why", &JobId([1; 16]).to_string()]);
     assert_eq!(output.status.code(), Some(3));
@@ -103,7 +103,7 @@ fn why_of_a_job_that_is_not_there_is_3() {
 }
 
 #[test]
-fn reads_are_asked_for_as_they_are_to_be_done_and_tell_where_they_were_done() {
+fn reads_send_consistency_and_report_their_source() {
     let node = FakeNode::new(|request| {
         let reply = match request.plain() {
             Request::GetJob { id } => Reply::Job(Box::new(job(*id, Status::Running))),
@@ -252,7 +252,7 @@ fn list_asks_for_its_filters_and_goes_on_over_pages_without_a_job() {
 }
 
 #[test]
-fn node_that_leads_nowhere_on_does_not_keep_the_list_going() {
+fn list_stops_when_the_cursor_does_not_advance() {
     let node = FakeNode::new(|request| match request {
         Request::ListJobs(_) => Some(Reply::Jobs { jobs: Vec::new(), more: true, after: Some(ID) }),
         _ => None,
@@ -263,7 +263,7 @@ fn node_that_leads_nowhere_on_does_not_keep_the_list_going() {
 }
 
 #[test]
-fn list_refuses_what_it_cannot_look_for() {
+fn list_rejects_invalid_filters() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let long = "x".repeat(257);
     for (args, why) in [
@@ -280,7 +280,7 @@ fn list_refuses_what_it_cannot_look_for() {
 }
 
 #[test]
-fn watched_list_elsewhere_than_at_a_terminal_is_one_table_after_the_other() {
+fn watched_list_without_a_terminal_appends_tables() {
     let node = FakeNode::new(|request| match request {
         Request::ListJobs(_) => {
             Some(Reply::Jobs { jobs: vec![job(ID, Status::Running)], more: false, after: None })

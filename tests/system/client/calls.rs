@@ -543,7 +543,7 @@ fn garbage_from_a_node_breaks_that_connection_alone() {
 }
 
 #[test]
-fn something_else_at_the_address_is_told_apart() {
+fn other_protocol_is_recognized() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -562,7 +562,7 @@ fn something_else_at_the_address_is_told_apart() {
 }
 
 #[test]
-fn closed_client_tells_those_who_wait_and_those_who_come() {
+fn closed_client_fails_pending_and_new_calls() {
     let node = Node::bind();
     let addr = node.addr.clone();
     let (arrived, arrivals) = async_std::channel::bounded(1);
@@ -771,7 +771,7 @@ fn blocking_client_needs_no_async_around_it() {
 }
 
 #[test]
-fn builder_refuses_what_cannot_be_right() {
+fn builder_rejects_invalid_settings() {
     let none = Client::builder().build();
     assert!(matches!(none, Err(Error::Invalid(_))));
     for wrong in ["localhost", ":7101", "localhost:", "localhost:99999"] {
@@ -782,7 +782,7 @@ fn builder_refuses_what_cannot_be_right() {
 }
 
 #[test]
-fn client_that_every_node_rejects_is_told_at_once_and_why() {
+fn rejection_by_every_node_fails_immediately() {
     let (mut one, mut two) = (Node::bind(), Node::bind());
     let reject = Reject::new(Code::FailedPrecondition, "this is another cluster");
     (one.reject, two.reject) = (Some(reject.clone()), Some(reject));

@@ -311,7 +311,7 @@ fn worker_goes_on_when_the_leader_changes_and_loses_no_report() {
 }
 
 #[test]
-fn worker_without_an_answer_ends_its_handlers_and_registers_anew() {
+fn lease_expiry_stops_handlers_and_reregisters() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
@@ -350,7 +350,7 @@ fn worker_without_an_answer_ends_its_handlers_and_registers_anew() {
 }
 
 #[test]
-fn worker_that_hears_it_was_judged_lost_drops_the_results_of_blocking_handlers() {
+fn lost_worker_drops_blocking_handler_results() {
     let world = World::default();
     let node = Node::bind();
     let addr = node.addr.clone();
@@ -452,7 +452,7 @@ fn worker_that_is_dropped_drops_its_handlers() {
 }
 
 #[test]
-fn worker_that_cannot_be_right_is_refused_before_it_registers() {
+fn invalid_worker_is_rejected_before_registration() {
     let handler = |_, payload: Bytes| async move { Ok::<_, String>(payload) };
     let wrong = [
         (worker(&["127.0.0.1:1"]), "at least one queue"),

@@ -139,7 +139,7 @@ fn killing_the_leader_again_and_again_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn a_minority_paused_changes_nothing_and_a_majority_paused_is_said() {
+fn paused_minority_is_tolerated_and_majority_reported() {
     let cluster = Cluster::start("pause", 5, &[]);
     let leader = cluster.leader();
     let others: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
@@ -444,7 +444,7 @@ fn a_library_worker_completes_a_thousand_jobs_across_the_death_of_the_leader() {
 
 /// With the log index of a submit, a client can read the job from any node.
 #[test]
-fn submit_tells_the_entry_by_which_every_node_has_the_job() {
+fn submit_returns_its_log_index() {
     let cluster = Cluster::start("show-index", 3, &["--slots", "0"]);
     for _ in 0..5 {
         let output = cluster.raftq(&["submit", "--show-index", "--", "true"]);

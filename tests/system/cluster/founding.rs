@@ -47,7 +47,7 @@ fn jobs(cluster: &Cluster, how: &[&str]) -> usize {
 }
 
 #[test]
-fn a_majority_with_empty_directories_founds_nothing_beside_a_node_that_has_the_data() {
+fn empty_majority_does_not_bootstrap_beside_existing_data() {
     let mut cluster = with_jobs("blank majority");
     let name = name_of(&cluster);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));

@@ -144,7 +144,7 @@ fn worker_reports_only_the_jobs_that_it_was_given() {
 
 /// Anyone who can open the socket is admitted.
 #[test]
-fn socket_in_the_data_directory_speaks_as_the_port_does() {
+fn unix_socket_serves_the_same_protocols() {
     let mut cluster = Cluster::start("socket", 1, &[]);
     let path = cluster.data(1).join("raftq.sock");
     // The socket opens shortly after the port.

@@ -179,7 +179,7 @@ fn follower_survives_the_leader_and_the_node_that_runs_the_job() {
 }
 
 #[test]
-fn flood_of_output_grows_no_memory_and_a_slow_reader_hears_what_is_missing() {
+fn output_flood_is_bounded_and_gaps_are_reported() {
     const FLOOD: u64 = 100 << 20;
     let cluster = Cluster::start_exactly("logs flood", 3, &["--segment", "1MiB"], false);
     let (gate, over) = (Gate::new(&cluster, "gate"), Gate::new(&cluster, "over"));
@@ -225,7 +225,7 @@ fn flood_of_output_grows_no_memory_and_a_slow_reader_hears_what_is_missing() {
 }
 
 #[test]
-fn output_of_a_worker_of_ones_own_is_seen_at_its_end() {
+fn external_worker_output_appears_on_completion() {
     let cluster = Cluster::start("logs own", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let id = cluster.ok(&["submit", "--queue", "own", "--payload", "x"]).trim().to_owned();

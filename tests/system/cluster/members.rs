@@ -184,7 +184,7 @@ fn an_observer_reads_and_runs_commands_and_is_not_missed() {
 }
 
 #[test]
-fn m5_a_node_that_was_away_votes_for_a_directory_that_it_never_heard_of() {
+fn m5_returning_node_votes_for_an_unknown_directory() {
     let mut cluster = with_jobs("stranger", 5);
     let seed = cluster.addr(1).to_owned();
     wait_voter(&cluster, 5);
@@ -228,7 +228,7 @@ fn b10_an_older_copy_of_a_directory_is_named_with_what_to_do() {
 }
 
 #[test]
-fn m12_m15_p9_a_blank_majority_says_what_to_do_and_that_brings_all_jobs_back() {
+fn m12_m15_p9_blank_majority_hint_recovers_all_jobs() {
     let mut cluster = with_jobs("blank majority", 3);
     let name = until("a leader", || cluster.status())["cluster_id"].as_str().unwrap().to_owned();
     let (seed, data) = (cluster.addr(3).to_owned(), cluster.data(3));
@@ -314,7 +314,7 @@ fn a_directory_of_one_cluster_does_not_seem_to_join_another() {
 }
 
 #[test]
-fn b10_a_copy_of_a_directory_is_turned_away_while_the_original_runs() {
+fn b10_copied_directory_is_rejected_while_the_original_runs() {
     let mut cluster = with_jobs("two copies", 2);
     let copy = cluster.add_node();
     cluster.kill(2);

@@ -97,7 +97,7 @@ fn idle(addr: &str) -> TcpStream {
 }
 
 #[test]
-fn node_full_of_idle_clients_writes_its_log_runs_its_jobs_and_says_that_it_is_full() {
+fn node_at_its_connection_limit_keeps_working() {
     let node = Node::start("full of clients", "201", &["--snapshot-at", "128KiB"]);
     let client = node.client();
     let mut held = Vec::new();
@@ -138,7 +138,7 @@ fn node_full_of_idle_clients_writes_its_log_runs_its_jobs_and_says_that_it_is_fu
 
 /// Another process on the host may take the last free file at any time.
 #[test]
-fn moment_without_a_free_file_ends_nothing_and_loses_nothing() {
+fn brief_descriptor_exhaustion_is_harmless() {
     let node = Node::start("no free file", "1000:1000", &[]);
     let client = node.client();
     node.limit(node.open_files().max().unwrap() + 1);

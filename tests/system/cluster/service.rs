@@ -61,7 +61,7 @@ fn flag_wins_over_environment_over_file_over_default() {
 }
 
 #[test]
-fn p11_mistakes_are_told_with_their_line_and_nothing_starts() {
+fn p11_config_errors_have_line_numbers() {
     for (line, told) in [
         ("slotz = 2", "the nearest is `slots`"),
         ("data_dir = 'x'", "the nearest is `data`"),
@@ -228,7 +228,7 @@ fn sighup_ends_no_node_and_cuts_no_stop_short() {
 }
 
 #[test]
-fn every_public_verb_has_a_page_and_is_completed() {
+fn every_subcommand_has_a_man_page_and_completion() {
     let folder = Folder::with("");
     ends(0, &mut folder.raftq("man pages"));
     fs::write(folder.0.join("bash"), ends(0, &mut folder.raftq("completions bash"))).unwrap();

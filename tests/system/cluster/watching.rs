@@ -90,7 +90,7 @@ fn a_watch_of_a_node_that_is_killed_goes_on_elsewhere_without_gap_or_repetition(
 }
 
 #[test]
-fn a_place_that_no_node_has_any_more_is_an_error_that_names_the_first() {
+fn expired_position_error_names_the_oldest_one() {
     let mut cluster = Cluster::start("watch gone", 3, &["--history", "64KiB", "--slots", "0"]);
     let line = serde_json::json!({"queue": "kept", "payload": "x"});
     let batch = format!("{line}\n").repeat(10_000);

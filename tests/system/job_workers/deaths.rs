@@ -12,7 +12,7 @@ use rustix::process::{Signal, kill_process};
 use super::world::{GRACE, Mood, State, World, lives};
 
 #[test]
-fn guard_killed_is_the_death_of_the_worker_and_leaves_no_command() {
+fn guard_death_loses_the_worker_and_kills_commands() {
     let world = World::new("beheaded", 2, GRACE);
     let former = world.worker().incarnation();
     world.begin(
@@ -34,7 +34,7 @@ fn guard_killed_is_the_death_of_the_worker_and_leaves_no_command() {
 }
 
 #[test]
-fn guard_killed_by_its_command_costs_an_attempt_each_time_and_comes_back_later_and_later() {
+fn killing_the_guard_costs_an_attempt_and_backs_off() {
     let world = World::with_noted_guards("patricide");
     let takes_jobs = |of: Incarnation| {
         world.until("the start takes jobs", |state| {
@@ -72,7 +72,7 @@ fn guard_killed_by_its_command_costs_an_attempt_each_time_and_comes_back_later_a
 }
 
 #[test]
-fn guard_killed_takes_a_report_of_work_done_along_first() {
+fn finished_work_is_reported_first_after_guard_death() {
     let world = World::new("beforehand", 2, GRACE);
     world.leader.state().update = Mood::Fails;
     world.begin(1, "echo done");
@@ -88,7 +88,7 @@ fn guard_killed_takes_a_report_of_work_done_along_first() {
 }
 
 #[test]
-fn guard_killed_during_a_stop_takes_the_worker_along_without_a_word_of_leaving() {
+fn guard_death_during_stop_skips_deregistration() {
     let mut world = World::new("parting", 1, GRACE);
     world.begin(
         1,

@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::played::{Guard, LONG, PATIENCE, gone, lives, plain, text, until};
 
 #[test]
-fn command_that_takes_too_long_is_asked_to_end_and_has_failed() {
+fn timed_out_command_is_terminated_and_fails() {
     let mut guard = Guard::new("timeout");
     guard.lease(LONG);
     let script = "trap 'echo asked; exit 0' TERM; echo begun; sleep 60 & wait";
@@ -40,7 +40,7 @@ fn command_that_takes_too_long_is_asked_to_end_and_has_failed() {
 
 /// Exit code 75 normally requests a retry, but not when the command is being terminated.
 #[test]
-fn command_that_takes_too_long_and_answers_with_code_75_is_not_put_off() {
+fn exit_75_after_timeout_does_not_defer() {
     let mut guard = Guard::new("timeout-75");
     guard.lease(LONG);
     let script = "trap 'exit 75' TERM; while :; do sleep 0.05; done";
@@ -76,7 +76,7 @@ fn command_that_cannot_start_fails_with_the_reason() {
 }
 
 #[test]
-fn line_for_a_shell_is_told_from_a_program() {
+fn shell_line_is_distinguished_from_a_program() {
     let verdict = Guard::new("line").run(&["echo one && echo two"]);
     let error = verdict.error.unwrap();
     assert!(
@@ -255,7 +255,7 @@ fn order_to_kill_gives_a_command_time_to_tidy_up() {
 }
 
 #[test]
-fn order_to_kill_a_deaf_command_ends_it_after_the_grace() {
+fn command_ignoring_sigterm_is_killed_after_grace() {
     let mut guard = Guard::new("deaf");
     guard.lease(LONG);
     guard.shell(1, "trap '' TERM; echo $$ > pid; while :; do sleep 0.1; done");
@@ -300,7 +300,7 @@ fn start_without_a_lease_is_refused() {
 }
 
 #[test]
-fn lease_of_the_past_is_no_lease() {
+fn expired_lease_is_invalid() {
     let mut guard = Guard::new("past");
     guard.order(&Order::Lease { until: Moment(1) });
     guard.start(1, &["echo", "hello"]);
@@ -342,7 +342,7 @@ fn lease_renewed_in_time_ends_nothing() {
 }
 
 #[test]
-fn lease_is_answered_so_that_the_node_knows_its_guard_lives() {
+fn guard_acknowledges_leases() {
     let mut guard = Guard::new("answer");
     let until = Moment::now().after(LONG);
     guard.order(&Order::Lease { until });
@@ -384,7 +384,7 @@ fn end_of_the_pipe_ends_groups_children_and_escaped_sessions_then_the_guard() {
 }
 
 #[test]
-fn order_to_stop_ends_everything_and_tells_it() {
+fn stop_kills_and_reports_all_commands() {
     let mut guard = Guard::new("stop");
     guard.lease(LONG);
     guard.shell(1, "echo $$ > pid; exec sleep 600");
@@ -443,7 +443,7 @@ fn guard_frozen_with_its_node_starts_nothing_on_an_order_older_than_its_sleep() 
 }
 
 #[test]
-fn signals_to_the_guard_are_told_before_the_ends_that_they_cause() {
+fn guard_signals_are_reported_before_resulting_exits() {
     let mut guard = Guard::new("signalled");
     guard.lease(LONG);
     guard.shell(1, "echo $$ > pid; exec sleep 600");

@@ -55,7 +55,7 @@ fn command_whose_last_process_is_signalled_with_the_guard_has_not_completed() {
 }
 
 #[test]
-fn daemon_left_behind_is_asked_to_end_after_a_while_and_told() {
+fn leftover_daemon_is_terminated_and_reported() {
     let mut guard = Guard::new("daemon");
     let folder = guard.folder.display().to_string();
     let daemon =
@@ -125,7 +125,7 @@ fn lease_lost_ends_what_was_left_behind_and_the_command_does_not_count() {
 
 /// All shells exit with 0 while the guard is stopped, and the guard resumes without a lease.
 #[test]
-fn guard_that_wakes_too_late_tells_what_has_finished_from_what_it_cuts_off() {
+fn late_guard_distinguishes_finished_from_killed_commands() {
     let mut guard = Guard::new("wakes");
     let end = Moment::now().after(Duration::from_secs(4));
     guard.order(&Order::Lease { until: end });
@@ -193,7 +193,7 @@ fn guard_killed_takes_its_commands_along_and_the_next_start_ends_the_rest() {
 }
 
 #[test]
-fn guards_name_is_written_down_before_it_starts_anything() {
+fn guard_id_is_recorded_before_any_spawn() {
     let guard = Guard::new("noted");
     let program = Path::new(env!("CARGO_BIN_EXE_raftq"));
     let link =
@@ -209,7 +209,7 @@ fn guards_name_is_written_down_before_it_starts_anything() {
 }
 
 #[test]
-fn command_for_which_there_are_no_descriptors_is_no_failed_one() {
+fn descriptor_shortage_does_not_fail_the_command() {
     let mut guard = Guard::with_descriptors("few", 40);
     guard.lease(LONG);
     for fence in 1..=40 {
@@ -240,7 +240,7 @@ fn command_for_which_there_are_no_descriptors_is_no_failed_one() {
 }
 
 #[test]
-fn program_that_is_being_written_is_unfit_and_one_of_another_machine_has_failed() {
+fn busy_executable_is_transient_and_foreign_one_fails() {
     let mut guard = Guard::new("exec");
     guard.lease(LONG);
     let make = |name: &str, text: &str| {
@@ -267,7 +267,7 @@ fn program_that_is_being_written_is_unfit_and_one_of_another_machine_has_failed(
 }
 
 #[test]
-fn command_is_offered_to_the_kernel_before_its_guard_when_memory_ends() {
+fn oom_killer_prefers_commands_to_the_guard() {
     let mut guard = Guard::new("score");
     let verdict = guard.run(&["cat", "/proc/self/oom_score_adj"]);
     let own = fs::read_to_string(format!("/proc/{}/oom_score_adj", guard.child.id())).unwrap();

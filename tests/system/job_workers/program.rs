@@ -167,7 +167,7 @@ fn command_gets_payload_and_environment_and_its_exit_code_is_the_verdict() {
 }
 
 #[test]
-fn program_that_is_not_there_is_said_at_the_start_and_later_costs_no_attempt() {
+fn missing_program_is_reported_and_costs_no_attempt() {
     let cluster = cluster("worker no program");
     let tool = cluster.dir().join("tool");
     let path = tool.to_str().unwrap();
@@ -271,7 +271,7 @@ fn worker_kept_quiet_stays_and_one_that_is_drained_finishes_and_ends() {
 }
 
 #[test]
-fn second_worker_of_a_name_ends_the_first_which_says_why() {
+fn duplicate_worker_name_stops_the_first_worker() {
     let cluster = cluster("worker name");
     let args = ["--queue", "q", "--name", "w", "--exec", "sleep", "600"];
     let mut first = Program::start(&cluster, "first.log", &args);
@@ -372,7 +372,7 @@ fn signal(pids: &[&str], signal: &str) {
 const BEYOND_THE_LEASE: Duration = Duration::from_millis(3200);
 
 #[test]
-fn guard_that_stands_still_for_a_while_costs_no_job_an_attempt() {
+fn brief_guard_stall_costs_no_attempt() {
     let cluster = cluster("worker guard");
     let script = "[ \"$(cat)\" = quick ] || sleep 5; echo ran";
     let args = ["--queue", "q", "--name", "w", "--slots", "2", "--exec", "sh", "-c", script];
@@ -541,7 +541,7 @@ fn run(worker: Worker) -> (oneshot::Sender<()>, task::JoinHandle<StopReason>) {
 }
 
 #[test]
-fn handler_hears_of_a_cancel_extends_its_time_and_its_output_is_the_result() {
+fn handler_sees_cancel_extends_timeout_and_returns_output() {
     let cluster = cluster("worker library");
     let client = client(&cluster);
     let (said, heard) = channel();

@@ -81,7 +81,7 @@ fn job_begun_is_reported_with_its_verdict() {
 }
 
 #[test]
-fn start_void_again_and_again_is_not_repeated_without_a_pause() {
+fn repeatedly_invalidated_incarnation_backs_off() {
     let state = State { register: Mood::Supersedes, ..State::default() };
     let start = Moment::now();
     let world = World::with("void", 1, GRACE, state);
@@ -108,7 +108,7 @@ fn payload_for_a_built_in_worker_fails_with_the_reason() {
 }
 
 #[test]
-fn job_told_again_and_again_is_begun_once() {
+fn repeated_assignment_starts_once() {
     let world = World::new("once", 2, GRACE);
     let script = "echo $RAFTQ_FENCE >> log; while [ ! -e go ]; do sleep 0.01; done";
     let assignments = vec![world.assignment(1, script)];
@@ -145,7 +145,7 @@ fn job_of_another_incarnation_is_ignored() {
 }
 
 #[test]
-fn list_of_what_is_held_begins_the_new_and_ends_the_missing() {
+fn assignment_list_starts_new_and_stops_missing_jobs() {
     let world = World::new("held", 2, GRACE);
     world.begin(1, "echo $$ > first; exec sleep 600");
     let first = world.pid_in("first");
@@ -224,7 +224,7 @@ fn job_without_room_to_wait_is_given_back() {
 }
 
 #[test]
-fn report_unanswered_goes_again_until_it_is_and_others_join_it() {
+fn unanswered_report_is_retried_with_later_ones() {
     let world = World::new("again", 4, GRACE);
     world.leader.state().update = Mood::Fails;
     world.begin(1, "echo one");
@@ -265,7 +265,7 @@ fn report_refused_as_stale_is_dropped_and_one_refused_for_now_is_kept() {
 }
 
 #[test]
-fn worker_judged_lost_ends_its_commands_and_registers_anew() {
+fn lost_worker_kills_commands_and_reregisters() {
     let world = World::new("lost", 2, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "trap '' TERM; echo $$ > pid; (setsid sh -c 'echo $$ > child; sleep 600; :' &); sleep 600; :");
@@ -400,7 +400,7 @@ fn stop_without_a_leader_ends_within_its_bounds_and_leaves_nothing_running() {
 
 /// The worker knows that its new registrations failed, so it leaves as the old incarnation.
 #[test]
-fn stop_after_registrations_that_nobody_heard_leaves_as_the_one_that_held_jobs() {
+fn stop_deregisters_the_incarnation_that_held_jobs() {
     let mut world = World::new("unheard", 1, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $$ > pid; exec sleep 600");
@@ -419,7 +419,7 @@ fn stop_after_registrations_that_nobody_heard_leaves_as_the_one_that_held_jobs()
 
 /// The worker still sends its leave request, in case the leader receives it.
 #[test]
-fn stop_while_nobody_answers_its_registration_leaves_unasked() {
+fn stop_deregisters_despite_unanswered_registration() {
     let state = State { register: Mood::Silent, ..State::default() };
     let mut world = World::with("hung", 1, GRACE, state);
     world.until("it asks to be registered", |state| !state.registrations.is_empty());
@@ -456,7 +456,7 @@ fn stop_of_an_idle_worker_is_quick() {
 }
 
 #[test]
-fn worker_dropped_ends_its_commands_and_says_nothing() {
+fn dropped_worker_kills_commands_silently() {
     let mut world = World::new("dropped", 1, GRACE);
     world.begin(1, "trap '' TERM; echo $$ > pid; sleep 600; :");
     let pid = world.pid_in("pid");
@@ -466,7 +466,7 @@ fn worker_dropped_ends_its_commands_and_says_nothing() {
 }
 
 #[test]
-fn leader_changed_hears_at_once_that_the_worker_lives() {
+fn new_leader_gets_an_immediate_heartbeat() {
     let world = World::new("inaugural", 1, GRACE);
     world.until("a heartbeat", |state| !state.heartbeats.is_empty());
     // The next regular heartbeat is due in 1 s. The worker must send one sooner.
@@ -483,7 +483,7 @@ fn leader_changed_hears_at_once_that_the_worker_lives() {
 }
 
 #[test]
-fn guard_that_cannot_be_started_is_told_at_once() {
+fn guard_spawn_failure_is_reported_immediately() {
     let config = Config {
         worker: WorkerId::new("node-1").unwrap(),
         slots: 1,

@@ -45,7 +45,7 @@ impl Bank {
         let log = cluster.dir().join(name);
         // The test binary includes the example, so it cannot be a stale build.
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["example_works_until_it_is_told_to_stop", "--ignored", "--nocapture"])
+            .args(["example_runs_until_stopped", "--ignored", "--nocapture"])
             .env(ENV[0], cluster.addrs())
             .env(ENV[1], store)
             .env(ENV[2], name)
@@ -114,7 +114,7 @@ impl Drop for Bank {
 
 #[test]
 #[ignore = "the process that the other test starts"]
-fn example_works_until_it_is_told_to_stop() {
+fn example_runs_until_stopped() {
     let [addrs, store, name] = ENV.map(|name| std::env::var(name).unwrap());
     let report = example::run(&addrs, Path::new(&store), &name).unwrap();
     eprintln!("{report:?}");

@@ -18,7 +18,7 @@ fn nobody_answers(world: &World) {
 
 /// When all nodes stop at once, no leader receives the last results.
 #[test]
-fn stop_that_nobody_hears_is_told_by_the_next_start_before_it_registers() {
+fn unacknowledged_stop_is_resent_before_registration() {
     let mut world = World::new("unheard-stop", 2, Duration::from_secs(2));
     let former = world.worker().incarnation();
     world.begin(1, "echo $$ > pid; while [ ! -e go ]; do sleep 0.01; done; echo whole");
@@ -54,7 +54,7 @@ fn stop_that_nobody_hears_is_told_by_the_next_start_before_it_registers() {
 
 /// The leader may have assigned jobs that the worker never received, or that its guard killed.
 #[test]
-fn stop_that_nobody_hears_is_told_by_the_next_start_though_nothing_runs() {
+fn unacknowledged_idle_stop_is_resent() {
     let mut world = World::new("unheard-idle-stop", 1, Duration::from_millis(200));
     let former = world.worker().incarnation();
     nobody_answers(&world);
@@ -67,7 +67,7 @@ fn stop_that_nobody_hears_is_told_by_the_next_start_though_nothing_runs() {
 
 /// Simulates a node that is killed during its grace period.
 #[test]
-fn stop_cut_off_is_told_by_the_next_start() {
+fn interrupted_stop_is_reported_after_restart() {
     let mut world = World::new("cut-off", 1, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $$ > pid; exec sleep 600");
@@ -177,7 +177,7 @@ fn job_that_workers_died_with_twice_begins_later_and_alone() {
 
 /// A job that had not started cannot have killed the guard.
 #[test]
-fn job_that_waits_when_the_guard_dies_goes_back_for_nothing() {
+fn guard_death_releases_waiting_jobs_without_an_attempt() {
     let world = World::new("unbegun", 1, GRACE);
     let former = world.worker().incarnation();
     world.begin(1, "echo $PPID > guard; exec sleep 600");

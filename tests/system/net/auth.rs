@@ -122,7 +122,7 @@ fn refused(client: &mut Client, request: &Request) -> Option<Code> {
 
 /// Rule S10.
 #[test]
-fn every_request_in_every_role_is_let_through_or_refused_as_its_row_says() {
+fn requests_follow_the_role_table() {
     let mut ring = Ring::new();
     let tokens = Role::ALL.map(|role| (role, ring.add(role, |new| new.commands = true)));
     let node = ring.start();
@@ -152,7 +152,7 @@ fn every_request_in_every_role_is_let_through_or_refused_as_its_row_says() {
 
 /// Submitting commands is a separate right, and a scoped token is valid only for its queues.
 #[test]
-fn token_for_payloads_of_some_queues_is_good_for_nothing_else() {
+fn scoped_payload_token_allows_nothing_else() {
     let mut ring = Ring::new();
     let queues: Vec<QueuePattern> = vec!["mail.*".parse().unwrap()];
     let bound = ring.add(Role::Submitter, |new| new.queues.clone_from(&queues));
@@ -199,7 +199,7 @@ fn token_for_payloads_of_some_queues_is_good_for_nothing_else() {
 
 /// Other queues are filtered out of a response, whichever code produced it.
 #[test]
-fn answers_show_a_token_for_some_queues_no_others() {
+fn responses_hide_queues_outside_the_token_scope() {
     let mut ring = Ring::new();
     let bound = ring.add(Role::Reader, |new| new.queues = vec!["mail".parse().unwrap()]);
     let node = ring.start();
@@ -255,7 +255,7 @@ fn revoked_token_ends_its_sessions_at_once_and_others_go_on() {
 /// Rule S7: errors do not reveal whether a token id exists. This process needs no token, so the
 /// test calls [`Auth::admit`] directly as a remote caller.
 #[test]
-fn wrong_secret_and_unknown_token_sound_alike_and_an_expired_one_says_so() {
+fn only_expired_tokens_get_a_distinct_error() {
     let mut ring = Ring::new();
     let known = ring.add(Role::Admin, |_| {});
     let old = ring.add(Role::Admin, |new| new.expires_ms = Some(NOW));
@@ -277,7 +277,7 @@ fn wrong_secret_and_unknown_token_sound_alike_and_an_expired_one_says_so() {
 }
 
 #[test]
-fn text_mode_asks_for_what_its_verbs_need() {
+fn text_commands_check_permissions() {
     let mut ring = Ring::new();
     let (reader, worker) = (ring.add(Role::Reader, |_| {}), ring.add(Role::Worker, |_| {}));
     let node = ring.start();

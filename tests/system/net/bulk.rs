@@ -74,7 +74,7 @@ fn assert_whole(sender: &Node, files: &Files) {
 }
 
 #[test]
-fn snapshot_arrives_whole_and_both_raft_threads_hear_of_it() {
+fn transfer_completes_and_notifies_both_nodes() {
     let (sender, receiver, files) = sender_and_receiver(5 * CHUNK_BYTES + 17, None);
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX));
     decide(&receiver, Offer::Wanted);
@@ -166,7 +166,7 @@ fn snapshot_of_an_old_term_is_declined_with_the_reason() {
 }
 
 #[test]
-fn receiver_that_cannot_take_it_says_why() {
+fn receiver_declines_with_a_reason() {
     let (sender, receiver, files) = sender_and_receiver(CHUNK_BYTES, None);
     files.0.lock().unwrap().refuse = Some("no space left on device".into());
     sender.net().send_snapshot(NodeId(2), Term(4), Index(INDEX));
@@ -201,7 +201,7 @@ fn transfer_is_broken_off_on_request() {
 }
 
 #[test]
-fn later_transfer_takes_the_place_of_the_former_and_one_end_is_told() {
+fn superseded_transfer_reports_one_result() {
     let (sender, receiver, _) = sender_and_receiver(CHUNK_BYTES, None);
     sender.net().send_snapshot(NodeId(2), Term(3), Index(1));
     let PeerEvent::Offered { verdict: former, .. } = event(&receiver) else { panic!("an offer") };

@@ -157,7 +157,7 @@ fn session_whose_client_has_closed_its_sending_side_ends_with_the_last_answer() 
 }
 
 #[test]
-fn answer_to_a_client_that_is_gone_falls_to_the_ground_and_keeps_nothing_open() {
+fn response_to_a_closed_client_is_dropped() {
     let patience = Patience { request: Duration::from_millis(80), ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);

@@ -13,7 +13,7 @@ fn get(node: &Node, request: &str) -> String {
 }
 
 #[test]
-fn metrics_are_told_as_prometheus_text_and_the_connection_ends() {
+fn metrics_use_prometheus_text_format() {
     let node = Node::start();
     node.metrics().turn(Duration::from_micros(1500), Duration::from_micros(9), Ticks(1));
     node.metrics().jobs_held.set(7);

@@ -35,7 +35,7 @@ fn silent_connection_is_closed_at_the_deadline() {
 }
 
 #[test]
-fn first_byte_that_means_nothing_is_closed_without_a_word() {
+fn unknown_first_byte_closes_silently() {
     let node = Node::start();
     let noise: Vec<u8> = (0..=0x1F).chain(0x7F..=0xC0).chain(0xC2..=0xFE).collect();
     let noise: Vec<u8> = noise.into_iter().filter(|byte| !b"\t\n\r".contains(byte)).collect();
@@ -47,13 +47,13 @@ fn first_byte_that_means_nothing_is_closed_without_a_word() {
 }
 
 #[test]
-fn tls_hello_is_closed_without_a_word() {
+fn tls_hello_closes_silently() {
     let node = Node::start();
     assert_eq!(exchange(node.addr, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"), b"");
 }
 
 #[test]
-fn preamble_with_translated_line_ends_is_told_so() {
+fn translated_line_endings_in_preamble_are_reported() {
     let node = Node::start();
     // The error must arrive even though the node never reads the trailing bytes.
     let mut translated = b"\xc1RJQ\n\x1a\n\n\n".to_vec();
@@ -124,7 +124,7 @@ fn frame_that_does_not_end_is_cut_off_and_a_fast_one_is_not() {
 }
 
 #[test]
-fn megabyte_of_noise_disturbs_nobody() {
+fn megabyte_of_noise_is_harmless() {
     let node = Node::start();
     let mut good = Client::connect(node.addr);
     fastrand::seed(7);
@@ -140,7 +140,7 @@ fn megabyte_of_noise_disturbs_nobody() {
 }
 
 #[test]
-fn caller_that_is_not_welcome_hears_why_and_what_to_do() {
+fn rejected_caller_gets_a_reason_and_hint() {
     let node = Plan::of_two().start();
     node.publish(|view| view.configuration = configuration(Some(dir_of(2))));
     let hello = |change: &dyn Fn(&mut Hello)| {

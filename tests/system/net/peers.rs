@@ -107,7 +107,7 @@ fn plans_with_a_name(names: impl FnOnce(SocketAddr) -> Names) -> (Plan, Plan) {
 }
 
 #[test]
-fn name_whose_first_address_is_deaf_leads_to_the_node_by_the_second() {
+fn unresponsive_first_address_falls_back_to_the_second() {
     let (_held, deaf) = deaf();
     let (one, two) = plans_with_a_name(|good| Names::new(move |_| Ok(vec![deaf, good])));
     let (one, _two) = (one.start(), two.start());
@@ -156,7 +156,7 @@ fn messages_arrive_in_order() {
 }
 
 #[test]
-fn link_breaks_with_its_peer_and_stands_again_with_it() {
+fn link_reconnects_after_peer_restart() {
     let (one, two) = two_plans();
     let one = one.start();
     assert!(

@@ -41,7 +41,7 @@ fn fill_proposals(node: &Node) {
 }
 
 #[test]
-fn submit_is_answered_when_the_raft_thread_says_so_and_not_before() {
+fn submit_response_waits_for_the_raft_thread() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     client.send(5, &Request::SubmitJob(job(1)));
@@ -206,7 +206,7 @@ fn raft_thread_that_is_gone_is_unavailable() {
 }
 
 #[test]
-fn job_that_nobody_could_run_is_refused_before_it_is_proposed() {
+fn invalid_job_is_rejected_before_proposal() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     for words in [vec![], vec![String::new()]] {
@@ -218,7 +218,7 @@ fn job_that_nobody_could_run_is_refused_before_it_is_proposed() {
 }
 
 #[test]
-fn request_nobody_answers_hears_deadline_exceeded_once_and_late_answers_are_dropped() {
+fn unanswered_request_times_out_once() {
     let patience = Patience { request: Duration::from_secs(3), ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
@@ -249,7 +249,7 @@ fn wait_is_given_its_own_time_on_top() {
 }
 
 #[test]
-fn image_is_made_an_answer_outside_the_raft_thread() {
+fn response_is_built_outside_the_raft_thread() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     client.send(4, &Request::ListJobs(Box::default()));
@@ -274,7 +274,7 @@ fn client_that_has_only_closed_its_sending_side_gets_every_answer() {
 }
 
 #[test]
-fn frames_nobody_knows_are_refused_by_name_or_skipped_and_the_connection_goes_on() {
+fn unknown_frames_are_rejected_or_skipped() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     let unknown = Frame::new(0x3F, 9, bytes::Bytes::new());

@@ -221,7 +221,7 @@ fn binary_in_a_line_ends_the_connection() {
 }
 
 #[test]
-fn unknown_and_ambiguous_commands_are_told_what_to_try() {
+fn unknown_and_ambiguous_commands_get_hints() {
     let node = Node::start();
     let answer = say(&node, "statsu\nl\nPING\n");
     let lines: Vec<&str> = answer.lines().collect();
@@ -367,7 +367,7 @@ fn leader_is_one_line_from_the_view_alone() {
 }
 
 #[test]
-fn raft_thread_that_stands_still_is_said_to() {
+fn stalled_raft_thread_is_reported() {
     let patience = Patience { look: Duration::from_millis(50), ..Patience::default() };
     let node = Plan { patience, ..Plan::default() }.start();
     let answer = say(&node, "status\nping\n");
@@ -393,7 +393,7 @@ fn shell_stays_with_a_prompt_until_quit() {
 }
 
 #[test]
-fn one_text_connection_too_many_is_told_so_and_frames_are_not_disturbed() {
+fn text_connection_limit_does_not_affect_frames() {
     let node = Node::start();
     let held: Vec<_> = (0..TEXT_CONNECTIONS_MAX)
         .map(|_| {
@@ -451,7 +451,7 @@ fn person_who_connects_and_then_types_stays_connected() {
 }
 
 #[test]
-fn idle_person_is_told_why_the_connection_ends() {
+fn idle_timeout_is_explained() {
     let shell = Duration::from_secs(5);
     let (_node, mut stream) = connect_and_think(Patience { shell, ..Patience::default() });
     stream.write_all(b"ping\n").unwrap();
@@ -460,7 +460,7 @@ fn idle_person_is_told_why_the_connection_ends() {
 }
 
 #[test]
-fn seventeenth_silent_connection_ends_the_patience_with_all() {
+fn seventeenth_silent_connection_ends_the_wait_for_all() {
     let (node, first) = connect_and_think(Patience::default());
     let mut silent: Vec<_> = (1..16).map(|_| connect(node.addr)).chain([first]).collect();
     std::thread::sleep(Duration::from_millis(500));

@@ -79,7 +79,7 @@ impl Files {
 
 /// Rule S1: protocol detection also works inside TLS, and no response bypasses the encryption.
 #[test]
-fn frames_text_and_http_are_the_same_inside() {
+fn all_protocols_work_over_tls() {
     let files = Files::new("inside");
     let node = files.start(Plan::default().patience);
     let way = files.way(&node, None);
@@ -123,7 +123,7 @@ fn handshake_that_does_not_come_is_cut_off() {
 
 /// Rule S3: a peer must present the certificate of the node that it claims to be.
 #[test]
-fn node_is_who_its_certificate_says() {
+fn certificate_identifies_the_node() {
     let files = Files::new("nodes");
     let node = files.start(Plan::default().patience);
     drop(Client::peer(files.way(&node, Some(&files.node(2))), 2, 1, Role::Raft));
@@ -148,7 +148,7 @@ fn node_is_who_its_certificate_says() {
 
 /// Rule S5: a reload ignores invalid certificates, loads valid ones, and closes no connection.
 #[test]
-fn certificates_are_renewed_while_connections_stand() {
+fn renewal_keeps_connections_open() {
     let files = Files::new("renewed");
     let node = files.start(Plan::default().patience);
     let tls = node.shared.tls.clone().unwrap();
@@ -183,7 +183,7 @@ fn certificates_are_renewed_while_connections_stand() {
 }
 
 #[test]
-fn expired_certificate_and_wrong_clock_say_what_they_are() {
+fn expiry_and_clock_errors_are_explained() {
     let files = Files::new("expired");
     let error = |at: Millis| {
         let own = files.authority.node(NodeId(1), "127.0.0.1", at).unwrap();

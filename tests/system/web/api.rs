@@ -351,7 +351,7 @@ fn submit_can_be_repeated_and_an_id_means_one_job() {
 }
 
 #[test]
-fn what_a_foreign_page_sends_changes_nothing() {
+fn cross_origin_requests_change_nothing() {
     let cluster = Cluster::start("web guard", 1, &["--ui-host", "jobs.example"]);
     let addr = cluster.addr(1);
     let body = r#"{"command":["true"]}"#;
@@ -474,7 +474,7 @@ fn connection_serves_many_requests_of_every_form() {
 }
 
 #[test]
-fn worker_that_was_taken_for_lost_reports_in_vain() {
+fn report_of_a_lost_worker_is_rejected() {
     let cluster = Cluster::start("web stale", 3, &["--slots", "0"]);
     let addr = cluster.addr(1);
     let id = cluster.ok(&["submit", "--queue", "mail", "--payload", "x"]).trim().to_owned();
@@ -513,7 +513,7 @@ fn worker_that_was_taken_for_lost_reports_in_vain() {
 }
 
 #[test]
-fn what_was_reported_at_one_node_is_not_given_out_again_by_another() {
+fn reported_job_is_not_redelivered_by_another_node() {
     const JOBS: usize = 100;
     let cluster = Cluster::start("web report", 3, &["--slots", "0"]);
     let job = json!({"payload": "x", "queue": "mail"});
@@ -535,7 +535,7 @@ fn what_was_reported_at_one_node_is_not_given_out_again_by_another() {
 }
 
 #[test]
-fn rules_of_a_queue_are_as_the_last_request_says() {
+fn last_queue_rule_change_wins() {
     let cluster = Cluster::start("web rules", 1, &[]);
     let addr = cluster.addr(1);
     for (rules, paused, draining) in [

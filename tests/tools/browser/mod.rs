@@ -22,7 +22,7 @@ pub(crate) fn tests() -> Vec<Test> {
             log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed,
             three_reasons_are_named_and_their_buttons_solve_them,
             every_page_fits_a_phone_and_runs_no_scripts_of_others,
-            page_is_up_to_date_and_goes_by_keys,
+            page_refreshes_and_supports_the_keyboard,
             typed_text_stays_and_output_follows_while_the_page_changes,
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
             duplicate_key_is_reported_and_a_long_payload_is_copied_whole,
@@ -122,7 +122,7 @@ fn every_page_fits_a_phone_and_runs_no_scripts_of_others() {
     assert!(shown.as_str().unwrap().contains("<img src=x"), "{shown}");
 }
 
-fn page_is_up_to_date_and_goes_by_keys() {
+fn page_refreshes_and_supports_the_keyboard() {
     let browser = Browser::start();
     let cluster = Cluster::start("web keys", 1, &[]);
     browser.open(&format!("http://{}/", cluster.addr(1)));

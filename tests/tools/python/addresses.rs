@@ -10,7 +10,7 @@ use crate::support::harness::{Cluster, until};
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [PYTHON] => {
-            a_python_worker_and_an_idle_python_client_find_them_too,
+            python_worker_and_idle_client_find_moved_nodes,
             the_released_python_client_keeps_its_connection_and_follows_a_hint_to_a_new_node,
         }
     }
@@ -56,7 +56,7 @@ impl Drop for Python {
     }
 }
 
-fn a_python_worker_and_an_idle_python_client_find_them_too() {
+fn python_worker_and_idle_client_find_moved_nodes() {
     let mut cluster = Cluster::start("addresses python", 3, &["--slots", "0"]);
     let leader = cluster.leader();
     let seed = cluster.addr(leader);

@@ -24,14 +24,14 @@ pub(crate) fn tests() -> Vec<Test> {
             python_worker_killed_with_jobs_in_hand_leaves_them_to_another,
             python_worker_whose_handler_holds_the_interpreter_keeps_its_jobs,
             python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_job,
-            python_worker_without_its_heartbeat_process_beats_from_a_thread_and_says_so,
-            python_worker_frozen_past_its_lease_drops_its_jobs_and_registers_anew,
-            python_worker_without_any_node_gives_up_its_jobs_and_gets_them_again_unpaid,
+            python_heartbeats_fall_back_to_a_thread_with_a_warning,
+            python_worker_reregisters_after_lease_expiry,
+            python_worker_outage_costs_no_attempt,
             python_worker_reports_how_handlers_end,
-            python_worker_that_cannot_be_right_is_told_so,
-            python_submit_that_cannot_print_the_id_says_it_elsewhere,
+            invalid_python_worker_is_rejected,
+            python_submit_prints_id_to_stderr_if_stdout_fails,
             python_worker_reports_a_timeout_after_kill_after_and_begins_nothing_beside_handlers_that_are_stuck,
-            python_worker_told_to_stop_ends_what_runs_and_gives_back_the_rest,
+            python_worker_stops_gracefully,
         }
     }
 }
@@ -318,7 +318,7 @@ fn python_worker_too_busy_to_see_a_timeout_has_it_reported_and_gets_no_further_j
     assert_eq!(first.end(), "finished 2 abandoned 0");
 }
 
-fn python_worker_without_its_heartbeat_process_beats_from_a_thread_and_says_so() {
+fn python_heartbeats_fall_back_to_a_thread_with_a_warning() {
     let world = World::new("python thread");
     let worker = world.worker("only");
     let ids = world.submit([Job::payload("work", "4000")]);
@@ -331,7 +331,7 @@ fn python_worker_without_its_heartbeat_process_beats_from_a_thread_and_says_so()
     assert_eq!(worker.end(), "finished 1 abandoned 0");
 }
 
-fn python_worker_frozen_past_its_lease_drops_its_jobs_and_registers_anew() {
+fn python_worker_reregisters_after_lease_expiry() {
     let world = World::new("python frozen");
     let first = world.worker("first");
     let before = world.held_by_first(&first);
@@ -355,7 +355,7 @@ fn python_worker_frozen_past_its_lease_drops_its_jobs_and_registers_anew() {
     assert_eq!(first.end(), "finished 1 abandoned 4");
 }
 
-fn python_worker_without_any_node_gives_up_its_jobs_and_gets_them_again_unpaid() {
+fn python_worker_outage_costs_no_attempt() {
     // The lease lasts 2.5 s from the last heartbeat, which a busy machine can delay.
     let expected = Duration::from_millis(1400)..Duration::from_millis(3000);
     let mut times = Vec::new();
@@ -451,7 +451,7 @@ no("INVALID_ARGUMENT", raftq.RaftqError, worker.run)
 print("all is said")
 "#;
 
-fn python_worker_that_cannot_be_right_is_told_so() {
+fn invalid_python_worker_is_rejected() {
     let world = World::new("python wrong");
     let output = Command::new("timeout")
         .arg(PATIENCE.as_secs().to_string())
@@ -463,7 +463,7 @@ fn python_worker_that_cannot_be_right_is_told_so() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "all is said\n", "{output:?}");
 }
 
-fn python_submit_that_cannot_print_the_id_says_it_elsewhere() {
+fn python_submit_prints_id_to_stderr_if_stdout_fails() {
     let world = World::new("python full");
     let output = Command::new(python())
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/raftq.py"))
@@ -506,7 +506,7 @@ fn python_worker_reports_a_timeout_after_kill_after_and_begins_nothing_beside_ha
     assert_eq!(worker.end(), "finished 6 abandoned 0");
 }
 
-fn python_worker_told_to_stop_ends_what_runs_and_gives_back_the_rest() {
+fn python_worker_stops_gracefully() {
     let world = World::new("python stop");
     let worker = world.worker("only");
     let gate = world.cluster.dir().join("gate");

@@ -74,7 +74,7 @@ fn attempt_without_a_verdict_is_given_back_until_that_is_answered() {
 
 /// The guard missed the lease renewal and killed all commands.
 #[test]
-fn worker_whose_commands_were_ended_gives_all_up_and_registers_anew_once_they_are_gone() {
+fn worker_reregisters_after_its_killed_commands_exit() {
     let (protocol, _) = working(&[7, 8]);
     let mut protocol = protocol.with_commands();
     protocol.give_up("a test", None, at(10));
@@ -90,7 +90,7 @@ fn worker_whose_commands_were_ended_gives_all_up_and_registers_anew_once_they_ar
 }
 
 #[test]
-fn worker_registers_anew_at_last_though_a_command_cannot_be_ended_which_keeps_its_slot() {
+fn unkillable_command_keeps_its_slot_after_reregistration() {
     let mut protocol = crowded();
     protocol.give_up("a test", None, at(110));
     protocol.gave_back(Fence(7));
@@ -142,7 +142,7 @@ fn command_that_completed_before_it_was_given_up_is_reported() {
 
 /// All nodes were stopped, and this one restarts a minute before the others.
 #[test]
-fn reports_of_the_process_before_go_first_however_long_there_is_no_leader() {
+fn saved_reports_are_sent_first() {
     let mut protocol = protocol(1);
     let update = StatusUpdate { job: assignment(7).id, fence: Fence(7), verdict: done() };
     protocol.inherit(vec![Incarnation(0)], vec![update]);
@@ -160,7 +160,7 @@ fn reports_of_the_process_before_go_first_however_long_there_is_no_leader() {
 /// If the other job were released sooner, it would return to the same incarnation and lose an
 /// attempt.
 #[test]
-fn worker_whose_guard_died_drains_then_spares_the_neighbour_then_registers_anew() {
+fn guard_death_drains_spares_neighbours_and_reregisters() {
     let mut protocol = working(&[7, 8]).0.with_commands();
     protocol.crashed(Fence(7));
     protocol.gave_back(Fence(8));

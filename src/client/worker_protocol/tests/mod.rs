@@ -152,7 +152,7 @@ fn worker_registers_then_looks_for_jobs_and_beats_each_second() {
 
 /// The lease ends half a second before the leader reassigns the jobs.
 #[test]
-fn worker_without_an_answer_gives_up_before_its_jobs_are_given_away_and_registers_anew() {
+fn worker_abandons_jobs_before_reassignment() {
     let (mut protocol, _) = working(&[4096, 8192]);
     let mut former = None;
     for second in 1..3 {
@@ -200,7 +200,7 @@ fn worker_that_wakes_up_too_late_begins_nothing() {
 }
 
 #[test]
-fn worker_told_that_its_start_is_over_gives_up_at_once() {
+fn superseded_worker_abandons_jobs_immediately() {
     let (mut protocol, reserve) = working(&[4096]);
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     protocol.heard(beat, Err(over()), at(1010));
@@ -213,7 +213,7 @@ fn worker_told_that_its_start_is_over_gives_up_at_once() {
 }
 
 #[test]
-fn worker_superseded_again_and_again_registers_ever_more_slowly() {
+fn repeatedly_superseded_worker_backs_off() {
     let mut protocol = protocol(3);
     let (mut now, mut pauses) = (0, Vec::new());
     for _ in 0..12 {
@@ -234,7 +234,7 @@ fn worker_superseded_again_and_again_registers_ever_more_slowly() {
 
 /// The clock was set back between two processes, so the second starts with a lower incarnation.
 #[test]
-fn worker_below_a_start_that_registered_draws_above_it_and_claims_nothing() {
+fn worker_picks_an_incarnation_above_the_registered_one() {
     let (mut protocol, ask) = registering();
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
     let no = Refusal::new(Code::FailedPrecondition, "over");
@@ -249,7 +249,7 @@ fn worker_below_a_start_that_registered_draws_above_it_and_claims_nothing() {
 
 /// The worker stalled and was declared lost. Another process took its name and holds jobs.
 #[test]
-fn worker_that_finds_another_process_in_its_place_ends_and_does_not_speak_for_it() {
+fn replaced_worker_exits_without_releasing_jobs() {
     let (mut protocol, _) = working(&[4096]);
     let (ask, _) = find(&protocol.step(at(9000)), "REGISTER_WORKER").unwrap();
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
@@ -261,7 +261,7 @@ fn worker_that_finds_another_process_in_its_place_ends_and_does_not_speak_for_it
 
 /// The heartbeat's rejection includes the current incarnation, which avoids a failed registration.
 #[test]
-fn worker_told_by_a_heartbeat_which_start_stands_draws_above_it() {
+fn heartbeat_rejection_raises_the_incarnation() {
     let (mut protocol, _) = working(&[4096]);
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     let standing = Incarnation(1);
@@ -277,7 +277,7 @@ fn worker_told_by_a_heartbeat_which_start_stands_draws_above_it() {
 }
 
 #[test]
-fn registration_that_cannot_be_right_ends_the_worker() {
+fn invalid_registration_stops_the_worker() {
     let (mut protocol, ask) = registering();
     protocol.heard(ask, Err(refused(Refusal::invalid("no such thing"))), at(5));
     let report = protocol.ended_with().unwrap();
@@ -295,7 +295,7 @@ fn registration_without_an_answer_is_made_again_as_it_was() {
 }
 
 #[test]
-fn same_jobs_heard_twice_are_begun_once() {
+fn duplicate_assignments_start_once() {
     let (mut protocol, reserve) = working(&[4096]);
     protocol.heard(reserve, Ok(Reply::Reserved(vec![assignment(4096), assignment(8192)])), at(10));
     let orders = protocol.step(at(10));
@@ -313,7 +313,7 @@ fn empty_answer_at_once_does_not_make_the_worker_spin() {
 }
 
 #[test]
-fn ends_are_reported_together_and_again_until_they_are_answered() {
+fn reports_are_batched_and_retried() {
     let (mut protocol, _) = working(&[1, 2, 3]);
     protocol.ended(Fence(1), done(), at(10));
     let (first, request) = find(&protocol.step(at(10)), "BATCH_UPDATE_JOB_STATUS").unwrap();
@@ -350,7 +350,7 @@ fn end_of_an_abandoned_attempt_is_not_reported() {
 }
 
 #[test]
-fn ends_from_before_it_gave_up_are_reported_before_it_registers_anew() {
+fn pending_reports_precede_reregistration() {
     let (mut protocol, _) = working(&[1, 2]);
     protocol.ended(Fence(1), done(), at(100));
     let (report, _) = find(&protocol.step(at(100)), "BATCH_UPDATE_JOB_STATUS").unwrap();
@@ -364,7 +364,7 @@ fn ends_from_before_it_gave_up_are_reported_before_it_registers_anew() {
 }
 
 #[test]
-fn reports_that_come_to_nothing_do_not_hold_up_a_registration_for_ever() {
+fn failing_reports_do_not_block_registration() {
     let (mut protocol, _) = working(&[1]);
     protocol.ended(Fence(1), done(), at(100));
     let registers = (3..60).find(|second| {
@@ -390,7 +390,7 @@ fn registration_that_waited_for_slow_disks_gets_its_lease_from_a_heartbeat() {
 /// For any responses and delays: nothing runs beyond the lease, an incarnation never runs an
 /// attempt twice, the worker does not spin, and it stops in time.
 #[test]
-fn any_life_keeps_the_rules() {
+fn random_runs_preserve_invariants() {
     for seed in 0..500 {
         let mut dice = fastrand::Rng::with_seed(seed);
         let mut protocol = protocol(seed);
@@ -527,7 +527,7 @@ fn heartbeat_names_what_runs_and_what_is_withdrawn_is_ended_with_the_reason() {
 }
 
 #[test]
-fn worker_with_many_jobs_names_others_each_time() {
+fn heartbeats_rotate_through_many_jobs() {
     let fences: Vec<u64> = (1..=600).collect();
     let (mut protocol, _) = working(&fences);
     let mut named = BTreeSet::new();
@@ -609,7 +609,7 @@ fn progress_goes_before_the_end_and_what_is_stale_asks_at_once() {
 }
 
 #[test]
-fn extension_puts_off_the_time_that_is_too_long() {
+fn extension_postpones_the_timeout() {
     let limited = Assignment { timeout_ms: Some(500), ..assignment(7) };
     let mut protocol = assigned(vec![limited], at(100));
     protocol.step(at(100));

@@ -5,7 +5,7 @@ use super::*;
 /// The worker gave up and is stopped before it registers again. Its jobs must not wait until the
 /// worker is declared lost, and must not lose an attempt.
 #[test]
-fn worker_that_stops_after_it_gave_up_leaves_as_the_start_that_held_jobs() {
+fn stop_deregisters_the_incarnation_that_held_jobs() {
     let (mut protocol, _) = working(&[4096]);
     let (beat, _) = find(&protocol.step(at(1000)), "HEARTBEAT").unwrap();
     protocol.heard(beat, Err(over()), at(1001));
@@ -46,7 +46,7 @@ fn worker_that_leaves_sends_heartbeats_until_that_is_answered() {
 }
 
 #[test]
-fn worker_asked_to_stop_lets_its_jobs_end_and_says_goodbye() {
+fn graceful_stop_finishes_jobs_and_deregisters() {
     let (mut protocol, reserve) = working(&[1, 2]);
     protocol.stop(at(100).after(GRACE));
     let orders = protocol.step(at(100));
@@ -75,7 +75,7 @@ fn worker_asked_to_stop_lets_its_jobs_end_and_says_goodbye() {
 }
 
 #[test]
-fn grace_that_is_over_gives_the_rest_back() {
+fn expired_grace_period_releases_remaining_jobs() {
     let (mut protocol, _) = working(&[1, 2]);
     protocol.stop(at(100).after(GRACE));
     for second in 1..=10 {

@@ -117,7 +117,7 @@ fn unknown_write_explains_a_read_at_any_later_time_and_needs_not_happen() {
 }
 
 #[test]
-fn bound_that_is_reached_is_no_pass() {
+fn exhausted_search_does_not_pass() {
     let history: Vec<_> = (0..9).map(|n| of(Op::Write(n), 0, Some(100))).collect();
     assert!(matches!(check(&Register, &history, 100), Verdict::Legal { .. }));
     assert_eq!(check(&Register, &history, 5), Verdict::Undecided { steps: 5 });

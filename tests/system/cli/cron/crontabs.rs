@@ -64,7 +64,7 @@ fn newer_schedules_have_their_slots_and_their_level() {
 }
 
 #[test]
-fn schedule_in_words_is_taken_and_a_pasted_one_has_its_way_out() {
+fn worded_schedule_parses_and_pasted_one_gets_a_hint() {
     for (text, spec) in [
         ("5pm", "0 17 * * *"),
         ("every Monday at 8:30", "30 8 * * mon"),
@@ -142,7 +142,7 @@ fn lines_are_taken_as_cron_takes_them() {
 }
 
 #[test]
-fn lines_that_cannot_work_are_refused_with_the_way_out() {
+fn invalid_lines_are_rejected_with_a_hint() {
     for (line, advice) in [
         ("@reboot /start", "systemd"),
         ("0 2 * * * /dump > $(date +%F).sql", r"write \%"),

@@ -96,7 +96,7 @@ fn cron_is_sent_as_it_was_written() {
 }
 
 #[test]
-fn cron_that_is_none_is_a_wrong_command_line() {
+fn invalid_cron_is_a_usage_error() {
     for (args, why) in [
         (&["x", "0 25 * * *", "--", "true"][..], "field 2 (hour): 25 is outside 0 to 23"),
         (&["x", "* * *", "--", "true"], "3 fields"),
@@ -172,7 +172,7 @@ fn job_of_a_trigger_is_named_though_stdout_takes_nothing() {
 }
 
 #[test]
-fn change_whose_outcome_is_unknown_says_how_to_ask_again() {
+fn unknown_outcome_has_a_retry_hint() {
     let cases = [
         (&["add", "a", "@daily", "--payload", "x"][..], "safe to repeat"),
         (&["pause", "a"], "safe to repeat"),

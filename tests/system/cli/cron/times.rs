@@ -72,7 +72,7 @@ fn advice_for_a_length_means_the_same_length() {
 }
 
 #[test]
-fn times_are_read_as_people_say_them() {
+fn natural_language_times_are_parsed() {
     for (text, utc) in [
         ("tomorrow 9:00", "2026-11-28T08:00"),
         ("5pm", "2026-11-27T16:00"),
@@ -125,7 +125,7 @@ fn times_are_read_as_people_say_them() {
 }
 
 #[test]
-fn time_that_is_unclear_is_refused_with_the_way_out() {
+fn ambiguous_time_is_rejected_with_a_hint() {
     for (text, advice, next) in [
         ("01/02/2027", "2027-01-02 or 2027-02-01", "2027-01-02"),
         ("12/24/2026 5pm", ": 2026-12-24", "2026-12-24 5pm"),
@@ -148,7 +148,7 @@ fn time_that_is_unclear_is_refused_with_the_way_out() {
 }
 
 #[test]
-fn any_words_are_a_time_that_reads_back_or_an_error() {
+fn any_time_input_round_trips_or_fails() {
     let parts: Vec<_> = "0|9|12|127|2026|9999-12-31|99999999999999999999|:|:30|.|,|-|+|/|@| | | |t|z|pm|h|w|mon|feb|next|tomorrow|utc|in |\u{e9}"
         .split('|')
         .collect();
@@ -167,7 +167,7 @@ fn any_words_are_a_time_that_reads_back_or_an_error() {
 }
 
 #[test]
-fn time_that_has_passed_is_told_without_a_terminal_too() {
+fn past_time_warns_without_a_terminal() {
     let node = node_that_ends_jobs_as(Status::Completed);
     let told = |at| stderr(&node.raftq(&["submit", "--at", at, "--", "true"]));
     assert!(told("2020-12-22 09:00Z").contains("is in the past: 2020-12-22T09:00:00Z"));

@@ -170,7 +170,7 @@ fn b2_b3_b6_b8_restore_is_a_new_cluster_with_all_that_was_acknowledged() {
 }
 
 #[test]
-fn b5_client_of_the_old_cluster_is_turned_away() {
+fn b5_client_of_the_old_cluster_is_rejected() {
     let mut cluster = Cluster::start("old client", 1, &NO_SLOTS);
     let [file, data] = ["backup", "restored"].map(|name| path(&cluster, name));
     let job = submit(&cluster, "--queue mail --payload x").parse().unwrap();
@@ -258,7 +258,7 @@ fn payloads_outlive_their_log_while_a_slow_reader_saves_them() {
 }
 
 #[test]
-fn timetable_keeps_the_newest_and_counts_only_what_was_handed_on() {
+fn scheduled_backups_keep_the_newest_and_count_only_deliveries() {
     let mut cluster = Cluster::start("timetable", 1, &NO_SLOTS);
     let [dir, remote] = ["backups", "remote"].map(|name| path(&cluster, name));
     fs::create_dir(&dir).unwrap();

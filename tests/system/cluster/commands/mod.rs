@@ -303,7 +303,7 @@ fn exec_worker_keeps_its_own_environment_and_tells_the_streams_apart() {
 }
 
 #[test]
-fn start_that_fails_says_what_is_wrong() {
+fn spawn_failure_reports_its_cause() {
     let cluster = Cluster::start("unstarted", 1, &[]);
     write_script(&cluster, "windows", "#!/bin/sh\r\ntrue\r\n");
     write_script(&cluster, "orphan", "#!/no/such/shell\n");
@@ -335,7 +335,7 @@ fn command_has_the_limits_that_its_node_found_and_no_stray_descriptor() {
 }
 
 #[test]
-fn interruptions_are_counted_told_and_limited() {
+fn interruptions_are_counted_reported_and_limited() {
     let mut cluster = Cluster::start("interrupted", 1, &["--grace", "2s"]);
     let submit = |flags: &[&str]| {
         let command = ["--", "sh", "-c", "sleep 1.2; echo begun; sleep 90"];

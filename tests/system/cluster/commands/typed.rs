@@ -97,7 +97,7 @@ fn rows_and_lines_run_and_an_endless_batch_is_refused() {
 }
 
 #[test]
-fn lists_say_what_each_job_is() {
+fn lists_describe_each_job() {
     let cluster = two_waiting("lists");
     let list = cluster.ok(&["list"]);
     let rows: Vec<Vec<&str>> = list.lines().map(|line| line.split_whitespace().collect()).collect();
@@ -116,7 +116,7 @@ fn lists_say_what_each_job_is() {
 }
 
 #[test]
-fn letter_that_comes_in_two_pieces_is_whole_in_json() {
+fn split_character_is_intact_in_json() {
     let cluster = Cluster::start("half a letter", 1, &[]);
     // The job prints the second byte only after the reader has received the first part.
     let line = r#"mkfifo go; raftq submit --chdir . -- sh -c 'printf "x\303"; cat go; printf "\251"' | raftq logs -f --json - |
