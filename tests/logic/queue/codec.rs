@@ -15,8 +15,8 @@ use raftq::queue::codec::{self, DecodeError, encode};
 use raftq::types::{CronName, Fence, Incarnation, Index, Millis, QueueName};
 
 use super::crons::cron;
-use super::keys::token;
 use super::support::{command, id, pair, payload, queue, registration, update, worker};
+use super::tokens::token;
 
 fn decode(bytes: &[u8]) -> Result<Stamped, DecodeError> {
     codec::decode(&Bytes::copy_from_slice(bytes))

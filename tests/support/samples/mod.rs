@@ -3,7 +3,7 @@
 mod bulk;
 mod groups;
 mod inputs;
-mod seeing;
+mod inspection;
 
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::access::{By, KeyChange, NewToken, Role as KeyRole, Secret, TokenView};
@@ -200,7 +200,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(groups::samples());
     samples.extend(bulk::samples());
     samples.extend(crons());
-    samples.extend(seeing::samples());
+    samples.extend(inspection::samples());
     samples.extend(inputs::samples());
     samples.extend(views());
     samples.extend(workers());

@@ -15,7 +15,7 @@ use raftq::worker::guard::KILL_GRACE;
 use raftq::worker::guard_protocol::{Event, Order, write_frame};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::played::{Guard, LONG, PATIENCE, gone, lives, plain, text, until};
+use super::guard_fixture::{Guard, LONG, PATIENCE, gone, lives, plain, text, until};
 
 #[test]
 fn timed_out_command_is_terminated_and_fails() {

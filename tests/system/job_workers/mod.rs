@@ -2,9 +2,9 @@
 
 mod deaths;
 mod guard;
-mod left;
+mod guard_fixture;
+mod leftover_processes;
 mod node;
-mod played;
 mod program;
 mod runner;
 mod sqlite_fence;

@@ -20,8 +20,8 @@ use raftq::worker::clock::Moment;
 use raftq::worker::runner::{Config, Host, Jobs, Runner};
 use rustix::process::Pid;
 
-pub(crate) use super::played::lives;
-use super::played::until;
+pub(crate) use super::guard_fixture::lives;
+use super::guard_fixture::until;
 
 /// Timeout for every wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! Proptest strategies for every message.
 
-mod keys;
-mod seeing;
+mod inspection;
+mod tokens;
 
 use std::sync::Arc;
 
@@ -406,8 +406,8 @@ fn requests() -> impl Strategy<Value = Request> {
                     ..Filter::default()
                 }))
             }),
-        seeing::reads(),
-        seeing::read_outputs(),
+        inspection::reads(),
+        inspection::read_outputs(),
         (vec(job_id(), 0..9), 0..=WAIT_MS_MAX)
             .prop_map(|(ids, wait_ms)| Request::WaitJobs { ids, wait_ms }),
         vec(job_id(), 0..9).prop_map(|ids| Request::CancelJobs { ids }),
@@ -430,10 +430,10 @@ fn requests() -> impl Strategy<Value = Request> {
             }
         ),
         any::<bool>().prop_map(|hold| Request::HoldLevel { hold }),
-        keys::changes().prop_map(Request::ChangeKeys),
+        tokens::changes().prop_map(Request::ChangeKeys),
         Just(Request::ListTokens),
         level_7_request(),
-        keys::on_behalf(vec(job_id(), 0..9)),
+        tokens::on_behalf(vec(job_id(), 0..9)),
         (option::of(queue()), 1..=1000_u32)
             .prop_map(|(after, limit)| { Request::ListQueues(QueueFilter { after, limit }) }),
         (queue(), queue_change())
@@ -658,8 +658,8 @@ fn replies() -> impl Strategy<Value = Reply> {
         view(true).prop_map(|job| Reply::Job(Box::new(job))),
         (vec(view(false), 0..5), any::<bool>(), option::of(job_id()))
             .prop_map(|(jobs, more, after)| Reply::Jobs { jobs, more, after }),
-        seeing::explanations(),
-        seeing::outputs(),
+        inspection::explanations(),
+        inspection::outputs(),
         (number(), view(true)).prop_map(|(index, job)| Reply::ReadAt {
             index: Index(index),
             reply: Box::new(Reply::Job(Box::new(job))),
@@ -719,7 +719,7 @@ fn replies() -> impl Strategy<Value = Reply> {
         any::<([u64; 3], bool)>().prop_map(|([completed, cancelled, failed], more)| {
             Reply::PurgePreview { completed, cancelled, failed, more }
         }),
-        keys::tokens(),
+        tokens::tokens(),
         refusal().prop_map(Reply::Refused),
     ]
 }

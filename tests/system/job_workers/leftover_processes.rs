@@ -15,7 +15,7 @@ use raftq::worker::guard_protocol::{Event, Order};
 use raftq::worker::orphans::{NOTE, end_survivors};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::played::{Guard, LONG, PATIENCE, gone, lives, text, until};
+use super::guard_fixture::{Guard, LONG, PATIENCE, gone, lives, text, until};
 use crate::support::harness::write_executable;
 
 /// Bash does not wait for `> >(...)`, so that process outlives the shell.
