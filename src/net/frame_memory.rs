@@ -58,11 +58,11 @@ impl GuardedCodec {
         }
         self.hold = None;
         self.hold = budget.hold(bytes.next_multiple_of(PARTIAL_STEP_BYTES));
-        if self.hold.is_some() { Ok(()) } else { Err(crowded().into()) }
+        if self.hold.is_some() { Ok(()) } else { Err(budget_exceeded().into()) }
     }
 }
 
-fn crowded() -> io::Error {
+fn budget_exceeded() -> io::Error {
     io::Error::new(
         io::ErrorKind::OutOfMemory,
         "too many large frames are being received; retry later",

@@ -83,7 +83,7 @@ pub fn start_with(config: NetConfig, shared: Arc<Shared>, names: Names) -> io::R
         tasks::spawn(listener::run(Arc::clone(&ctx), TcpListener::from(bound), alive.clone()));
     }
     let (shortage, shortages) = channel::bounded(1);
-    spawn(&ctx, &alive, shortage::tell_on_signal(Arc::clone(&ctx), shortages));
+    spawn(&ctx, &alive, shortage::report_on_signal(Arc::clone(&ctx), shortages));
     let net = Net {
         ctx,
         local_addr,

@@ -107,7 +107,7 @@ struct Saved {
     /// The last time that the backup was confirmed as current.
     current_at: Millis,
     /// The command has succeeded for this file, or there is no command.
-    is_handed_on: bool,
+    is_delivered: bool,
 }
 
 struct Saver {
@@ -139,7 +139,7 @@ impl Saver {
                 true => self.save(&mut last).map(|()| due = began.saturating_add(self.every)),
                 false => Ok(()),
             };
-            match saved.and_then(|()| last.as_mut().map_or(Ok(()), |it| self.hand_on(it))) {
+            match saved.and_then(|()| last.as_mut().map_or(Ok(()), |it| self.deliver(it))) {
                 Ok(()) => thread::sleep(due.saturating_sub(clock::monotonic())),
                 Err(why) => {
                     let (dir, pause) = (self.dir.display(), RETRY.min(self.every));
@@ -189,16 +189,16 @@ impl Saver {
         backup.write(&mut file)?;
         let bytes = file.finish()?.bytes;
         log::info!("saved and verified the backup {}, {bytes} bytes", path.display());
-        *last = Some(Saved { path, index, current_at, is_handed_on: false });
+        *last = Some(Saved { path, index, current_at, is_delivered: false });
         Ok(self.prune()?)
     }
 
-    fn hand_on(&self, saved: &mut Saved) -> Result<(), Box<dyn Error>> {
-        if let Some(command) = self.then.as_ref().filter(|_| !saved.is_handed_on) {
+    fn deliver(&self, saved: &mut Saved) -> Result<(), Box<dyn Error>> {
+        if let Some(command) = self.then.as_ref().filter(|_| !saved.is_delivered) {
             run_command(command, &saved.path, COMMAND_TIME.max(self.every))
                 .map_err(|why| format!("--backup-then: {why}"))?;
         }
-        saved.is_handed_on = true;
+        saved.is_delivered = true;
         fs::write(self.note(), format!("{}\n", saved.current_at))?;
         self.ctx.metrics().backup_last_success.set(saved.current_at.0 / 1000);
         Ok(())

@@ -98,7 +98,8 @@ pub(super) fn raise_limit() -> usize {
 /// below the usual maximum. Fails if the result is too low for the node to work.
 pub(super) fn connections_max(files: usize, nodes: usize, slots: u32) -> Result<usize, String> {
     let inherited = fs::read_dir("/proc/self/fd").map_or(INHERITED_FILES, Iterator::count);
-    let (connections, warnings) = share_out(files, inherited + nodes * NODE_FILES, slots)?;
+    let (connections, warnings) =
+        allocate_descriptors(files, inherited + nodes * NODE_FILES, slots)?;
     for warning in warnings {
         log::warn!("{warning}");
     }
@@ -107,7 +108,11 @@ pub(super) fn connections_max(files: usize, nodes: usize, slots: u32) -> Result<
 
 /// Returns the connection limit and any warnings. `special` counts the open files beyond
 /// [`OWN_FILES`].
-fn share_out(files: usize, special: usize, slots: u32) -> Result<(usize, Vec<String>), String> {
+fn allocate_descriptors(
+    files: usize,
+    special: usize,
+    slots: u32,
+) -> Result<(usize, Vec<String>), String> {
     let own = OWN_FILES + special;
     let how = |files: usize| {
         format!("`ulimit -n {files}` as root, or LimitNOFILE={files} in its systemd unit")
@@ -144,13 +149,13 @@ mod tests {
 
     #[test]
     fn high_limit_gives_no_warning() {
-        let shared = share_out(FILES_MAX, 33, 4096).unwrap();
+        let shared = allocate_descriptors(FILES_MAX, 33, 4096).unwrap();
         assert_eq!(shared, (CONNECTIONS_MAX, Vec::new()));
     }
 
     #[test]
     fn low_limit_warns_with_a_remedy() {
-        let (connections, warnings) = share_out(1024, 33, 4).unwrap();
+        let (connections, warnings) = allocate_descriptors(1024, 33, 4).unwrap();
         assert_eq!(connections, 1024 - OWN_FILES - 33);
         let [warning] = warnings.as_slice() else { panic!("{warnings:?}") };
         let enough = OWN_FILES + 33 + CONNECTIONS_MAX;
@@ -160,25 +165,25 @@ mod tests {
             assert!(warning.contains(part), "{part}: {warning}");
         }
         assert_eq!(
-            share_out(enough, 33, 4),
+            allocate_descriptors(enough, 33, 4),
             Ok((CONNECTIONS_MAX, Vec::new())),
             "what is advised is enough"
         );
-        let (_, warnings) = share_out(1024, 33, 600).unwrap();
+        let (_, warnings) = allocate_descriptors(1024, 33, 600).unwrap();
         assert!(warnings.len() == 2 && warnings[1].contains("336 commands"), "{warnings:?}");
     }
 
     #[test]
     fn limit_too_low_for_a_node_keeps_it_from_starting() {
         let least = OWN_FILES + 33 + CONNECTIONS_MIN;
-        assert_eq!(share_out(least, 33, 0).unwrap().0, CONNECTIONS_MIN);
-        let why = share_out(least - 1, 33, 0).unwrap_err();
+        assert_eq!(allocate_descriptors(least, 33, 0).unwrap().0, CONNECTIONS_MIN);
+        let why = allocate_descriptors(least - 1, 33, 0).unwrap_err();
         assert!(why.contains(&format!("needs at least {least}")), "{why}");
     }
 
     /// 256 is the lowest default of any system, and seven nodes are the largest cluster.
     #[test]
     fn largest_cluster_runs_with_the_lowest_usual_limit() {
-        assert!(share_out(256, INHERITED_FILES + 1 + 7 * NODE_FILES, 0).is_ok());
+        assert!(allocate_descriptors(256, INHERITED_FILES + 1 + 7 * NODE_FILES, 0).is_ok());
     }
 }

@@ -27,16 +27,16 @@ use crate::wire::members::{Applicant, MemberChange, MembersChanged};
 use crate::wire::message::{Reply, Request};
 
 /// Timeout of one join request.
-const ASK_TIME: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node retries joining. A join needs time because the cluster may still be starting or
 /// raising its level.
 const JOIN_TIME: Duration = Duration::from_secs(60);
 
 /// How long a member waits for the `--join` addresses to identify their cluster.
-const LOOK_TIME: Duration = Duration::from_secs(2);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
-const ASK_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The addresses of a node and its cluster.
 pub(super) struct Place {
@@ -167,8 +167,10 @@ impl Finding<'_> {
             return Ok(());
         }
         let client = self.client(&join.addrs)?;
-        let asked =
-            client.call(Request::GetClusterStatus { local: true }, CallOptions::timeout(LOOK_TIME));
+        let asked = client.call(
+            Request::GetClusterStatus { local: true },
+            CallOptions::timeout(IDENTIFY_TIMEOUT),
+        );
         match block_on(asked) {
             Ok(Reply::ClusterStatus(other))
                 if !other.cluster_id.is_unknown() && other.cluster_id != known.cluster =>
@@ -190,7 +192,7 @@ impl Finding<'_> {
         Client::builder()
             .seeds(addrs.iter().cloned())
             .name(concat!("raftq-node/", env!("CARGO_PKG_VERSION")))
-            .request_timeout(ASK_TIME)
+            .request_timeout(REQUEST_TIMEOUT)
             .encryption(self.tls.clone())
             .local_auth(true)
             .build()
@@ -217,7 +219,7 @@ impl Finding<'_> {
                     )));
                 }
             }
-            if (self.is_stopped_within)(ASK_PAUSE) {
+            if (self.is_stopped_within)(RETRY_PAUSE) {
                 return Err(Stop::Fault("this node was stopped before it could join".into()));
             }
         }

@@ -115,14 +115,14 @@ impl Lookout {
     /// Returns the limit that has the least free memory, or `None` if the system reports no limit.
     #[must_use]
     pub fn look(&self) -> Option<Memory> {
-        let groups = self.groups.iter().filter_map(|(version, group)| look_at(*version, group));
+        let groups = self.groups.iter().filter_map(|(version, group)| read_cgroup(*version, group));
         self.machine().into_iter().chain(groups).min_by_key(|memory| memory.free_bytes)
     }
 
     /// Returns the lowest limit, regardless of its free memory.
     #[must_use]
     pub fn lowest(&self) -> Option<Memory> {
-        let groups = self.groups.iter().filter_map(|(version, group)| look_at(*version, group));
+        let groups = self.groups.iter().filter_map(|(version, group)| read_cgroup(*version, group));
         self.machine().into_iter().chain(groups).min_by_key(|memory| memory.limit_bytes)
     }
 
@@ -179,13 +179,13 @@ pub(super) fn watch(
     mut lookout: Lookout,
     data: PathBuf,
 ) -> Result<Receiver<ResourceSample>, String> {
-    let (looks, seen) = bounded(1);
+    let (resource_samples, seen) = bounded(1);
     let look = move || {
         loop {
             // A sample can fail temporarily, for example for lack of descriptors.
             let look = ResourceSample { memory: lookout.look(), disk: look_at_disk(&data) };
             // If the channel is full, the queued sample is still recent enough.
-            if let Err(TrySendError::Disconnected(_)) = looks.try_send(look) {
+            if let Err(TrySendError::Disconnected(_)) = resource_samples.try_send(look) {
                 return;
             }
             let is_close =
@@ -283,7 +283,7 @@ impl<'a> Mount<'a> {
 }
 
 /// Returns a cgroup's limit and free memory, or `None` if it has no limit.
-fn look_at(version: Version, group: &Path) -> Option<Memory> {
+fn read_cgroup(version: Version, group: &Path) -> Option<Memory> {
     let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
     // Unlimited is written as `max`, or as a number near 2^63.
     let limits = version.limits().iter().filter_map(|name| number(name));

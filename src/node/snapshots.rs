@@ -19,7 +19,7 @@ use crate::storage::threads::in_background;
 use crate::types::Index;
 
 /// Bytes loaded between two memory checks.
-const LOOK_BYTES: u64 = 256 << 10;
+const MEMORY_CHECK_BYTES: u64 = 256 << 10;
 
 /// Maximum pause after writing a received chunk. Without this limit, a disk stall would be followed
 /// by an equally long pause.
@@ -122,7 +122,7 @@ pub(crate) fn load<D: Disk>(
     let mut stopped = None;
     let mut push = |record: &Placed<'_>| {
         loaded += record.len() as u64;
-        if loaded - looked >= LOOK_BYTES {
+        if loaded - looked >= MEMORY_CHECK_BYTES {
             looked = loaded;
             look(loaded).inspect_err(|why| stopped = Some(why.clone()))?;
         }

@@ -20,7 +20,7 @@ use crate::worker::orphans::{Orphans, end_survivors, write_down};
 use crate::worker::proc::{ENV_ATTEMPT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE};
 
 /// This binary, even if its file has been replaced or removed.
-const ITSELF: &str = "/proc/self/exe";
+const OWN_EXECUTABLE: &str = "/proc/self/exe";
 
 /// The order queue holds three orders per slot (a start and two kills), plus this many spare
 /// orders. If the queue fills, the guard is considered dead.
@@ -28,7 +28,7 @@ const ORDERS_SPARE: usize = 64;
 
 /// Capacity of the queue of output reads. When the queue is full, the reader must retry. Reads have
 /// their own queue, so that they never displace an order.
-const LOOKS_MAX: usize = 256;
+const OUTPUT_REQUESTS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub enum FromGuard {
@@ -67,7 +67,7 @@ fn search_path(program: &Path) -> Option<OsString> {
 fn file_of(program: &Path) -> &Path {
     static OWN: OnceLock<Option<PathBuf>> = OnceLock::new();
     let own = OWN.get_or_init(|| env::current_exe().ok());
-    if own.as_deref() == Some(program) { Path::new(ITSELF) } else { program }
+    if own.as_deref() == Some(program) { Path::new(OWN_EXECUTABLE) } else { program }
 }
 
 impl Link {
@@ -110,7 +110,7 @@ impl Link {
             return Err(io::Error::other("the guard was started without its pipes"));
         };
         let child = Arc::new(Mutex::new(child));
-        let (looks, looking) = bounded(LOOKS_MAX);
+        let (looks, looking) = bounded(OUTPUT_REQUESTS_MAX);
         let reading = Arc::clone(&child);
         // If a thread fails to start, its pipe is dropped and the guard exits. If the reader thread
         // did not start, this function must reap the guard.
@@ -120,7 +120,10 @@ impl Link {
             deliver(FromGuard::Gone { how });
         });
         if let Err(error) = reader {
-            log::debug!("the guard exited because its reader did not start: {}", bury(&child));
+            log::debug!(
+                "the guard exited because its reader did not start: {}",
+                reap_guard(&child)
+            );
             return Err(error);
         }
         let orders = FrameWriter::spawn(input.into(), "guard-writer")?;
@@ -131,7 +134,7 @@ impl Link {
         }
         thread::Builder::new()
             .name("guard-looks".into())
-            .spawn(move || forward_looks(&looking, &forwarding))?;
+            .spawn(move || forward_output_requests(&looking, &forwarding))?;
         Ok(link)
     }
 
@@ -177,7 +180,7 @@ fn lock(child: &Mutex<Child>) -> std::sync::MutexGuard<'_, Child> {
 }
 
 /// Passes output reads to the guard, each once no order is queued.
-fn forward_looks(looking: &Receiver<Look>, orders: &FrameWriter) {
+fn forward_output_requests(looking: &Receiver<Look>, orders: &FrameWriter) {
     for look in looking {
         if let Err(error) = orders.send(&Order::Look(look), 1) {
             log::debug!("cannot write to the guard: {error}");
@@ -213,11 +216,11 @@ fn end_guard(child: &Mutex<Child>, remains: &Orphans) -> String {
         log::warn!("cannot wait for the guard: {error}");
     }
     remains.end();
-    bury(child)
+    reap_guard(child)
 }
 
 /// Reaps the guard and returns how it exited.
-fn bury(child: &Mutex<Child>) -> String {
+fn reap_guard(child: &Mutex<Child>) -> String {
     match lock(child).wait() {
         Ok(status) => status.to_string(),
         Err(error) => format!("cannot get its exit status: {error}"),

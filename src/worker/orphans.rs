@@ -19,7 +19,7 @@ use crate::worker::proc;
 
 /// Maximum time spent killing a dead guard's processes. Processes that survive longer are left
 /// running.
-const PATIENCE: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum interval between scans.
 const STEP: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
@@ -42,7 +42,7 @@ pub(super) struct Orphans {
 }
 
 impl Orphans {
-    /// Kills the orphans and waits up to [`PATIENCE`] for them to exit.
+    /// Kills the orphans and waits up to [`KILL_TIMEOUT`] for them to exit.
     pub(super) fn end(&self) {
         end_all(|pid| self.has(pid));
     }
@@ -80,17 +80,17 @@ fn is_missing(error: Errno) -> bool {
     matches!(error, Errno::NOSYS | Errno::PERM)
 }
 
-/// Kills the processes that match `has`, and waits up to [`PATIENCE`]. Returns the number of killed
-/// processes.
+/// Kills the processes that match `has`, and waits up to [`KILL_TIMEOUT`]. Returns the number of
+/// killed processes.
 fn end_all(has: impl Fn(Pid) -> bool) -> usize {
-    let patience_ends = Moment::now().after(PATIENCE);
+    let deadline = Moment::now().after(KILL_TIMEOUT);
     let mut killed = BTreeSet::new();
     loop {
         let found: Vec<_> = proc::all().into_iter().filter(|pid| has(*pid)).collect();
         if found.is_empty() {
             return killed.len();
         }
-        if Moment::now() >= patience_ends {
+        if Moment::now() >= deadline {
             log::error!("cannot kill {} processes of a dead guard", found.len());
             return killed.len();
         }

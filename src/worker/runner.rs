@@ -285,7 +285,7 @@ impl Driver {
             self.link = None;
             self.generation += 1;
         }
-        self.supervisor.hear(input, Moment::now());
+        self.supervisor.handle_input(input, Moment::now());
     }
 
     fn execute(&mut self, action: Action) {

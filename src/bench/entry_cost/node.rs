@@ -68,13 +68,13 @@ pub(crate) fn registration(number: u64, start: u64, slots: u32) -> Registration 
 }
 
 /// The initial queue of a row.
-pub(crate) struct Made(pub(crate) Machine);
+pub(crate) struct Fixture(pub(crate) Machine);
 
-impl Made {
+impl Fixture {
     pub(crate) fn new() -> Self {
-        let mut made = Self(Machine::new());
-        made.apply(Command::SetLimits(Limits::default()));
-        made
+        let mut fixture = Self(Machine::new());
+        fixture.apply(Command::SetLimits(Limits::default()));
+        fixture
     }
 
     pub(crate) fn apply(&mut self, command: Command) -> Outcome {
@@ -84,9 +84,9 @@ impl Made {
 
     /// Creates a state in which these jobs have been submitted.
     pub(crate) fn with(jobs: impl IntoIterator<Item = NewJob>) -> Self {
-        let mut made = Self::new();
-        made.submit(jobs);
-        made
+        let mut fixture = Self::new();
+        fixture.submit(jobs);
+        fixture
     }
 
     pub(crate) fn submit(&mut self, jobs: impl IntoIterator<Item = NewJob>) {
@@ -144,8 +144,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(made: Made) -> Self {
-        let machine = made.0;
+    pub(crate) fn new(fixture: Fixture) -> Self {
+        let machine = fixture.0;
         let dir = DirId([1; 16]);
         let index = machine.applied_index();
         let voter = Voter { id: NodeId(1), addr: "h:1".into(), dir: Some(dir) };
@@ -225,7 +225,7 @@ impl Node {
     }
 
     /// Sends a heartbeat, which assigns waiting jobs to the worker.
-    pub(crate) fn hear(&mut self, number: u64) {
+    pub(crate) fn heartbeat(&mut self, number: u64) {
         let (worker, incarnation) = (worker(number), Incarnation(1));
         self.ask(Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() });
     }

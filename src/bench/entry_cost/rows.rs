@@ -14,7 +14,7 @@ use crate::jobs::queue_rules::QueueChange;
 use crate::types::{CronName, Incarnation, JobId, Level, QueueName, UniqueKey};
 use crate::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
 
-use super::node::{Cost, Made, Node, after, id, ids, job, payload, registration, tags, worker};
+use super::node::{Cost, Fixture, Node, after, id, ids, job, payload, registration, tags, worker};
 
 /// A test case: (command, description of its worst entry, measuring function, step limit). The
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
@@ -110,12 +110,12 @@ fn member(number: u64, batch: u64, others: impl IntoIterator<Item = u64>) -> New
 }
 
 /// A batch with many dependents, and unrelated jobs.
-fn waited_for(jobs: u64) -> Made {
-    let mut made = Made::with([callback(1), plain(2), job(3, "default", after([2]))]);
+fn waited_for(jobs: u64) -> Fixture {
+    let mut fixture = Fixture::with([callback(1), plain(2), job(3, "default", after([2]))]);
     let waiting = WAITING.min(jobs);
-    made.submit((0..waiting).map(|number| job(10 + number, "default", after([1]))));
-    made.submit((waiting..jobs).map(|number| plain(10 + number)));
-    made
+    fixture.submit((0..waiting).map(|number| job(10 + number, "default", after([1]))));
+    fixture.submit((waiting..jobs).map(|number| plain(10 + number)));
+    fixture
 }
 
 /// Alternately builds batch members and jobs that depend on the batch. Each member has a waiting
@@ -146,7 +146,7 @@ fn together(jobs: u64) -> Cost {
 }
 
 fn backwards(jobs: u64) -> Cost {
-    let mut node = Node::new(Made::with((0..jobs).map(plain)));
+    let mut node = Node::new(Fixture::with((0..jobs).map(plain)));
     let count = BATCH_JOBS_MAX as u64;
     let new = (0..count)
         .map(|at| job(jobs + at, "default", after((1..=64).map(|next| jobs + at + next))));
@@ -185,10 +185,10 @@ const WAITER: u64 = CALLBACK + BATCHES;
 
 /// Creates a node with empty batches and other jobs. `others` returns each job's prerequisites.
 fn with_batches(jobs: u64, others: impl Fn(u64) -> Vec<u64>) -> Node {
-    let mut made = Made::with([plain(2), job(3, "default", after([2]))]);
-    made.submit((0..BATCHES).map(|at| callback(CALLBACK + at)));
-    made.submit((0..jobs).map(|at| job(WAITER + at, "default", after(others(at)))));
-    Node::new(made)
+    let mut fixture = Fixture::with([plain(2), job(3, "default", after([2]))]);
+    fixture.submit((0..BATCHES).map(|at| callback(CALLBACK + at)));
+    fixture.submit((0..jobs).map(|at| job(WAITER + at, "default", after(others(at)))));
+    Node::new(fixture)
 }
 
 fn many_batches(jobs: u64) -> Cost {
@@ -227,7 +227,7 @@ fn crowded_one(jobs: u64) -> Cost {
 }
 
 fn payloads(jobs: u64) -> Cost {
-    let mut node = Node::new(Made::with((0..jobs).map(|number| payload(number, 100))));
+    let mut node = Node::new(Fixture::with((0..jobs).map(|number| payload(number, 100))));
     let new = (0..ATOMIC_JOBS_MAX as u64).map(|at| payload(jobs + at, 1_900)).collect();
     node.longest(|node| all_taken(&node.ask(Request::SubmitAtomic(new))))
 }
@@ -237,10 +237,10 @@ fn tagged(number: u64, queue: &str) -> NewJob {
 }
 
 fn absent_tags(jobs: u64) -> Cost {
-    let mut made = Made::with((0..jobs).map(|number| tagged(number, "default")));
-    made.run(1, 4, []);
-    let mut node = Node::new(made);
-    node.hear(1);
+    let mut fixture = Fixture::with((0..jobs).map(|number| tagged(number, "default")));
+    fixture.run(1, 4, []);
+    let mut node = Node::new(fixture);
+    node.heartbeat(1);
     let new = plain(jobs);
     node.longest(|node| {
         assert!(matches!(node.ask(Request::SubmitJob(new)), Reply::Submitted(_)));
@@ -250,25 +250,25 @@ fn absent_tags(jobs: u64) -> Cost {
 
 /// Creates as many queues as an entry can hold reports. Each queue has two untagged jobs and a
 /// limit of 1. The jobs with unmatched tags are divided among the queues.
-fn limited_queues(jobs: u64) -> (Made, u64) {
+fn limited_queues(jobs: u64) -> (Fixture, u64) {
     let count = BATCH_JOBS_MAX as u64;
-    let mut made = Made::new();
+    let mut fixture = Fixture::new();
     for number in 0..count {
         let queue = QueueName::new(&format!("q{number}")).unwrap();
-        made.apply(Command::ChangeQueue(queue, QueueChange::Limit(Some(1))));
+        fixture.apply(Command::ChangeQueue(queue, QueueChange::Limit(Some(1))));
     }
-    made.submit((0..jobs).map(|number| tagged(number, &format!("q{}", number % count))));
+    fixture.submit((0..jobs).map(|number| tagged(number, &format!("q{}", number % count))));
     let free = |at: u64| job(jobs + at, &format!("q{}", at % count), Options::default());
-    made.submit((0..2 * count).map(free));
-    (made, count)
+    fixture.submit((0..2 * count).map(free));
+    (fixture, count)
 }
 
 fn to_limits(jobs: u64) -> Cost {
-    let (mut made, count) = limited_queues(jobs);
-    made.run(1, WORKER_SLOTS_MAX, []);
-    let mut node = Node::new(made);
+    let (mut fixture, count) = limited_queues(jobs);
+    fixture.run(1, WORKER_SLOTS_MAX, []);
+    let mut node = Node::new(fixture);
     node.longest(|node| {
-        node.hear(1);
+        node.heartbeat(1);
         assert_eq!(node.machine().counts().running, count);
     })
 }
@@ -287,9 +287,9 @@ fn completed(node: &Node, number: u64) -> StatusUpdate {
 }
 
 fn reported(jobs: u64) -> Cost {
-    let (mut made, count) = limited_queues(jobs);
-    made.run(1, WORKER_SLOTS_MAX, jobs..jobs + count);
-    let mut node = Node::new(made);
+    let (mut fixture, count) = limited_queues(jobs);
+    fixture.run(1, WORKER_SLOTS_MAX, jobs..jobs + count);
+    let mut node = Node::new(fixture);
     let updates = (jobs..jobs + count).map(|number| completed(&node, number)).collect();
     node.longest(|node| {
         let Reply::Updated(results) = node.ask(Request::BatchUpdateJobStatus(updates)) else {
@@ -300,13 +300,13 @@ fn reported(jobs: u64) -> Cost {
 }
 
 fn at_limit(jobs: u64) -> Cost {
-    let mut made = Made::new();
-    made.apply(Command::ChangeQueue(QueueName::default(), QueueChange::Limit(Some(1))));
-    made.submit((0..jobs).map(|number| tagged(number, "default")));
-    made.submit((0..2).map(|at| plain(jobs + at)));
-    made.run(1, 4, [jobs]);
-    let mut node = Node::new(made);
-    node.hear(1);
+    let mut fixture = Fixture::new();
+    fixture.apply(Command::ChangeQueue(QueueName::default(), QueueChange::Limit(Some(1))));
+    fixture.submit((0..jobs).map(|number| tagged(number, "default")));
+    fixture.submit((0..2).map(|at| plain(jobs + at)));
+    fixture.run(1, 4, [jobs]);
+    let mut node = Node::new(fixture);
+    node.heartbeat(1);
     let update = completed(&node, jobs);
     node.longest(|node| {
         node.ask(Request::UpdateJobStatus(update));
@@ -315,15 +315,15 @@ fn at_limit(jobs: u64) -> Cost {
 }
 
 /// Workers with all slots in use.
-fn full_workers(jobs: u64, workers: u64) -> Made {
-    let mut made = Made::with((0..jobs).map(plain));
+fn full_workers(jobs: u64, workers: u64) -> Fixture {
+    let mut fixture = Fixture::with((0..jobs).map(plain));
     let slots = u64::from(WORKER_SLOTS_MAX);
     for (number, first) in (0..jobs).step_by(WORKER_SLOTS_MAX as usize).enumerate() {
         if (number as u64) < workers {
-            made.run(number as u64, WORKER_SLOTS_MAX, first..jobs.min(first + slots));
+            fixture.run(number as u64, WORKER_SLOTS_MAX, first..jobs.min(first + slots));
         }
     }
-    made
+    fixture
 }
 
 fn restarted(jobs: u64) -> Cost {
@@ -338,12 +338,12 @@ fn restarted(jobs: u64) -> Cost {
 fn first_with_tag(jobs: u64) -> Cost {
     let gpu = || Options { tags: tags("gpu"), ..Options::default() };
     let mut node =
-        Node::new(Made::with((0..jobs).map(|number| job(number, &format!("q{number}"), gpu()))));
+        Node::new(Fixture::with((0..jobs).map(|number| job(number, &format!("q{number}"), gpu()))));
     let mut new = registration(1, 1, 4);
     new.tags = tags("gpu");
     node.longest(|node| {
         assert_eq!(node.ask(Request::RegisterWorker(new)), Reply::Registered);
-        node.hear(1);
+        node.heartbeat(1);
         assert_eq!(node.machine().counts().running, 4);
     })
 }
@@ -386,29 +386,29 @@ fn progress(jobs: u64) -> Cost {
 }
 
 /// Jobs with one unique key each.
-fn unique(jobs: u64) -> Made {
+fn unique(jobs: u64) -> Fixture {
     let key = |number: u64| Some(UniqueKey::new(&format!("key{number}")).unwrap());
     let new =
         |number| job(number, "default", Options { unique: key(number), ..Options::default() });
-    Made::with((0..jobs).map(new))
+    Fixture::with((0..jobs).map(new))
 }
 
 fn cancelled(jobs: u64) -> Cost {
-    let mut made = unique(jobs);
+    let mut fixture = unique(jobs);
     // Fill the retention limit, so that each cancel purges another job.
-    made.submit((0..100_000).map(|number| plain(jobs + number)));
-    made.cancel(jobs..jobs + 100_000);
-    let mut node = Node::new(made);
+    fixture.submit((0..100_000).map(|number| plain(jobs + number)));
+    fixture.cancel(jobs..jobs + 100_000);
+    let mut node = Node::new(fixture);
     let ids = ids(0..WAIT_JOBS_MAX as u64);
     node.longest(|node| drop(node.ask(Request::CancelJobs { ids })))
 }
 
 fn cancelled_in_bulk(jobs: u64) -> Cost {
-    let mut made = unique(jobs);
-    made.0.apply_level(made.0.applied_index().next(), Level::RESILIENCE);
+    let mut fixture = unique(jobs);
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::RESILIENCE);
     let (operation, action, mut count) = (OperationId(JobId::default()), Action::Cancel, 0);
     for part in ids(0..jobs).chunks(WAIT_JOBS_MAX) {
-        made.apply(Command::StageJobs(Stage {
+        fixture.apply(Command::StageJobs(Stage {
             operation,
             action,
             offset: count,
@@ -416,19 +416,19 @@ fn cancelled_in_bulk(jobs: u64) -> Cost {
         }));
         count += u32::try_from(part.len()).expect("a part is short");
     }
-    Node::new(made).longest(|node| {
+    Node::new(fixture).longest(|node| {
         let reply = node.ask(Request::RunStaged { operation, count, from: 0 });
         assert!(matches!(reply, Reply::BulkState(_)), "{reply:?}");
     })
 }
 
 fn retried(jobs: u64) -> Cost {
-    let mut made = waited_for(jobs);
+    let mut fixture = waited_for(jobs);
     let count = WAIT_JOBS_MAX as u64;
     let first = 100 + jobs;
-    made.submit((0..count).map(|at| member(first + at, 1, [3])));
-    made.cancel(first..first + count);
-    let mut node = Node::new(made);
+    fixture.submit((0..count).map(|at| member(first + at, 1, [3])));
+    fixture.cancel(first..first + count);
+    let mut node = Node::new(fixture);
     let ids = ids(first..first + count);
     node.longest(|node| {
         let Reply::Retried(results) = node.ask(Request::RetryJobs { ids }) else { panic!() };
@@ -437,25 +437,25 @@ fn retried(jobs: u64) -> Cost {
 }
 
 fn retried_chain(jobs: u64) -> Cost {
-    let mut made = Made::new();
-    made.0.apply_level(made.0.applied_index().next(), Level::ORDERING);
-    made.submit((0..jobs).map(|number| job(number, "default", after(number.checked_sub(1)))));
-    made.cancel(0..jobs);
-    while made.0.dependencies().is_due() {
-        made.apply(Command::Tick);
+    let mut fixture = Fixture::new();
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::ORDERING);
+    fixture.submit((0..jobs).map(|number| job(number, "default", after(number.checked_sub(1)))));
+    fixture.cancel(0..jobs);
+    while fixture.0.dependencies().is_due() {
+        fixture.apply(Command::Tick);
     }
     let half = (jobs / 2).min(WAIT_JOBS_MAX as u64);
-    made.apply(Command::RetryJob(ids(half..jobs)));
-    let mut node = Node::new(made);
+    fixture.apply(Command::RetryJob(ids(half..jobs)));
+    let mut node = Node::new(fixture);
     node.longest(|node| drop(node.ask(Request::RetryJobs { ids: ids(0..half) })))
 }
 
 /// Returns a node with a fully occupied worker, and a request that cancels the worker's jobs.
 fn to_stop(jobs: u64) -> (Node, Request) {
-    let mut made = full_workers(jobs, 1);
-    made.0.apply_level(made.0.applied_index().next(), Level::ORDERING);
+    let mut fixture = full_workers(jobs, 1);
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::ORDERING);
     let count = jobs.min(WORKER_SLOTS_MAX.into()).min(WAIT_JOBS_MAX as u64);
-    (Node::new(made), Request::CancelJobs { ids: ids(0..count) })
+    (Node::new(fixture), Request::CancelJobs { ids: ids(0..count) })
 }
 
 fn stopped(jobs: u64) -> Cost {
@@ -471,7 +471,7 @@ fn unconfirmed(jobs: u64) -> Cost {
     node.ask(cancel);
     node.longest(|node| {
         for _ in 0..20 {
-            node.hear(0);
+            node.heartbeat(0);
             node.pass(50);
         }
         assert!(node.machine().stopping().is_empty());
@@ -479,15 +479,15 @@ fn unconfirmed(jobs: u64) -> Cost {
 }
 
 fn purged(jobs: u64) -> Cost {
-    let mut made = unique(jobs);
-    made.cancel(0..jobs);
-    let mut node = Node::new(made);
+    let mut fixture = unique(jobs);
+    fixture.cancel(0..jobs);
+    let mut node = Node::new(fixture);
     let ids = ids(0..WAIT_JOBS_MAX as u64);
     node.longest(|node| drop(node.ask(Request::PurgeJobs { ids })))
 }
 
 fn paused(jobs: u64) -> Cost {
-    let mut node = Node::new(Made::with((0..jobs).map(|number| tagged(number, "default"))));
+    let mut node = Node::new(Fixture::with((0..jobs).map(|number| tagged(number, "default"))));
     node.longest(|node| {
         for change in [QueueChange::Pause, QueueChange::Resume] {
             let queue = QueueName::default();
@@ -501,7 +501,8 @@ fn paused(jobs: u64) -> Cost {
 
 fn delayed(jobs: u64) -> Cost {
     let options = || Options { delay_ms: Some(5_000), ..Options::default() };
-    let mut node = Node::new(Made::with((0..jobs).map(|number| job(number, "default", options()))));
+    let mut node =
+        Node::new(Fixture::with((0..jobs).map(|number| job(number, "default", options()))));
     node.longest(|node| {
         node.pass(700);
         assert_eq!(node.machine().counts().held, 0);
@@ -510,7 +511,8 @@ fn delayed(jobs: u64) -> Cost {
 
 fn expired(jobs: u64) -> Cost {
     let options = || Options { ttl_ms: Some(5_000), ..Options::default() };
-    let mut node = Node::new(Made::with((0..jobs).map(|number| job(number, "default", options()))));
+    let mut node =
+        Node::new(Fixture::with((0..jobs).map(|number| job(number, "default", options()))));
     node.longest(|node| {
         node.pass(700);
         assert_eq!(node.machine().counts().failed, jobs);
@@ -518,9 +520,9 @@ fn expired(jobs: u64) -> Cost {
 }
 
 fn decided(jobs: u64) -> Cost {
-    let mut made = Made::with([plain(1)]);
-    made.submit((0..jobs).map(|at| job(2 + at, "default", after([1]))));
-    let mut node = Node::new(made);
+    let mut fixture = Fixture::with([plain(1)]);
+    fixture.submit((0..jobs).map(|at| job(2 + at, "default", after([1]))));
+    let mut node = Node::new(fixture);
     node.longest(|node| {
         node.ask(Request::CancelJobs { ids: ids([1]) });
         node.pass(700);
@@ -542,7 +544,7 @@ fn cron(number: u64) -> NewCron {
 
 /// Creates a node with jobs and crons. All the crons fire in the same minute.
 fn with_crons(jobs: u64, crons: u64) -> Node {
-    let mut node = Node::new(Made::with((0..jobs).map(plain)));
+    let mut node = Node::new(Fixture::with((0..jobs).map(plain)));
     for number in 0..crons {
         assert!(matches!(
             node.ask(Request::AddCron(Box::new(cron(number)), Placing::default())),
@@ -576,20 +578,23 @@ fn fired(jobs: u64) -> Cost {
 }
 
 fn closed(jobs: u64) -> Cost {
-    let mut made = Made::with([callback(1)]);
-    made.submit((0..jobs).map(|at| member(2 + at, 1, [])));
-    made.cancel(2..2 + jobs);
-    let mut node = Node::new(made);
+    let mut fixture = Fixture::with([callback(1)]);
+    fixture.submit((0..jobs).map(|at| member(2 + at, 1, [])));
+    fixture.cancel(2..2 + jobs);
+    let mut node = Node::new(fixture);
     node.longest(|node| drop(node.ask(Request::CloseBatch { id: id(1) })))
 }
 
 fn limited(jobs: u64) -> Cost {
-    let mut made = Made::with((0..jobs).map(plain));
-    made.cancel(0..jobs);
+    let mut fixture = Fixture::with((0..jobs).map(plain));
+    fixture.cancel(0..jobs);
     let limits = crate::jobs::command::Limits { finished_count_max: 0, ..Default::default() };
     let mut longest = Cost::default();
     for _ in 0..3 {
-        assert_eq!(longest.measure(|| made.apply(Command::SetLimits(limits))), Outcome::LimitsSet);
+        assert_eq!(
+            longest.measure(|| fixture.apply(Command::SetLimits(limits))),
+            Outcome::LimitsSet
+        );
     }
     longest
 }
@@ -598,33 +603,33 @@ fn in_group(number: u64, group: u64, options: Options) -> NewJob {
     job(number, "default", Options { group: format!("g{group}").parse().ok(), ..options })
 }
 
-fn at_level_7() -> Made {
-    let mut made = Made::new();
-    made.0.apply_level(made.0.applied_index().next(), Level::GROUPS);
-    made
+fn at_level_7() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::GROUPS);
+    fixture
 }
 
 /// Creates groups of two jobs on fully occupied workers. Job `n` runs in group `n`.
-fn half_running(groups: u64, rule: GroupRuleChange) -> Made {
-    let mut made = at_level_7();
-    made.apply(Command::ChangeGroupRules(QueueName::default(), rule));
-    made.submit((0..2 * groups).map(|at| in_group(at, at % groups, Options::default())));
+fn half_running(groups: u64, rule: GroupRuleChange) -> Fixture {
+    let mut fixture = at_level_7();
+    fixture.apply(Command::ChangeGroupRules(QueueName::default(), rule));
+    fixture.submit((0..2 * groups).map(|at| in_group(at, at % groups, Options::default())));
     for first in (0..groups).step_by(WORKER_SLOTS_MAX as usize) {
         let slots = u32::try_from(groups - first).unwrap().min(WORKER_SLOTS_MAX);
-        made.run(first, slots, first..first + u64::from(slots));
+        fixture.run(first, slots, first..first + u64::from(slots));
     }
-    made
+    fixture
 }
 
 /// Creates ordered groups that are at their limit, and a worker with free slots. Group 0 has `jobs`
 /// further waiting jobs.
 fn full_groups(jobs: u64) -> Node {
     let groups = jobs / 2;
-    let mut made = half_running(groups, GroupRuleChange::OrderedLimit(1));
-    made.submit((jobs..2 * jobs).map(|number| in_group(number, 0, Options::default())));
-    made.run(groups, 4, []);
-    let mut node = Node::new(made);
-    node.hear(groups);
+    let mut fixture = half_running(groups, GroupRuleChange::OrderedLimit(1));
+    fixture.submit((jobs..2 * jobs).map(|number| in_group(number, 0, Options::default())));
+    fixture.run(groups, 4, []);
+    let mut node = Node::new(fixture);
+    node.heartbeat(groups);
     assert_eq!(node.machine().counts().running, groups);
     node
 }
@@ -649,11 +654,11 @@ fn in_flood(jobs: u64) -> Cost {
 /// Creates groups that each have one running job and one waiting job, and changes their limit.
 fn changed_limit(jobs: u64, before: u32, after: u32) -> Cost {
     let (groups, queue) = (jobs / 2, QueueName::default());
-    let mut made = half_running(groups, GroupRuleChange::Limit(Some(before)));
-    made.run(groups, 4, []);
-    Node::new(made).longest(|node| {
+    let mut fixture = half_running(groups, GroupRuleChange::Limit(Some(before)));
+    fixture.run(groups, 4, []);
+    Node::new(fixture).longest(|node| {
         node.ask(Request::ChangeGroupRules { queue, change: GroupRuleChange::Limit(Some(after)) });
-        node.hear(groups);
+        node.heartbeat(groups);
         node.pass(20);
         assert_eq!(node.machine().counts().running, groups + if after > 1 { 4 } else { 0 });
     })
@@ -682,10 +687,10 @@ fn held_groups(jobs: u64) -> Cost {
 }
 
 fn hurried(jobs: u64) -> Cost {
-    let (mut made, count) = (at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
+    let (mut fixture, count) = (at_level_7(), jobs.min(WAIT_JOBS_MAX as u64));
     let later = || Options { delay_ms: Some(3_600_000), ..Options::default() };
-    made.submit((0..jobs).map(|at| in_group(at, at, later())));
-    Node::new(made).longest(|node| {
+    fixture.submit((0..jobs).map(|at| in_group(at, at, later())));
+    Node::new(fixture).longest(|node| {
         node.ask(Request::RunNow { ids: ids(0..count) });
         assert_eq!(node.machine().counts().held, jobs - count);
     })

@@ -65,7 +65,7 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
     if let BulkMessage::Decline { reason, .. } = &last_word {
         log::info!("declined a snapshot from node {node}: {reason}");
     }
-    if let Err(error) = say(ctx, &mut frames, &last_word).await {
+    if let Err(error) = send_message(ctx, &mut frames, &last_word).await {
         log::debug!("cannot send the result of the snapshot transfer to node {node}: {error}");
         return;
     }
@@ -149,7 +149,7 @@ async fn take_file(
         }
         Err(reason) => return Ok(Err(reason)),
     };
-    say(ctx, frames, &BulkMessage::Accept { id: file.id, offset: next }).await?;
+    send_message(ctx, frames, &BulkMessage::Accept { id: file.id, offset: next }).await?;
     while next < file.bytes {
         let heard = futures::select_biased! {
             _ = taken_away.recv().fuse() => return Ok(Err("superseded by a newer offer".into())),
@@ -168,7 +168,7 @@ async fn take_file(
             Ok(next) => next,
             Err(reason) => return Ok(Err(reason)),
         };
-        say(ctx, frames, &BulkMessage::Window { id: file.id, offset: next }).await?;
+        send_message(ctx, frames, &BulkMessage::Window { id: file.id, offset: next }).await?;
     }
     let (files, id) = (Arc::clone(&ctx.shared.snapshots), file.id);
     let whole = BulkMessage::Window { id, offset: next };
@@ -194,7 +194,7 @@ async fn alive<T: Send + 'static>(
             return done;
         }
         if let Some(repeated) = word
-            && let Err(error) = say(ctx, frames, repeated).await
+            && let Err(error) = send_message(ctx, frames, repeated).await
         {
             log::debug!("the sender disconnected after the snapshot was complete: {error}");
             word = None;
@@ -202,7 +202,11 @@ async fn alive<T: Send + 'static>(
     }
 }
 
-pub(super) async fn say(ctx: &Ctx, frames: &mut Frames, message: &BulkMessage) -> io::Result<()> {
+pub(super) async fn send_message(
+    ctx: &Ctx,
+    frames: &mut Frames,
+    message: &BulkMessage,
+) -> io::Result<()> {
     connection::write(frames, [message.to_frame()], ctx.config.patience.bulk).await
 }
 

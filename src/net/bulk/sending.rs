@@ -9,7 +9,7 @@ use async_std::channel::Receiver;
 use async_std::task;
 use futures::FutureExt;
 
-use crate::net::bulk::receiving::{hear, say};
+use crate::net::bulk::receiving::{hear, send_message};
 use crate::net::connection;
 use crate::net::connection::{CallError, Frames};
 use crate::net::inbox::PeerEvent;
@@ -138,7 +138,7 @@ async fn attempt_once(
     // attempt uses another file.
     let files = Arc::clone(&ctx.shared.snapshots);
     tasks::spawn_blocking(move || files.verify(id)).await.map_err(io::Error::other)?;
-    say(ctx, &mut frames, &BulkMessage::Offer { term, meta, id, bytes }).await?;
+    send_message(ctx, &mut frames, &BulkMessage::Offer { term, meta, id, bytes }).await?;
     match hear(ctx, &mut frames, ctx.config.patience.verdict + ctx.config.patience.bulk).await? {
         BulkMessage::Accept { id, offset } if id == file.id && offset <= file.bytes => {
             if offset > 0 {
@@ -163,7 +163,7 @@ async fn attempt_once(
         | BulkMessage::Accept { .. }
         | BulkMessage::Chunk { .. }
         | BulkMessage::Window { .. }
-        | BulkMessage::Done { .. }) => Err(out_of_turn(&out_of_place)),
+        | BulkMessage::Done { .. }) => Err(unexpected_message(&out_of_place)),
     }
 }
 
@@ -182,7 +182,7 @@ async fn stream(
             let data = read_chunk(ctx, file, offset).await?;
             let count = u64::try_from(data.len()).unwrap_or(u64::MAX);
             let chunk = BulkMessage::Chunk { id: file.id, offset, data: data.into() };
-            say(ctx, frames, &chunk).await?;
+            send_message(ctx, frames, &chunk).await?;
             ctx.metrics().snapshot_sent_bytes.add(count);
             offset += count;
         }
@@ -197,7 +197,7 @@ async fn stream(
             | BulkMessage::Accept { .. }
             | BulkMessage::Chunk { .. }
             | BulkMessage::Window { .. }
-            | BulkMessage::Done { .. }) => return Err(out_of_turn(&out_of_place)),
+            | BulkMessage::Done { .. }) => return Err(unexpected_message(&out_of_place)),
         }
     }
 }
@@ -217,7 +217,7 @@ async fn read_chunk(ctx: &Ctx, file: &SnapshotFile, offset: u64) -> Result<Vec<u
     }
 }
 
-fn out_of_turn(message: &BulkMessage) -> Failure {
+fn unexpected_message(message: &BulkMessage) -> Failure {
     let what = match message {
         BulkMessage::Offer { .. } => "an offer",
         BulkMessage::Accept { .. } => "an accept message for a different file",

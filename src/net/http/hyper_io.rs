@@ -78,7 +78,7 @@ impl Read for Socket {
 
 impl Socket {
     /// Fails a write that has been blocked for longer than the timeout.
-    fn patiently<T>(
+    fn with_write_timeout<T>(
         &mut self,
         cx: &mut Context<'_>,
         done: Poll<io::Result<T>>,
@@ -101,17 +101,17 @@ impl Write for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.patiently(cx, written)
+        self.with_write_timeout(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.patiently(cx, flushed)
+        self.with_write_timeout(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let closed = Pin::new(&mut self.stream).poll_close(cx);
-        ready!(self.patiently(cx, closed))?;
+        ready!(self.with_write_timeout(cx, closed))?;
         Poll::Ready(self.stream.socket().shutdown(Shutdown::Write))
     }
 }

@@ -44,7 +44,7 @@ pub const HEAD_BYTES_MAX: usize = 32 << 10;
 const IDLE: Duration = Duration::from_secs(20);
 
 /// The advertised timeout, which is slightly shorter.
-const IDLE_TOLD: &str = "timeout=15";
+const IDLE_ADVERTISED: &str = "timeout=15";
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
@@ -177,7 +177,7 @@ async fn answer(
     // close. The RFC requires status 400, but the first release accepted such requests and probes
     // rely on that.
     let is_by_hand = !request.headers().contains_key(HOST) && request.uri().host().is_none();
-    let mut answer = match (for_machines(&ctx, &request, &admitted).await, &ctx.shared.site) {
+    let mut answer = match (serve_monitoring(&ctx, &request, &admitted).await, &ctx.shared.site) {
         (Some(answer), _) => answer,
         (None, Some(site)) if !is_reserved => {
             request.extensions_mut().insert(admitted);
@@ -195,7 +195,7 @@ async fn answer(
     if is_by_hand {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     } else if !headers.contains_key(CONNECTION) {
-        headers.insert(KEEP_ALIVE, HeaderValue::from_static(IDLE_TOLD));
+        headers.insert(KEEP_ALIVE, HeaderValue::from_static(IDLE_ADVERTISED));
     }
     if let Some(ended) = ended {
         answer = answer.map(|body| while_admitted(body, ended));
@@ -219,7 +219,7 @@ fn token_in(headers: &HeaderMap) -> Option<Secret> {
 
 /// Serves the monitoring endpoints. They are polled rarely, so the connection is closed after the
 /// response.
-async fn for_machines(ctx: &Ctx, request: &Request, admitted: &Admitted) -> Option<Response> {
+async fn serve_monitoring(ctx: &Ctx, request: &Request, admitted: &Admitted) -> Option<Response> {
     let shared = &ctx.shared;
     let mut answer = match request.uri().path() {
         "/metrics" | "/healthz" | "/readyz"
@@ -229,7 +229,7 @@ async fn for_machines(ctx: &Ctx, request: &Request, admitted: &Admitted) -> Opti
             no.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
             no
         }
-        "/metrics" => match may_measure(shared, admitted) {
+        "/metrics" => match authorize_metrics(shared, admitted) {
             Ok(()) => {
                 let all = metrics(shared, true) + &on_scrape::render(ctx).await;
                 let mut page = text(StatusCode::OK, all);
@@ -268,7 +268,7 @@ fn rejected(refusal: &Refusal) -> Response {
 }
 
 /// The metrics need authorization because they reveal queue names.
-fn may_measure(shared: &Shared, admitted: &Admitted) -> Result<(), Refusal> {
+fn authorize_metrics(shared: &Shared, admitted: &Admitted) -> Result<(), Refusal> {
     if shared.auth.shows_metrics() {
         return Ok(());
     }

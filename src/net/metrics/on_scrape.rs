@@ -19,7 +19,7 @@ use crate::wire::message::ClusterStatus;
 
 /// How long a scrape waits for the Raft thread before it omits members and queues. The other
 /// metrics matter most when that thread is stuck.
-const PATIENCE: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of queues with their own series. The queues with the longest wait are reported.
 const QUEUES_MAX: usize = 100;
@@ -61,7 +61,7 @@ pub(in crate::net) async fn render(ctx: &Ctx) -> String {
         }
         page.text
     });
-    let more = timeout(PATIENCE, looked).await.ok().and_then(Result::ok);
+    let more = timeout(QUERY_TIMEOUT, looked).await.ok().and_then(Result::ok);
     page.text + &more.unwrap_or_default()
 }
 

@@ -13,7 +13,7 @@ use crate::replica::capacity::memory::Scarce;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A shortage is reported on every tenth check (5 s). The leader honours a report for 15 s.
-const LOOKS_PER_CALL: u32 = 10;
+const CHECKS_PER_REPORT: u32 = 10;
 
 /// Runs until the node stops.
 pub async fn tell(ctx: Arc<Ctx>) {
@@ -23,14 +23,14 @@ pub async fn tell(ctx: Arc<Ctx>) {
 }
 
 /// Like [`tell`], but sleeps between shortages. Each message on `shortages` starts the reports.
-pub(in crate::net) async fn tell_on_signal(ctx: Arc<Ctx>, shortages: Receiver<()>) {
+pub(in crate::net) async fn report_on_signal(ctx: Arc<Ctx>, shortages: Receiver<()>) {
     while shortages.recv().await.is_ok() {
         report_while_short(&ctx).await;
     }
 }
 
 async fn report_while_short(ctx: &Ctx) {
-    let mut looks = 0_u32;
+    let mut checks = 0_u32;
     loop {
         task::sleep(POLL_INTERVAL).await;
         let metrics = ctx.metrics();
@@ -42,14 +42,14 @@ async fn report_while_short(ctx: &Ctx) {
         let leader = ctx.shared.view.load().leader.clone();
         let Some(leader) = leader.filter(|leader| leader.id != ctx.config.node) else {
             // Notify the next leader immediately.
-            looks = 0;
+            checks = 0;
             continue;
         };
-        if looks.is_multiple_of(LOOKS_PER_CALL)
+        if checks.is_multiple_of(CHECKS_PER_REPORT)
             && let Err(error) = connection::tell_short(ctx, leader.id, &leader.addr, of).await
         {
             log::debug!("cannot report a shortage to node {}: {error}", leader.id);
         }
-        looks = looks.wrapping_add(1);
+        checks = checks.wrapping_add(1);
     }
 }

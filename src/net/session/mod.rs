@@ -251,7 +251,7 @@ impl Reader {
     }
 
     /// Sets the timer, unless it already fires early enough.
-    fn ring_at(&mut self, at: Ticks, now: Ticks) {
+    fn arm_timer(&mut self, at: Ticks, now: Ticks) {
         if self.timer.as_ref().is_some_and(|timer| timer.at <= at) {
             return;
         }
@@ -311,7 +311,7 @@ impl Session {
             }
             let deadline = self.direct.in_flight().deadline();
             if let Some(deadline) = deadline {
-                reader.ring_at(deadline, now);
+                reader.arm_timer(deadline, now);
             }
             let turn = if reader.end.is_some() && self.direct.in_flight().is_empty() {
                 Turn::default()
@@ -323,9 +323,9 @@ impl Session {
                 unfinished = Unfinished::default();
             }
             self.work(turn);
-            let last_word = reader.end.as_ref().and_then(|end| self.last_word(end));
-            let is_over = last_word.is_some();
-            self.out.extend(last_word);
+            let closing_frame = reader.end.as_ref().and_then(|end| self.closing_frame(end));
+            let is_over = closing_frame.is_some();
+            self.out.extend(closing_frame);
             if reader.end.is_some() {
                 // From now on, responses must wake the session, so that it can end after the last
                 // response.
@@ -400,7 +400,7 @@ impl Session {
     }
 
     /// Returns the rejection to send before closing the connection, if any.
-    fn last_word(&self, end: &End) -> Option<Frame> {
+    fn closing_frame(&self, end: &End) -> Option<Frame> {
         let message = match end {
             End::Broken(error) if is_crowded(error) => {
                 self.ctx.metrics().connections_refused.raise();
@@ -664,8 +664,9 @@ fn is_gone(end: &End) -> bool {
     matches!(end, End::Broken(FrameError::Io(_)))
 }
 
-/// Detects a stalled frame. A frame is stalled if [`LOOKS`] consecutive checks find buffered bytes
-/// and no frame completes in between. Detection takes 1 to 1.5 times the frame timeout.
+/// Detects a stalled frame. A frame is stalled if [`STALLED_CHECKS_MAX`] consecutive checks find
+/// buffered bytes and no frame completes in between. Detection takes 1 to 1.5 times the frame
+/// timeout.
 #[derive(Debug, Default)]
 struct Unfinished {
     seen: u32,
@@ -673,7 +674,7 @@ struct Unfinished {
 }
 
 /// The connection is closed after this many checks find the same incomplete frame.
-const LOOKS: u32 = 3;
+const STALLED_CHECKS_MAX: u32 = 3;
 
 impl Unfinished {
     fn look(&mut self, reader: &mut Reader, now: Ticks) {
@@ -683,12 +684,12 @@ impl Unfinished {
             self.seen += 1;
             self.next_check = None;
         }
-        if self.seen >= LOOKS {
+        if self.seen >= STALLED_CHECKS_MAX {
             reader.end = Some(End::Unfinished);
             return;
         }
         let at = self.next_check.unwrap_or(Ticks(now.0 + ticks_in(reader.frame_check).max(1)));
         self.next_check = Some(at);
-        reader.ring_at(at, now);
+        reader.arm_timer(at, now);
     }
 }

@@ -76,7 +76,7 @@ async fn serve_dialogue(mut dialogue: Dialogue<'_>, is_reserved: bool) {
     let place = ctx.text.take();
     let spoken = match place {
         Some(_) => dialogue.run().await,
-        None => dialogue.turn_away(FULL_OF_TEXT, ctx.config.patience.linger).await,
+        None => dialogue.reject(FULL_OF_TEXT, ctx.config.patience.linger).await,
     };
     if let Some(first) = log_end(spoken) {
         drop(place);
@@ -88,7 +88,7 @@ async fn serve_dialogue(mut dialogue: Dialogue<'_>, is_reserved: bool) {
 /// line, and as long again for the client to close.
 pub async fn refuse(ctx: &Arc<Ctx>, stream: Stream, why: &str, patience: Duration) {
     let mut dialogue = Dialogue::new(ctx, stream);
-    if log_end(dialogue.turn_away(why, patience).await).is_some() {
+    if log_end(dialogue.reject(why, patience).await).is_some() {
         ctx.metrics().connections_refused.raise();
         http::refuse(ctx, dialogue.stream, "503 Service Unavailable", why).await;
     }
@@ -113,13 +113,13 @@ impl<'a> Dialogue<'a> {
         Self { ctx, stream, received, is_eof, is_shell, is_typed: false, lines, caller, token }
     }
 
-    async fn turn_away(&mut self, why: &str, patience: Duration) -> io::Result<Protocol> {
+    async fn reject(&mut self, why: &str, patience: Duration) -> io::Result<Protocol> {
         match within(patience, self.first_line()).await {
             Ok(First::Http) => return Ok(Protocol::Http(std::mem::take(&mut self.received))),
             Ok(First::Line(_)) | Err(_) => {}
         }
         self.ctx.metrics().connections_refused.raise();
-        self.say(&format!("ERR RESOURCE_EXHAUSTED {why}\n")).await?;
+        self.write_text(&format!("ERR RESOURCE_EXHAUSTED {why}\n")).await?;
         linger(&mut self.stream, patience).await;
         Ok(Protocol::Text)
     }
@@ -130,12 +130,12 @@ impl<'a> Dialogue<'a> {
                 First::Http => return Ok(Protocol::Http(std::mem::take(&mut self.received))),
                 First::Line(Next::Line(line)) => line,
                 First::Line(Next::Nothing) if self.is_typed && !self.is_eof => {
-                    self.say("ERR DEADLINE_EXCEEDED closing this idle connection\n").await?;
+                    self.write_text("ERR DEADLINE_EXCEEDED closing this idle connection\n").await?;
                     break;
                 }
                 First::Line(Next::Nothing) => break,
                 First::Line(Next::TooLong) => {
-                    self.say(&format!(
+                    self.write_text(&format!(
                         "ERR LINE_TOO_LONG a line must not exceed {LINE_BYTES_MAX} bytes\n"
                     ))
                     .await?;
@@ -156,7 +156,7 @@ impl<'a> Dialogue<'a> {
     async fn answer(&mut self, line: &[u8]) -> io::Result<After> {
         let Some(text) = lines::text(line) else {
             self.ctx.metrics().connections_noise.raise();
-            self.say("ERR INVALID_ARGUMENT this is not a line of text\n").await?;
+            self.write_text("ERR INVALID_ARGUMENT this is not a line of text\n").await?;
             return Ok(After::End);
         };
         if text.is_empty() {
@@ -166,20 +166,22 @@ impl<'a> Dialogue<'a> {
         self.lines += 1;
         self.ctx.metrics().text_commands.raise();
         if protocol_detection::is_http(text.as_bytes()) {
-            self.say("ERR INVALID_ARGUMENT an HTTP request must be the first line\n").await?;
+            self.write_text("ERR INVALID_ARGUMENT an HTTP request must be the first line\n")
+                .await?;
             return Ok(After::End);
         }
         let command = command::parse(&text);
         if let Ok(command) = &command
             && let Err(refusal) = self.check(command).await
         {
-            self.say(&format!("ERR {} {}\n", refusal.code.as_str(), refusal.message)).await?;
+            self.write_text(&format!("ERR {} {}\n", refusal.code.as_str(), refusal.message))
+                .await?;
             self.prompt().await?;
             return Ok(After::Go);
         }
         let answer = match command {
             Ok(Command::Auth(_)) => "OK\n".into(),
-            Ok(Command::Quit) => return self.say("OK\n").await.map(|()| After::End),
+            Ok(Command::Quit) => return self.write_text("OK\n").await.map(|()| After::End),
             Ok(Command::Shell) => {
                 self.is_shell = true;
                 "raftq, read-only; type help for the commands, quit to exit\nOK\n".into()
@@ -187,7 +189,7 @@ impl<'a> Dialogue<'a> {
             Ok(command) => responses::answer(self.ctx, command).await,
             Err(fault) => format!("ERR INVALID_ARGUMENT {fault}\n"),
         };
-        self.say(&answer).await?;
+        self.write_text(&answer).await?;
         self.prompt().await?;
         Ok(if self.lines < LINES_MAX { After::Go } else { After::End })
     }
@@ -215,10 +217,10 @@ impl<'a> Dialogue<'a> {
         let view = self.ctx.shared.view.load();
         let role = if view.leads { "leader" } else { "follower" };
         let prompt = format!("n{}[{role}]> ", view.node);
-        self.say(&prompt).await
+        self.write_text(&prompt).await
     }
 
-    async fn say(&mut self, text: &str) -> io::Result<()> {
+    async fn write_text(&mut self, text: &str) -> io::Result<()> {
         within(self.ctx.config.patience.write, async {
             self.stream.write_all(text.as_bytes()).await?;
             self.stream.flush().await

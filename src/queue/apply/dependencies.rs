@@ -33,13 +33,13 @@ impl Machine {
 
     /// Validates a new job's prerequisites and batch. If a prerequisite is missing, `entry` shows
     /// whether it is unknown or part of a cycle.
-    pub(in crate::queue) fn tie(
+    pub(in crate::queue) fn resolve_prerequisites(
         &mut self,
         new: &NewJob,
         options: &Options,
         entry: &EntryJobs<'_>,
     ) -> Result<Prerequisites, SubmitOutcome> {
-        let mut tie = Prerequisites::default();
+        let mut resolved = Prerequisites::default();
         // After a retry, the job must still wait for its incomplete prerequisites.
         let remembers = self.level >= Level::ORDERING && options.if_failed() != AfterFailed::Run;
         let mut missed = 0;
@@ -48,20 +48,20 @@ impl Machine {
             let Some(status) = status else { return Err(unknown(new.id, *id, entry)) };
             match status {
                 Status::Pending | Status::Running if is_planted(Bug::AfterIgnored) => {}
-                Status::Pending | Status::Running => tie.waits |= 1 << bit,
+                Status::Pending | Status::Running => resolved.waits |= 1 << bit,
                 Status::Completed => {}
                 Status::Failed | Status::Cancelled if self.stopping.get(*id).is_some() => {
-                    tie.waits |= 1 << bit
+                    resolved.waits |= 1 << bit
                 }
                 Status::Failed | Status::Cancelled => {
-                    tie.lost = tie.lost.or(Some((*id, status)));
+                    resolved.lost = resolved.lost.or(Some((*id, status)));
                     missed |= u64::from(remembers) << bit;
                 }
             }
         }
-        let unfinished = tie.waits;
-        tie.waits |= missed;
-        let Some(callback) = options.batch else { return Ok(tie) };
+        let unfinished = resolved.waits;
+        resolved.waits |= missed;
+        let Some(callback) = options.batch else { return Ok(resolved) };
         let job = self.jobs.get(&callback).filter(|_| !self.is_hidden(callback));
         let job = job.ok_or(SubmitOutcome::Untied(Untied::NoBatch(callback)))?;
         let members = job.members().ok_or(SubmitOutcome::Untied(Untied::NotABatch(callback)))?;
@@ -69,7 +69,7 @@ impl Machine {
             return Err(SubmitOutcome::Untied(Untied::BatchEnded(callback)));
         }
         match self.waiter_among(callback, options.after.as_slice(), unfinished) {
-            Ok(None) => Ok(tie),
+            Ok(None) => Ok(resolved),
             Ok(Some(id)) => Err(SubmitOutcome::Invalid(cycle_of_member(new.id, callback, id))),
             Err(TooMany) => Err(SubmitOutcome::Invalid(format!(
                 "more than {CYCLE_JOBS_MAX} jobs are waiting for batch {callback} to finish, so a \
@@ -80,17 +80,17 @@ impl Machine {
 
     /// Counts a new job in its batch. If a prerequisite has failed, applies the job's failure
     /// policy.
-    pub(in crate::queue) fn tied(
+    pub(in crate::queue) fn link_prerequisites(
         &mut self,
         id: JobId,
-        tie: Prerequisites,
+        resolved: Prerequisites,
         events: &mut Vec<Event>,
     ) {
         let Some(job) = self.jobs.get(&id) else { return };
         let (batch, policy) = (job.batch(), job.options().if_failed());
         let counted = u64::from(!is_planted(Bug::BatchEarly));
         self.count_member(batch, |members| members.open += counted);
-        if let Some((other, status)) = tie.lost {
+        if let Some((other, status)) = resolved.lost {
             self.decide(id, policy, other, status, events);
         }
     }
@@ -209,20 +209,26 @@ impl Machine {
         let keeps_waiting =
             |id| status != Status::Completed && self.was_retried_since(id, job, order);
         if !keeps_waiting(first.1) {
-            return self.hear(first.1, job, status, events);
+            return self.notify_dependent(first.1, job, status, events);
         }
         // The first dependent keeps waiting, so it stays in the index. Continue from the last
         // dependent instead, and use `below` as the cursor.
         let (place, last) = self.dependencies.last_waiting(job, below).unwrap_or(first);
         if !keeps_waiting(last) {
-            return self.hear(last, job, status, events);
+            return self.notify_dependent(last, job, status, events);
         }
         self.dependencies.strike(order);
         self.dependencies.note(order, Due::Ended { job, status, below: place });
     }
 
     /// Notifies a job that one of its prerequisites has finished.
-    fn hear(&mut self, id: JobId, other: JobId, status: Status, events: &mut Vec<Event>) {
+    fn notify_dependent(
+        &mut self,
+        id: JobId,
+        other: JobId,
+        status: Status,
+        events: &mut Vec<Event>,
+    ) {
         let Some(job) = self.jobs.get(&id) else { return };
         let options = job.options();
         let policy = options.if_failed();

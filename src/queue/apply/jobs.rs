@@ -111,10 +111,11 @@ impl Machine {
             return SubmitOutcome::Draining;
         }
         let tied = options.filter(|options| options.is_tied());
-        let tie = match tied.map(|options| self.tie(new, options, entry)).transpose() {
-            Ok(tie) => tie,
-            Err(refused) => return refused,
-        };
+        let resolved =
+            match tied.map(|options| self.resolve_prerequisites(new, options, entry)).transpose() {
+                Ok(resolved) => resolved,
+                Err(refused) => return refused,
+            };
         // The new job can no longer be rejected, so it is now safe to cancel the old jobs.
         for old in replaced.into_iter().flatten() {
             let reason = format!("replaced by job {}", new.id);
@@ -134,7 +135,7 @@ impl Machine {
             kind,
             run: None,
             ending: None,
-            extra: options.map(|options| Arc::new(self.extra_of(options, tie))),
+            extra: options.map(|options| Arc::new(self.extra_of(options, resolved))),
         };
         if job.group().is_some() {
             self.share_extra(&mut job);
@@ -146,21 +147,21 @@ impl Machine {
         if options.is_some() && may_be_blocked || self.stopping.get(new.id).is_some() {
             self.update_block(new.id);
         }
-        if let Some(tie) = tie {
-            self.tied(new.id, tie, events);
+        if let Some(resolved) = resolved {
+            self.link_prerequisites(new.id, resolved, events);
         }
         SubmitOutcome::Created
     }
 
     /// Builds a new job's `Extra`, converting its options to absolute times.
-    fn extra_of(&self, options: &Arc<Options>, tie: Option<Prerequisites>) -> Extra {
+    fn extra_of(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
         let held_ms = options.start_ms(self.now).filter(|at| *at > self.now);
         let begins = held_ms.unwrap_or(self.now).0;
         Extra {
             held_ms,
             expires_ms: options.ttl_ms.map(|ttl| Millis(begins.saturating_add(ttl))),
             options: Some(Arc::clone(options)),
-            waits: tie.map_or(0, |tie| tie.waits),
+            waits: resolved.map_or(0, |resolved| resolved.waits),
             members: options.hold.then(Box::default),
             ..Extra::default()
         }

@@ -88,7 +88,7 @@ impl<T: Clone> Calling<T> {
     pub fn new(nodes: u64, seed: u64) -> Self {
         Self {
             nodes,
-            cluster: acquaint(nodes, seed),
+            cluster: known_cluster(nodes, seed),
             flights: BTreeMap::new(),
             next: 1,
             done: Vec::new(),
@@ -97,7 +97,7 @@ impl<T: Clone> Calling<T> {
 
     /// Forgets everything about the cluster except its nodes.
     pub fn meet_anew(&mut self, seed: u64) {
-        self.cluster = acquaint(self.nodes, seed);
+        self.cluster = known_cluster(self.nodes, seed);
     }
 
     pub fn begin(&mut self, tag: T, request: Request, now: u64, timeout: Duration, began: u64) {
@@ -273,7 +273,7 @@ impl<T: Clone> Calling<T> {
     }
 }
 
-fn acquaint(nodes: u64, seed: u64) -> Cluster {
+fn known_cluster(nodes: u64, seed: u64) -> Cluster {
     Cluster::new((1..=nodes).map(|id| addr_of(NodeId(id))), seed)
 }
 

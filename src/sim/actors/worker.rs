@@ -60,7 +60,7 @@ struct Home {
     node: NodeId,
     is_ready: bool,
     /// The term of the last leader announcement that the worker received.
-    told_term: Term,
+    announced_term: Term,
     /// Notices from the replica that the worker has not processed.
     notices: Vec<Notice>,
     /// An incarnation that the replica does not know yet.
@@ -168,7 +168,7 @@ impl Worker {
         home.notices.extend(notices);
         if let Some(view) = view {
             home.is_ready = view.ready;
-            if view.ready && std::mem::replace(&mut home.told_term, view.term) != view.term {
+            if view.ready && std::mem::replace(&mut home.announced_term, view.term) != view.term {
                 home.notices.push(Notice::Leader);
             }
         }

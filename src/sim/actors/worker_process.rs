@@ -215,7 +215,7 @@ impl Commands {
         loop {
             for input in inputs.drain(..) {
                 self.legacy.conduct.hears(&input, self.supervisor.incarnation(), Moment(now));
-                self.supervisor.hear(input, Moment(now));
+                self.supervisor.handle_input(input, Moment(now));
             }
             for action in self.supervisor.step(Moment(now)) {
                 self.legacy.conduct.does(&action, Moment(now))?;

@@ -14,7 +14,7 @@ use crate::jobs::output_limit::output_limit;
 use crate::jobs::queue_rules::in_words;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::guard::command_output::{EVENTS_MAX, End, Output, Way};
+use crate::worker::guard::command_output::{EVENTS_MAX, End, Output, OutputChannels};
 use crate::worker::guard::launch::{LaunchError, Launcher, cut_text};
 use crate::worker::guard::leftover_processes::{Ended, end_leftovers};
 use crate::worker::guard::output_excerpt::{Excerpt, Kept};
@@ -32,7 +32,7 @@ const DRAIN: Duration = Duration::from_millis(100);
 const DRAIN_STEP: Duration = Duration::from_millis(5);
 
 /// Runs a command that is already in the table, and reports its start and exit.
-pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, way: &Way) {
+pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, channels: &OutputChannels) {
     let fence = start.fence;
     let mut unfit = None;
     let verdict = match launcher.launch(start, table) {
@@ -42,15 +42,15 @@ pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, way: &Way)
                 table.lock().limit(fence, Moment::now().after(timeout), kill_after);
                 // While commands run, the guard's loop finds a later deadline by itself.
                 if timeout <= TICK {
-                    way.bell.ring();
+                    channels.notifier.wake();
                 }
             }
             // Nothing waits for this event, so a short command reports its start with its exit.
             let started = Event::Started { fence, pid: pid.as_raw_pid().cast_unsigned() };
-            if let Err(error) = way.events.defer(&started, EVENTS_MAX) {
+            if let Err(error) = channels.events.defer(&started, EVENTS_MAX) {
                 log::debug!("cannot write to the node: {error}");
             }
-            attend(start, pid, output, table, way)
+            supervise(start, pid, output, table, channels)
         }
         Err(LaunchError::Impossible(error)) => Verdict::failed(error),
         Err(LaunchError::Unfit(why)) => {
@@ -58,21 +58,21 @@ pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, way: &Way)
             Verdict::failed(why)
         }
     };
-    way.outputs.close(fence, Moment::now()).iter().for_each(|seen| way.tell(seen));
+    channels.outputs.close(fence, Moment::now()).iter().for_each(|seen| channels.tell(seen));
     let taken = {
         let mut table = table.lock();
         let taken = table.taken(fence);
         table.close(fence);
         taken
     };
-    way.tell(&match unfit {
+    channels.tell(&match unfit {
         Some(why) if taken.is_none() => Event::Unfit { fence, why },
         Some(_) | None => ended(fence, verdict, taken, start.timeout_ms.unwrap_or_default()),
     });
     let mut table = table.lock();
     table.threads -= 1;
     if table.is_closing && table.threads == 0 {
-        way.bell.ring();
+        channels.notifier.wake();
     }
 }
 
@@ -94,10 +94,16 @@ fn ended(fence: Fence, mut verdict: Verdict, taken: Option<KillReason>, timeout_
 }
 
 /// Supervises a command until its process, its process group and its orphans have all exited.
-fn attend(start: &Start, group: Pid, pipes: Pipes, table: &Shared, way: &Way) -> Verdict {
+fn supervise(
+    start: &Start,
+    group: Pid,
+    pipes: Pipes,
+    table: &Shared,
+    channels: &OutputChannels,
+) -> Verdict {
     let fence = start.fence;
     let limit = output_limit(start.keep_output);
-    let mut output = Output { pipes, excerpt: Excerpt::new(limit), way };
+    let mut output = Output { pipes, excerpt: Excerpt::new(limit), channels };
     output.read_until(&End::of(group));
     let left = end_leftovers(fence, &mut output, table);
     let status = table.lock().reap(fence, group);
@@ -109,14 +115,14 @@ fn attend(start: &Start, group: Pid, pipes: Pipes, table: &Shared, way: &Way) ->
     // If all of the node's processes were signalled, an unfinished background process may have
     // died.
     let signal = table.lock().orphan_signal(fence);
-    let verdict = match signal.filter(|_| verdict.completed && way.bell.await_signal()) {
+    let verdict = match signal.filter(|_| verdict.completed && channels.notifier.await_signal()) {
         Some(signal) => Verdict::failed(format!("{} in the background", killed_by(signal))),
         None => verdict,
     };
     let Kept { output, layout, is_cut } = output.excerpt.finish(verdict.completed);
     let verdict = Verdict { output, layout, output_cut: is_cut, ..verdict }.fitted(limit);
     if was_asked_to_end(&verdict) && table.lock().taken(fence).is_none() {
-        way.bell.await_signal();
+        channels.notifier.await_signal();
     }
     add_leftovers(&left, fence, verdict)
 }

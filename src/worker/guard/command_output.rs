@@ -23,14 +23,14 @@ pub(super) const EVENTS_MAX: usize = 256;
 const END_STEP: Duration = Duration::from_millis(20);
 
 /// The channels that carry a command's output and events to the node.
-pub(in crate::worker) struct Way {
+pub(in crate::worker) struct OutputChannels {
     pub(super) sink: Sink,
     pub(in crate::worker) outputs: Outputs,
     pub(super) events: FrameWriter,
-    pub(super) bell: WakeupSender,
+    pub(super) notifier: WakeupSender,
 }
 
-impl Way {
+impl OutputChannels {
     /// Sends an event, or drops it if the queue is full.
     fn offer(&self, event: &Event) {
         if !self.events.offer(event, EVENTS_MAX).unwrap_or(false) {
@@ -67,7 +67,7 @@ impl End {
 pub(in crate::worker) struct Output<'a> {
     pub(super) pipes: Pipes,
     pub(super) excerpt: Excerpt,
-    pub(super) way: &'a Way,
+    pub(super) channels: &'a OutputChannels,
 }
 
 impl Output<'_> {
@@ -125,7 +125,7 @@ impl Output<'_> {
         self.pipes.read(|stream, bytes| {
             self.excerpt.push(stream, bytes);
             // Never block the command. If a response is dropped, the node retries.
-            self.way.sink.push(bytes).iter().for_each(|seen| self.way.offer(seen));
+            self.channels.sink.push(bytes).iter().for_each(|seen| self.channels.offer(seen));
         });
     }
 }

@@ -59,7 +59,7 @@ impl LaunchError {
 
 /// The settings that a guard applies to every command's process.
 pub(super) struct Launcher {
-    around: Surroundings,
+    surroundings: Surroundings,
     /// The guard's number, for the process mark.
     guard: u64,
     inherited: Vec<c_uint>,
@@ -70,11 +70,11 @@ pub(super) struct Launcher {
 
 impl Launcher {
     /// The guard must have installed all its signal handlers before this call.
-    pub(super) fn new(around: Surroundings) -> io::Result<Self> {
+    pub(super) fn new(surroundings: Surroundings) -> io::Result<Self> {
         let score = fs::read_to_string(OsStr::from_bytes(OOM_FILE.to_bytes())).unwrap_or_default();
         let is_lower = score.trim().parse::<i32>().is_ok_and(|score| score < OOM_SCORE);
         Ok(Self {
-            around,
+            surroundings,
             guard: proc::own_number(),
             inherited: inherited_descriptors()?,
             signals: signals_to_reset(),
@@ -97,9 +97,9 @@ impl Launcher {
             return Err(LaunchError::Impossible("cannot start an empty command".into()));
         };
         let program = cut_text(program, PROGRAM_BYTES_QUOTED);
-        let found = self.around.of(start);
+        let found = self.surroundings.of(start);
         let cannot_start = |error: &io::Error| {
-            let reason = reason_in(error, &start.argv, &found, self.around.user.is_some());
+            let reason = reason_in(error, &start.argv, &found, self.surroundings.user.is_some());
             format!("cannot start '{program}': {reason}")
         };
         let (Spawned { pid, failure }, pipes) = match self.spawn(start, &found, table) {
@@ -135,7 +135,7 @@ impl Launcher {
             cannot_start(&error)
         };
         let is_its_own = matches!(step, Step::Chdir | Step::Exec);
-        Err(LaunchError::new(is_its_own && !is_for_now(errno.raw_os_error()), text))
+        Err(LaunchError::new(is_its_own && !is_transient(errno.raw_os_error()), text))
     }
 
     /// Creates the process and its output pipes. Returns `None` if the command was killed during
@@ -157,10 +157,10 @@ impl Launcher {
             env.map(|(name, value)| c_string([name.as_bytes(), value.as_bytes()].join(&b'=')));
         let env = env.collect::<io::Result<Vec<_>>>()?;
         let dir = c_string(found.dir.as_os_str().as_bytes())?;
-        let user = self.around.user.as_ref().map(User::credentials).transpose()?;
+        let user = self.surroundings.user.as_ref().map(User::credentials).transpose()?;
         // Without a mark, a process is identified by its environment.
         let mut limits = vec![Mark { guard: self.guard, fence: start.fence }.limit()];
-        limits.extend(self.around.open_files.map(open_files_limit));
+        limits.extend(self.surroundings.open_files.map(open_files_limit));
         // The write ends are dropped on return, so that the pipes can reach EOF.
         let (pipes, stdout, stderr) = Pipes::open()?;
         let stdin =
@@ -205,14 +205,19 @@ fn in_memory(bytes: &[u8]) -> io::Result<File> {
 
 /// Returns whether an `exec` error is temporary or specific to this host. Such an error comes from
 /// a resource limit, or from a program file that is open for writing.
-fn is_for_now(number: i32) -> bool {
+fn is_transient(number: i32) -> bool {
     let passing = [Errno::EAGAIN, Errno::ENOMEM, Errno::EMFILE, Errno::ENFILE, Errno::ETXTBSY];
     passing.contains(&Errno::from_raw(number))
 }
 
 /// Describes a launch error, with advice if the cause can be found.
-fn reason_in(error: &io::Error, argv: &[String], found: &Environment, is_anothers: bool) -> String {
-    let place = Place { folder: &folder_of(found), path: found.path(), is_anothers };
+fn reason_in(
+    error: &io::Error,
+    argv: &[String],
+    found: &Environment,
+    runs_as_other_user: bool,
+) -> String {
+    let place = Place { folder: &folder_of(found), path: found.path(), runs_as_other_user };
     match explain(error, argv, place) {
         Some(why) => format!("{error}: {why}"),
         None => reason(error, argv),

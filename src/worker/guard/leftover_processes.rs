@@ -19,7 +19,7 @@ pub const LINGER: Duration = Duration::from_secs(5);
 pub const LINGER_GRACE: Duration = Duration::from_secs(1);
 
 /// Interval between checks for live processes and for kill orders.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of processes listed in the message. The message only counts the remaining
 /// processes.
@@ -64,32 +64,32 @@ pub(super) fn end_leftovers(fence: Fence, output: &mut Output<'_>, table: &Share
         let left = table.left_by(fence);
         let Some(first) = left.first().copied() else { return ended };
         let mut living = Ended::living(&left);
-        let mut look_at = Moment::now().after(LOOK);
-        let haste = table.lock().haste(fence);
-        if haste != Urgency::None {
+        let mut look_at = Moment::now().after(POLL_INTERVAL);
+        let urgency = table.lock().urgency(fence);
+        if urgency != Urgency::None {
             let is_new = |pid: &Pid| asked.insert(pid.as_raw_pid());
             let new: Vec<Pid> = left.iter().copied().filter(is_new).collect();
-            table.ask_each(fence, &new);
+            table.terminate_each(fence, &new);
         }
         let first = End::of(first);
-        while haste != Urgency::Killed
-            && !output.step(Some(&first), Some(LOOK))
-            && table.lock().haste(fence) == haste
+        while urgency != Urgency::Killed
+            && !output.step(Some(&first), Some(POLL_INTERVAL))
+            && table.lock().urgency(fence) == urgency
         {
             let now = Moment::now();
-            if haste == Urgency::None && look_at <= now {
+            if urgency == Urgency::None && look_at <= now {
                 living = Ended::living(&left);
-                look_at = now.after(LOOK);
+                look_at = now.after(POLL_INTERVAL);
             }
-            if haste == Urgency::None && ask_at <= now {
+            if urgency == Urgency::None && ask_at <= now {
                 table.lock().ask(fence, now.after(LINGER_GRACE));
             }
         }
         // These processes were alive just before the signal, and may have exited since.
-        if table.lock().haste(fence) != Urgency::None {
+        if table.lock().urgency(fence) != Urgency::None {
             ended.0.extend(living.0);
         }
-        if haste == Urgency::Killed {
+        if urgency == Urgency::Killed {
             return ended;
         }
     }

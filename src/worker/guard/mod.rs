@@ -35,13 +35,13 @@ use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::frame_writer::FrameWriter;
-use crate::worker::guard::command_output::{EVENTS_MAX, Way};
+use crate::worker::guard::command_output::{EVENTS_MAX, OutputChannels};
 use crate::worker::guard::environment::Surroundings;
 use crate::worker::guard::launch::Launcher;
 use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::thread_pool::ThreadPool;
-use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, hang};
+use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, wakeup_channel};
 use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start};
 use crate::worker::huge_pages;
 use crate::worker::proc;
@@ -83,8 +83,8 @@ const READ_BYTES: usize = 64 << 10;
 ///
 /// This implements a hidden subcommand that only a node runs. It logs to the node's stderr.
 #[must_use]
-pub fn guard_main(around: Surroundings) -> i32 {
-    match guard(around) {
+pub fn guard_main(surroundings: Surroundings) -> i32 {
+    match guard(surroundings) {
         Ok(()) => 0,
         Err(error) => {
             log::error!("the guard is exiting: {error}");
@@ -93,23 +93,23 @@ pub fn guard_main(around: Surroundings) -> i32 {
     }
 }
 
-fn guard(mut around: Surroundings) -> io::Result<()> {
+fn guard(mut surroundings: Surroundings) -> io::Result<()> {
     // The guard may have been started under another name, which `pkill raftq` would not match.
     if let Err(error) = set_name(NAME) {
         log::debug!("cannot set the guard's process name: {error}");
     }
-    let (bell, ringing) = detach()?;
+    let (notifier, wakeup_receiver) = detach()?;
     let mut orders = File::from(stdin().try_clone_to_owned()?);
-    around.defaults.command_env.extend(piped_variables::receive(&mut orders)?);
-    let launcher = Arc::new(Launcher::new(around)?);
+    surroundings.defaults.command_env.extend(piped_variables::receive(&mut orders)?);
+    let launcher = Arc::new(Launcher::new(surroundings)?);
     let events = FrameWriter::spawn(stdout().try_clone_to_owned()?, "guard-events")?;
     let mut guard = Guard {
         table: Shared::default(),
         outputs: Outputs::default(),
         threads: ThreadPool::default(),
         events,
-        bell,
-        ringing,
+        notifier,
+        wakeup_receiver,
         is_signalled: false,
         lease: None,
         tick_at: None,
@@ -128,7 +128,7 @@ fn guard(mut around: Surroundings) -> io::Result<()> {
 /// channel, which also receives stop signals.
 fn detach() -> io::Result<(WakeupSender, WakeupReceiver)> {
     // The node handles stop signals. The guard exits only when its pipe closes.
-    let bell = hang()?;
+    let notifier = wakeup_channel()?;
     // A new session keeps a terminal from stopping the commands. The session also lets the node
     // find a dead guard's descendants.
     if let Err(error) = setsid() {
@@ -137,7 +137,7 @@ fn detach() -> io::Result<(WakeupSender, WakeupReceiver)> {
     set_child_subreaper(Some(getpid()))?;
     // With huge pages, a command that prints a lot would double the guard's memory.
     huge_pages::turn_off();
-    Ok(bell)
+    Ok(notifier)
 }
 
 struct Guard {
@@ -145,8 +145,8 @@ struct Guard {
     outputs: Outputs,
     threads: ThreadPool,
     events: FrameWriter,
-    bell: WakeupSender,
-    ringing: WakeupReceiver,
+    notifier: WakeupSender,
+    wakeup_receiver: WakeupReceiver,
     /// A signal has arrived and has not been reported yet.
     is_signalled: bool,
     /// The lease deadline. `None` if no lease has arrived yet or the lease has expired.
@@ -162,13 +162,13 @@ impl Guard {
     fn serve(&mut self, mut orders: File) -> io::Result<()> {
         let mut chunk = vec![0; READ_BYTES];
         loop {
-            self.tell_of_signals();
+            self.report_signals();
             let wake_at = self.handle_timers(Moment::now());
             let [has_orders, has_rung] =
-                await_readable([orders.as_fd(), self.ringing.as_fd()], wake_at)?;
+                await_readable([orders.as_fd(), self.wakeup_receiver.as_fd()], wake_at)?;
             if has_rung {
-                self.is_signalled |= self.ringing.heed();
-                self.tell_of_signals();
+                self.is_signalled |= self.wakeup_receiver.drain_wakeups();
+                self.report_signals();
             }
             if !has_orders {
                 self.events.flush();
@@ -202,10 +202,10 @@ impl Guard {
     }
 
     /// Reports a stop signal to the node. If the queue is full, a later call retries.
-    fn tell_of_signals(&mut self) {
+    fn report_signals(&mut self) {
         if self.is_signalled && self.offer(&Event::Signalled, EVENTS_MAX) {
             self.is_signalled = false;
-            self.bell.told(Moment::now());
+            self.notifier.signal_reported(Moment::now());
         }
     }
 
@@ -275,13 +275,14 @@ impl Guard {
             }
         }
         self.tick_at.get_or_insert_with(|| Moment::now().after(TICK));
-        let (table, events, bell) = (self.table.clone(), self.events.clone(), self.bell.clone());
+        let (table, events, notifier) =
+            (self.table.clone(), self.events.clone(), self.notifier.clone());
         let outputs = self.outputs.clone();
         let sink = outputs.open(fence, start.job, start.attempt);
         let launcher = Arc::clone(&self.launcher);
         let spawned = self.threads.run(move || {
-            let way = Way { sink, outputs, events, bell };
-            command::run(&start, &launcher, &table, &way);
+            let channels = OutputChannels { sink, outputs, events, notifier };
+            command::run(&start, &launcher, &table, &channels);
         });
         spawned.or_else(|error| self.no_thread(fence, &error))
     }
@@ -317,10 +318,10 @@ impl Guard {
             }
             // The last command thread rings when it has finished.
             let scan_at = Moment::now().after(END_STEP);
-            if let Err(error) = await_readable([self.ringing.as_fd()], Some(scan_at)) {
+            if let Err(error) = await_readable([self.wakeup_receiver.as_fd()], Some(scan_at)) {
                 log::debug!("cannot wait for the last commands: {error}");
             }
-            self.ringing.heed();
+            self.wakeup_receiver.drain_wakeups();
         }
     }
 }

@@ -31,7 +31,7 @@ const ENDED_MAX: usize = 64;
 
 /// Maximum number of waiting reads per command. Beyond this limit, the oldest read gets an empty
 /// response.
-const LOOKS_MAX: usize = 256;
+const PENDING_READS_MAX: usize = 256;
 
 /// A shared count of the bytes reserved from `LIVE_OUTPUT_TOTAL_BYTES`.
 #[derive(Clone, Debug, Default)]
@@ -117,7 +117,7 @@ struct Printed {
     over: bool,
     /// Whether the output has ever been read.
     was_seen: bool,
-    looks: VecDeque<Look>,
+    pending_reads: VecDeque<Look>,
 }
 
 impl Printed {
@@ -133,12 +133,13 @@ impl Printed {
 
     /// Removes the reads that can be served now, and returns their responses.
     fn answers(&mut self) -> Vec<Event> {
-        if self.looks.is_empty() {
+        if self.pending_reads.is_empty() {
             return Vec::new();
         }
         let (over, end) = (self.over, self.ring.end);
-        let (ready, waiting) = self.looks.drain(..).partition(|look| over || look.from < end);
-        self.looks = waiting;
+        let (ready, waiting) =
+            self.pending_reads.drain(..).partition(|look| over || look.from < end);
+        self.pending_reads = waiting;
         let ready: VecDeque<Look> = ready;
         ready.iter().map(|look| self.seen(look)).collect()
     }
@@ -151,9 +152,13 @@ impl Printed {
             return Some(self.seen(&look));
         }
         // Drop the reads whose deadline has passed.
-        self.looks.retain(|waiting| waiting.until > now);
-        let oldest = if self.looks.len() < LOOKS_MAX { None } else { self.looks.pop_front() };
-        self.looks.push_back(look);
+        self.pending_reads.retain(|waiting| waiting.until > now);
+        let oldest = if self.pending_reads.len() < PENDING_READS_MAX {
+            None
+        } else {
+            self.pending_reads.pop_front()
+        };
+        self.pending_reads.push_back(look);
         oldest.map(|oldest| self.seen(&oldest))
     }
 }
@@ -197,8 +202,8 @@ impl Outputs {
 
     pub(in crate::worker) fn open(&self, fence: Fence, job: JobId, attempt: u32) -> Sink {
         let ring = Ring::new(self.taken.clone());
-        let (over, was_seen, looks) = (false, false, VecDeque::new());
-        let printed = Printed { job, attempt, ring, over, was_seen, looks };
+        let (over, was_seen, pending_reads) = (false, false, VecDeque::new());
+        let printed = Printed { job, attempt, ring, over, was_seen, pending_reads };
         let sink = Sink(Arc::new(Mutex::new(printed)));
         self.lock().by_fence.insert(fence, sink.clone());
         sink
@@ -350,7 +355,7 @@ mod tests {
     fn finished_outputs_and_pending_reads_are_bounded() {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1);
-        for ticket in 0..LOOKS_MAX as u64 {
+        for ticket in 0..PENDING_READS_MAX as u64 {
             assert_eq!(outputs.look(look(ticket, 0), Moment(0)), None);
         }
         assert_eq!(piece(outputs.look(look(999, 0), Moment(0))), (0, 0, Bytes::new(), false));

@@ -18,7 +18,7 @@ use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::spawn::PidSlot;
 use crate::worker::proc::{self, Stat};
-use crate::worker::supervisor::signalled_commands::asking_signal;
+use crate::worker::supervisor::signalled_commands::stop_signal;
 
 /// Minimum time between two warnings about a denied signal. Every sweep signals an orphan again.
 const DENIAL_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,9 +50,9 @@ impl Shared {
 
     /// Sends `SIGTERM` to processes that have left the command's group. [`ProcessTable::ask`] does
     /// not signal those processes.
-    pub(super) fn ask_each(&self, fence: Fence, left: &[Pid]) {
+    pub(super) fn terminate_each(&self, fence: Fence, left: &[Pid]) {
         if !left.is_empty() {
-            self.lock().ask_each(fence, left);
+            self.lock().terminate_each(fence, left);
         }
     }
 
@@ -283,7 +283,7 @@ impl ProcessTable {
         }
     }
 
-    pub(super) fn haste(&self, fence: Fence) -> Urgency {
+    pub(super) fn urgency(&self, fence: Fence) -> Urgency {
         match self.commands.get(&fence) {
             Some(Command { is_asked: false, .. }) => Urgency::None,
             Some(Command { kill_at: Some(_), .. }) => Urgency::Asked,
@@ -318,9 +318,9 @@ impl ProcessTable {
     }
 
     /// Kills the matching commands immediately.
-    fn take_all(&mut self, why: KillReason, is_meant: impl Fn(Fence, Process) -> bool) {
+    fn take_all(&mut self, why: KillReason, is_selected: impl Fn(Fence, Process) -> bool) {
         for (_, command) in
-            self.commands.iter_mut().filter(|(fence, it)| is_meant(**fence, it.process))
+            self.commands.iter_mut().filter(|(fence, it)| is_selected(**fence, it.process))
         {
             command.taken.get_or_insert(why);
             command.kill();
@@ -385,8 +385,8 @@ impl ProcessTable {
     fn sweep(&mut self, which: Which, children: &[Pid]) -> usize {
         let starting = self.is_starting();
         let orphans = self.orphans(children);
-        let meant = orphans.iter().filter(|(pid, _)| self.is_meant(which, *pid, starting));
-        meant.map(|(pid, stat)| signal_orphan(*pid, *stat, Signal::KILL)).count()
+        let selected = orphans.iter().filter(|(pid, _)| self.is_selected(which, *pid, starting));
+        selected.map(|(pid, stat)| signal_orphan(*pid, *stat, Signal::KILL)).count()
     }
 
     fn left_by(&mut self, fence: Fence, children: &[Pid]) -> Vec<Pid> {
@@ -404,7 +404,7 @@ impl ProcessTable {
         left
     }
 
-    fn ask_each(&mut self, fence: Fence, left: &[Pid]) {
+    fn terminate_each(&mut self, fence: Fence, left: &[Pid]) {
         let group = self.commands.get(&fence).and_then(|command| command.process.group());
         for (pid, stat) in self.orphans(left) {
             if Some(stat.group) != group.map(Pid::as_raw_pid) {
@@ -431,7 +431,7 @@ impl ProcessTable {
             if !stat.zombie {
                 orphans.push((pid, stat));
             } else {
-                self.bury(pid, stat, !starting);
+                self.handle_zombie(pid, stat, !starting);
             }
         }
         orphans
@@ -439,11 +439,11 @@ impl ProcessTable {
 
     /// Records the signal if an external stop signal killed an orphan. Reaps the orphan if
     /// `may_reap` is set.
-    fn bury(&mut self, pid: Pid, stat: Stat, may_reap: bool) {
+    fn handle_zombie(&mut self, pid: Pid, stat: Stat, may_reap: bool) {
         let mut options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
         options.set(WaitIdOptions::NOWAIT, !may_reap);
         let Ok(Some(end)) = waitid(WaitId::Pid(pid), options) else { return };
-        let Some(signal) = asking_signal(end.exit_status(), end.terminating_signal()) else {
+        let Some(signal) = stop_signal(end.exit_status(), end.terminating_signal()) else {
             return;
         };
         let is_owner = |command: &&mut Command| {
@@ -465,7 +465,7 @@ impl ProcessTable {
         })
     }
 
-    fn is_meant(&self, which: Which, pid: Pid, starting: bool) -> bool {
+    fn is_selected(&self, which: Which, pid: Pid, starting: bool) -> bool {
         match which {
             Which::All => true,
             Which::Of(fence) => proc::fence_of(pid) == Some(fence),

@@ -36,21 +36,21 @@ pub(super) struct Place<'a> {
     /// The search path for bare names.
     pub(super) path: &'a OsStr,
     /// Commands run as another user. The advice must not reveal files that this user cannot see.
-    pub(super) is_anothers: bool,
+    pub(super) runs_as_other_user: bool,
 }
 
 /// Returns the likely cause of a launch error, if it can be determined.
 pub(super) fn explain(error: &io::Error, argv: &[String], place: Place<'_>) -> Option<String> {
     let program = argv.first()?;
     let errno = Errno::from_raw(error.raw_os_error()?);
-    if place.is_anothers {
-        return meant(program, argv).filter(|_| NOWHERE.contains(&errno));
+    if place.runs_as_other_user {
+        return suggestion(program, argv).filter(|_| NOWHERE.contains(&errno));
     }
     match (errno, place.find(program)) {
         // The file exists, so its interpreter or loader is missing.
         (Errno::ENOENT, Some(file)) => missing_interpreter(&file),
         (errno, None) if NOWHERE.contains(&errno) => {
-            Some(meant(program, argv).unwrap_or_else(|| place.nowhere(program)))
+            Some(suggestion(program, argv).unwrap_or_else(|| place.not_found_message(program)))
         }
         (Errno::ENOEXEC, Some(file)) => Some(no_program(&file)),
         (Errno::EACCES, Some(file)) => not_allowed(&file),
@@ -70,7 +70,7 @@ impl Place<'_> {
     }
 
     /// Describes where a program was searched for.
-    fn nowhere(self, program: &str) -> String {
+    fn not_found_message(self, program: &str) -> String {
         match program.contains('/') {
             true if program.starts_with('/') => "there is no such file on this host".into(),
             true => format!("the path is relative to {}", self.folder.display()),
@@ -80,7 +80,7 @@ impl Place<'_> {
 }
 
 /// Guesses what the user meant when the named program does not exist.
-fn meant(program: &str, argv: &[String]) -> Option<String> {
+fn suggestion(program: &str, argv: &[String]) -> Option<String> {
     if program.ends_with('\r') {
         return Some("its name ends with a carriage return (a Windows line ending)".into());
     }
@@ -189,7 +189,7 @@ mod tests {
                 error = command.output().unwrap_err();
             }
             let path = OsStr::new("/bin:/usr/bin");
-            let place = Place { folder: &self.0, path, is_anothers: false };
+            let place = Place { folder: &self.0, path, runs_as_other_user: false };
             explain(&error, &argv, place).unwrap_or_default()
         }
     }

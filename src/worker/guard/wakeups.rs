@@ -24,14 +24,14 @@ const SIGNAL_RECENT: Duration = Duration::from_secs(1);
 
 /// The sending side. Clones share the channel.
 #[derive(Clone, Debug)]
-pub(super) struct WakeupSender(Arc<Rope>);
+pub(super) struct WakeupSender(Arc<SenderState>);
 
 #[derive(Debug)]
-struct Rope {
+struct SenderState {
     end: UnixStream,
     /// When a signal was last reported to the node.
-    told: Mutex<Option<Moment>>,
-    telling: Condvar,
+    signal_reported: Mutex<Option<Moment>>,
+    on_report: Condvar,
 }
 
 /// The receiving side, owned by the guard's loop.
@@ -43,7 +43,7 @@ pub(super) struct WakeupReceiver {
 
 /// Creates the wakeup channel. After this call, stop signals wake the loop instead of killing the
 /// process.
-pub(super) fn hang() -> io::Result<(WakeupSender, WakeupReceiver)> {
+pub(super) fn wakeup_channel() -> io::Result<(WakeupSender, WakeupReceiver)> {
     let (stream, end) = UnixStream::pair()?;
     stream.set_nonblocking(true)?;
     end.set_nonblocking(true)?;
@@ -54,13 +54,13 @@ pub(super) fn hang() -> io::Result<(WakeupSender, WakeupReceiver)> {
         signal_hook::flag::register(signal, Arc::clone(&signalled))?;
         signal_hook::low_level::pipe::register(signal, end.try_clone()?)?;
     }
-    let rope = Rope { end, told: Mutex::default(), telling: Condvar::new() };
-    Ok((WakeupSender(Arc::new(rope)), WakeupReceiver { stream, signalled }))
+    let state = SenderState { end, signal_reported: Mutex::default(), on_report: Condvar::new() };
+    Ok((WakeupSender(Arc::new(state)), WakeupReceiver { stream, signalled }))
 }
 
 impl WakeupSender {
     /// Wakes the guard's loop. If the socket is full, a wakeup is already pending.
-    pub(super) fn ring(&self) {
+    pub(super) fn wake(&self) {
         if let Err(error) = (&self.0.end).write(&[0])
             && error.kind() != ErrorKind::WouldBlock
         {
@@ -70,27 +70,28 @@ impl WakeupSender {
 
     /// Records that a signal was reported to the node, and wakes the threads waiting for that
     /// report.
-    pub(super) fn told(&self, now: Moment) {
-        *self.0.told.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
-        self.0.telling.notify_all();
+    pub(super) fn signal_reported(&self, now: Moment) {
+        *self.0.signal_reported.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+        self.0.on_report.notify_all();
     }
 
     /// Waits briefly for the guard to report a signal to the node. Returns `false` on timeout.
     pub(super) fn await_signal(&self) -> bool {
-        let told = self.0.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_untold = |told: &mut Option<Moment>| {
-            told.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
+        let signal_reported = self.0.signal_reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_unreported = |signal_reported: &mut Option<Moment>| {
+            signal_reported.is_none_or(|at| at.after(SIGNAL_RECENT) < Moment::now())
         };
-        let waited = self.0.telling.wait_timeout_while(told, SIGNAL_TIMEOUT, is_untold);
+        let waited =
+            self.0.on_report.wait_timeout_while(signal_reported, SIGNAL_TIMEOUT, is_unreported);
         !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 }
 
 impl WakeupReceiver {
     /// Drains the wakeups. Returns whether a signal has arrived since the last call.
-    pub(super) fn heed(&mut self) -> bool {
-        let mut rings = [0; 64];
-        while self.stream.read(&mut rings).is_ok_and(|count| count > 0) {}
+    pub(super) fn drain_wakeups(&mut self) -> bool {
+        let mut buffer = [0; 64];
+        while self.stream.read(&mut buffer).is_ok_and(|count| count > 0) {}
         self.signalled.swap(false, Ordering::Relaxed)
     }
 }

@@ -11,7 +11,7 @@ use crate::worker::supervisor::signalled_commands::PATIENCE;
 use crate::worker::supervisor::{Attempt, NO_LEASE, Stage, Supervisor};
 
 impl Supervisor {
-    pub(super) fn hear_guard(&mut self, event: Event, now: Moment) {
+    pub(super) fn handle_guard_event(&mut self, event: Event, now: Moment) {
         self.guard.heard();
         match event {
             Event::Started { fence, pid } => {

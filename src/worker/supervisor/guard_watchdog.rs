@@ -6,11 +6,11 @@ use crate::client::worker_protocol::backoff::backoff;
 use crate::worker::clock::Moment;
 
 /// Interval between pings.
-const ASK_EVERY: Duration = Duration::from_millis(400);
+const PING_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Replaces `ASK_EVERY` while the worker has no jobs and the guard has answered. Lease renewals are
-/// more frequent than this, and serve as the pings.
-const ASK_IDLE_EVERY: Duration = Duration::from_secs(2);
+/// Replaces `PING_INTERVAL` while the worker has no jobs and the guard has answered. Lease renewals
+/// are more frequent than this, and serve as the pings.
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The guard may miss this many consecutive pings, which amounts to 10 s of silence. A live guard
 /// on an overloaded host can be nearly that slow.
@@ -100,7 +100,7 @@ impl GuardWatchdog {
     /// Counts an idle worker's lease renewal as a ping, unless a ping is outstanding.
     pub(super) fn renewed(&mut self, now: Moment) {
         if let State::Up { ask_at, unanswered: unanswered @ 0, .. } = &mut self.state {
-            (*ask_at, *unanswered) = (now.after(ASK_EVERY), 1);
+            (*ask_at, *unanswered) = (now.after(PING_INTERVAL), 1);
         }
     }
 
@@ -115,7 +115,7 @@ impl GuardWatchdog {
         match &mut self.state {
             State::Up { ask_at, unanswered, .. } => {
                 let max = if is_ending() { UNANSWERED_ENDING_MAX } else { UNANSWERED_MAX };
-                *ask_at = now.after(ASK_EVERY);
+                *ask_at = now.after(PING_INTERVAL);
                 *unanswered += 1;
                 Some(if *unanswered > max { Due::Kill } else { Due::Ask })
             }
@@ -130,7 +130,7 @@ impl GuardWatchdog {
     pub(in crate::worker) fn wake_at(&self, is_idle: bool) -> Option<Moment> {
         match self.state {
             State::Up { ask_at, unanswered: 0, has_spoken: true } if is_idle => {
-                Some(ask_at.after(ASK_IDLE_EVERY.saturating_sub(ASK_EVERY)))
+                Some(ask_at.after(IDLE_PING_INTERVAL.saturating_sub(PING_INTERVAL)))
             }
             State::Up { ask_at: at, .. } | State::Down { retry_at: at } => Some(at),
             State::Killed | State::Starting => None,

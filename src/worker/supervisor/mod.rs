@@ -176,11 +176,11 @@ impl Supervisor {
         }
     }
 
-    pub(crate) fn hear(&mut self, input: Input, now: Moment) {
+    pub(crate) fn handle_input(&mut self, input: Input, now: Moment) {
         match input {
             Input::Answer(ask, answer) => self.protocol.heard(ask, answer, now),
             Input::Notice(notice) => self.follow(notice, now),
-            Input::Guard(event) => self.hear_guard(event, now),
+            Input::Guard(event) => self.handle_guard_event(event, now),
             Input::NotStarted(fence, verdict) => self.ended(fence, verdict, now),
             Input::GuardStarted => self.guard.started(now),
             Input::GuardGone(how) => self.lose_guard(&how, now),

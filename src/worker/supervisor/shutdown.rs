@@ -13,8 +13,8 @@ use crate::worker::supervisor::{Action, Stage, Supervisor};
 const CLEANUP_MIN: Duration = Duration::from_millis(500);
 
 /// A node reserves a tenth of its grace period for releasing jobs, but at most one second.
-const TELLING_PART: u32 = 10;
-const TELLING_MAX: Duration = Duration::from_secs(1);
+const RELEASE_PART: u32 = 10;
+const RELEASE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long commands may take to exit after `SIGKILL`.
 const GONE_TIME: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ impl Stop {
             let term = self.began.after(self.grace);
             return (term, term.after(kill_after.unwrap_or(KILL_GRACE)));
         }
-        let all = (self.grace - (self.grace / TELLING_PART).min(TELLING_MAX)).max(CLEANUP_MIN);
+        let all = (self.grace - (self.grace / RELEASE_PART).min(RELEASE_TIME_MAX)).max(CLEANUP_MIN);
         let cleanup = kill_after.unwrap_or((self.grace / 2).clamp(CLEANUP_MIN, KILL_GRACE));
         (self.began.after(all.saturating_sub(cleanup)), self.began.after(all))
     }

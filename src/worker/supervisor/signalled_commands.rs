@@ -10,7 +10,7 @@ use crate::worker::clock::Moment;
 pub(in crate::worker) const PATIENCE: Duration = Duration::from_millis(500);
 
 /// The stop signals: `SIGHUP`, `SIGINT`, `SIGTERM`.
-const ASKING: [i32; 3] = [1, 2, 15];
+const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
 
 /// When a signal kills a shell's child, the shell exits with this value plus the signal number.
 const SHELL_SIGNAL_BASE: i32 = 128;
@@ -44,13 +44,13 @@ impl Signalled {
 pub fn was_asked_to_end(verdict: &Verdict) -> bool {
     let error = verdict.error.as_deref().and_then(|error| error.strip_prefix(KILLED_BY));
     let signal = error.and_then(|number| number.split(' ').next()?.parse().ok());
-    !verdict.completed && asking_signal(verdict.exit_code, signal).is_some()
+    !verdict.completed && stop_signal(verdict.exit_code, signal).is_some()
 }
 
 /// Derives the stop signal from an exit code or a terminating signal.
-pub(in crate::worker) fn asking_signal(exit_code: Option<i32>, signal: Option<i32>) -> Option<i32> {
+pub(in crate::worker) fn stop_signal(exit_code: Option<i32>, signal: Option<i32>) -> Option<i32> {
     let signal = exit_code.map_or(signal, |code| code.checked_sub(SHELL_SIGNAL_BASE));
-    signal.filter(|signal| ASKING.contains(signal))
+    signal.filter(|signal| STOP_SIGNALS.contains(signal))
 }
 
 /// The error starts with this text if a signal killed the command. The signal number follows.

@@ -20,8 +20,10 @@ fn working(source: Source) -> Supervisor {
     let (incarnation, now) = (Incarnation(1), Moment(0));
     let mut worker = Supervisor::new(profile, None, incarnation, None, 1, now);
     worker.step(now);
-    worker
-        .hear(Input::Answer(Ask::Register { incarnation, sent: now }, Ok(Reply::Registered)), now);
+    worker.handle_input(
+        Input::Answer(Ask::Register { incarnation, sent: now }, Ok(Reply::Registered)),
+        now,
+    );
     worker.protocol.receive(Assignment {
         id: JobId([1; 16]),
         queue: QueueName::default(),
@@ -51,7 +53,7 @@ fn when(worker: &mut Supervisor, freezes_at: u64, wanted: fn(&Action) -> bool) -
             if now.0 < freezes_at
                 && let Action::Order(Order::Lease { until }) = action
             {
-                worker.hear(Input::Guard(Event::Leased { until }), now);
+                worker.handle_input(Input::Guard(Event::Leased { until }), now);
             }
         }
     }
@@ -69,7 +71,7 @@ fn frozen_guard_is_killed_before_its_jobs_go_to_others_and_one_that_answers_is_n
 fn stop_without_a_leader_does_not_wait_for_a_cleanup_that_is_over() {
     let mut worker = working(Source::LongPoll);
     worker.attempts.values_mut().for_each(|it| it.kill_after = Some(Duration::from_secs(3600)));
-    worker.hear(Input::Stop(Duration::from_secs(10)), Moment(0));
+    worker.handle_input(Input::Stop(Duration::from_secs(10)), Moment(0));
     worker.ended(Fence(7), Verdict::failed("no".into()), Moment(0));
     let ends = |action: &Action| matches!(action, Action::Order(Order::Stop));
     assert_eq!(when(&mut worker, u64::MAX, ends), Some(16_000));
