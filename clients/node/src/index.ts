@@ -1,4 +1,4 @@
-// Typed background tasks on raftq. The manual is docs/node.md.
+// Typed background tasks on raftq. The manual is docs/nodejs.md.
 
 export { App } from './app.js';
 export type { Applied } from './apply.js';
