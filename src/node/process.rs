@@ -543,7 +543,7 @@ fn auth(config: &Config, requires_token: bool) -> Result<Auth, String> {
         Trust { local: config.trust_local, remote: config.insecure, metrics: config.open_metrics };
     if requires_token && config.insecure {
         log::warn!(
-            "--insecure admits callers from other hosts without a token, even with --require-token"
+            "--require-token overrides --insecure: other hosts may use plain text, but need a token"
         );
     }
     let job_tokens = other_user(config).map(|_| JobTokens::new()).transpose();
