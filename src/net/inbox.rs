@@ -488,8 +488,9 @@ impl Inbox {
     }
 }
 
-/// Lets a program that embeds the network layer intercept messages, without blocking. It exists only
-/// for compatibility: a node installs no runner, so all of its messages pass through the lanes.
+/// Lets a program that embeds the network layer intercept messages, without blocking. It exists
+/// only for compatibility: a node installs no runner, so all of its messages pass through the
+/// lanes.
 pub trait InlineRunner: Debug + Send + Sync {
     /// Returns `None` if the message was handled.
     fn peer(&self, event: PeerEvent) -> Option<PeerEvent>;

@@ -60,8 +60,8 @@ const PARSERS_MAX: usize = 2;
 static PARSERS: LazyLock<(Sender<()>, Receiver<()>)> =
     LazyLock::new(|| channel::bounded(PARSERS_MAX));
 
-/// Limits the JSON values in all long lists of jobs that are in progress. A value takes at least two
-/// bytes of a body, so any one request fits.
+/// Limits the JSON values in all long lists of jobs that are in progress. A value takes at least
+/// two bytes of a body, so any one request fits.
 static PARSED_VALUES: LazyLock<Budget> = LazyLock::new(|| Budget::new(BODY_BYTES_MAX / 2));
 
 /// A permit to parse a large body.

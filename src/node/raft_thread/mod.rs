@@ -1,5 +1,5 @@
-//! The Raft thread, which alone owns the replica. Each turn of its loop receives inputs from bounded
-//! channels, steps the replica, and dispatches the output.
+//! The Raft thread, which alone owns the replica. Each turn of its loop receives inputs from
+//! bounded channels, steps the replica, and dispatches the output.
 
 mod dispatch;
 mod receive;

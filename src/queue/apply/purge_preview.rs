@@ -10,8 +10,9 @@ use crate::types::{Millis, QueueName};
 const STEPS_MAX: usize = 16_384;
 
 impl Machine {
-    /// Returns how many completed, cancelled and failed jobs these changes would purge at `now`, and
-    /// whether counting stopped early. This may take seconds, so call it outside the Raft thread.
+    /// Returns how many completed, cancelled and failed jobs these changes would purge at `now`,
+    /// and whether counting stopped early. This may take seconds, so call it outside the Raft
+    /// thread.
     pub(crate) fn preview_purge(
         &self,
         now: Millis,

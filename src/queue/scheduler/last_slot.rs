@@ -23,8 +23,8 @@ const WORKERS_MAX: usize = 1024;
 /// Maximum number of suitable workers, of their jobs, and of rival classes to examine for one lane.
 const EXAMINED_MAX: usize = 64;
 
-/// No slot is reserved behind attempts that have run for this long. Handlers do not report that they
-/// wait for another job, and that job may need the slot.
+/// No slot is reserved behind attempts that have run for this long. Handlers do not report that
+/// they wait for another job, and that job may need the slot.
 const AWAITED_ATTEMPT_MS_MAX: u64 = 300_000;
 
 /// How far the log clock may fall behind while a slot may be reserved.
@@ -57,7 +57,8 @@ impl<'a> LastSlots<'a> {
         Self { machine, alive, known: BTreeMap::new() }
     }
 
-    /// Returns the job for which an unordered group withholds its last slot from the jobs of `lane`.
+    /// Returns the job for which an unordered group withholds its last slot from the jobs of
+    /// `lane`.
     ///
     /// Only the first group of a line reserves a slot. The other groups keep working until their
     /// turn comes, and a round skips at most one group for each such line.
