@@ -7,10 +7,8 @@
 mod admin;
 mod batch;
 mod batch_cancel;
-#[cfg(feature = "server")]
-pub(crate) mod blocked_retries;
 pub mod blocking;
-mod bulk;
+pub(crate) mod bulk;
 pub mod call;
 #[expect(clippy::module_inception, reason = "the file is named for the module's main type")]
 pub mod client;
@@ -32,7 +30,6 @@ pub mod moment;
 pub mod output;
 pub(crate) mod poll_interval;
 pub mod reads;
-mod retry_order;
 #[cfg(feature = "json")]
 pub(crate) mod task;
 pub(crate) mod wait;

@@ -17,7 +17,7 @@ use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::Session;
-use crate::client::blocked_retries::Outline;
+use crate::client::bulk::Outline;
 use crate::format::display::{counted_jobs, quote};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;

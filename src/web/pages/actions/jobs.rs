@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::client::blocked_retries::Outline;
+use crate::client::bulk::Outline;
 use crate::jobs::job::Status;
 use crate::net::replica_queries;
 use crate::queue::job::Job;

@@ -1,17 +1,24 @@
 //! Cancels, retries, starts or purges any number of jobs as one operation.
 
+#[cfg(feature = "server")]
+mod blocked_retries;
+mod retry_order;
+
 use std::time::Duration;
 
+use crate::client::bulk::retry_order::retry_order;
 use crate::client::call::request_info::describe;
 use crate::client::client::{Client, misplaced};
 use crate::client::error::{Error, Story};
 use crate::client::job::new_id;
-use crate::client::retry_order::retry_order;
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::job::JobView;
 use crate::jobs::options::Options;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
+
+#[cfg(feature = "server")]
+pub(crate) use crate::client::bulk::blocked_retries::Outline;
 
 /// Jobs that are fetched at once. Each may have a large output.
 const FETCHED_MAX: usize = 128;
@@ -127,7 +134,7 @@ impl Client {
     }
 
     /// Fetches jobs, and returns what `keep` takes from each job that exists.
-    pub(super) async fn fetch_each<T>(
+    async fn fetch_each<T>(
         &self,
         ids: &[JobId],
         keep: impl Fn(JobView) -> T,
