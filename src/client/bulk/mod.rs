@@ -12,7 +12,7 @@ use crate::client::client::{Client, misplaced};
 use crate::client::error::{Error, Story};
 use crate::client::job::new_id;
 use crate::jobs::bulk::{Action, OperationId};
-use crate::jobs::job::JobView;
+use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_JOBS_MAX};
@@ -92,7 +92,9 @@ impl Client {
     async fn change_in_one_entry(&self, action: Action, ids: &[JobId]) -> Result<Results, Error> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other response is expected")]
         match self.ask(action.request(ids.to_vec())).await? {
-            Reply::Cancelled(results) => Ok(results.into_iter().map(|it| it.map(drop)).collect()),
+            Reply::Cancelled(results) => {
+                Ok(results.into_iter().map(|it| it.and_then(check_cancelled)).collect())
+            }
             Reply::Retried(results) | Reply::Purged(results) => Ok(results),
             _ => Err(misplaced()),
         }
@@ -145,6 +147,13 @@ impl Client {
             found.extend(jobs.into_iter().map(|job| job.ok().map(&keep)));
         }
         Ok(found)
+    }
+}
+
+fn check_cancelled(status: Status) -> Result<(), Refusal> {
+    match status == Status::Cancelled {
+        true => Ok(()),
+        false => Err(Refusal::failed_precondition(format!("the job is {}", status.as_str()))),
     }
 }
 

@@ -251,7 +251,10 @@ fn cancel_reports_already_finished_jobs() {
     let output = node_that_ends_jobs_as(Status::Cancelled).raftq(&["cancel", &id]);
     assert_eq!((output.status.code(), stdout(&output)), (Some(0), format!("{id}  cancelled\n")));
     let output = node_that_ends_jobs_as(Status::Completed).raftq(&["cancel", &id]);
-    assert_eq!((output.status.code(), stdout(&output)), (Some(1), format!("{id}  completed\n")));
+    assert_eq!(
+        (output.status.code(), stdout(&output)),
+        (Some(1), format!("{id}  not cancelled\n"))
+    );
 }
 
 #[test]
