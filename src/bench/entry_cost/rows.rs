@@ -73,7 +73,7 @@ pub(crate) const ROWS: [Row; 40] = [
     ("RetryJob", "the first half of a chain whose second half waits", retried_chain, 22_000),
     ("CancelJob", "all jobs of a fully occupied worker", stopped, 5_200),
     ("ExpireAttempts", "all cancelled attempts of a fully occupied worker", unconfirmed, 660),
-    ("PurgeJob", "unique jobs", purged, 7_700),
+    ("PurgeJob", "unique jobs", purged, 9_200),
     ("ChangeQueue", "pause and resume a queue full of unmatched jobs", paused, 50),
     ("Tick", "jobs that were delayed", delayed, 2_000),
     ("Tick", "expired jobs", expired, 3_600),

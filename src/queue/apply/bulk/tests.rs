@@ -1,4 +1,4 @@
-use fastrand::Rng;
+//! Tests of bulk operations.
 
 use super::*;
 use crate::jobs::bulk::OperationId;
@@ -7,13 +7,20 @@ use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob, Serves, Status};
 use crate::jobs::options::{Options, Tags};
 use crate::queue::codec;
+use crate::queue::digest::Fold;
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::snapshot::restore::Restore;
 use crate::types::{Incarnation, Index, Level, Millis, WorkerId};
 
 /// Returns an id whose order is unrelated to `number`.
 fn id(number: u64) -> JobId {
-    JobId(Rng::with_seed(number).u128(..).to_be_bytes())
+    JobId(Fold::new(0).u64(number).finish().to_be_bytes())
+}
+
+/// Returns a pseudorandom number below `end`, and advances the seed.
+fn draw(seed: &mut u64, end: u64) -> u64 {
+    *seed += 1;
+    (Fold::new(1).u64(*seed).finish() % u128::from(end)).try_into().unwrap()
 }
 
 fn apply(machine: &mut Machine, command: Command) -> Outcome {
@@ -72,16 +79,21 @@ fn finish(machine: &mut Machine) {
 #[test]
 fn result_equals_that_of_one_entry() {
     for seed in 0..3 {
-        let mut rng = Rng::with_seed(seed);
+        let mut rng = seed << 32;
         let (mut stepwise, all) = with_jobs(900, |number| {
-            let after_failed =
-                rng.choice([AfterFailed::Fail, AfterFailed::Cancel, AfterFailed::Run]);
+            let after_failed = [AfterFailed::Fail, AfterFailed::Cancel, AfterFailed::Run]
+                .into_iter()
+                .min_by_key(|_| draw(&mut rng, u64::MAX));
             let base = Options::default();
-            match (number, rng.u8(0..4)) {
+            match (number, draw(&mut rng, 4)) {
                 (0..8, _) => Options { hold: true, after_failed, ..base },
-                (_, 0) => Options { batch: Some(id(rng.u64(0..8))), ..base },
+                (_, 0) => Options { batch: Some(id(draw(&mut rng, 8))), ..base },
                 (_, 1) => Options { delay_ms: Some(5000), ..base },
-                _ => Options { after: JobIds::new([id(rng.u64(0..number))]), after_failed, ..base },
+                _ => Options {
+                    after: JobIds::new([id(draw(&mut rng, number))]),
+                    after_failed,
+                    ..base
+                },
             }
         });
         (0..8).for_each(|number| drop(apply(&mut stepwise, Command::CloseBatch(id(number)))));
@@ -96,11 +108,11 @@ fn result_equals_that_of_one_entry() {
         ];
         for (operation, (action, count, whole)) in (0..).zip(steps) {
             let (mut at_once, mut ids) = (stepwise.clone(), all.clone());
-            rng.shuffle(&mut ids);
+            ids.sort_by_cached_key(|_| draw(&mut rng, u64::MAX));
             ids.truncate(count);
             start(&mut stepwise, operation, action, &ids);
             finish(&mut stepwise);
-            rng.shuffle(&mut ids);
+            ids.reverse();
             apply(&mut at_once, whole(ids));
             finish(&mut at_once);
             for id in &all {

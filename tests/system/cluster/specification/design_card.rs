@@ -105,7 +105,7 @@ fn proposals_pass_through_a_crossbeam_channel_of_256() {
     assert!(matches!(proposals.recv_timeout(LONG), Ok(Ask::Submits { .. })));
     assert_eq!(
         files_with("src", ".set_inline("),
-        [Path::new(""); 0],
+        Vec::<&Path>::new(),
         "a hook bypasses the channel"
     );
 }
