@@ -14,6 +14,7 @@
 pub mod support;
 
 mod bench;
+mod bulk_changes;
 mod catching_up;
 mod exclusive;
 mod hostile;
@@ -21,5 +22,5 @@ mod limit;
 mod machine;
 mod net;
 mod overload;
-#[cfg(feature = "mimalloc")]
+mod oversized;
 mod trial;

@@ -25,7 +25,6 @@ mod job_tokens;
 mod launcher;
 mod memory;
 mod needs;
-mod oversized;
 mod proxies;
 mod python;
 mod service;
@@ -48,7 +47,6 @@ fn main() -> ExitCode {
     }
     // The longest tests start first.
     let tests = [
-        oversized::tests(),
         proxies::tests(),
         memory::tests(),
         browser::tests(),

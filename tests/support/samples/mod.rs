@@ -660,6 +660,7 @@ fn crons() -> Vec<(&'static str, u32, Any)> {
     ]
 }
 
+#[expect(clippy::too_many_lines, reason = "one sample per frame")]
 fn views() -> Vec<(&'static str, u32, Any)> {
     vec![
         ("LIST_WORKERS", 9, Any::Request(Request::ListWorkers)),

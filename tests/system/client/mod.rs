@@ -1,6 +1,5 @@
 //! The client library over real sockets, against scripted nodes and a real cluster.
 
-mod bulk;
 mod calls;
 mod examples;
 mod fan_in;

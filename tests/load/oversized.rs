@@ -6,34 +6,17 @@ use std::{fs, thread};
 
 use serde_json::{Value, json};
 
-use crate::needs::{Need, Test, tests};
+use crate::exclusive;
 use crate::support::certificates::{Process, assert_contains, exits};
 use crate::support::harness::{ALLOW_HUGE_PAGES, Cluster, until};
 use crate::support::http::{self, Answer};
 use crate::support::probe::{add_token, wait_listening};
-
-const PRLIMIT: Need = Need { what: "prlimit", probe: "prlimit --version" };
 
 const MEMORY_BYTES: usize = 512 << 20;
 const CONCURRENT: usize = 16;
 
 /// Just below the limit of a whole body.
 const VALUE_BYTES: usize = 6_000_000;
-
-pub(crate) fn tests() -> Vec<Test> {
-    tests! {
-        [PRLIMIT] => {
-            every_field_of_every_json_route_is_bounded,
-            forms_are_bounded,
-            dense_lists_of_jobs_share_a_budget,
-            the_largest_valid_requests_are_accepted,
-        }
-        [] => {
-            the_role_is_checked_before_the_body_is_read,
-            batch_lines_are_bounded,
-        }
-    }
-}
 
 struct CappedNode {
     process: Process,
@@ -145,7 +128,9 @@ fn oversized_values() -> [String; 5] {
     ]
 }
 
+#[test]
 fn every_field_of_every_json_route_is_bounded() {
+    let _machine = exclusive::machine();
     let (node, values) = (CappedNode::start(), oversized_values());
     let mut seen = BTreeSet::new();
     for Route { method, path, templates } in json_routes(node.cluster.addr(1)) {
@@ -172,7 +157,9 @@ fn every_field_of_every_json_route_is_bounded() {
     node.assert_up();
 }
 
+#[test]
 fn forms_are_bounded() {
+    let _machine = exclusive::machine();
     let node = CappedNode::start();
     let (text, rows) = ("x".repeat(VALUE_BYTES), list(r#"{"id":7}"#, 2_000_000));
     let starts = ["", "do=", "back=", "ask=drain&queue=", "all=retry&filter=", "do=submit&line="];
@@ -189,7 +176,9 @@ fn forms_are_bounded() {
 }
 
 /// Each job is small enough to be parsed, but all requests together do not fit into memory.
+#[test]
 fn dense_lists_of_jobs_share_a_budget() {
+    let _machine = exclusive::machine();
     let node = CappedNode::start();
     let job = format!(r#"{{"command":{}}}"#, list(r#""a""#, 20_000));
     let body = format!(r#"{{"jobs":{}}}"#, list(&job, VALUE_BYTES));
@@ -197,7 +186,9 @@ fn dense_lists_of_jobs_share_a_budget() {
     node.assert_up();
 }
 
+#[test]
 fn the_largest_valid_requests_are_accepted() {
+    let _machine = exclusive::machine();
     let node = CappedNode::start();
     let escaped = |bytes| "\u{1}".repeat(bytes);
     for mut job in [
@@ -219,7 +210,9 @@ fn the_largest_valid_requests_are_accepted() {
     assert_eq!(node.send("POST", "/api/v1/workers/a:report", &report.to_string()).status, 200);
 }
 
+#[test]
 fn the_role_is_checked_before_the_body_is_read() {
+    let _machine = exclusive::machine();
     let cluster = Cluster::start("role first", 1, &["--slots", "0"]);
     let addr = cluster.addr(1);
     let token = add_token(&cluster, "reader", &["--role", "reader"]);
@@ -236,7 +229,9 @@ fn the_role_is_checked_before_the_body_is_read() {
     }
 }
 
+#[test]
 fn batch_lines_are_bounded() {
+    let _machine = exclusive::machine();
     let cluster = Cluster::start("long lines", 1, &["--slots", "0"]);
     let file = cluster.dir().join("batch");
     for value in oversized_values() {

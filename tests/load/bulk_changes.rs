@@ -11,6 +11,7 @@ use raftq::blocking::Client;
 use raftq::{Code, JobId, Status, Worker};
 use serde_json::{Value, json};
 
+use crate::exclusive;
 use crate::support::harness::{Cluster, until};
 
 fn start(name: &str, nodes: usize) -> (Cluster, Client) {
@@ -60,6 +61,7 @@ fn through_leader_kill(
 fn cancel_and_retry_keep_order_through_leader_kills() {
     const GROUPS: u64 = 200;
     const JOBS: u64 = GROUPS + 10_000;
+    let _machine = exclusive::machine();
     let prerequisite = |number: u64| {
         (number > 3 * GROUPS && number.is_multiple_of(3)).then(|| number - GROUPS - 1)
     };
@@ -121,6 +123,7 @@ fn cancel_and_retry_keep_order_through_leader_kills() {
 
 #[test]
 fn each_id_gets_its_own_result() {
+    let _part = exclusive::part();
     let (cluster, client) = start("bulk results", 1);
     submit(&cluster, 1500, |_| json!({}));
     client.cancel(&[id(7)]).unwrap();
@@ -134,6 +137,7 @@ fn each_id_gets_its_own_result() {
 
 #[test]
 fn retry_of_all_skips_jobs_that_would_block_a_group() {
+    let _part = exclusive::part();
     let (cluster, client) = start("blocked retries", 1);
     submit(&cluster, 45, |number| match number {
         0 => json!({}),
