@@ -1,50 +1,35 @@
 //! A fake node with scripted responses, and helpers that run the CLI against it.
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
 use std::process::{Command, Output, Stdio};
-use std::sync::{Arc, Mutex};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use raftq::jobs::change::Position;
 use raftq::jobs::job::{Body, JobView, NewJob, Status};
 use raftq::jobs::output_layout::Layout;
-use raftq::types::{ClusterId, DirId, Fence, Index, JobId, Millis, NodeId, QueueName, WorkerId};
-use raftq::wire::frame::{BODY_BYTES_MAX, FrameCodec, PREAMBLE};
-use raftq::wire::hello::IN_FLIGHT_MAX;
-use raftq::wire::hello::Welcome;
+use raftq::types::{Fence, Index, JobId, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
-use tokio_util::codec::{Decoder, Encoder};
+
+use crate::support::scripted_node::{Node, Seen};
 
 pub(crate) const ID: JobId = JobId([0xab; 16]);
-
-/// Returns the response to a request, or `None` to close the connection.
-type Answer = dyn Fn(&Request) -> Option<Reply> + Send + Sync;
 
 /// A fake single-node cluster. Its threads run until the test process exits.
 pub(crate) struct FakeNode {
     pub(crate) addr: String,
-    /// Every request received, in order.
-    asked: Arc<Mutex<Vec<Request>>>,
+    seen: Seen,
 }
 
 impl FakeNode {
+    /// `answer` returns the response to a request, or `None` to close the connection.
     pub(crate) fn new(answer: impl Fn(&Request) -> Option<Reply> + Send + Sync + 'static) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let addr = listener.local_addr().unwrap().to_string();
-        let asked = Arc::new(Mutex::new(Vec::new()));
-        let answer: Arc<Answer> = Arc::new(answer);
-        let (own_addr, log) = (addr.clone(), Arc::clone(&asked));
-        let accept = move || {
-            for stream in listener.incoming() {
-                let (addr, log) = (own_addr.clone(), Arc::clone(&log));
-                let answer = Arc::clone(&answer);
-                let serve = move || serve(stream.unwrap(), &addr, &log, &*answer);
-                std::thread::Builder::new().name("fake session".into()).spawn(serve).unwrap();
-            }
-        };
-        std::thread::Builder::new().name("fake node".into()).spawn(accept).unwrap();
-        Self { addr, asked }
+        let node = Node::bind();
+        let addr = node.addr.clone();
+        let seen = node.serve(move |line, corr, request| match answer(&request) {
+            Some(reply) => line.reply(corr, reply),
+            None => line.close(),
+        });
+        Self { addr, seen }
     }
 
     pub(crate) fn raftq(&self, args: &[&str]) -> Output {
@@ -75,59 +60,7 @@ impl FakeNode {
     }
 
     pub(crate) fn asked(&self) -> Vec<Request> {
-        self.asked.lock().unwrap().clone()
-    }
-}
-
-/// Serves one connection until either side closes it.
-fn serve(mut stream: TcpStream, addr: &str, log: &Mutex<Vec<Request>>, answer: &Answer) {
-    let mut preamble = [0; PREAMBLE.len()];
-    if stream.read_exact(&mut preamble).is_err() {
-        return;
-    }
-    assert_eq!(preamble, PREAMBLE);
-    stream.write_all(&PREAMBLE).unwrap();
-    let mut codec = FrameCodec::new(BODY_BYTES_MAX);
-    let mut inbox = BytesMut::new();
-    let mut greeted = false;
-    loop {
-        while let Some(frame) = codec.decode(&mut inbox).unwrap() {
-            let reply = if greeted {
-                let request = Request::from_frame(&frame).unwrap();
-                log.lock().unwrap().push(request.clone());
-                let Some(reply) = answer(&request) else { return };
-                reply.to_frame(frame.corr)
-            } else {
-                greeted = true;
-                welcome(addr).to_frame(frame.corr)
-            };
-            let mut outbox = BytesMut::new();
-            codec.encode(reply, &mut outbox).unwrap();
-            if stream.write_all(&outbox).is_err() {
-                return;
-            }
-        }
-        let mut bytes = [0; 65536];
-        match stream.read(&mut bytes) {
-            Ok(0) | Err(_) => return,
-            Ok(count) => inbox.extend_from_slice(bytes.get(..count).unwrap()),
-        }
-    }
-}
-
-fn welcome(addr: &str) -> Welcome {
-    Welcome {
-        version: 1,
-        cluster: ClusterId([7; 16]),
-        node: NodeId(1),
-        dir: DirId([8; 16]),
-        leader: None,
-        nodes: vec![(NodeId(1), addr.into())],
-        frame_bytes_max: u32::try_from(BODY_BYTES_MAX).unwrap(),
-        in_flight_max: IN_FLIGHT_MAX,
-        level: raftq::types::Level::FIRST,
-        level_max: raftq::types::Level::NEWEST,
-        log: None,
+        self.seen.requests()
     }
 }
 
