@@ -153,3 +153,7 @@ pub(crate) fn advice_without_majority(data: &Path) -> String {
         data.display()
     )
 }
+
+pub(super) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

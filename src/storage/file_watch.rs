@@ -19,7 +19,7 @@ use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 use crate::storage::damage::DataFile;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, remove_if_present};
-use crate::storage::error::{OpenError, is_unreadable};
+use crate::storage::error::{OpenError, is_out_of_space, is_unreadable};
 use crate::storage::format::HEADER_BYTES;
 use crate::storage::identity::{self, Keeper, LOCK};
 use crate::storage::log::next_segment::Background;
@@ -86,7 +86,7 @@ impl Watch<Directory> for FileWatch {
                     return Ok(());
                 }
                 Err(error) if is_transient(&error) => {
-                    if error.kind() != ErrorKind::NotFound {
+                    if is_out_of_space(&error) {
                         self.free_space(&mut watched)?;
                     }
                     if (retry + 1).is_power_of_two() {
@@ -285,7 +285,7 @@ impl FileWatch {
         let value = work()?;
         self.alarm.damage().count_restored();
         log::warn!(
-            "{name} is repaired; a moved copy is out of date, so never start a node from it"
+            "{name} is repaired; if the directory was copied, never start a node from the copy"
         );
         Ok(value)
     }
@@ -324,5 +324,5 @@ fn find(path: &Path) -> io::Result<Option<Metadata>> {
 
 /// A retry writes a new file, so it does not rely on a sync that has failed.
 fn is_transient(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+    error.kind() == ErrorKind::NotFound || is_out_of_space(error)
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::msgpack::PackError;
 use crate::msgpack::unpack::{Structs, unpack};
 use crate::storage::disk::{Directory, Disk, DiskFile, read_up_to};
-use crate::storage::error::OpenError;
+use crate::storage::error::{OpenError, is_out_of_space};
 use crate::storage::permissions::{DIRECTORY_MODE, restrict_data_directory};
 use crate::types::{DirId, Level, NodeId};
 
@@ -151,12 +151,20 @@ impl<D: Disk> Keeper<D> {
 
     /// Durably records that the log has reached a segment. Call it after the segment's first record
     /// is synced, so that a power cut cannot look like a loss, and before it is acknowledged.
+    ///
+    /// On a full disk, a later call records the segment. The node must keep running on its
+    /// preallocated segments, so that it can drain its backlog.
     pub(crate) fn record_segment(&self, number: u64) -> io::Result<()> {
-        self.change(|identity| {
-            if number > identity.newest_segment() {
-                identity.newest_segment = Some(number);
-            }
-        })
+        let mut identity = self.identity();
+        if number <= identity.newest_segment() {
+            return Ok(());
+        }
+        let changed = Identity { newest_segment: Some(number), ..*identity };
+        match write_aside(&self.disk, &changed) {
+            Ok(file) => install(&self.disk, &file).map(|()| *identity = changed),
+            Err(error) if is_out_of_space(&error) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) fn disk(&self) -> &D {
@@ -301,11 +309,19 @@ pub fn mark<D: Disk>(disk: &D, identity: Identity, mark: Mark) -> Result<Identit
 }
 
 fn write<D: Disk>(disk: &D, identity: &Identity) -> io::Result<()> {
+    install(disk, &write_aside(disk, identity)?)
+}
+
+fn write_aside<D: Disk>(disk: &D, identity: &Identity) -> io::Result<D::File> {
     let body = rmp_serde::to_vec_named(identity).map_err(io::Error::other)?;
     let mut bytes = crc32fast::hash(&body).to_le_bytes().to_vec();
     bytes.extend(body);
     let file = disk.create(ASIDE)?;
     file.write_at(&bytes, 0)?;
+    Ok(file)
+}
+
+fn install<D: Disk>(disk: &D, file: &D::File) -> io::Result<()> {
     file.sync()?;
     disk.rename(ASIDE, NAME)?;
     disk.sync_dir()
@@ -330,4 +346,23 @@ pub fn load<D: Disk>(disk: &D) -> Result<Identity, OpenError> {
         return Err(OpenError::Version(format));
     }
     unpack(body, Structs::Either).map_err(unreadable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::disk::memory::{Fault, Memory};
+
+    #[test]
+    fn full_disk_postpones_recording_a_segment() {
+        let disk = Memory::default();
+        let keeper = Keeper::new(disk.clone(), make(&disk, NodeId(1)).unwrap());
+        for (full_from, recorded) in [(0, 0), (u64::MAX, 3)] {
+            disk.fail_at(full_from, Fault::Full);
+            keeper.record_segment(3).unwrap();
+            assert_eq!(load(&disk).unwrap().newest_segment(), recorded);
+        }
+        disk.fail_at(0, Fault::Io);
+        assert!(keeper.record_segment(4).is_err());
+    }
 }
