@@ -113,7 +113,17 @@ impl<'a, F: DiskFile> Writer<'a, F> {
         self.file.sync()
     }
 
+    /// Fails if another program has truncated the file. The next write would hide that behind a
+    /// hole, and the snapshot would then replace an intact log.
+    pub(super) fn check_length(&self) -> io::Result<()> {
+        if self.file.size()? < self.at {
+            return Err(io::Error::other("its file was truncated by another program"));
+        }
+        Ok(())
+    }
+
     fn flush(&mut self) -> io::Result<()> {
+        self.check_length()?;
         self.file.write_at(&self.buffer, self.at)?;
         self.at += self.buffer.len() as u64;
         self.buffer.clear();

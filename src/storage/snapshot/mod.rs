@@ -311,6 +311,7 @@ impl<D: Disk> Snapshots<D> {
         moving.settle(written.bytes);
         drop(moving);
         file.sync()?;
+        writer.check_length()?;
         self.disk.rename(UNFINISHED, &name_of(&written))?;
         self.disk.sync_dir()?;
         let bytes = written.bytes;

@@ -76,6 +76,22 @@ fn send(
 }
 
 #[test]
+fn file_that_is_truncated_while_written_is_not_installed() {
+    let disk = Memory::default();
+    let snapshots = Snapshots::open(&disk).unwrap();
+    let source = move |each: &mut dyn FnMut(&[u8]) -> bool| {
+        let file = disk.open("snap.tmp").unwrap();
+        while file.size().unwrap() == 0 {
+            assert!(each(&[7; 1 << 16]));
+        }
+        file.set_len(100).unwrap();
+    };
+    let error = snapshots.write(&meta(5), Box::new(source)).unwrap_err();
+    assert!(error.to_string().contains("truncated"), "{error}");
+    assert!(snapshots.newest().is_none());
+}
+
+#[test]
 fn damaged_head_yields_to_the_older_snapshot_only_if_the_log_reaches_back() {
     let disk = Memory::default();
     let snapshots = Snapshots::open(&disk).unwrap();
