@@ -380,11 +380,15 @@ fn real_nodes_are_found_and_ended_without_a_pid_file() {
     for id in 1..=3 {
         fs::remove_file(place.state().join(format!("node{id}/pid"))).unwrap();
     }
+    // A running node exits when it notices that its directory has moved.
+    let signal = |name| Command::new("kill").arg(name).args(place.nodes()).status().unwrap();
+    assert!(signal("-STOP").success());
     fs::rename(place.state(), place.dir.join("moved")).unwrap();
     let moved = real(&["clean"]).env("CLUSTER_DIR", place.dir.join("moved")).output().unwrap();
     assert_eq!(moved.status.code(), Some(1), "{}", said(&moved));
     assert!(said(&moved).contains("lslocks"), "{}", said(&moved));
     fs::rename(place.dir.join("moved"), place.state()).unwrap();
+    assert!(signal("-CONT").success());
     assert_eq!(real(&["clean"]).output().unwrap().status.code(), Some(1));
     let stopped = real(&["stop"]).output().unwrap();
     assert!(said(&stopped).contains("stopped: 1 2 3"), "{}", said(&stopped));

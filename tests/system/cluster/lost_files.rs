@@ -173,8 +173,13 @@ impl Fixture {
         let client = client.request_timeout(PATIENCE).build().unwrap();
         for _ in 0..count {
             let payload = self.jobs.len().to_string() + &".".repeat(bytes);
-            self.jobs
-                .push((client.submit(Job::payload("q", payload.clone())).unwrap().id, payload));
+            let id = client.submit(Job::payload("q", payload.clone())).unwrap().id;
+            self.jobs.push((id, payload));
+            // A lagging follower would write several jobs at once, and so use fewer segments.
+            if self.cluster.ids().len() > 1 {
+                until("a listening node", || TcpStream::connect(self.cluster.addr(1)).ok());
+                until("node 1 has the job", || read(&self.cluster, 1, id).ok());
+            }
         }
     }
 
