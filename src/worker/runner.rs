@@ -79,8 +79,17 @@ pub enum Jobs {
     },
 }
 
-/// The program that embeds a worker: a node, or `raftq worker --exec`. Its methods run on a socket
-/// thread, so they must not block for long.
+/// Changes a command before it is sent to the guard.
+pub(crate) type Prepare = Box<dyn Fn(&mut Start) + Send>;
+
+/// Like [`Jobs`], but also allows commands by long poll.
+enum Feed {
+    Jobs(Jobs),
+    PolledCommands(Prepare),
+}
+
+/// The program that embeds a worker: a node, or `raftq worker`. Its methods run on a socket thread,
+/// so they must not block for long.
 pub trait Host: Send + 'static {
     /// Sends a request to the leader. The future is ready within `timeout`.
     fn call(&self, request: Request, timeout: Duration)
@@ -124,6 +133,19 @@ enum Message {
 impl Runner {
     /// Starts the guard and the worker's task. Fails with `InvalidInput` if `slots` is 0.
     pub fn start(config: Config, jobs: Jobs, host: impl Host) -> io::Result<Self> {
+        Self::start_with(config, Feed::Jobs(jobs), Box::new(host))
+    }
+
+    /// Like [`Runner::start`], for a worker that gets commands by long poll, outside a node.
+    pub(crate) fn start_commands(
+        config: Config,
+        prepare: Prepare,
+        host: impl Host,
+    ) -> io::Result<Self> {
+        Self::start_with(config, Feed::PolledCommands(prepare), Box::new(host))
+    }
+
+    fn start_with(config: Config, feed: Feed, host: Box<dyn Host>) -> io::Result<Self> {
         if config.slots == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "slots must be at least 1"));
         }
@@ -133,13 +155,16 @@ impl Runner {
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
         let link = open_link(&config, 0, inbox.clone())?;
-        let (serves, source, exec) = match jobs {
-            Jobs::Commands(notices) => {
+        let (serves, source, exec, prepare) = match feed {
+            Feed::Jobs(Jobs::Commands(notices)) => {
                 tasks::spawn(forward(notices, inbox.clone()));
-                (Serves::Commands, Source::Replica, None)
+                (Serves::Commands, Source::Replica, None, None)
             }
-            Jobs::Payloads { queues, exec } => {
-                (Serves::Payloads(queues), Source::LongPoll, Some(exec))
+            Feed::Jobs(Jobs::Payloads { queues, exec }) => {
+                (Serves::Payloads(queues), Source::LongPoll, Some(exec), None)
+            }
+            Feed::PolledCommands(prepare) => {
+                (Serves::Commands, Source::LongPoll, None, Some(prepare))
             }
         };
         let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
@@ -150,7 +175,8 @@ impl Runner {
         let driver = Driver {
             supervisor: Supervisor::new(profile, exec, first, saved, seed, Moment::now()),
             config,
-            host: Box::new(host),
+            host,
+            prepare,
             inbox: inbox.clone(),
             link: Some(link),
             generation: 0,
@@ -216,6 +242,7 @@ struct Driver {
     supervisor: Supervisor,
     config: Config,
     host: Box<dyn Host>,
+    prepare: Option<Prepare>,
     inbox: Sender<Message>,
     link: Option<Link>,
     /// The number of the current guard.
@@ -296,7 +323,10 @@ impl Driver {
                     call.map(move |answer| Message::Input(Input::Answer(ask, answer))),
                 );
             }
-            Action::Order(order) => {
+            Action::Order(mut order) => {
+                if let (Order::Start(start), Some(prepare)) = (&mut order, &self.prepare) {
+                    prepare(start);
+                }
                 if let Order::Start(start) = &order
                     && let Some(verdict) = self.host.starting(start)
                 {
