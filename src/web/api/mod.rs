@@ -19,4 +19,5 @@ mod queues;
 mod responses;
 mod route;
 pub(crate) mod routes;
+mod worker_admin;
 mod workers;

@@ -12,7 +12,7 @@ use crate::web::api::responses::Description;
 use crate::web::api::route::{Access, Route};
 use crate::web::api::{
     backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, parameters, queues,
-    workers,
+    worker_admin, workers,
 };
 use crate::web::request::Call;
 use crate::web::response;
@@ -84,9 +84,9 @@ pub(super) const ROUTES: &[Route] = routes! {
     PATCH "queues/{name}" => queues::patch, Admin,
         "updateQueue", "Change a queue's rules: pause, drain or limit it.";
 
-    GET "workers" => workers::list, All,
+    GET "workers" => worker_admin::list, All,
         "listWorkers", "List the workers.";
-    PATCH "workers/{name}" => workers::patch, Admin,
+    PATCH "workers/{name}" => worker_admin::patch, Admin,
         "updateWorker", "Set whether a worker is assigned jobs.";
     POST "workers/{name}:register" => workers::register, Work,
         "registerWorker", "Register a worker.";

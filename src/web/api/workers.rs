@@ -1,4 +1,4 @@
-//! API routes that manage workers, and the worker protocol over HTTP.
+//! The worker protocol over HTTP.
 //!
 //! A worker in any language can register, reserve jobs, send heartbeats and report. Fences apply to
 //! HTTP workers as to all other workers.
@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
-use crate::format::json::{BodyShape, SetupShape, WorkerShape};
+use crate::format::json::{BodyShape, SetupShape};
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
 use crate::format::schema;
@@ -29,13 +29,11 @@ use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::queue_rules::in_words;
 use crate::net::replica_queries;
-use crate::replica::reads::from_image::worker_views;
 use crate::types::{
     CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
 };
 use crate::web::api::lossy_text::LossyText;
-use crate::web::api::responses::{Json, Read};
-use crate::web::reads;
+use crate::web::api::responses::Json;
 use crate::web::request::{Call, wait_ms};
 use crate::web::response::misplaced;
 use crate::wire::message::{
@@ -50,51 +48,6 @@ const BEAT_MS: u64 = 1000;
 
 /// Maximum attempts to generate a new highest incarnation number.
 const DRAWS_MAX: u32 = 4;
-
-/// All workers.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Workers")]
-pub(super) struct WorkersShape {
-    workers: Vec<WorkerShape>,
-    index: Number,
-}
-
-pub(super) async fn list(mut call: Call) -> Result<Read<WorkersShape>, Refusal> {
-    let consistency = reads::consistency(&mut call.query)?;
-    call.query.end()?;
-    Read::new(&call.ctx, consistency, |machine| {
-        let views = worker_views(machine);
-        let workers: Vec<WorkerShape> = views.map(|view| WorkerShape::from(&view)).collect();
-        Ok(WorkersShape { workers, index: Number(machine.applied_index().0) })
-    })
-    .await
-}
-
-/// Whether a worker is assigned jobs.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "Intake")]
-pub(super) struct IntakeBody {
-    intake: Intake,
-}
-
-/// A worker after a change of its intake.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct WorkerChanged {
-    worker: WorkerId,
-    intake: Intake,
-    /// The number of jobs that the worker is running.
-    running: u32,
-}
-
-pub(super) async fn patch(call: Call, body: IntakeBody) -> Result<Json<WorkerChanged>, Refusal> {
-    let worker: WorkerId = call.name()?;
-    call.query.end()?;
-    let IntakeBody { intake } = body;
-    let running = call.client().change_worker(worker.clone(), intake).await?;
-    let changed = WorkerChanged { worker, intake, running };
-    Ok(Json::new(&changed))
-}
 
 /// The jobs that a worker accepts.
 #[derive(Deserialize, JsonSchema)]
