@@ -121,6 +121,9 @@ pub(crate) struct ReasonBody {
     /// Other queues whose turn comes first.
     #[serde(skip_serializing_if = "Option::is_none")]
     queues: Option<u64>,
+    /// How long the running attempt may continue without contact with a leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_ms: Option<u64>,
 }
 
 #[must_use]
@@ -222,6 +225,7 @@ fn out(reason: &Reason, details: &Details, text: String) -> ReasonBody {
 fn with_details(body: ReasonBody, details: Details) -> ReasonBody {
     ReasonBody {
         group: details.group,
+        since_ms: details.since_ms,
         until_ms: details.until_ms,
         rate: details.rate,
         running: details.running,
@@ -239,6 +243,7 @@ fn with_details(body: ReasonBody, details: Details) -> ReasonBody {
         combinations: details.combinations,
         groups: details.groups,
         queues: details.queues,
+        lease_ms: details.lease_ms,
         ..body
     }
 }
@@ -250,6 +255,7 @@ fn known(body: ReasonBody) -> DetailedReason {
     }
     let details = Details {
         group: body.group,
+        since_ms: body.since_ms,
         until_ms: body.until_ms,
         rate: body.rate,
         running: body.running,
@@ -267,6 +273,7 @@ fn known(body: ReasonBody) -> DetailedReason {
         combinations: body.combinations,
         groups: body.groups,
         queues: body.queues,
+        lease_ms: body.lease_ms,
     };
     DetailedReason::other(&body.reason, body.text, details)
 }

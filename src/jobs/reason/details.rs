@@ -19,6 +19,7 @@ pub struct DetailedExplanation {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
     pub(crate) group: Option<GroupName>,
+    pub(crate) since_ms: Option<Millis>,
     pub(crate) until_ms: Option<Millis>,
     pub(crate) rate: Option<Rate>,
     pub(crate) running: Option<u64>,
@@ -36,6 +37,7 @@ pub(crate) struct Details {
     pub(crate) combinations: Option<u64>,
     pub(crate) groups: Option<u64>,
     pub(crate) queues: Option<u64>,
+    pub(crate) lease_ms: Option<u64>,
 }
 
 /// A reason and its details, which are empty unless it is a [`Reason::Other`].
