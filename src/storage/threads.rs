@@ -492,8 +492,7 @@ impl<D: Disk> Storage<D> {
 }
 
 impl Storage {
-    /// Starts watching for lost files. Call this method once, before the first batch. It
-    /// exists only for compatibility: a node sets no handler.
+    /// Starts watching for lost files. Call this method once, before the first batch.
     pub(crate) fn watch_files(&self) {
         let alarm = lock(&self.catalogue).alarm.clone();
         let watch = FileWatch::new(self.keeper(), self.snapshots(), alarm);
