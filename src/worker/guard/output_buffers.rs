@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn output_that_nobody_has_seen_and_another_jobs_are_unknown() {
+    fn unread_output_and_other_jobs_are_unknown() {
         let outputs = Outputs::default();
         outputs.open(Fence(1), JOB, 1).push(b"abc");
         let unknown = Event::Seen { ticket: 1, piece: None };

@@ -276,7 +276,7 @@ fn healing_node_flags_every_acknowledgement() {
 /// vote. If the damaged node could vote before an entry that this candidate lacks is committed, the
 /// term could have two leaders.
 #[test]
-fn lost_vote_in_a_term_that_no_other_has_seen_elects_nobody() {
+fn lost_vote_in_an_unseen_term_elects_no_leader() {
     let mut world = World::new(5);
     world.elect(1);
     world.propose_many(1, 2);

@@ -259,7 +259,7 @@ fn an_empty_node_calls_no_token_revoked() {
 }
 
 #[test]
-fn a_healing_node_admits_nobody_until_it_is_whole() {
+fn node_rejects_callers_until_it_has_healed() {
     let (mut cluster, table) = start("healing", 3);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     let files = fs::read_dir(cluster.data(3)).unwrap().map(|entry| entry.unwrap().path());
