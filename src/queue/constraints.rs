@@ -49,6 +49,10 @@ pub struct Constraints {
     pub next_step: NextStep,
     /// The job that the running attempt is waiting for.
     pub awaits_job: Option<JobId>,
+    /// Set on an unfinished job that may be crashing its workers. Images below level 8 lack this
+    /// field, so it is omitted if unset. A record is an array, which can omit only its last fields.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_suspect: bool,
 }
 
 impl Constraints {
@@ -68,6 +72,7 @@ impl Constraints {
             timed_retries,
             next_step,
             awaits_job,
+            is_suspect,
         } = *self;
         let time = |at: Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         fold.u8(b'c').u64(time(blocked_until_ms)).u64(time(deadline_ms)).u64(extension_ms);
@@ -85,6 +90,9 @@ impl Constraints {
             NextStep::RetryAfter(ms) => fold.u8(2).u64(ms),
             NextStep::HoldGroup(ms) => fold.u8(3).u64(ms),
         };
+        if is_suspect {
+            fold.u8(b's');
+        }
     }
 }
 
@@ -119,7 +127,7 @@ impl Job {
                 (it.next_step, it.awaits_job) = (NextStep::Usual, None);
             }
             if status.is_final() {
-                (it.has_released_key, it.timed_retries) = (false, 0);
+                (it.has_released_key, it.timed_retries, it.is_suspect) = (false, 0, false);
             }
         });
     }

@@ -346,7 +346,8 @@ impl Job {
     /// Returns the job's ready line, even if the job is not ready yet.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        Lane { queue: self.queue.clone(), rank: self.rank(), class: self.class() }
+        let (queue, is_suspect) = (self.queue.clone(), self.is_suspect());
+        Lane { queue, rank: self.rank(), class: self.class(), is_suspect }
     }
 
     /// See [`Lane::rank`].

@@ -213,6 +213,7 @@ pub(crate) const GROUP_AT_LIMIT: &str = "group_at_limit";
 pub(crate) const GROUP_RATE: &str = "group_rate";
 pub(crate) const GROUP_TAG_LIMIT: &str = "group_tag_limit";
 pub(crate) const SLOT_RESERVED: &str = "slot_reserved";
+pub(crate) const SUSPECT: &str = "crash_suspect";
 
 /// The names of the [`Reason::Other`] reasons that prevent an assignment.
 const BLOCKING: &[&str] = &[
@@ -227,6 +228,7 @@ const BLOCKING: &[&str] = &[
     GROUP_RATE,
     GROUP_TAG_LIMIT,
     SLOT_RESERVED,
+    SUSPECT,
 ];
 
 #[cfg(feature = "server")]

@@ -231,6 +231,7 @@ impl Machine {
             && worker.incarnation == pair.incarnation
             && self.is_worker_free(worker)
             && worker.takes(&class)
+            && (!job.is_suspect() || self.indexes.suspects().on(worker).is_none())
             && self.indexes.ruled_queue(&job.queue).is_none_or(|it| it.room(self.now) > 0)
             && !self.is_held_for_bulk(&job.queue)
             && self.group_admits(job);

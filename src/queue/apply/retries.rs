@@ -123,6 +123,7 @@ impl Machine {
     /// time.
     pub(in crate::queue) fn try_again(&mut self, id: JobId, end: &End, held: Option<Millis>) {
         let now = self.now;
+        let may_be_death = !end.reported && self.level >= Level::RESILIENCE;
         self.change(id, |job| {
             let end = (end.reported, end.exit_code, end.error.as_deref());
             let past = past_of(job, end, now);
@@ -132,6 +133,9 @@ impl Machine {
                 extra.remember(past);
                 extra.held_ms = held.filter(|at| *at > now);
             });
+            if may_be_death {
+                job.update_suspicion();
+            }
         });
     }
 

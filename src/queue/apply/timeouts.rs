@@ -11,6 +11,7 @@ use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{DURATION_MS_MAX, Options};
 use crate::jobs::queue_rules::in_words;
 use crate::queue::apply::jobs::withdrawn;
+use crate::queue::index::suspects::TIMED_OUT;
 use crate::queue::job::{End, Job, Run};
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -84,7 +85,7 @@ impl Machine {
         }
         let timeout_ms = job.timeout_ms().unwrap_or_default();
         let timeout = in_words(timeout_ms.saturating_add(job.constraints().extension_ms));
-        let reason = format!("timed out after {timeout}, and its worker did not report an end");
+        let reason = format!("{TIMED_OUT} {timeout}, and its worker did not report an end");
         events.extend(withdrawn(job));
         // The deadline is measured from the assignment. After a network delay, the attempt may have
         // only just started. The worker then needs time to stop the attempt.

@@ -13,6 +13,7 @@ use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
 use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, ReadyLines, Turn};
 use crate::queue::index::results::Results;
 use crate::queue::index::sorted_map::Ordered;
+use crate::queue::index::suspects::RunningSuspects;
 use crate::queue::job::Job;
 use crate::queue::memo::Memo;
 use crate::queue::queues::{Queue, QueueCounts, RULES_BYTES, Rules};
@@ -46,6 +47,7 @@ pub struct Ended {
 ///   in one step, so that a group keeps its state while its only job changes.
 /// - `timers`: the jobs and queues that have a timer.
 /// - `deadlines`: the running jobs whose timeout the leader enforces.
+/// - `suspects`: the running jobs that are suspects.
 /// - `finished`: the completed and cancelled jobs, in finish order.
 /// - `dead` and `dead_ids`: the failed jobs, in finish order and by id.
 /// - `results`: kept outputs and retained jobs. A retained job is in `dead_ids` if it has failed,
@@ -63,6 +65,7 @@ pub struct Indexes {
     latest_lane: Memo<Option<Arc<SaltedLane>>>,
     timers: Ordered<(Millis, Timer), ()>,
     deadlines: Ordered<(Millis, JobId), ()>,
+    suspects: RunningSuspects,
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
@@ -92,6 +95,7 @@ impl Indexes {
         self.totals.add(job);
         if job.extra.is_some() {
             self.results.enter(job);
+            self.suspects.enter(job);
         }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
@@ -210,6 +214,7 @@ impl Indexes {
         self.totals.take(job);
         if job.extra.is_some() {
             self.results.leave(job);
+            self.suspects.leave(job);
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}
@@ -468,6 +473,10 @@ impl Indexes {
 
     pub(in crate::queue) fn ready(&self) -> &ReadyLines {
         &self.ready
+    }
+
+    pub(in crate::queue) fn suspects(&self) -> &RunningSuspects {
+        &self.suspects
     }
 
     pub(in crate::queue) fn groups(&self) -> &Groups {

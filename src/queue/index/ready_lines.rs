@@ -4,6 +4,8 @@
 //! waits in its group instead (see `groups.rs`), and the line lists only the groups
 //! that may start a job. The scheduler therefore never sees a blocked group or a closed queue.
 //!
+//! Suspects (see `suspects.rs`) have lines of their own, because fewer workers may start them.
+//!
 //! Turns go to whatever has waited longest since its last start. Each line has its own turn, so
 //! that starts at another priority or on other kinds of workers cannot starve it.
 
@@ -50,6 +52,7 @@ pub struct Lane {
     /// The inverted priority: 0 is the most urgent.
     pub rank: u8,
     pub class: Class,
+    pub(in crate::queue) is_suspect: bool,
 }
 
 impl Lane {
@@ -61,7 +64,12 @@ impl Lane {
 
     /// Returns the lowest possible key of a queue's lines at one priority.
     pub(in crate::queue) fn first_at(queue: QueueName, rank: u8) -> Self {
-        Self { queue, rank, class: Class::untagged(Work::Commands) }
+        Self { queue, rank, class: Class::untagged(Work::Commands), is_suspect: false }
+    }
+
+    /// Returns this lane for jobs that are not suspects, and then for suspects.
+    pub(in crate::queue) fn with_and_without_suspects(self) -> [Self; 2] {
+        [Self { is_suspect: false, ..self.clone() }, Self { is_suspect: true, ..self }]
     }
 
     /// Returns an odd hash. Multiplying a turn by it adds the turn to the digest without hashing
@@ -72,6 +80,9 @@ impl Lane {
         fold.u8(u8::from(self.class.work == Work::Commands));
         for tag in self.class.tags.as_slice() {
             fold.bytes(tag.as_str().as_bytes());
+        }
+        if self.is_suspect {
+            fold.u8(b's');
         }
         fold.finish() | 1
     }
@@ -182,11 +193,13 @@ pub type Fronts = OrdMap<Class, Ordered<Position, QueueName>>;
 /// - No line is empty.
 /// - `fronts` lists the lines of open queues. It omits the tagged lines of wide queues, so that
 ///   many tags do not slow down opening or closing a queue.
+/// - `suspect_fronts` takes the place of `fronts` for the lines of suspects.
 /// - `wide` lists the queues that are open and wide ([`Queue::is_wide`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct ReadyLines {
     lines: OrdMap<Lane, Line>,
     fronts: Fronts,
+    suspect_fronts: Fronts,
     wide: OrdMap<QueueName, ()>,
     /// The number of starts since turns were introduced.
     starts: u64,
@@ -209,6 +222,14 @@ impl ReadyLines {
 
     pub(in crate::queue) fn fronts(&self) -> &Fronts {
         &self.fronts
+    }
+
+    pub(in crate::queue) fn suspect_fronts(&self) -> &Fronts {
+        &self.suspect_fronts
+    }
+
+    fn fronts_for(&mut self, lane: &Lane) -> &mut Fronts {
+        if lane.is_suspect { &mut self.suspect_fronts } else { &mut self.fronts }
     }
 
     pub(in crate::queue) fn wide(&self) -> &OrdMap<QueueName, ()> {
@@ -288,6 +309,7 @@ impl ReadyLines {
 
     /// Records a start from `lane`. Every line of the same queue and priority that the worker could
     /// have served moves to the back, so that a queue gains nothing from using several tags.
+    /// Only a suspect's start moves lines of suspects, so that other starts cannot starve them.
     pub(in crate::queue) fn take_turn(
         &mut self,
         lane: &Lane,
@@ -307,10 +329,16 @@ impl ReadyLines {
             return;
         }
         // The started job has left its line, so `tagged_lines` may no longer count that line.
-        if queue.tagged_lines == 0 && lane.class.tags.is_empty() {
+        if queue.tagged_lines == 0 && lane.class.tags.is_empty() && !lane.is_suspect {
             return self.change(lane, queue, Missing::Skip, move_back);
         }
-        for lane in self.lanes_for(lane, queue, &worker_tags()) {
+        let worker_tags = worker_tags();
+        let mut lanes = self.lanes_for(lane, queue, &worker_tags);
+        if lane.is_suspect {
+            let ordinary = Lane { is_suspect: false, ..lane.clone() };
+            lanes.extend(self.lanes_for(&ordinary, queue, &worker_tags));
+        }
+        for lane in lanes {
             self.change(&lane, queue, Missing::Skip, move_back);
         }
     }
@@ -326,6 +354,7 @@ impl ReadyLines {
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
         let lanes = lanes.filter(|other| other.rank == lane.rank && other.class.work == *work);
+        let lanes = lanes.filter(|other| other.is_suspect == lane.is_suspect);
         lanes.filter(|other| other.class.tags.are_among(worker_tags)).cloned().collect()
     }
 
@@ -368,7 +397,7 @@ impl ReadyLines {
         self.sum.add(line.record());
         let after = line.front;
         if queue.is_open() && (lane.class.tags.is_empty() || !queue.is_wide()) {
-            move_front(&mut self.fronts, lane, before, after);
+            move_front(self.fronts_for(lane), lane, before, after);
         }
         if after.is_none() {
             self.lines.remove(lane);
@@ -406,8 +435,9 @@ impl ReadyLines {
         }
         let untagged = (0..=PRIORITY_MAX).flat_map(|rank| {
             let classes = [Work::Commands, Work::Payloads(name.clone())].map(Class::untagged);
-            classes.map(|class| Lane { queue: name.clone(), rank, class })
+            classes.map(|class| Lane { queue: name.clone(), rank, class, is_suspect: false })
         });
+        let untagged = untagged.flat_map(Lane::with_and_without_suspects);
         let untagged = untagged.filter_map(|lane| {
             let front = self.lines.get(&lane)?.front;
             Some((lane, front))
@@ -423,7 +453,7 @@ impl ReadyLines {
     fn list(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
         for (lane, front) in lines {
             let (before, after) = if is_listed { (None, front) } else { (front, None) };
-            move_front(&mut self.fronts, &lane, before, after);
+            move_front(self.fronts_for(&lane), &lane, before, after);
         }
     }
 }

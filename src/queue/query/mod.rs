@@ -9,3 +9,4 @@ mod why_ahead;
 mod why_deadlock;
 mod why_groups;
 mod why_slots;
+mod why_suspects;

@@ -90,6 +90,7 @@ impl Machine {
             group_limit,
             self.group_rate(job),
             self.reserved_slot(job),
+            self.other_suspects(job),
             self.is_held_for_bulk(&job.queue).then(bulk_operation),
             limit.map(|limit| Reason::AtLimit { running, limit }.into()),
             rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }.into()),

@@ -153,7 +153,7 @@ impl<'a> Backlog<'a> {
         lines: impl Iterator<Item = (&'a Lane, &'a Line)>,
     ) -> Self {
         let open = |(lane, line): (&'a Lane, &'a Line)| {
-            let pool = workers.pool_of(&lane.class)?;
+            let pool = workers.pool_of(lane)?;
             let mut ungrouped = Cursor::new(line.ungrouped_turn(), line.jobs().iter());
             ungrouped.advance(proposed);
             Some(OpenLine {
@@ -225,6 +225,7 @@ impl<'a> Backlog<'a> {
     ///   the line has several tags.
     /// - A line for other workers gets its own start later in the round, unless the queue reaches
     ///   its limit first.
+    /// - A line of suspects loses its turn only when a suspect starts.
     fn lines_with_turn_for<'b>(
         &'b self,
         next: &'b OpenLine<'a>,
@@ -233,7 +234,8 @@ impl<'a> Backlog<'a> {
         let is_wide = self.machine.indexes.wide().contains_key(&next.lane.queue);
         let worker = next.worker.as_ref().filter(|_| may_run_out || is_wide);
         let worker = worker.and_then(|id| self.machine.worker(id));
-        self.lines.iter().filter(move |line| match worker {
+        let lines = self.lines.iter().filter(|line| next.lane.is_suspect || !line.lane.is_suspect);
+        lines.filter(move |line| match worker {
             None => true,
             Some(worker) if line.is_served_by(next.kind(), &worker.tags) => {
                 !is_wide || line.lane.class.tags.as_slice().len() <= 1 || line.lane == next.lane
@@ -252,7 +254,7 @@ impl<'a> Backlog<'a> {
         let is_alone = self.lines.len() == 1;
         let line = self.lines.get_mut(at)?;
         let worker = line.worker.take()?;
-        let (incarnation, number) = workers.take_slot(&worker)?;
+        let (incarnation, number) = workers.take_slot(line.pool, &worker)?;
         let job = if is_grouped {
             let (_, (name, mut cursor)) = line.groups.pop_first()?;
             let (_, job) = cursor.first?;
@@ -271,8 +273,8 @@ impl<'a> Backlog<'a> {
             // The worker's other tags matter only if there are other lines.
             let tags =
                 if is_alone { &line.lane.class.tags } else { &self.machine.worker(&worker)?.tags };
-            let (rank, kind) = (line.lane.rank, line.kind());
-            let start = Start { rank, kind, worker_tags: tags.clone(), is_grouped };
+            let (rank, kind, is_suspect) = (line.lane.rank, line.kind(), line.lane.is_suspect);
+            let start = Start { rank, kind, worker_tags: tags.clone(), is_grouped, is_suspect };
             self.take_turn(&start, number);
         }
         Some(Pair { job, worker, incarnation })
@@ -298,7 +300,10 @@ impl<'a> Backlog<'a> {
     /// Anticipates [`crate::queue::index::ready_lines::ReadyLines::take_turn`].
     fn take_turn(&mut self, start: &Start, number: u64) {
         for line in &mut self.lines {
-            if line.lane.rank == start.rank && line.is_served_by(start.kind, &start.worker_tags) {
+            if line.lane.rank == start.rank
+                && (start.is_suspect || !line.lane.is_suspect)
+                && line.is_served_by(start.kind, &start.worker_tags)
+            {
                 line.turn = Recency::Proposed(number);
                 if !start.is_grouped {
                     line.ungrouped.turn = line.turn;

@@ -120,6 +120,7 @@ impl<'a> LastSlots<'a> {
             worker.state == WorkerState::Live
                 && worker.intake.is_open()
                 && worker.takes(&lane.class)
+                && (!lane.is_suspect || self.machine.indexes.suspects().on(worker).is_none())
                 && !self.machine.is_worker_draining(&worker.id)
                 && (self.alive)(&worker.id, worker.incarnation)
         };
@@ -149,5 +150,7 @@ impl<'a> LastSlots<'a> {
 
 /// Returns whether a worker for `lane` may be unsuitable for `urgent`.
 fn needs_other_workers(urgent: &Lane, lane: &Lane) -> bool {
-    urgent.class.work != lane.class.work || !urgent.class.tags.are_among(&lane.class.tags)
+    urgent.class.work != lane.class.work
+        || !urgent.class.tags.are_among(&lane.class.tags)
+        || urgent.is_suspect && !lane.is_suspect
 }

@@ -13,13 +13,13 @@ use std::ops::Bound;
 use crate::jobs::command::Pair;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::PRIORITY_MAX;
-use crate::queue::index::ready_lines::{Class, Lane, Line, Position, Work};
+use crate::queue::index::ready_lines::{Class, Fronts, Lane, Line, Position, Work};
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::index::worker_classes::offered;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::backlog::{Backlog, Key, Recency};
 use crate::queue::scheduler::quota::Quota;
-use crate::queue::scheduler::workers::Workers;
+use crate::queue::scheduler::workers::{Demand, Workers};
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, QueueName, WorkerId};
 
 pub(in crate::queue) use crate::queue::scheduler::last_slot::LastSlots;
@@ -32,13 +32,16 @@ pub use crate::queue::scheduler::proposed::Proposed;
 ///
 /// A job is skipped if its queue or group is blocked, or if no suitable live worker has a free
 /// slot. A skipped job blocks other jobs only in an ordered group, or if the last slot of a limit
-/// is reserved for it. Each job goes to the least loaded suitable worker, counting proposed
-/// assignments. Ties go to the least recently chosen worker, and then are broken by name.
+/// is reserved for it. A worker that has a suspect is not suitable for another one.
+///
+/// Each job goes to the least loaded suitable worker, counting proposed assignments. Ties go to
+/// the least recently chosen worker, and then are broken by name.
 ///
 /// A round without ready jobs or free slots costs a few index lookups. Otherwise each proposed job
 /// costs about one lookup, as does each class that a worker can accept now. Each new assignment
 /// costs a few lookups. Workers, queues and groups are examined lazily, in order. Blocked groups,
-/// and jobs that no free worker can run, cost nothing.
+/// and jobs that no free worker can run, cost nothing. Waiting suspects cost one lookup for each
+/// free worker that already has a suspect.
 #[must_use]
 pub fn schedule(
     machine: &Machine,
@@ -48,7 +51,9 @@ pub fn schedule(
 ) -> Vec<Pair> {
     let most = max.min(usize::try_from(ASSIGNMENTS_PER_ENTRY_MAX).unwrap_or(usize::MAX));
     let mut pairs = Vec::new();
-    let has_no_jobs = machine.indexes.fronts().is_empty() && machine.indexes.wide().is_empty();
+    let ready = machine.indexes.ready();
+    let has_no_jobs =
+        ready.fronts().is_empty() && ready.suspect_fronts().is_empty() && ready.wide().is_empty();
     if has_no_jobs || machine.registry.offers().is_empty() {
         return pairs;
     }
@@ -95,10 +100,12 @@ pub fn place(
             classes.push(Class::untagged(work));
         }
     }
-    let mut workers = Workers::new(machine, alive, proposed, classes.iter());
+    // A new job is never a suspect.
+    let demands = classes.iter().map(|class| Demand { is_suspect: false, class });
+    let mut workers = Workers::new(machine, alive, proposed, demands);
     let pair = |(job, pool): (&NewJob, usize)| {
         let worker = workers.best(pool)?;
-        let (incarnation, _) = workers.take_slot(&worker)?;
+        let (incarnation, _) = workers.take_slot(pool, &worker)?;
         Some(Pair { job: job.id, worker, incarnation })
     };
     jobs.iter().zip(of_jobs).map(pair).collect()
@@ -141,28 +148,36 @@ impl<'a> Round<'a> {
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
         proposed: &'a Proposed,
     ) -> Self {
-        let fronts = machine.indexes.fronts();
-        let mut classes = offered(&machine.registry, |from| {
-            let (class, lines) = fronts.range::<_, Class>((from, Bound::Unbounded)).next()?;
-            Some((class, Some(lines)))
-        });
+        let demands_of = |fronts: &'a Fronts, is_suspect: bool| {
+            offered(&machine.registry, |from| {
+                let (class, lines) = fronts.range::<_, Class>((from, Bound::Unbounded)).next()?;
+                Some((class, Some(lines)))
+            })
+            .into_iter()
+            .map(move |(class, lines)| (Demand { is_suspect, class }, lines))
+        };
+        let ready = machine.indexes.ready();
+        let mut demands: Vec<_> = demands_of(ready.fronts(), false).collect();
+        if !ready.suspect_fronts().is_empty() {
+            demands.extend(demands_of(ready.suspect_fronts(), true));
+        }
         let wide = wide_backlogs(machine);
         if !wide.is_empty() {
-            classes.extend(wide.iter().flatten().map(|&(lane, _)| (&lane.class, None)));
-            // The sort is stable, so a class keeps its fronts.
-            classes.sort_by_key(|(class, _)| *class);
-            classes.dedup_by_key(|(class, _)| *class);
+            demands.extend(wide.iter().flatten().map(|&(lane, _)| (Demand::of(lane), None)));
+            // The sort is stable, so a demand keeps its fronts.
+            demands.sort_by_key(|(demand, _)| *demand);
+            demands.dedup_by_key(|(demand, _)| *demand);
         }
         let mut round = Self {
             machine,
             alive,
             proposed,
-            workers: Workers::new(machine, alive, proposed, classes.iter().map(|(it, _)| *it)),
-            fronts: classes.iter().map(|&(_, lines)| Some(lines?.iter())).collect(),
+            workers: Workers::new(machine, alive, proposed, demands.iter().map(|(it, _)| *it)),
+            fronts: demands.iter().map(|&(_, lines)| Some(lines?.iter())).collect(),
             queues: BTreeMap::new(),
             heads: BinaryHeap::new(),
         };
-        (0..classes.len()).for_each(|pool| round.next_front(pool));
+        (0..demands.len()).for_each(|pool| round.next_front(pool));
         for lines in wide {
             let first = lines.iter().filter_map(|&(lane, line)| Some((line.front()?, &lane.queue)));
             if let Some((position, queue)) = first.min() {
@@ -239,19 +254,27 @@ fn wide_backlogs(machine: &Machine) -> Vec<Vec<(&Lane, &Line)>> {
     let mut backlogs = Vec::new();
     for queue in machine.indexes.wide().keys() {
         for rank in 0..=PRIORITY_MAX {
-            let lane = |class: &Class| Lane { queue: queue.clone(), rank, class: class.clone() };
+            let lane = |class: &Class, is_suspect| Lane {
+                queue: queue.clone(),
+                rank,
+                class: class.clone(),
+                is_suspect,
+            };
+            let is_here = |lane: &Lane| lane.queue == *queue && lane.rank == rank;
             let next = |from: Bound<&Class>| {
                 let from = match from {
                     Bound::Unbounded => Bound::Included(Lane::first_at(queue.clone(), rank)),
-                    from @ (Bound::Included(_) | Bound::Excluded(_)) => from.map(lane),
+                    Bound::Included(class) => Bound::Included(lane(class, false)),
+                    Bound::Excluded(class) => Bound::Excluded(lane(class, true)),
                 };
-                let (lane, line) =
-                    machine.indexes.lines().range::<_, Lane>((from, Bound::Unbounded)).next()?;
-                (lane.queue == *queue && lane.rank == rank).then_some((&lane.class, (lane, line)))
+                let mut rest = machine.indexes.lines().range::<_, Lane>((from, Bound::Unbounded));
+                let first @ (lane, _) = rest.next().filter(|(it, _)| is_here(it))?;
+                let suspects = rest.next().filter(|(it, _)| is_here(it) && it.class == lane.class);
+                Some((&lane.class, [Some(first), suspects]))
             };
             let lines = offered(&machine.registry, next);
             if !lines.is_empty() {
-                backlogs.push(lines.into_iter().map(|(_, line)| line).collect());
+                backlogs.push(lines.into_iter().flat_map(|(_, lines)| lines).flatten().collect());
             }
         }
     }

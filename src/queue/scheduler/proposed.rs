@@ -31,12 +31,15 @@ struct Reservation {
     /// `None` if the job's submit had not been applied. Such a job has no group and no rules.
     queue: Option<QueueName>,
     group: Option<GroupName>,
+    is_suspect: bool,
 }
 
 /// The proposals for one incarnation of a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Taken {
     pub(super) slots: u32,
+    /// How many of the jobs are suspects.
+    pub(super) suspects: u32,
     /// The number of the latest proposal.
     pub(super) number: u64,
 }
@@ -57,6 +60,7 @@ pub(super) struct Start {
     pub(super) kind: Kind,
     pub(super) worker_tags: Tags,
     pub(super) is_grouped: bool,
+    pub(super) is_suspect: bool,
 }
 
 impl Proposed {
@@ -73,9 +77,11 @@ impl Proposed {
             }
             let queue = job.map(|job| job.queue.clone());
             let group = job.and_then(|job| job.group().cloned());
-            self.jobs.insert(pair.job, Reservation { number: self.last, queue, group });
+            let is_suspect = job.is_some_and(|job| job.is_suspect());
+            self.jobs.insert(pair.job, Reservation { number: self.last, queue, group, is_suspect });
             let taken = self.workers.entry((pair.worker.clone(), pair.incarnation)).or_default();
-            *taken = Taken { slots: taken.slots + 1, number: self.last };
+            let suspects = taken.suspects + u32::from(is_suspect);
+            *taken = Taken { slots: taken.slots + 1, suspects, number: self.last };
         }
     }
 
@@ -93,6 +99,7 @@ impl Proposed {
             kind: job.kind,
             worker_tags: machine.worker(worker).map(|it| it.tags.clone()).unwrap_or_default(),
             is_grouped: job.group().is_some(),
+            is_suspect: job.is_suspect(),
         };
         queue.starts.retain(|(other, number)| *other != start && *number > self.last_removed);
         queue.starts.push((start, self.last));
@@ -101,7 +108,9 @@ impl Proposed {
     /// Releases pairs, whether or not they were applied. Unknown pairs are ignored.
     pub fn remove(&mut self, pairs: &[Pair]) {
         for pair in pairs {
-            let Some(Reservation { number, queue, group }) = self.jobs.remove(&pair.job) else {
+            let Some(Reservation { number, queue, group, is_suspect }) =
+                self.jobs.remove(&pair.job)
+            else {
                 continue;
             };
             self.last_removed = self.last_removed.max(number);
@@ -111,6 +120,7 @@ impl Proposed {
             let start = (pair.worker.clone(), pair.incarnation);
             if let Some(taken) = self.workers.get_mut(&start) {
                 taken.slots = taken.slots.saturating_sub(1);
+                taken.suspects = taken.suspects.saturating_sub(is_suspect.into());
                 if taken.slots == 0 {
                     self.workers.remove(&start);
                 }

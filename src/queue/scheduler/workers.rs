@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::iter::Peekable;
 
-use crate::queue::index::ready_lines::Class;
+use crate::queue::index::ready_lines::{Class, Lane};
 use crate::queue::index::workers::{Load, Place};
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::proposed::Proposed;
@@ -31,11 +31,27 @@ struct Standing {
 struct Candidate {
     incarnation: Incarnation,
     standing: Standing,
+    /// Whether the worker runs a suspect, or one has been proposed for it.
+    has_suspect: bool,
 }
 
-/// The workers that can run one class of jobs.
+/// What jobs require of a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Demand<'a> {
+    /// Suspects need a worker that has no other suspect.
+    pub(super) is_suspect: bool,
+    pub(super) class: &'a Class,
+}
+
+impl<'a> Demand<'a> {
+    pub(super) fn of(lane: &'a Lane) -> Self {
+        Self { is_suspect: lane.is_suspect, class: &lane.class }
+    }
+}
+
+/// The workers that meet one demand.
 struct Pool<'a> {
-    class: &'a Class,
+    demand: Demand<'a>,
     /// The suitable workers found so far, best first. A stale rank is refreshed when its worker
     /// reaches the top of the heap.
     workers: BinaryHeap<Reverse<Standing>>,
@@ -56,28 +72,28 @@ pub(super) struct Workers<'a> {
 }
 
 impl<'a> Workers<'a> {
-    /// Creates one pool per class. A pool is identified by the position of its class.
+    /// Creates one pool per demand. A pool is identified by the position of its demand.
     pub(super) fn new(
         machine: &'a Machine,
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
         proposed: &'a Proposed,
-        classes: impl Iterator<Item = &'a Class>,
+        demands: impl Iterator<Item = Demand<'a>>,
     ) -> Self {
         let rest: Box<dyn Iterator<Item = &'a Place> + 'a> = Box::new(machine.registry.free());
         Self {
             machine,
             alive,
             proposed,
-            pools: classes.map(|class| Pool { class, workers: BinaryHeap::new() }).collect(),
+            pools: demands.map(|demand| Pool { demand, workers: BinaryHeap::new() }).collect(),
             rest: rest.peekable(),
             candidates: BTreeMap::new(),
             last: proposed.last(),
         }
     }
 
-    /// Returns the pool of a class. The classes must have been given in sorted order.
-    pub(super) fn pool_of(&self, class: &Class) -> Option<usize> {
-        self.pools.binary_search_by(|pool| pool.class.cmp(class)).ok()
+    /// Returns the pool of a lane. The demands must have been given in sorted order.
+    pub(super) fn pool_of(&self, lane: &Lane) -> Option<usize> {
+        self.pools.binary_search_by(|pool| pool.demand.cmp(&Demand::of(lane))).ok()
     }
 
     /// Finds the best worker for a pool and leaves it in the pool's heap.
@@ -104,7 +120,9 @@ impl<'a> Workers<'a> {
         while let Some(mut first) = pool.workers.peek_mut() {
             let Some(candidate) = self.candidates.get(&first.0.worker) else { return };
             let standing = &candidate.standing;
-            if standing.load.running >= standing.load.slots {
+            if standing.load.running >= standing.load.slots
+                || pool.demand.is_suspect && candidate.has_suspect
+            {
                 std::collections::binary_heap::PeekMut::pop(first);
             } else if first.0 == *standing {
                 return;
@@ -123,23 +141,31 @@ impl<'a> Workers<'a> {
         }
         let mut standing = standing_without_proposals(place);
         standing.load.running = self.machine.occupied_slots(worker);
+        let mut has_suspect = self.machine.indexes.suspects().on(worker).is_some();
         if let Some(taken) = self.proposed.of_worker(&worker.id, worker.incarnation) {
             standing.load.running += taken.slots;
             standing.chosen = Chosen::Proposed(taken.number);
+            has_suspect |= taken.suspects > 0;
         }
         if standing.load.running >= standing.load.slots {
             return;
         }
-        for pool in self.pools.iter_mut().filter(|pool| worker.takes(pool.class)) {
+        for pool in self.pools.iter_mut().filter(|pool| worker.takes(pool.demand.class)) {
             pool.workers.push(Reverse(standing.clone()));
         }
-        let candidate = Candidate { incarnation: worker.incarnation, standing };
+        let candidate = Candidate { incarnation: worker.incarnation, standing, has_suspect };
         self.candidates.insert(worker.id.clone(), candidate);
     }
 
-    /// Reserves a slot. Returns the worker's incarnation and the number of the proposal.
-    pub(super) fn take_slot(&mut self, worker: &WorkerId) -> Option<(Incarnation, u64)> {
+    /// Reserves a slot for a job of a pool. Returns the worker's incarnation and the number of the
+    /// proposal.
+    pub(super) fn take_slot(
+        &mut self,
+        pool: usize,
+        worker: &WorkerId,
+    ) -> Option<(Incarnation, u64)> {
         let candidate = self.candidates.get_mut(worker)?;
+        candidate.has_suspect |= self.pools.get(pool)?.demand.is_suspect;
         self.last += 1;
         candidate.standing.load.running += 1;
         candidate.standing.chosen = Chosen::Proposed(self.last);

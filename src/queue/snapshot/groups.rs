@@ -29,13 +29,16 @@ pub(super) struct TurnRecord {
     turn: Turn,
     /// 0 in the record of a group.
     ungrouped_turn: Turn,
+    /// From level 8 on. Must stay last, because `false` is not serialized.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_suspect: bool,
 }
 
 impl TurnRecord {
     fn new(lane: &Lane, group: Option<&GroupName>, turn: Turn, ungrouped_turn: Turn) -> Self {
-        let Lane { queue, rank, class: Class { work, tags } } = lane.clone();
+        let Lane { queue, rank, class: Class { work, tags }, is_suspect } = lane.clone();
         let (is_payload, group) = (work != Work::Commands, group.cloned());
-        Self { queue, rank, is_payload, tags, group, turn, ungrouped_turn }
+        Self { queue, rank, is_payload, tags, group, turn, ungrouped_turn, is_suspect }
     }
 }
 
@@ -68,9 +71,10 @@ impl Machine {
     }
 
     pub(super) fn restore_turn(&mut self, record: TurnRecord) {
-        let TurnRecord { queue, rank, is_payload, tags, group, turn, ungrouped_turn } = record;
+        let TurnRecord { queue, rank, is_payload, tags, group, turn, ungrouped_turn, is_suspect } =
+            record;
         let work = if is_payload { Work::Payloads(queue.clone()) } else { Work::Commands };
-        let lane = Lane { queue, rank, class: Class { work, tags } };
+        let lane = Lane { queue, rank, class: Class { work, tags }, is_suspect };
         match group {
             Some(name) => self.indexes.restore_group_turn(&lane, &name, turn),
             None => self.indexes.restore_turns(&lane, (turn, ungrouped_turn)),

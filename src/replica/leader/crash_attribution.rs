@@ -31,20 +31,10 @@ pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) ->
     (!jobs.is_empty()).then_some(Release { worker, incarnation, jobs, leaving: false })
 }
 
-/// Counts the worker crashes that happened while a job was running. The count is the number of
-/// attempts that were used up without a report. A released attempt does not count, because the job
-/// restarts with the same attempt number. Attempts before a manual retry do not count.
+/// Counts the worker crashes that cost a job an attempt since its last manual retry.
 #[must_use]
 pub fn deaths_of(job: &Job) -> Deaths {
-    let Some(extra) = &job.extra else { return Deaths::default() };
-    let next = extra.past.iter().skip(1).map(|past| past.attempt).chain([job.attempt]);
-    let used_up = extra.past.iter().zip(next).filter(|(past, next)| {
-        !past.reported
-            && past.worker.is_some()
-            && past.attempt < *next
-            && past.attempt > extra.forgiven
-    });
-    used_up.fold(Deaths::default(), |deaths, (past, _)| {
+    job.deaths().fold(Deaths::default(), |deaths, past| {
         let lasted_ms = past.ended_ms.0.saturating_sub(past.started_ms.0);
         Deaths { count: deaths.count + 1, longest_ms: deaths.longest_ms.max(lasted_ms) }
     })

@@ -26,6 +26,7 @@ mod retention;
 mod scheduling;
 mod stopping_slots;
 mod support;
+mod suspects;
 mod tokens;
 mod unique;
 mod why;

@@ -1,0 +1,86 @@
+//! Suspects: jobs that may be crashing their workers.
+//!
+//! From [`crate::types::Level::RESILIENCE`] on, a job becomes a suspect when its worker dies for the
+//! second time. A worker runs at most one suspect at a time, and a death is charged only to the
+//! jobs with the most deaths. The next crash therefore costs only one job an attempt.
+//!
+//! Suspects wait in their own ready lines, so the scheduler skips all of them at once.
+
+use imbl::OrdMap;
+
+use crate::jobs::job::Status;
+use crate::queue::index::workers::Worker;
+use crate::queue::job::Job;
+use crate::queue::job_extra::Past;
+use crate::types::{Incarnation, JobId, WorkerId};
+
+/// Number of worker deaths that make a job a suspect. With a threshold of 1, a power failure would
+/// make all of a host's jobs run one after another.
+const DEATHS_MIN: usize = 2;
+
+/// How the error starts if the leader ended an attempt because of its timeout.
+pub(in crate::queue) const TIMED_OUT: &str = "timed out after";
+
+impl Job {
+    /// Iterates over the attempts that were used up because their worker died. A released attempt
+    /// does not count, because the job restarts with the same attempt number. Neither do timeouts,
+    /// or attempts before a manual retry.
+    pub(crate) fn deaths(&self) -> impl Iterator<Item = &Past> {
+        self.extra.iter().flat_map(|extra| {
+            let next = extra.past.iter().skip(1).map(|past| past.attempt).chain([self.attempt]);
+            let deaths = extra.past.iter().zip(next).filter(|(past, next)| {
+                !past.reported
+                    && past.worker.is_some()
+                    && past.attempt < *next
+                    && past.attempt > extra.forgiven
+                    && !past.error.starts_with(TIMED_OUT)
+            });
+            deaths.map(|(past, _)| past)
+        })
+    }
+
+    pub(crate) fn is_suspect(&self) -> bool {
+        let constraints = self.extra.as_ref().and_then(|extra| extra.constraints.as_deref());
+        constraints.is_some_and(|it| it.is_suspect)
+    }
+
+    /// Marks a requeued job as a suspect if it has enough deaths. The mark stays until the job
+    /// finishes.
+    pub(in crate::queue) fn update_suspicion(&mut self) {
+        if self.deaths().count() >= DEATHS_MIN {
+            self.with_constraints(|it| it.is_suspect = true);
+        }
+    }
+}
+
+/// The running suspects, by the incarnation that runs them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct RunningSuspects(OrdMap<(WorkerId, Incarnation, JobId), ()>);
+
+impl RunningSuspects {
+    /// Returns the suspect that a worker is running.
+    pub(in crate::queue) fn on(&self, worker: &Worker) -> Option<JobId> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let key = |byte| (worker.id.clone(), worker.incarnation, JobId([byte; 16]));
+        self.0.range(key(0)..=key(u8::MAX)).next().map(|((.., job), ())| *job)
+    }
+
+    pub(super) fn enter(&mut self, job: &Job) {
+        if let Some(key) = key_of(job) {
+            self.0.insert(key, ());
+        }
+    }
+
+    pub(super) fn leave(&mut self, job: &Job) {
+        if let Some(key) = key_of(job) {
+            self.0.remove(&key).expect("a running suspect is indexed");
+        }
+    }
+}
+
+fn key_of(job: &Job) -> Option<(WorkerId, Incarnation, JobId)> {
+    let run = job.run.as_ref().filter(|_| job.status == Status::Running && job.is_suspect())?;
+    Some((run.worker.clone(), run.incarnation, job.id))
+}

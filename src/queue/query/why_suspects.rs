@@ -1,0 +1,38 @@
+//! Explains why a job that may be crashing its workers has to wait.
+
+use crate::jobs::reason::SUSPECT;
+use crate::jobs::reason::details::{DetailedReason, Details};
+use crate::queue::index::workers::WorkerState;
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+
+impl Machine {
+    /// Returns a reason if the job is a suspect, and another suspect is running on every suitable
+    /// worker that has a free slot.
+    ///
+    /// The caller's token may be limited to this job's queue, so the other job is not named.
+    pub(super) fn other_suspects(&self, job: &Job) -> Option<DetailedReason> {
+        if !job.is_suspect() {
+            return None;
+        }
+        let class = job.class();
+        let suitable = self.registry.iter().filter(|it| {
+            it.state == WorkerState::Live
+                && it.intake.is_open()
+                && it.takes(&class)
+                && !self.is_worker_draining(&it.id)
+        });
+        let (taken, others): (Vec<_>, Vec<_>) =
+            suitable.partition(|it| self.indexes.suspects().on(it).is_some());
+        if others.iter().any(|it| self.is_worker_free(it)) {
+            return None;
+        }
+        let worker = taken.first()?.id.clone();
+        let text = format!(
+            "Its worker died at least twice while running it. A worker runs only one such job at a \
+             time, and {worker} is already running one."
+        );
+        let details = Details { worker: Some(worker), ..Details::default() };
+        Some(DetailedReason::other(SUSPECT, text, details))
+    }
+}
