@@ -12,7 +12,7 @@ use crate::jobs::job::Status;
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::job_extra::Past;
-use crate::types::{Incarnation, JobId, WorkerId};
+use crate::types::{Fence, JobId, WorkerId};
 
 /// Number of worker deaths that make a job a suspect. With a threshold of 1, a power failure would
 /// make all of a host's jobs run one after another.
@@ -53,23 +53,24 @@ impl Job {
     }
 }
 
-/// The running suspects, by the incarnation that runs them.
+/// The running suspects, by worker and fence.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::queue) struct RunningSuspects(OrdMap<(WorkerId, Incarnation, JobId), ()>);
+pub(in crate::queue) struct RunningSuspects(OrdMap<(WorkerId, Fence), JobId>);
 
 impl RunningSuspects {
-    /// Returns the suspect that a worker is running.
+    /// Returns the suspect that a worker is running. A detached attempt counts once it is adopted.
     pub(in crate::queue) fn on(&self, worker: &Worker) -> Option<JobId> {
         if self.0.is_empty() {
             return None;
         }
-        let key = |byte| (worker.id.clone(), worker.incarnation, JobId([byte; 16]));
-        self.0.range(key(0)..=key(u8::MAX)).next().map(|((.., job), ())| *job)
+        let key = |fence| (worker.id.clone(), Fence(fence));
+        let mut own = self.0.range(key(0)..=key(u64::MAX));
+        own.find(|((_, fence), _)| worker.running.contains_key(fence)).map(|(_, job)| *job)
     }
 
     pub(super) fn enter(&mut self, job: &Job) {
         if let Some(key) = key_of(job) {
-            self.0.insert(key, ());
+            self.0.insert(key, job.id);
         }
     }
 
@@ -80,7 +81,7 @@ impl RunningSuspects {
     }
 }
 
-fn key_of(job: &Job) -> Option<(WorkerId, Incarnation, JobId)> {
+fn key_of(job: &Job) -> Option<(WorkerId, Fence)> {
     let run = job.run.as_ref().filter(|_| job.status == Status::Running && job.is_suspect())?;
-    Some((run.worker.clone(), run.incarnation, job.id))
+    Some((run.worker.clone(), run.fence))
 }
