@@ -48,7 +48,7 @@ pub struct Explanation {
 }
 
 /// One reason for a job's state. A pending job lists every reason that applies. A running or
-/// finished job has one reason, plus `Interrupted` if it has been interrupted.
+/// finished job has one reason, which may be followed by notes on its lease or its interruptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// The job was submitted with a start time that is still in the future.
@@ -212,6 +212,9 @@ pub(crate) const GROUP_ORDER: &str = "group_order";
 pub(crate) const GROUP_AT_LIMIT: &str = "group_at_limit";
 pub(crate) const GROUP_RATE: &str = "group_rate";
 pub(crate) const GROUP_TAG_LIMIT: &str = "group_tag_limit";
+pub(crate) const LEASE: &str = "lease";
+pub(crate) const LEASE_UNSUPPORTED: &str = "lease_unsupported";
+pub(crate) const OUT_OF_CONTACT: &str = "worker_out_of_contact";
 pub(crate) const SLOT_RESERVED: &str = "slot_reserved";
 pub(crate) const SUSPECT: &str = "crash_suspect";
 

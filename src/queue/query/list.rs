@@ -167,14 +167,16 @@ impl Machine {
         match (filter.status, &filter.worker) {
             (Some(Status::Running), Some(worker)) => {
                 let running = self.registry.get(worker).map(|it| it.running.clone());
-                self.list_ids(filter, running.unwrap_or_default().values().copied().collect())
+                let detached = self.detached_jobs().map(|job| job.id);
+                let ids = running.unwrap_or_default().values().copied().chain(detached).collect();
+                self.list_ids(filter, ids)
             }
             (Some(Status::Running), None)
                 if self.indexes.totals().running <= COLLECTED_MAX as u64 =>
             {
                 let workers = self.registry.iter();
-                let ids = workers.flat_map(|it| it.running.values().copied()).collect();
-                self.list_ids(filter, ids)
+                let ids = workers.flat_map(|it| it.running.values().copied());
+                self.list_ids(filter, ids.chain(self.detached_jobs().map(|job| job.id)).collect())
             }
             (Some(Status::Completed | Status::Cancelled), _)
                 if self.indexes.finished().len() + self.indexes.results().retained_len()

@@ -8,5 +8,6 @@ pub mod why;
 mod why_ahead;
 mod why_deadlock;
 mod why_groups;
+mod why_leases;
 mod why_slots;
 mod why_suspects;

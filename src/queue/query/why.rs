@@ -28,9 +28,14 @@ impl Machine {
         let interrupted = plain(interrupted(job));
         let reasons = match job.status {
             Status::Pending => self.waits_for(job).into_iter().chain(interrupted).collect(),
-            Status::Running => plain(running(job)).into_iter().chain(interrupted).collect(),
+            Status::Running => [plain(running(job)), self.lease_reason(job), interrupted]
+                .into_iter()
+                .flatten()
+                .collect(),
             Status::Completed | Status::Failed | Status::Cancelled => {
-                plain(ended(job)).into_iter().chain(self.stopping.get(id).map(stopping)).collect()
+                let stopping = self.stopping.get(id).map(stopping);
+                let contact = self.lease_of(id).and_then(|lease| self.out_of_contact(&lease));
+                [plain(ended(job)), stopping, contact].into_iter().flatten().collect()
             }
         };
         let explanation = Explanation {

@@ -109,7 +109,7 @@ impl Machine {
         if active < u64::from(limit) {
             return None;
         }
-        let running = self.running_jobs().map(|(_, other)| other);
+        let running = self.running_jobs().map(|(_, other)| other).chain(self.detached_jobs());
         let running =
             running.filter(|other| other.queue == job.queue && other.group() == job.group());
         let running = running.take(usize::try_from(active - group.stopping()).unwrap_or(NAMED_MAX));

@@ -1,0 +1,80 @@
+//! Explains an attempt's lease, and the wait for a worker that is out of contact.
+
+use crate::jobs::job::Status;
+use crate::jobs::lease::{LEASE_MS_MIN, Lease, LeaseView};
+use crate::jobs::queue_rules::in_words;
+use crate::jobs::reason::details::{DetailedReason, Details};
+use crate::jobs::reason::{LEASE, LEASE_UNSUPPORTED, OUT_OF_CONTACT};
+use crate::queue::index::workers::WorkerState;
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::types::Index;
+
+impl Machine {
+    /// Iterates over the running jobs that no worker lists, because their attempts are detached.
+    pub(super) fn detached_jobs(&self) -> impl Iterator<Item = &Job> {
+        let jobs = self.leases().detached_after(Index(0)).filter_map(|it| self.jobs.get(&it.job));
+        jobs.map(|job| &**job).filter(|job| job.status == Status::Running)
+    }
+
+    /// Explains the lease of a running attempt, unless it is an ordinary one as expected.
+    pub(super) fn lease_reason(&self, job: &Job) -> Option<DetailedReason> {
+        let Some(lease) = self.lease_of(job.id).filter(|it| !it.is_stopping) else {
+            return self.lease_unsupported(job);
+        };
+        self.out_of_contact(&lease).or_else(|| {
+            let text = format!(
+                "Its lease is {}: it can run that long without contact with a leader.",
+                in_words(lease.lease_ms)
+            );
+            Some(DetailedReason::other(LEASE, text, details(&lease)))
+        })
+    }
+
+    /// Explains a detached attempt. The text has no times, because the log's clock may be behind.
+    pub(super) fn out_of_contact(&self, lease: &LeaseView) -> Option<DetailedReason> {
+        lease.detached_ms?;
+        let worker = &lease.worker;
+        let is_replaced = self.worker(worker).is_some_and(|it| it.state == WorkerState::Live);
+        let (who, gone) = match is_replaced {
+            true => ("The previous process of worker", "that process has ended"),
+            false => ("Worker", "its host is dead"),
+        };
+        let text = format!(
+            "{who} {worker} is out of contact, and may still be running the job until its lease of \
+             {} expires. If {gone}, end the wait with `raftq worker forget {worker}`.",
+            in_words(lease.lease_ms)
+        );
+        Some(DetailedReason::other(OUT_OF_CONTACT, text, details(lease)))
+    }
+
+    /// Notes that an attempt would have a longer lease on another worker.
+    fn lease_unsupported(&self, job: &Job) -> Option<DetailedReason> {
+        let run = job.run.as_ref().filter(|run| !self.supports_leases(&run.worker))?;
+        let own = job.options().setup.as_ref().and_then(|setup| setup.lease);
+        let wanted = own.unwrap_or_else(|| self.default_lease());
+        // If `auto` is only the default, a short job has lost nothing.
+        let wants_more = own == Some(Lease::Auto) || self.longer_lease_ms(job, self.now).is_some();
+        wants_more.then(|| {
+            let text = format!(
+                "Its lease is {} instead of {wanted}, because worker {} is too old to support \
+                 leases. Upgrade the worker.",
+                in_words(LEASE_MS_MIN),
+                run.worker
+            );
+            let (worker, lease_ms) = (Some(run.worker.clone()), Some(LEASE_MS_MIN));
+            let details = Details { worker, lease_ms, ..Details::default() };
+            DetailedReason::other(LEASE_UNSUPPORTED, text, details)
+        })
+    }
+}
+
+fn details(lease: &LeaseView) -> Details {
+    Details {
+        worker: Some(lease.worker.clone()),
+        lease_ms: Some(lease.lease_ms),
+        since_ms: lease.detached_ms,
+        until_ms: lease.expires_ms,
+        ..Details::default()
+    }
+}
