@@ -58,6 +58,8 @@ pub(in crate::net) async fn render(ctx: &Ctx) -> String {
             members(&look.cluster, &mut page);
             queues(&look.machine, now, &mut page);
             crons(&look.machine, &mut page);
+            let help = "Attempts whose worker is out of contact, and whose lease has not expired.";
+            page.count("attempts_detached", help, look.machine.leases().detached_count());
         }
         page.text
     });
