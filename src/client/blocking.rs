@@ -14,6 +14,7 @@ use crate::client::inputs::InputReader;
 use crate::client::job::Job;
 #[cfg(feature = "json")]
 use crate::client::json::ResultError;
+use crate::client::leases::Leases;
 use crate::client::output::{self, Heard};
 use crate::client::reads::Page;
 use crate::client::watch;
@@ -300,6 +301,22 @@ impl Client {
     /// Same as the async version.
     pub fn change_worker(&self, worker: WorkerId, intake: Intake) -> Result<u32, Error> {
         block_on(self.inner.change_worker(worker, intake))
+    }
+
+    /// See [`client::Client::leases`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn leases(&self, job: Option<JobId>, worker: Option<WorkerId>) -> Result<Leases, Error> {
+        block_on(self.inner.leases(job, worker))
+    }
+
+    /// See [`client::Client::forget_worker`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn forget_worker(&self, worker: WorkerId) -> Result<u64, Error> {
+        block_on(self.inner.forget_worker(worker))
     }
 
     /// See [`client::Client::close_batch`].

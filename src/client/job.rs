@@ -10,6 +10,7 @@ use crate::client::error::Error;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob};
+use crate::jobs::lease::Lease;
 use crate::jobs::options::{Options, Tags, UniqueUntil};
 use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 
@@ -134,6 +135,27 @@ impl Job {
     pub fn interruptions(mut self, max: u32) -> Self {
         self.options.interruptions = Some(max);
         self
+    }
+
+    /// Sets how long an attempt may run without contact with a leader, from 3 s to 24 h. If its
+    /// host dies, the job also waits this long to restart. Requires cluster level 8.
+    #[must_use]
+    pub fn lease(self, lease: Duration) -> Self {
+        self.with_setup(|setup| setup.lease = Some(Lease::Fixed(clock::whole_ms(lease))))
+    }
+
+    /// Lets the [lease](Job::lease) grow with the attempt's running time, whatever the cluster's
+    /// default. See [`Lease::Auto`]. Requires cluster level 8.
+    #[must_use]
+    pub fn auto_lease(self) -> Self {
+        self.with_setup(|setup| setup.lease = Some(Lease::Auto))
+    }
+
+    /// Fails the job with "outcome unknown" wherever it would be restarted, for example when its
+    /// worker is lost. Conflicts with [`Job::retries`]. Requires cluster level 8.
+    #[must_use]
+    pub fn at_most_once(self) -> Self {
+        self.with_setup(|setup| setup.at_most_once = true)
     }
 
     /// Sets the delay before the first retry. The delay doubles with each retry, up to `longest`.
@@ -361,6 +383,18 @@ mod tests {
     fn ids_of_one_process_ascend_within_a_millisecond() {
         let ids: Vec<JobId> = (0..1000).map(|_| new_id()).collect();
         assert!(ids.is_sorted_by(|one, next| one < next));
+    }
+
+    #[test]
+    fn payload_job_accepts_a_valid_lease_and_at_most_once() {
+        let job = || Job::payload("q", "x").at_most_once();
+        let options = job().lease(Duration::from_secs(60)).into_new().unwrap().options.unwrap();
+        let setup = options.setup.as_ref().unwrap();
+        assert_eq!((setup.lease, setup.at_most_once), (Some(Lease::Fixed(60_000)), true));
+        assert!(job().auto_lease().into_new().is_ok());
+        for invalid in [job().lease(Duration::from_secs(2)), job().retries(1)] {
+            assert!(matches!(invalid.into_new(), Err(Error::Invalid(_))));
+        }
     }
 
     #[test]

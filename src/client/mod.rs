@@ -26,6 +26,7 @@ pub mod inputs;
 pub mod job;
 #[cfg(feature = "json")]
 pub(crate) mod json;
+pub(crate) mod leases;
 pub mod moment;
 pub mod output;
 pub(crate) mod poll_interval;

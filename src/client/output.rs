@@ -243,7 +243,8 @@ impl OutputReader {
         if output.bytes.is_empty() || self.fence.is_some() {
             return;
         }
-        self.begin(&Output { attempt: output.attempt.saturating_sub(1), ..output.clone() });
+        // An interrupted attempt keeps its number, so there may be no earlier number.
+        self.begin(&Output { attempt: output.attempt.saturating_sub(1).max(1), ..output.clone() });
         self.heard.extend(output.cut.then_some(Heard::End));
         self.print(0, output.bytes.clone());
         self.over = true;

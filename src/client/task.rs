@@ -63,6 +63,12 @@ impl<A, R> Task<A, R> {
 
     /// Sets the function that applies options, such as the retry policy, to each job of the task.
     /// Options that are set on a job afterwards override these.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// const MIGRATE: raftq::Task<u32, ()> = raftq::Task::new("migrate")
+    ///     .defaults(|job| job.at_most_once().lease(Duration::from_secs(600)));
+    /// ```
     #[must_use]
     pub const fn defaults(mut self, defaults: fn(Job) -> Job) -> Self {
         self.defaults = defaults;
