@@ -157,6 +157,7 @@ pub use crate::{
     jobs::dependencies::{AfterFailed, Members},
     jobs::intake::{Progress, ProgressReport},
     jobs::job::{AttemptView, Body, JobView, Status},
+    jobs::lease::{Lease, LeaseView},
     jobs::metadata::Metadata,
     jobs::options::{Options, UniqueUntil},
     jobs::reason::{Explanation, Reason},

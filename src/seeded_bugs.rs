@@ -111,10 +111,20 @@ pub enum Bug {
     BulkInListOrder,
     /// Dependents are notified between the entries of a bulk operation.
     BulkNotifiesEarly,
+    /// The lease of a detached attempt is timed by the log's clock, which can jump.
+    ExpiryByLogClock,
+    /// A lease expires although its attempt was adopted.
+    ExpiryIgnoresAdoption,
+    /// A worker is given a longer lease before that lease is committed.
+    LeaseBeforeCommit,
+    /// A lost worker's attempts are requeued at once, whatever their leases.
+    LeaseIgnored,
+    /// An at-most-once job is requeued when its worker is lost.
+    AtMostOnceRequeued,
 }
 
 impl Bug {
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 52] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -162,6 +172,11 @@ impl Bug {
         Self::BulkStartsJobs,
         Self::BulkInListOrder,
         Self::BulkNotifiesEarly,
+        Self::ExpiryByLogClock,
+        Self::ExpiryIgnoresAdoption,
+        Self::LeaseBeforeCommit,
+        Self::LeaseIgnored,
+        Self::AtMostOnceRequeued,
     ];
 
     #[must_use]
@@ -214,6 +229,11 @@ impl Bug {
             Self::BulkStartsJobs => "bulk-starts-jobs",
             Self::BulkInListOrder => "bulk-in-list-order",
             Self::BulkNotifiesEarly => "bulk-notifies-early",
+            Self::ExpiryByLogClock => "expiry-by-log-clock",
+            Self::ExpiryIgnoresAdoption => "expiry-ignores-adoption",
+            Self::LeaseBeforeCommit => "lease-before-commit",
+            Self::LeaseIgnored => "lease-ignored",
+            Self::AtMostOnceRequeued => "at-most-once-requeued",
         }
     }
 }

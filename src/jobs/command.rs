@@ -14,6 +14,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{NewJob, Serves, Status};
+use crate::jobs::lease::{ForgetOutcome, ProcessClaim};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport};
 use crate::jobs::options::Tags;
@@ -162,6 +163,15 @@ commands! {
         StageJobs(part: Stage) = 41,
         /// Starts a bulk operation, or returns its result.
         RunStaged(run: RunStaged) = 42,
+        /// Like [`Command::RegisterWorker`], for a worker that obeys long leases. The new
+        /// incarnation adopts the attempts that its process has kept.
+        RegisterProcess(registration: Registration, claim: ProcessClaim) = 43,
+        /// Lengthens the leases of running attempts to these numbers of milliseconds.
+        GrowLeases(leases: Vec<(JobId, Fence, u64)>) = 44 as List,
+        /// Ends the attempts of these jobs that are still detached by the entries at these indexes.
+        ExpireLeases(attempts: Vec<(JobId, Index)>) = 45 as List,
+        /// Ends the attempts that are detached from a worker, without waiting for their leases.
+        ForgetWorker(worker: WorkerId) = 46,
     }
 }
 
@@ -172,6 +182,8 @@ impl Command {
     pub(crate) fn names_its_author(&self) -> bool {
         match self {
             Self::RegisterWorker(_)
+            | Self::RegisterProcess(..)
+            | Self::ForgetWorker(_)
             | Self::CancelJob(_)
             | Self::RetryJob(_)
             | Self::RetryJobIgnoringAfter(_)
@@ -204,6 +216,8 @@ impl Command {
             | Self::MarkDraining(_)
             | Self::ReportAttempts(_)
             | Self::NoteAttempt(_)
+            | Self::GrowLeases(_)
+            | Self::ExpireLeases(_)
             | Self::By(..) => false,
         }
     }
@@ -226,17 +240,21 @@ impl Command {
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.verdict.level()).max().unwrap_or_default()
             }
+            Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
             Self::RetryJobIgnoringAfter(_)
             | Self::DropJob(_)
             | Self::ExtendAttempt(_)
             | Self::ExpireAttempts(_)
             | Self::MarkDraining(_)
             | Self::ChangeLimits(_) => Level::ORDERING,
-            Self::ChangeGroupRules(..)
-            | Self::ReportAttempts(_)
-            | Self::RunNow(_)
-            | Self::NoteAttempt(_) => Level::GROUPS,
-            Self::StageJobs(_) | Self::RunStaged(_) => Level::RESILIENCE,
+            Self::ReportAttempts(reports) => AttemptReport::level_of(reports),
+            Self::ChangeGroupRules(..) | Self::RunNow(_) | Self::NoteAttempt(_) => Level::GROUPS,
+            Self::StageJobs(_)
+            | Self::RunStaged(_)
+            | Self::RegisterProcess(..)
+            | Self::GrowLeases(_)
+            | Self::ExpireLeases(_)
+            | Self::ForgetWorker(_) => Level::RESILIENCE,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
             | Self::CancelJob(_)
@@ -303,7 +321,14 @@ impl Command {
             Self::AssignJob(pairs) => {
                 describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
             }
-            Self::RegisterWorker(it) => format!("{} with {} slots", it.worker, it.slots),
+            Self::RegisterWorker(it) | Self::RegisterProcess(it, _) => {
+                format!("{} with {} slots", it.worker, it.slots)
+            }
+            Self::GrowLeases(leases) => {
+                describe_list(leases, |(job, _, ms)| format!("{job} to {}", in_words(*ms)))
+            }
+            Self::ExpireLeases(attempts) => describe_list(attempts, |(job, _)| job),
+            Self::ForgetWorker(worker) => worker.to_string(),
             Self::UpdateJobStatus(update) => update.job.to_string(),
             Self::BatchUpdateJobStatus(updates) => describe_list(updates, |update| update.job),
             Self::ReleaseJob(release) => format!("{} of {}", release.jobs.len(), release.worker),
@@ -471,6 +496,9 @@ pub enum Outcome {
     /// The number of assignments that were applied. The others were skipped.
     Assigned(usize),
     Registered(RegisterOutcome),
+    /// The process is registered, but no longer owns these of the attempts that it kept.
+    ProcessRegistered(Vec<(JobId, Fence)>),
+    WorkerForgotten(ForgetOutcome),
     Updated(Vec<UpdateOutcome>),
     Cancelled(Vec<CancelOutcome>),
     /// The number of jobs released.

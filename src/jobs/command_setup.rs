@@ -1,4 +1,4 @@
-//! How a command is run: its directory, environment, input, grace period and exit codes.
+//! How a job is run: its directory, environment, input, grace period, exit codes and lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,6 +10,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::cron_origin::CronOrigin;
+use crate::jobs::lease::Lease;
 use crate::jobs::metadata::Metadata;
 use crate::types::GroupName;
 
@@ -71,6 +72,12 @@ pub struct Setup {
     #[cfg_attr(feature = "server", schemars(rename = "stdin_bytes", with = "u32"))]
     #[cfg_attr(feature = "server", schemars(description = "The size of the standard input."))]
     pub stdin: Option<Bytes>,
+    /// How long an attempt may run without contact, or `None` for the cluster's default. Requires
+    /// level 8.
+    #[cfg_attr(feature = "server", schemars(skip))]
+    pub lease: Option<Lease>,
+    /// Fail the job wherever it would run again. Requires level 8.
+    pub at_most_once: bool,
     /// Set only in an assignment, which serializes these details as keys of its own.
     #[serde(skip)]
     pub job: JobDetails,
@@ -92,6 +99,10 @@ pub struct JobDetails {
     pub keep_output: Option<u32>,
     /// The cron that submitted the job.
     pub cron: Option<Arc<CronOrigin>>,
+    /// The attempt's lease at its start, if that is longer than 3 s.
+    pub lease_ms: Option<u64>,
+    /// The job's `at_most_once` option.
+    pub at_most_once: bool,
 }
 
 impl JobDetails {
@@ -102,6 +113,8 @@ impl JobDetails {
         meta: Metadata::NONE,
         keep_output: None,
         cron: None,
+        lease_ms: None,
+        at_most_once: false,
     };
 }
 
@@ -114,6 +127,8 @@ impl Setup {
         ok_codes: BTreeSet::new(),
         final_codes: BTreeSet::new(),
         stdin: None,
+        lease: None,
+        at_most_once: false,
         job: JobDetails::NONE,
     };
 
@@ -140,9 +155,15 @@ impl Setup {
 
     /// Returns whether any field that is serialized differs from the default.
     pub(crate) fn has_settings(&self) -> bool {
-        let Self { chdir, env, kill_after_ms, ok_codes, final_codes, stdin, job: _ } = self;
+        let Self { chdir, env, kill_after_ms, ok_codes, final_codes, stdin, .. } = self;
         let has_list = !(env.is_empty() && ok_codes.is_empty() && final_codes.is_empty());
-        has_list || chdir.is_some() || kill_after_ms.is_some() || stdin.is_some()
+        let has_value = chdir.is_some() || kill_after_ms.is_some() || stdin.is_some();
+        has_list || has_value || self.has_lease_options()
+    }
+
+    /// Returns whether the setup has an option that says what happens when contact is lost.
+    pub(crate) fn has_lease_options(&self) -> bool {
+        self.lease.is_some() || self.at_most_once
     }
 
     /// Returns the settings that a payload job may use. The directory and the variables (`PATH`,
@@ -154,6 +175,8 @@ impl Setup {
             kill_after_ms: self.kill_after_ms,
             ok_codes: self.ok_codes.clone(),
             final_codes: self.final_codes.clone(),
+            lease: self.lease,
+            at_most_once: self.at_most_once,
             ..Self::default()
         }
     }
@@ -200,6 +223,9 @@ impl Setup {
             return Some(format!(
                 "final-codes: exit code {code} means success: remove it, or change ok-codes"
             ));
+        }
+        if let Some(fault) = self.lease.and_then(Lease::fault) {
+            return Some(fault);
         }
         if self.job != JobDetails::NONE {
             return Some("`setup.job` is set by the cluster: use the job's options instead".into());
@@ -254,7 +280,7 @@ impl Serialize for Setup {
                 map.end()
             }};
         }
-        entries!(chdir, env, kill_after_ms, ok_codes, final_codes, stdin)
+        entries!(chdir, env, kill_after_ms, ok_codes, final_codes, stdin, lease, at_most_once)
     }
 }
 
@@ -270,6 +296,8 @@ struct KnownSetup {
     ok_codes: BTreeSet<u8>,
     final_codes: BTreeSet<u8>,
     stdin: Option<Bytes>,
+    lease: Option<Lease>,
+    at_most_once: bool,
     #[serde(skip)]
     job: JobDetails,
 }

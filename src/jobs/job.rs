@@ -427,10 +427,12 @@ impl Assignment {
 
 /// Returns the setup of an assignment: the job's own setup, plus its details.
 pub(crate) fn with_details(setup: Option<Arc<Setup>>, job: JobDetails) -> Option<Arc<Setup>> {
-    if job == JobDetails::NONE {
+    if job == JobDetails::NONE && !setup.as_ref().is_some_and(|setup| setup.has_lease_options()) {
         return setup;
     }
-    Some(Arc::new(Setup { job, ..setup.map(Arc::unwrap_or_clone).unwrap_or_default() }))
+    // A worker obeys the lease in the details, which the cluster has granted, and not the option.
+    let setup = setup.map(Arc::unwrap_or_clone).unwrap_or_default();
+    Setup { job, lease: None, at_most_once: false, ..setup }.shared()
 }
 
 /// The encoded form of an [`Assignment`]. The type parameters allow borrowing while encoding.
@@ -458,13 +460,25 @@ struct AssignmentBody<Q, B> {
     keep_output: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cron: Option<Arc<CronOrigin>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lease_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    at_most_once: bool,
     body: B,
 }
 
 impl Serialize for Assignment {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let JobDetails { group, retries, retries_left, meta, keep_output, cron } =
-            self.details().clone();
+        let JobDetails {
+            group,
+            retries,
+            retries_left,
+            meta,
+            keep_output,
+            cron,
+            lease_ms,
+            at_most_once,
+        } = self.details().clone();
         let Self { id, ref queue, attempt, fence, timeout_ms, ref setup, clean, ref body } = *self;
         let setup = setup.clone().filter(|setup| setup.has_settings());
         AssignmentBody {
@@ -481,6 +495,8 @@ impl Serialize for Assignment {
             meta,
             keep_output,
             cron,
+            lease_ms,
+            at_most_once,
             body,
         }
         .serialize(serializer)
@@ -503,11 +519,22 @@ impl<'de> Deserialize<'de> for Assignment {
             meta,
             keep_output,
             cron,
+            lease_ms,
+            at_most_once,
             body,
         } = AssignmentBody::deserialize(deserializer)?;
         let setup = with_details(
             setup,
-            JobDetails { group, retries, retries_left, meta, keep_output, cron },
+            JobDetails {
+                group,
+                retries,
+                retries_left,
+                meta,
+                keep_output,
+                cron,
+                lease_ms,
+                at_most_once,
+            },
         );
         Ok(Self { id, queue, attempt, fence, timeout_ms, setup, clean, body })
     }

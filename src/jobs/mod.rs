@@ -13,6 +13,7 @@ pub mod duration;
 pub mod groups;
 pub mod intake;
 pub mod job;
+pub(crate) mod lease;
 pub mod limits;
 pub mod metadata;
 pub mod next_step;

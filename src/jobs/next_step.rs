@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::StatusUpdate;
 use crate::jobs::queue_rules::in_words;
-use crate::types::{Fence, JobId};
+use crate::types::{Fence, JobId, Level};
 
 /// The longest delay that an attempt may request: 30 days.
 pub const RETRY_AFTER_MS_MAX: u64 = 30 * 24 * 3_600_000;
@@ -24,6 +24,10 @@ pub enum NextStep {
     RetryAfter(u64),
     /// Like `RetryAfter`, and no other job of the job's group starts during the delay.
     HoldGroup(u64),
+    /// The worker stopped the attempt, for the reason in the report's error. The job is released.
+    Interrupted,
+    /// The attempt never started, so the job is released even if it runs at most once.
+    Unstarted,
 }
 
 impl NextStep {
@@ -53,6 +57,25 @@ impl NextStep {
         }
     }
 
+    /// Adds the keys `interrupted` and `unstarted` of a report to the result of
+    /// [`NextStep::from_keys`].
+    pub(crate) fn or_released(self, interrupted: bool, unstarted: bool) -> Result<Self, String> {
+        match (self, interrupted, unstarted) {
+            (_, false, false) => Ok(self),
+            (Self::Usual, true, false) => Ok(Self::Interrupted),
+            (Self::Usual, false, true) => Ok(Self::Unstarted),
+            _ => {
+                Err("set only one of `final`, `retry_after_ms`, `interrupted` and `unstarted`"
+                    .into())
+            }
+        }
+    }
+
+    /// Returns whether the attempt has no result of its own.
+    pub(crate) fn is_release(self) -> bool {
+        matches!(self, Self::Interrupted | Self::Unstarted)
+    }
+
     /// The inverse of [`NextStep::from_keys`].
     pub(crate) fn keys(self) -> (bool, Option<u64>, bool) {
         (self == Self::Final, self.retry_after_ms(), matches!(self, Self::HoldGroup(_)))
@@ -63,7 +86,7 @@ impl NextStep {
     pub fn retry_after_ms(self) -> Option<u64> {
         match self {
             Self::RetryAfter(ms) | Self::HoldGroup(ms) => Some(ms),
-            Self::Usual | Self::Final => None,
+            Self::Usual | Self::Final | Self::Interrupted | Self::Unstarted => None,
         }
     }
 }
@@ -82,13 +105,23 @@ impl AttemptReport {
         Self { update, next }
     }
 
+    /// Returns the level that these reports require, as [`Command::ReportAttempts`].
+    ///
+    /// [`Command::ReportAttempts`]: crate::jobs::command::Command::ReportAttempts
+    pub(crate) fn level_of(reports: &[Self]) -> Level {
+        match reports.iter().any(|report| report.next.is_release()) {
+            true => Level::RESILIENCE,
+            false => Level::GROUPS,
+        }
+    }
+
     /// Returns an error message if the report contradicts itself.
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         (self.update.verdict.completed && self.next != NextStep::Usual).then(|| {
             format!(
-                "job {} is reported as completed, but `final` and `retry_after_ms` apply only to \
-                 a failed attempt",
+                "job {} is reported as completed, but `final`, `retry_after_ms`, `interrupted` and \
+                 `unstarted` apply only to a failed attempt",
                 self.update.job
             )
         })

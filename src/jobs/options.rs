@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::jobs::command_setup::{ENV_COUNT_MAX_LEVEL_6, Setup, known_setup};
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
+use crate::jobs::lease::Lease;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::{keep_output_fault, output_limit};
 use crate::msgpack::unpack::list;
@@ -285,6 +286,13 @@ impl Options {
                 "the `after_failed` option requires a prerequisite: set the `after` option".into(),
             );
         }
+        if self.is_at_most_once() && (self.retries > 0 || self.interruptions > Some(0)) {
+            return Some(
+                "an at-most-once job never runs again by itself: omit `retries` and \
+                 `interruptions`, or omit `at-most-once`"
+                    .into(),
+            );
+        }
         if self.backoff_max_ms < self.backoff_ms {
             return Some("the maximum backoff is shorter than the initial backoff".into());
         }
@@ -350,7 +358,12 @@ impl Options {
     #[must_use]
     pub fn level(&self) -> Level {
         let has_final_codes = self.setup.as_ref().is_some_and(|it| !it.final_codes.is_empty());
-        if self.group.is_some() || self.unique_until == UniqueUntil::Started || has_final_codes {
+        if self.setup.as_ref().is_some_and(|setup| setup.has_lease_options()) {
+            Level::RESILIENCE
+        } else if self.group.is_some()
+            || self.unique_until == UniqueUntil::Started
+            || has_final_codes
+        {
             Level::GROUPS
         } else if !self.meta.is_empty() || self.keep_output.is_some() || self.on_failure.is_some() {
             Level::RESULTS
@@ -365,6 +378,10 @@ impl Options {
         } else {
             Level::FIRST
         }
+    }
+
+    pub(crate) fn is_at_most_once(&self) -> bool {
+        self.setup.as_ref().is_some_and(|setup| setup.at_most_once)
     }
 
     /// Returns whether the job has too many variables for older releases (up to level 6) to decode.
@@ -433,7 +450,18 @@ impl FromStr for UniqueUntil {
 
 /// Like [`Options::rows`], for a setup. Stdin is represented by its length.
 pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Shown<'_>)> {
-    let Setup { chdir, env, kill_after_ms, ok_codes, final_codes, stdin, job: _ } = setup;
+    let Setup {
+        chdir,
+        env,
+        kill_after_ms,
+        ok_codes,
+        final_codes,
+        stdin,
+        lease,
+        at_most_once,
+        job: _,
+    } = setup;
+    let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));
     let stdin_bytes = stdin.as_ref().map_or(0, |stdin| stdin.len() as u64);
     let rows = [
         ("chdir", chdir.is_some(), chdir.as_deref().map_or(Shown::Nothing, Shown::Text)),
@@ -442,6 +470,9 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         ("ok_codes", !ok_codes.is_empty(), Shown::Codes(ok_codes)),
         ("final_codes", !final_codes.is_empty(), Shown::Codes(final_codes)),
         ("stdin_bytes", stdin.is_some(), Shown::Number(stdin_bytes)),
+        ("lease", *lease == Some(Lease::Auto), Shown::Text("auto")),
+        ("lease_ms", lease_ms.is_some(), Shown::Number(lease_ms.unwrap_or_default())),
+        ("at_most_once", *at_most_once, Shown::Flag(*at_most_once)),
     ];
     rows.into_iter()
 }

@@ -59,7 +59,7 @@ impl Kind {
 /// if an image shares the job.
 ///
 /// - `status` is `Running` if and only if a live worker's `running` map contains the job, keyed by
-///   the fence in `run`.
+///   the fence in `run`, or the attempt is detached (see `queue/apply/leases.rs`).
 /// - `ending` is set if and only if `status` is final.
 /// - `run` is set if the job was ever assigned.
 /// - `extra` is set if and only if it is not empty.
@@ -559,6 +559,21 @@ impl Job {
     /// clean environment.
     #[must_use]
     pub fn assignment(&self, fence: Fence, whole: Whole<'_>, clean: bool) -> Assignment {
+        self.leased_assignment(fence, whole, clean, None)
+    }
+
+    /// Like [`Job::assignment`], for an attempt that may have a long lease.
+    pub(in crate::queue) fn leased_assignment(
+        &self,
+        fence: Fence,
+        whole: Whole<'_>,
+        clean: bool,
+        lease_ms: Option<u64>,
+    ) -> Assignment {
+        let details = match self.asked() {
+            Some(_) => JobDetails { lease_ms, ..self.details() },
+            None => JobDetails { lease_ms, ..JobDetails::NONE },
+        };
         Assignment {
             id: self.id,
             queue: self.queue.clone(),
@@ -566,7 +581,7 @@ impl Job {
             fence,
             timeout_ms: self.timeout_ms(),
             body: self.unpack(whole),
-            setup: self.asked().and_then(|it| with_details(it.setup.clone(), self.details())),
+            setup: with_details(self.options().setup.clone(), details),
             clean: clean && self.kind == Kind::Command,
         }
     }
@@ -576,7 +591,17 @@ impl Job {
         let retries_left = retries.saturating_sub(self.attempts_used().saturating_sub(1));
         let Options { meta, keep_output, cron, .. } = self.options();
         let (meta, keep_output, cron) = (meta.clone(), *keep_output, cron.clone());
-        JobDetails { group: self.group().cloned(), retries, retries_left, meta, keep_output, cron }
+        let (group, at_most_once) = (self.group().cloned(), self.options().is_at_most_once());
+        JobDetails {
+            group,
+            retries,
+            retries_left,
+            meta,
+            keep_output,
+            cron,
+            lease_ms: None,
+            at_most_once,
+        }
     }
 
     /// Hashes the job, using the stored hashes of its body and output.

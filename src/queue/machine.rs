@@ -10,6 +10,7 @@ use crate::jobs::access::By;
 use crate::jobs::change::Change;
 use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
 use crate::jobs::job::{JobView, NewJob, Status};
+use crate::jobs::lease::Lease;
 use crate::jobs::next_step::NextStep;
 use crate::queue::apply::cron_outcomes::EndedCronJob;
 use crate::queue::apply::draining_workers::Draining;
@@ -22,6 +23,7 @@ use crate::queue::index::crons::Crons;
 use crate::queue::index::dependencies::Dependencies;
 use crate::queue::index::groups::Member;
 use crate::queue::index::jobs::Indexes;
+use crate::queue::index::leases::Leases;
 use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
 use crate::queue::index::sorted_map::Ordered;
@@ -73,6 +75,7 @@ pub struct Machine {
     pub(in crate::queue) relations: Relations,
     pub(in crate::queue) stopping: Stopping,
     pub(in crate::queue) draining: Draining,
+    pub(in crate::queue) leases: Leases,
     pub(in crate::queue) bulk: Operations,
     pub(in crate::queue) crons: Crons,
     pub(in crate::queue) keys: Arc<Keys>,
@@ -179,6 +182,7 @@ impl Machine {
             relations: Relations::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
+            leases: Leases::default(),
             bulk: Operations::default(),
             crons: Crons::default(),
             keys: Arc::default(),
@@ -239,6 +243,7 @@ impl Machine {
         result
     }
 
+    #[expect(clippy::too_many_lines, reason = "one short arm per command")]
     fn carry_out(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
         match command {
             Command::SubmitJob(jobs) => {
@@ -250,7 +255,19 @@ impl Machine {
             }
             Command::AssignJob(pairs) => Outcome::Assigned(self.assign(pairs, events)),
             Command::RegisterWorker(registration) => {
-                Outcome::Registered(self.register(registration, events))
+                Outcome::Registered(self.register(registration, None, events))
+            }
+            Command::RegisterProcess(new, claim) => self.register_process(new, claim, events),
+            Command::GrowLeases(leases) => {
+                leases.iter().for_each(|&(job, fence, ms)| self.grant_lease(job, fence, ms));
+                Outcome::Ticked
+            }
+            Command::ExpireLeases(attempts) => {
+                attempts.iter().for_each(|&(job, index)| self.expire_lease(job, index, events));
+                Outcome::Ticked
+            }
+            Command::ForgetWorker(worker) => {
+                Outcome::WorkerForgotten(self.forget_worker(worker, events))
             }
             Command::UpdateJobStatus(update) => {
                 Outcome::Updated(vec![self.report(update, NextStep::Usual, events)])
@@ -303,6 +320,7 @@ impl Machine {
             }
             Command::ChangeLimits(change) => {
                 self.limits = change.applied_to(self.limits);
+                change.lease.into_iter().for_each(|lease| self.leases.set_default(lease));
                 Outcome::LimitsChanged(Box::new(self.limits))
             }
             Command::PurgeJob(ids) => {
@@ -336,6 +354,10 @@ impl Machine {
         assert!(level >= self.level, "the level falls from {} to {level} at {index}", self.level);
         self.level_keys(level);
         self.starts_clean |= self.level == Level::FIRST && level >= Level::COMMANDS;
+        // The level of a running cluster rises one step at a time, so this is a new cluster.
+        if self.level == Level::FIRST && level >= Level::RESILIENCE {
+            self.leases.set_default(Lease::Auto);
+        }
         self.level = level;
         self.apply_noop(index);
     }
@@ -379,7 +401,8 @@ impl Machine {
         let retained = self.indexes.results().retained_len();
         let ended = self.indexes.finished().len() + self.indexes.dead().len() + retained;
         assert_eq!(totals.finished(), ended as u64, "every finished job is indexed");
-        assert!(totals.running <= self.registry.slots_live(), "running jobs exceed the live slots");
+        let places = self.registry.slots_live() + self.leases.detached_count() as u64;
+        assert!(totals.running <= places, "running jobs exceed the live slots");
         assert!(self.digests.len() <= DIGESTS_KEPT);
     }
 
@@ -479,6 +502,7 @@ impl Machine {
             + self.dependencies.bytes()
             + self.forgotten.len() * crate::queue::index::purged_ids::FORGOTTEN_BYTES
             + self.stopping.bytes()
+            + self.leases.bytes()
             + self.bulk.bytes()
             + self.crons.bytes()
             + self.keys.bytes()
@@ -550,6 +574,7 @@ impl Machine {
         let sum = sum.wrapping_add(self.dependencies.sum());
         let sum = sum.wrapping_add(self.stopping.sum()).wrapping_add(self.draining.sum());
         let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.sum());
+        let sum = sum.wrapping_add(self.leases.sum());
         Digest(sum.wrapping_add(self.bulk.sum()).wrapping_add(self.scalars_record()))
     }
 
@@ -609,7 +634,10 @@ impl Machine {
         let (before, member) = (Before::of(slot), Member::of(slot));
         let waited = slot.waits();
         let was = ReaderState::of(slot);
+        let lease = self.leases.get(id);
+        let is_attached = lease.is_none_or(|attempt| attempt.detachment.is_none());
         if slot.status == Status::Running
+            && is_attached
             && let Some(run) = &slot.run
         {
             self.registry.release(&run.worker, run.fence);
@@ -620,9 +648,13 @@ impl Machine {
         self.indexes.enter(job);
         self.indexes.move_member(job, member, self.now);
         if job.status == Status::Running
+            && is_attached
             && let Some(run) = &job.run
         {
             self.registry.hold(&run.worker, run.fence, id);
+        }
+        if lease.is_some() && job.status != Status::Running && self.stopping.get(id).is_none() {
+            self.leases.remove(id);
         }
         if waited != job.waits() {
             self.dependencies.change(job, waited, job.waits());
@@ -649,6 +681,7 @@ impl Machine {
         self.lock_until_end(&job);
         self.dependencies.add(&job);
         if job.status == Status::Running
+            && self.leases.detachment(job.id).is_none()
             && let Some(run) = &job.run
         {
             self.registry.hold(&run.worker, run.fence, job.id);

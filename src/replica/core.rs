@@ -18,6 +18,7 @@ use crate::replica::drafts::Drafts;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::leader::crash_attribution::deaths_of;
 use crate::replica::leader::deadlines::Deadlines;
+use crate::replica::leader::leases::LeaseTimers;
 use crate::replica::leader::worker_liveness::STOOD_STILL_TICKS;
 use crate::replica::leader::{LeaderState, PendingAssignments};
 use crate::replica::log_clock::LogClock;
@@ -121,6 +122,7 @@ pub struct Replica<W> {
     pub(super) wall: Millis,
     pub(super) leader: Option<LeaderState>,
     pub(super) deadlines: Deadlines,
+    pub(super) lease_timers: LeaseTimers,
     pub(super) zones: Zones,
     pub(super) drafts: Drafts<W>,
     pub(super) proposal_cache: ProposalCache,
@@ -171,6 +173,7 @@ impl<W> Replica<W> {
             wall: turn.wall,
             leader: None,
             deadlines: Deadlines::default(),
+            lease_timers: LeaseTimers::default(),
             zones: Zones::built_in(),
             drafts: Drafts::default(),
             proposal_cache: ProposalCache::default(),
@@ -590,6 +593,9 @@ impl<W> Replica<W> {
                 }
             }
             Event::Withdrawn { worker, incarnation, job, fence } => {
+                // A later incarnation may have adopted the attempt.
+                let stopping = self.machine.stopping().get(job).filter(|it| it.fence == fence);
+                let incarnation = stopping.map_or(incarnation, |attempt| attempt.incarnation);
                 if self.is_local(&worker, incarnation) {
                     let waits_again =
                         self.machine.job(job).is_some_and(|job| !job.status.is_final());

@@ -10,6 +10,7 @@ use crate::jobs::command::{
 };
 use crate::jobs::cron::CRONS_MAX;
 use crate::jobs::job::Status;
+use crate::jobs::lease::ForgetOutcome;
 use crate::queue::queues::RULED_QUEUES_MAX;
 use crate::replica::reads::change_history;
 use crate::replica::waiters::submitted;
@@ -26,7 +27,16 @@ pub(super) const RETRY_AFTER_MS: u64 = 50;
 pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
     Some(match outcome {
         Outcome::Cancelled(results) => Reply::Cancelled(results.iter().map(cancelled).collect()),
-        Outcome::Released(count) => {
+        Outcome::WorkerForgotten(ForgetOutcome::NotFound) => {
+            worker_changed(WorkerOutcome::NotFound)
+        }
+        Outcome::WorkerForgotten(ForgetOutcome::Live) => {
+            Reply::Refused(Refusal::failed_precondition(
+                "the worker is still in contact, so nothing was changed; stop it first, or use `raftq \
+             worker drain`",
+            ))
+        }
+        Outcome::Released(count) | Outcome::WorkerForgotten(ForgetOutcome::Ended(count)) => {
             Reply::Released { count: u32::try_from(*count).unwrap_or(u32::MAX) }
         }
         Outcome::QueueChanged(result) => queue_changed(result),
@@ -48,6 +58,7 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         | Outcome::SubmittedAtomic(_)
         | Outcome::Updated(_)
         | Outcome::Registered(_)
+        | Outcome::ProcessRegistered(_)
         | Outcome::CronChanged(_)
         | Outcome::Assigned(_)
         | Outcome::Lost(_)

@@ -4,6 +4,7 @@ use crate::jobs::access::KeyChange;
 use crate::jobs::bulk::{RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
+use crate::jobs::lease::Process;
 use crate::jobs::next_step::AttemptReport;
 use crate::raft::core::Role;
 use crate::replica::capacity::cycle_searches::too_much_to_join;
@@ -22,8 +23,12 @@ impl<W> Replica<W> {
             Request::SubmitJob(job) => self.submit(job, waiter, arrived),
             Request::SubmitBatch(jobs) => self.submit_batch(jobs, waiter, arrived),
             Request::SubmitAtomic(jobs) => self.submit_atomic(jobs, waiter, arrived),
-            Request::RegisterWorker(registration) => {
-                self.register_worker(registration, waiter, arrived);
+            Request::RegisterWorker(new) => self.register_worker(new, None, waiter, arrived),
+            Request::RegisterProcess(new, process) => {
+                self.register_worker(new, Some(process), waiter, arrived);
+            }
+            Request::ForgetWorker { worker } => {
+                self.propose_single(Command::ForgetWorker(worker), waiter, arrived);
             }
             Request::Heartbeat { worker, incarnation, draining, held } => {
                 if let Some(waiter) = self.admit(waiter, arrived) {
@@ -106,6 +111,7 @@ impl<W> Replica<W> {
             | Request::ReadInputs(_)
             | Request::ListTokens
             | Request::GetLimits
+            | Request::ListLeases { .. }
             | Request::PreviewPurge { .. }
             | Request::ListWorkers => {
                 self.reads.arriving.push(Read::Client { waiter, request, arrived });
@@ -150,7 +156,7 @@ impl<W> Replica<W> {
     /// therefore never overlooks a hold on a group.
     fn report_attempts(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        if let Some(refusal) = self.below_level(Level::GROUPS) {
+        if let Some(refusal) = self.below_level(AttemptReport::level_of(&reports)) {
             return self.refuse(waiter, refusal);
         }
         if let Some(refusal) = reports.iter().find_map(|it| self.oversized_output(&it.update)) {
@@ -167,16 +173,32 @@ impl<W> Replica<W> {
         }
     }
 
-    fn register_worker(&mut self, new: Registration, waiter: W, arrived: Ticks) {
+    fn register_worker(
+        &mut self,
+        new: Registration,
+        process: Option<Process>,
+        waiter: W,
+        arrived: Ticks,
+    ) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
         self.propose_drafts();
-        self.release_innocent_of_former(&new);
-        self.propose(
-            Command::RegisterWorker(new),
-            arrived,
-            Waits::Registration { waiter, worker, incarnation },
+        let process = process.filter(|_| self.below_level(Level::RESILIENCE).is_none());
+        self.release_innocent_of_former(
+            &new,
+            process.as_ref().is_some_and(|it| !it.kept.is_empty()),
         );
+        let is_successor = self.machine.is_succeeded_by(&new);
+        let command = match process {
+            Some(process) => Command::RegisterProcess(new, process.into()),
+            None => Command::RegisterWorker(new),
+        };
+        let waits = Waits::Registration { waiter, worker: worker.clone(), incarnation };
+        if let Some(index) = self.propose(command, arrived, waits).filter(|_| is_successor)
+            && let Some(leader) = &mut self.leader
+        {
+            leader.leases.note_successor(worker, incarnation, index);
+        }
     }
 
     fn retry_jobs(&mut self, ids: Vec<JobId>, waiter: W, arrived: Ticks) {

@@ -86,7 +86,16 @@ impl<W> Replica<W> {
             (
                 Waits::Registration { waiter, worker, incarnation },
                 Some(Outcome::Registered(result)),
-            ) => self.answer_registered(waiter, &worker, incarnation, *result),
+            ) => self.answer_registered(waiter, &worker, incarnation, *result, Reply::Registered),
+            (
+                Waits::Registration { waiter, worker, incarnation },
+                Some(Outcome::ProcessRegistered(lost)),
+            ) => {
+                let withdrawn = lost.iter().map(|lost| withdrawal(&self.machine, lost)).collect();
+                let (result, reply) =
+                    (RegisterOutcome::Registered, Reply::ProcessRegistered { withdrawn });
+                self.answer_registered(waiter, &worker, incarnation, result, reply);
+            }
             (Waits::Cron { waiter, change }, Some(Outcome::CronChanged(result))) => {
                 self.answer(waiter, crons::changed(change, result));
             }
@@ -142,6 +151,7 @@ impl<W> Replica<W> {
         worker: &WorkerId,
         incarnation: Incarnation,
         result: RegisterOutcome,
+        success: Reply,
     ) {
         match result {
             // This response grants a lease, so it must not be sent if the incarnation has been
@@ -165,7 +175,7 @@ impl<W> Replica<W> {
                 if let Some(leader) = &mut self.leader {
                     leader.liveness.hear(worker, incarnation, false, now);
                 }
-                self.answer(waiter, Reply::Registered);
+                self.answer(waiter, success);
             }
             RegisterOutcome::Exhausted => {
                 self.refuse(waiter, Refusal::exhausted("the worker registry is full", 1000));
@@ -189,8 +199,12 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Returns whether this leader has proposed an entry that ends this incarnation.
     fn is_being_expired(&self, worker: &WorkerId, incarnation: Incarnation) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.liveness.is_judged(worker, incarnation))
+        self.leader.as_ref().is_some_and(|leader| {
+            leader.liveness.is_judged(worker, incarnation)
+                || leader.leases.has_successor(worker, incarnation, self.machine.applied_index())
+        })
     }
 
     /// Rejects an old incarnation, and reports the current incarnation.
@@ -224,9 +238,9 @@ impl<W> Replica<W> {
         };
         let intake = known.intake;
         let withdrawn = withdrawn(&self.machine, known, held);
+        let (leases, growing) = self.leases_of(known, held);
         if self.is_being_expired(worker, incarnation) {
-            // The `WorkerLost` proposal cannot be withdrawn, and an acknowledgement would
-            // contradict it.
+            // The proposal cannot be withdrawn, and an acknowledgement would contradict it.
             let text = format!("{worker} is being declared lost; retry in a moment");
             let refusal = Refusal::unavailable(text);
             let retry_after_ms = Some(RETRY_AFTER_MS);
@@ -237,8 +251,8 @@ impl<W> Replica<W> {
             leader.liveness.hear(worker, incarnation, draining, now);
             leader.has_new_heartbeat = true;
         }
-        let term = self.raft.term();
-        self.answer(waiter, Reply::HeartbeatAck { term, intake, withdrawn });
+        self.plan_lease_growth(growing);
+        self.answer(waiter, Reply::heartbeat_ack(self.raft.term(), intake, withdrawn, leases));
     }
 
     /// Responds to a wait with the current state of its jobs. A wait for many jobs is served from
@@ -334,9 +348,9 @@ fn withdrawn(machine: &Machine, worker: &Worker, held: &[(JobId, Fence)]) -> Vec
     let over = held.iter().filter(|(_, fence)| {
         fence.0 / ASSIGNMENTS_PER_ENTRY_MAX <= applied && !worker.running.contains_key(fence)
     });
-    over.map(|(job, fence)| Withdrawn {
-        fence: *fence,
-        status: machine.job(*job).map(|job| job.status),
-    })
-    .collect()
+    over.map(|lost| withdrawal(machine, lost)).collect()
+}
+
+fn withdrawal(machine: &Machine, &(job, fence): &(JobId, Fence)) -> Withdrawn {
+    Withdrawn { fence, status: machine.job(job).map(|job| job.status) }
 }

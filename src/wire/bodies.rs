@@ -14,6 +14,7 @@ use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
+use crate::jobs::lease::{ATTEMPTS_MAX, Process, ProcessSecret};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::Tags;
@@ -82,6 +83,11 @@ impl Request {
             Self::SubmitAtomic(jobs) => named::append(&JobsOut { jobs, atomic: true }, out),
             Self::RegisterWorker(registration) => {
                 named::append(&RegisterBody::from(registration), out);
+            }
+            Self::RegisterProcess(registration, Process { secret, kept }) => {
+                let kept = kept.iter().map(|&(job, fence)| Held { job, fence }).collect();
+                let body = RegisterBody { process: Some(*secret), kept, ..registration.into() };
+                named::append(&body, out);
             }
             Self::Heartbeat { worker, incarnation, draining, held } => {
                 let body = HeartbeatBody {
@@ -285,7 +291,7 @@ fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
 }
 
 fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let RegisterBody { worker, incarnation, slots, serves, tags, gave_up } =
+    let RegisterBody { worker, incarnation, slots, serves, tags, gave_up, process, kept } =
         named::decode(name, body)?;
     let invalid = |reason: String| Err(WireError::Invalid { name, reason });
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
@@ -304,7 +310,14 @@ fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
         }
     }
     check_fault(name, tags.fault())?;
-    Ok(Request::RegisterWorker(Registration { worker, incarnation, slots, serves, tags, gave_up }))
+    check_count(name, "kept attempts", kept.len(), ATTEMPTS_MAX)?;
+    let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
+    let kept: Vec<_> = kept.into_iter().map(|Held { job, fence }| (job, fence)).collect();
+    match process {
+        Some(secret) => Ok(Request::RegisterProcess(new, Process { secret, kept })),
+        None if kept.is_empty() => Ok(Request::RegisterWorker(new)),
+        None => invalid("`kept` needs `process`".into()),
+    }
 }
 
 fn batch_update(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
@@ -354,13 +367,17 @@ struct RegisterBody {
     tags: Tags,
     #[serde(skip_serializing_if = "Option::is_none")]
     gave_up: Option<Incarnation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    process: Option<ProcessSecret>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    kept: Vec<Held>,
 }
 
 impl From<&Registration> for RegisterBody {
     fn from(registration: &Registration) -> Self {
         let Registration { worker, incarnation, slots, serves, tags, gave_up } =
             registration.clone();
-        Self { worker, incarnation, slots, serves, tags, gave_up }
+        Self { worker, incarnation, slots, serves, tags, gave_up, process: None, kept: Vec::new() }
     }
 }
 
@@ -387,6 +404,10 @@ struct UpdateBody {
     retry_after_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     hold_group: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    interrupted: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    unstarted: bool,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
@@ -407,6 +428,8 @@ impl From<&StatusUpdate> for UpdateBody {
             is_final,
             retry_after_ms,
             hold_group,
+            interrupted: false,
+            unstarted: false,
         }
     }
 }
@@ -414,7 +437,10 @@ impl From<&StatusUpdate> for UpdateBody {
 impl From<&AttemptReport> for UpdateBody {
     fn from(report: &AttemptReport) -> Self {
         let (is_final, retry_after_ms, hold_group) = report.next.keys();
-        Self { is_final, retry_after_ms, hold_group, ..Self::from(&report.update) }
+        let interrupted = report.next == NextStep::Interrupted;
+        let unstarted = report.next == NextStep::Unstarted;
+        let plain = Self::from(&report.update);
+        Self { is_final, retry_after_ms, hold_group, interrupted, unstarted, ..plain }
     }
 }
 
@@ -424,6 +450,7 @@ impl UpdateBody {
     fn checked(self, name: &'static str) -> Result<AttemptReport, WireError> {
         check_count(name, "bytes of output", self.output.len(), KEEP_OUTPUT_BYTES_MAX)?;
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
+            .and_then(|next| next.or_released(self.interrupted, self.unstarted))
             .map_err(|reason| WireError::Invalid { name, reason })?;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;
         let layout = if layout.fits(output.len()) { layout } else { Layout::NONE };

@@ -81,6 +81,10 @@ kinds! {
     RUN_STAGED = 0x2b in crate,
     /// Counts the jobs that a change of retention would purge.
     PREVIEW_PURGE = 0x2c in crate,
+    /// Reads the long leases, and the cluster's default.
+    LIST_LEASES = 0x2d in crate,
+    /// Ends the leases of a dead worker.
+    FORGET_WORKER = 0x2e in crate,
 
     /// Reads a page of a job's inputs.
     READ_INPUTS = 0x2f,
@@ -212,6 +216,8 @@ kinds! {
     BULK_STATE = 0xaa in crate,
     /// The response to [`PREVIEW_PURGE`].
     PURGE_PREVIEW = 0xac in crate,
+    /// The response to `LIST_LEASES`.
+    LEASES = 0xad in crate,
     /// The response to [`READ_INPUTS`].
     INPUTS = 0xaf,
     /// The response to [`ADD_CRON`].

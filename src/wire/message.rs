@@ -11,6 +11,7 @@ use crate::jobs::dependencies::inputs::InputPage;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
+use crate::jobs::lease::{AttemptLease, Lease, LeaseView};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{Rate, Retain, in_words};
 use crate::jobs::reason::Explanation;
@@ -46,6 +47,26 @@ pub enum Reply {
         intake: Intake,
         /// The jobs in `held` that the worker no longer owns.
         withdrawn: Vec<Withdrawn>,
+    },
+    /// The response to a [`Request::RegisterProcess`] from a cluster that grants long leases.
+    ProcessRegistered {
+        /// The kept attempts that the worker no longer owns.
+        withdrawn: Vec<Withdrawn>,
+    },
+    /// Like `HeartbeatAck`, if attempts in `held` have long leases.
+    LeasesRenewed {
+        term: Term,
+        intake: Intake,
+        withdrawn: Vec<Withdrawn>,
+        leases: Vec<AttemptLease>,
+    },
+    Leases {
+        /// The lease of jobs that set none.
+        default: Lease,
+        /// Detached attempts come first.
+        attempts: Vec<LeaseView>,
+        /// The list is truncated.
+        more: bool,
     },
     /// A result for each report, in order.
     Updated(Vec<Result<(), Refusal>>),

@@ -17,6 +17,7 @@ pub(crate) mod forward;
 pub mod frame;
 pub mod hello;
 pub mod kind;
+mod lease_replies;
 pub mod members;
 pub mod message;
 pub mod named;

@@ -8,16 +8,16 @@ use tokio_util::codec::Encoder;
 use crate::jobs::access::TokenView;
 use crate::jobs::cron::CronView;
 use crate::jobs::groups::QueueGroups;
-use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Status};
 use crate::msgpack::unpack::list;
-use crate::types::{GroupName, JobId, NodeId, Term};
+use crate::types::{GroupName, JobId, NodeId};
 use crate::wire::bodies::{HoldBody, Nothing};
 use crate::wire::crons::CRON_BYTES;
 use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError};
+use crate::wire::lease_replies::{AckBody, LeasesBody, RegisteredBody};
 use crate::wire::message::{
-    ATOMIC_JOBS_MAX, Code, LogLine, QueueView, Refusal, Reply, WAIT_JOBS_MAX, Withdrawn, WorkerView,
+    ATOMIC_JOBS_MAX, Code, LogLine, QueueView, Refusal, Reply, WAIT_JOBS_MAX, WorkerView,
 };
 use crate::wire::reasons::{self, REASON_BYTES_MAX};
 use crate::wire::request::body_bytes_max;
@@ -48,8 +48,9 @@ impl Reply {
             Self::Pong => kind::PONG,
             Self::Submitted(_) => kind::SUBMITTED,
             Self::SubmittedBatch(_) => kind::SUBMITTED_BATCH,
-            Self::Registered => kind::REGISTERED,
-            Self::HeartbeatAck { .. } => kind::HEARTBEAT_ACK,
+            Self::Registered | Self::ProcessRegistered { .. } => kind::REGISTERED,
+            Self::HeartbeatAck { .. } | Self::LeasesRenewed { .. } => kind::HEARTBEAT_ACK,
+            Self::Leases { .. } => kind::LEASES,
             Self::Updated(_) => kind::UPDATED,
             Self::Released { .. } => kind::RELEASED,
             Self::Reserved(_) => kind::RESERVED,
@@ -164,8 +165,14 @@ impl Reply {
             Self::Watched(watched) => watched.events.len().saturating_mul(ITEM_OVERHEAD_BYTES),
             Self::BulkState(state) => (1 + state.refused.len()).saturating_mul(RESULT_BYTES),
             Self::Cancelled(results) => results.len().saturating_mul(RESULT_BYTES),
-            Self::HeartbeatAck { withdrawn, .. } => {
+            Self::HeartbeatAck { withdrawn, .. } | Self::ProcessRegistered { withdrawn } => {
                 ITEM_OVERHEAD_BYTES + withdrawn.len().saturating_mul(RESULT_BYTES)
+            }
+            Self::LeasesRenewed { withdrawn, leases, .. } => {
+                ITEM_OVERHEAD_BYTES + (withdrawn.len() + leases.len()).saturating_mul(RESULT_BYTES)
+            }
+            Self::Leases { attempts, .. } => {
+                (1 + attempts.len()).saturating_mul(ITEM_OVERHEAD_BYTES)
             }
             Self::Crons { crons, .. } => crons.iter().map(cron_bytes_max).sum(),
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
@@ -229,12 +236,9 @@ impl Reply {
             kind::SUBMITTED_BATCH => fast_path::submitted_batch(body)
                 .map_or_else(|| results(name, body), Ok)
                 .map(Self::SubmittedBatch),
-            kind::REGISTERED => named::decode(name, body).map(|Nothing {}| Self::Registered),
-            kind::HEARTBEAT_ACK => {
-                named::decode(name, body).map(|AckBody { term, intake, withdrawn }| {
-                    Self::HeartbeatAck { term, intake, withdrawn }
-                })
-            }
+            kind::REGISTERED => named::decode(name, body).map(RegisteredBody::into_reply),
+            kind::HEARTBEAT_ACK => named::decode(name, body).map(AckBody::into_reply),
+            kind::LEASES => named::decode(name, body).map(LeasesBody::into_reply),
             kind::UPDATED => done(name, body).map(Self::Updated),
             kind::RETRIED => done(name, body).map(Self::Retried),
             kind::PURGED => done(name, body).map(Self::Purged),
@@ -335,7 +339,17 @@ impl Reply {
                 .unwrap_or_else(|| encode_results(results, |submitted| *submitted)),
             Self::HeartbeatAck { term, intake, withdrawn } => {
                 let (term, intake, withdrawn) = (*term, *intake, withdrawn.clone());
-                named::encode(&AckBody { term, intake, withdrawn })
+                named::encode(&AckBody { term, intake, withdrawn, leases: Vec::new() })
+            }
+            &Self::LeasesRenewed { term, intake, ref withdrawn, ref leases } => {
+                let (withdrawn, leases) = (withdrawn.clone(), leases.clone());
+                named::encode(&AckBody { term, intake, withdrawn, leases })
+            }
+            Self::ProcessRegistered { withdrawn } => {
+                named::encode(&RegisteredBody { leases: true, withdrawn: withdrawn.clone() })
+            }
+            &Self::Leases { default, ref attempts, more } => {
+                named::encode(&LeasesBody { default, attempts: attempts.clone(), more })
             }
             Self::Updated(results) | Self::Retried(results) | Self::Purged(results) => {
                 encode_results(results, |()| Nothing {})
@@ -391,6 +405,7 @@ impl Reply {
                 | Self::Jobs { .. }
                 | Self::Waited(_)
                 | Self::Workers(_)
+                | Self::Leases { .. }
                 | Self::ClusterStatus(_)
                 | Self::Log(_)
                 | Self::Queues { .. }
@@ -579,15 +594,6 @@ impl<T: Serialize> Serialize for List<'_, T> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map([(self.key, self.items)])
     }
-}
-
-#[derive(Serialize, Deserialize)]
-struct AckBody {
-    term: Term,
-    #[serde(default, skip_serializing_if = "Intake::is_open")]
-    intake: Intake,
-    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
-    withdrawn: Vec<Withdrawn>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -12,6 +12,7 @@ use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::groups::{GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
+use crate::jobs::lease::Process;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
@@ -145,6 +146,9 @@ requests! {
         SubmitAtomic(Vec<NewJob>),
         /// Registers an incarnation of a worker: `Reply::Registered`. Leader only.
         RegisterWorker(Registration),
+        /// Like [`Request::RegisterWorker`], for a worker that obeys long leases:
+        /// `Reply::ProcessRegistered`, or `Reply::Registered` below level 8.
+        RegisterProcess(Registration, Process),
         /// Renews a worker's lease, once a second: `Reply::HeartbeatAck`. Leader only.
         Heartbeat {
             worker: WorkerId,
@@ -353,6 +357,16 @@ requests! {
             worker: WorkerId,
             intake: Intake,
         } = CHANGE_WORKER,
+        /// Ends the leases of a dead worker's attempts: `Reply::Released`. Leader only.
+        ForgetWorker { worker: WorkerId } = FORGET_WORKER,
+        /// Reads the long leases, of one job or worker if set: `Reply::Leases`. Linearizable on any
+        /// node.
+        ListLeases {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            job: Option<JobId>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            worker: Option<WorkerId>,
+        } = LIST_LEASES,
         /// Changes a cron: `Reply::CronChanged`. Leader only.
         ChangeCron { name: CronName, change: CronChange } = CHANGE_CRON,
         /// Explains a job's status: `Reply::Explained`. Linearizable on any node.
@@ -400,6 +414,8 @@ impl Request {
             Self::ChangeQueue { .. } => const { &row((k::CHANGE_QUEUE, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue") },
             Self::ChangeGroupRules { .. } => const { &row((k::CHANGE_GROUP_RULES, k::QUEUE_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the rules of queue").since(Level::GROUPS) },
             Self::ChangeWorker { .. } => const { &row((k::CHANGE_WORKER, k::WORKER_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change worker") },
+            // Repeating the request could end the lease of a worker that has returned and was lost again.
+            Self::ForgetWorker { .. } => const { &row((k::FORGET_WORKER, k::RELEASED), Leader, Controls, Admin, CHANGES | ONCE | SIGNED, "forget worker").since(Level::RESILIENCE) },
             Self::AddCron(..) => const { &row((k::ADD_CRON, k::CRON_ADDED), Leader, Proposals, Admin, CHANGES | SIGNED, "add cron") },
             Self::ChangeCron { .. } => const { &row((k::CHANGE_CRON, k::CRON_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change cron") },
             Self::ChangeLimits(_) => const { &row((k::CHANGE_LIMITS, k::LIMITS), Leader, Controls, Admin, CHANGES | SIGNED, "change the limits").since(Level::ORDERING) },
@@ -411,6 +427,7 @@ impl Request {
             Self::WaitJobs { .. } => const { &row((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, BEGINS, "wait for") },
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
+            Self::ListLeases { .. } => const { &row((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").since(Level::RESILIENCE) },
             Self::ListQueues(_) => const { &row((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
             Self::ListGroups { .. } => const { &row((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").since(Level::GROUPS) },
             Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
@@ -421,7 +438,7 @@ impl Request {
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
-            Self::RegisterWorker(_) => const { &row((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, CHANGES | BEGINS, "register worker") },
+            Self::RegisterWorker(_) | Self::RegisterProcess(..) => const { &row((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, CHANGES | BEGINS, "register worker") },
             Self::Heartbeat { .. } => const { &row((k::HEARTBEAT, k::HEARTBEAT_ACK), Leader, Reports, Work, 0, "send a heartbeat for") },
             Self::Reserve { .. } => const { &row((k::RESERVE, k::RESERVED), Anybody, Reads, Work, BEGINS, "reserve jobs for") },
             Self::UpdateJobStatus(_) => const { &row((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
@@ -486,6 +503,8 @@ impl Request {
             | Self::GetClusterStatus { .. }
             | Self::TransferLeadership { .. }
             | Self::ChangeWorker { .. }
+            | Self::ForgetWorker { .. }
+            | Self::ListLeases { .. }
             | Self::ChangeCron { .. } => {}
             // `wire/bodies.rs` limits the `custom` requests.
             Self::Ping
@@ -493,6 +512,7 @@ impl Request {
             | Self::SubmitBatch(_)
             | Self::SubmitAtomic(_)
             | Self::RegisterWorker(_)
+            | Self::RegisterProcess(..)
             | Self::Heartbeat { .. }
             | Self::UpdateJobStatus(_)
             | Self::BatchUpdateJobStatus(_)
@@ -543,6 +563,8 @@ impl Request {
             }
             Self::ListJobs(filter) if filter.newest => Level::CORRECTIONS,
             Self::ChangeKeys(change) => change.level(),
+            Self::ChangeLimits(change) if change.lease.is_some() => Level::RESILIENCE,
+            Self::ReportAttempts(reports) => AttemptReport::level_of(reports),
             _ => self.call().level,
         }
     }
@@ -576,6 +598,15 @@ impl Request {
             request.plain()
         } else {
             self
+        }
+    }
+
+    /// Returns the registration, if this request registers a worker.
+    pub(crate) fn registration(&self) -> Option<&Registration> {
+        if let Self::RegisterWorker(new) | Self::RegisterProcess(new, _) = self {
+            Some(new)
+        } else {
+            None
         }
     }
 
@@ -636,9 +667,12 @@ impl Request {
             Self::BatchUpdateJobStatus(updates) => {
                 updates.iter().map(|update| update.job).collect()
             }
+            Self::ListLeases { job, .. } => job.iter().copied().collect(),
             Self::ReleaseJobs(release) => release.jobs.iter().map(|(id, _)| *id).collect(),
             Self::Ping
             | Self::RegisterWorker(_)
+            | Self::RegisterProcess(..)
+            | Self::ForgetWorker { .. }
             | Self::Heartbeat { .. }
             | Self::Reserve { .. }
             | Self::ListJobs(_)

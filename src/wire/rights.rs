@@ -87,7 +87,7 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
                 check_job(pass, job).map_err(|refusal| Refusal { item: Some(at), ..refusal })
             })
         }
-        Request::RegisterWorker(new) => match &new.serves {
+        Request::RegisterWorker(new) | Request::RegisterProcess(new, _) => match &new.serves {
             Serves::Commands if pass.commands && !pass.is_bound() => Ok(()),
             Serves::Commands => Err(denied(no_commands(pass))),
             Serves::Payloads(queues) => {
@@ -233,6 +233,10 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
         Reply::Queues { mut queues, more } => {
             queues.retain(|queue| pass.is_for(&queue.name));
             Reply::Queues { queues, more }
+        }
+        Reply::Leases { default, mut attempts, more } => {
+            attempts.retain(|attempt| pass.is_for(&attempt.queue));
+            Reply::Leases { default, attempts, more }
         }
         Reply::Crons { mut crons, more } => {
             crons.retain(|cron| pass.is_for(&cron.queue));

@@ -462,5 +462,5 @@ pub(super) fn try_deadline(request: &Request, now: Moment) -> Moment {
 /// rejection is final if the id belongs to another job or the worker's incarnation has ended.
 fn settles(request: &Request, code: Code) -> bool {
     code == Code::AlreadyExists
-        || code == Code::FailedPrecondition && matches!(request.plain(), Request::RegisterWorker(_))
+        || code == Code::FailedPrecondition && request.plain().registration().is_some()
 }

@@ -16,7 +16,6 @@ use crate::client::connection::{Asked, Connection, Route};
 use crate::client::error::{Error, LEADER_UNREACHABLE};
 use crate::client::moment::Moment;
 use crate::jobs::access::Right;
-use crate::jobs::job::Serves;
 use crate::wire::message::{Code, LeaderHint, Refusal, Reply, Request};
 
 /// How long a call keeps retrying when most nodes reject its token. A follower applies a new token
@@ -45,7 +44,7 @@ pub(in crate::client) async fn call(
     deadline: Moment,
 ) -> Result<Reply, Error> {
     let began = clock::now();
-    if matches!(&*request, Request::RegisterWorker(new) if new.serves == Serves::Commands) {
+    if request.registration().is_some_and(|new| new.worker.is_built_in()) {
         // A built-in worker gets its jobs from its node's log, so it must not use forwarding. If
         // the node lost contact with the leader, forwarded heartbeats would keep the worker
         // registered, but its jobs would never start.

@@ -77,9 +77,10 @@ pub(crate) fn describe(request: &Request) -> String {
             queue.to_string()
         }
         Request::ChangeWorker { worker, .. }
+        | Request::ForgetWorker { worker }
         | Request::Heartbeat { worker, .. }
         | Request::Reserve { worker, .. } => worker.to_string(),
-        Request::RegisterWorker(registration) => registration.worker.to_string(),
+        Request::RegisterWorker(new) | Request::RegisterProcess(new, _) => new.worker.to_string(),
         Request::ReleaseJobs(release) => release.worker.to_string(),
         Request::AddCron(cron, _) => cron.name.to_string(),
         Request::ChangeCron { name, .. } => name.to_string(),

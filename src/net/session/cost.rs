@@ -44,6 +44,7 @@ pub(super) fn memory_of_answer(request: &Request) -> usize {
         Request::ListJobs(filter) => usize::try_from(filter.limit).unwrap_or(usize::MAX),
         Request::WaitJobs { ids, .. } => ids.len(),
         Request::ListWorkers
+        | Request::ListLeases { job: None, .. }
         | Request::ListQueues(_)
         | Request::ListGroups { .. }
         | Request::ListCrons(_) => LIST_JOBS_MAX,

@@ -182,6 +182,7 @@ impl Machine {
             let fence = Fence::new(self.applied, position);
             let Some(run) = self.run(job, pair, fence) else { continue };
             let deadline_ms = self.deadline_of(job, &run);
+            let lease_ms = self.longer_lease_ms(job, 0);
             let releases_key = job.options().unique_until == UniqueUntil::Started;
             if self.may_be_premature(job) && self.hold_if_premature(pair.job) {
                 continue;
@@ -216,6 +217,9 @@ impl Machine {
             });
             if releases_key {
                 self.release_key(pair.job);
+            }
+            if let Some(lease_ms) = lease_ms {
+                self.grant_lease(pair.job, fence, lease_ms);
             }
             self.count_start(pair.job, &pair.worker);
             held += 1;
@@ -258,6 +262,16 @@ impl Machine {
         let current = job.fence() == Some(update.fence) || is_planted(Bug::FenceUnchecked);
         let is_open = job.status == Status::Running
             || is_planted(Bug::CompletedAfterCancel) && job.status == Status::Cancelled;
+        if current && is_open && next.is_release() {
+            events.extend(withdrawn(job));
+            if next == NextStep::Unstarted {
+                self.requeue(update.job, Some("it had not started"), None);
+            } else {
+                self.wait_again(update.job, update.verdict.error.as_deref(), events);
+                self.keep_late_report(update);
+            }
+            return UpdateOutcome::Applied;
+        }
         if current && is_open {
             let (update, kept) = split_output(job, update);
             self.end_attempt(update.job, End::reported(&update.verdict), next, events);
@@ -274,11 +288,11 @@ impl Machine {
         {
             return UpdateOutcome::Applied;
         }
-        UpdateOutcome::StaleFence {
-            status: job.status,
-            fence: job.fence(),
-            worker: job.worker().cloned(),
+        let (status, fence, worker) = (job.status, job.fence(), job.worker().cloned());
+        if next != NextStep::Unstarted {
+            self.keep_late_report(update);
         }
+        UpdateOutcome::StaleFence { status, fence, worker }
     }
 
     /// Cancels a job. Its status changes immediately, but a running attempt is *stopping* until its

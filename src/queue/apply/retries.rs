@@ -19,7 +19,7 @@ use crate::types::{Fence, JobId, Level, Millis};
 /// together.
 const JITTER_PART: u64 = 4;
 
-/// The error recorded for an attempt that its worker released.
+/// How the error of a released attempt starts.
 pub(in crate::queue) const GIVEN_BACK: &str = "given back";
 
 /// A release counts as an interruption only if the job has run for at least this long.
@@ -48,7 +48,9 @@ impl Machine {
         let asks_for_later =
             delay_ms.is_some() || end.reported && end.exit_code == Some(EXIT_TRY_LATER);
         let is_free = asks_for_later && put_off < RETRIES_MAX;
-        let is_over = next == NextStep::Final || !is_free && job.attempts_used() > job.retries();
+        let is_over = next == NextStep::Final
+            || job.options().is_at_most_once()
+            || !is_free && job.attempts_used() > job.retries();
         let failed = job.attempts_used().saturating_add(put_off);
         let failed = failed.saturating_sub(job.constraints().timed_retries);
         let pause = delay_ms.unwrap_or_else(|| backoff_ms(job.options(), failed, id, job.fence()));
@@ -140,10 +142,17 @@ impl Machine {
     }
 
     /// Requeues a released job at its old position, for the same attempt. Fails the job instead if
-    /// the interruption limit is exceeded.
-    pub(in crate::queue) fn wait_again(&mut self, id: JobId, events: &mut Vec<Event>) {
-        let now = self.now;
+    /// it runs at most once, or if the interruption limit is exceeded. `why` says what happened.
+    pub(in crate::queue) fn wait_again(
+        &mut self,
+        id: JobId,
+        why: Option<&str>,
+        events: &mut Vec<Event>,
+    ) {
         let Some(job) = self.jobs.get(&id) else { return };
+        if job.options().is_at_most_once() {
+            return self.end(id, outcome_unknown(why.unwrap_or("its worker gave it back")), events);
+        }
         let interrupted = self.interruptions(job);
         if let Some(max) = job.options().interruptions.filter(|max| interrupted > *max) {
             let times = if interrupted == 1 { "once" } else { &format!("{interrupted} times") };
@@ -152,18 +161,29 @@ impl Machine {
                 1 => "only 1 interruption is allowed",
                 max => &format!("only {max} interruptions are allowed"),
             };
-            let reason = format!("interrupted {times}, but {allowed}");
+            let reason = with_cause(&format!("interrupted {times}, but {allowed}"), why);
             // Finish the job first. The job's worker may have left, and a departed worker cannot
             // have a running job.
             self.end(id, End::decided(Status::Failed, &reason), events);
             return self.change(id, |job| job.with_extra(|extra| extra.interrupted = interrupted));
         }
+        self.requeue(id, why, Some(interrupted));
+    }
+
+    /// Requeues a running job for the same attempt, with a new count of interruptions if one is set.
+    pub(in crate::queue) fn requeue(
+        &mut self,
+        id: JobId,
+        why: Option<&str>,
+        interrupted: Option<u32>,
+    ) {
+        let (now, error) = (self.now, with_cause(GIVEN_BACK, why));
         self.change(id, |job| {
-            let past = past_of(job, (false, None, Some(GIVEN_BACK)), now);
+            let past = past_of(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
             job.with_extra(|extra| {
                 extra.remember(past);
-                extra.interrupted = interrupted;
+                extra.interrupted = interrupted.unwrap_or(extra.interrupted);
             });
         });
     }
@@ -348,6 +368,18 @@ impl Machine {
             }
         }
     }
+}
+
+fn with_cause(text: &str, cause: Option<&str>) -> String {
+    cause.map_or_else(|| text.into(), |cause| format!("{text}: {cause}"))
+}
+
+/// Returns the ending of an at-most-once job whose attempt ended without a result.
+pub(in crate::queue) fn outcome_unknown(why: &str) -> End {
+    let why = cut(why, PAST_ERROR_BYTES_MAX);
+    let reason =
+        format!("outcome unknown: {why}; the job runs at most once, so it was not requeued");
+    End::decided(Status::Failed, &reason)
 }
 
 /// Decides what follows a failed attempt. The report takes precedence over the job's final exit

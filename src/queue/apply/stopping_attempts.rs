@@ -207,16 +207,21 @@ impl Machine {
         };
         let Some(run) = &job.run else { return };
         let options = job.options();
+        // The worker may not learn of the withdrawal before its lease ends.
+        let lease_ms = self.leases.get(id).map_or(0, |attempt| attempt.lease_ms);
+        // A later incarnation may have adopted the attempt.
+        let holder =
+            self.registry.get(&run.worker).filter(|it| it.running.contains_key(&run.fence));
         self.add_stopping(StoppingAttempt {
             job: id,
             fence: run.fence,
             worker: run.worker.clone(),
-            incarnation: run.incarnation,
+            incarnation: holder.map_or(run.incarnation, |worker| worker.incarnation),
             queue: job.queue.clone(),
             key: options.unique.clone(),
             batch: options.batch,
             withdrawn_ms: self.now,
-            deadline_ms: Millis(self.now.0.saturating_add(grace_ms(options))),
+            deadline_ms: Millis(self.now.0.saturating_add(grace_ms(options) + lease_ms)),
             group: options.group.clone(),
         });
     }
@@ -224,6 +229,13 @@ impl Machine {
     pub(in crate::queue) fn add_stopping(&mut self, attempt: StoppingAttempt) {
         self.count_stopping(&attempt, |count| count + 1);
         self.stopping.insert(attempt);
+    }
+
+    /// Passes a stopping attempt to the incarnation that has adopted it.
+    pub(in crate::queue) fn move_stop(&mut self, id: JobId, incarnation: Incarnation) {
+        if let Some(attempt) = self.stopping.remove(id) {
+            self.stopping.insert(StoppingAttempt { incarnation, ..attempt });
+        }
     }
 
     fn count_stopping(&mut self, attempt: &StoppingAttempt, change: fn(u64) -> u64) {
@@ -237,6 +249,7 @@ impl Machine {
             return;
         }
         let Some(attempt) = self.stopping.remove(id) else { return };
+        self.leases.remove(id);
         self.count_stopping(&attempt, |count| count - 1);
         match self.status_of(id).unwrap_or(Status::Cancelled) {
             // The job was retried, so its dependents wait for the new attempt.
@@ -253,9 +266,11 @@ impl Machine {
         }
     }
 
-    /// Ends the stopping attempts of a worker whose incarnation is over.
+    /// Ends the stopping attempts of a worker whose incarnation is over, unless they are detached.
     pub(in crate::queue) fn end_stops_of(&mut self, worker: &WorkerId) {
-        let attempts = self.stopping.of_worker(worker).take(ENDED_PER_WORKER_MAX);
+        let attached =
+            self.stopping.of_worker(worker).filter(|it| self.leases.detachment(it.job).is_none());
+        let attempts = attached.take(ENDED_PER_WORKER_MAX);
         let attempts: Vec<_> = attempts.map(|attempt| (attempt.job, attempt.fence)).collect();
         for (job, fence) in attempts {
             self.end_stop(job, fence);

@@ -18,7 +18,7 @@ use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, JobId, Level, Millis};
 
 /// A worker is declared lost after this long without a heartbeat.
-pub(crate) const LEASE_MS: u64 = 3000;
+pub(crate) const LEASE_MS: u64 = crate::jobs::lease::LEASE_MS_MIN;
 
 /// From this attempt number on, a worker may delay a job's start by putting the job on probation.
 const PROBATION_ATTEMPT: u32 = 3;
@@ -70,7 +70,9 @@ impl Machine {
             Some(Overdue { job: *job, fence, since_ms, deadline_ms: *deadline_ms })
         });
         let is_due = move |attempt: &Overdue| attempt.deadline_ms <= now;
-        stopping.take_while(is_due).take(max).chain(running.take_while(is_due).take(max))
+        let running =
+            running.take_while(is_due).filter(|it| self.leases.detachment(it.job).is_none());
+        stopping.take_while(is_due).take(max).chain(running.take(max))
     }
 
     /// Ends an attempt that is past its deadline. Rechecks the deadline, because the attempt may
@@ -80,7 +82,10 @@ impl Machine {
             self.end_stop(id, fence);
         }
         let Some(job) = self.jobs.get(&id).filter(|job| job.fence() == Some(fence)) else { return };
-        if job.deadline_ms().is_none_or(|deadline| deadline > self.now) {
+        // A detached attempt may have finished in time. Its worker enforces the timeout.
+        if job.deadline_ms().is_none_or(|deadline| deadline > self.now)
+            || self.leases.detachment(id).is_some()
+        {
             return;
         }
         let timeout_ms = job.timeout_ms().unwrap_or_default();
@@ -92,6 +97,18 @@ impl Machine {
         self.begin_stop(id);
         self.end_attempt(id, End::decided(Status::Failed, &reason), NextStep::Usual, events);
         self.update_block(id);
+    }
+
+    /// Gives a worker that has regained contact time to report an attempt or to extend it.
+    pub(in crate::queue) fn allow_late_report(&mut self, id: JobId) {
+        let earliest = Millis(self.now.0.saturating_add(LEASE_MS));
+        if self.jobs.get(&id).and_then(|job| job.deadline_ms()).is_some_and(|at| at < earliest) {
+            self.change(id, |job| {
+                job.with_constraints(|it| {
+                    it.deadline_ms = Some(Millis(earliest.0.saturating_sub(it.extension_ms)));
+                });
+            });
+        }
     }
 
     /// Postpones the deadline of a running attempt.

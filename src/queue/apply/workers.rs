@@ -3,14 +3,17 @@
 use imbl::OrdMap;
 
 use crate::jobs::change::{Change, What};
-use crate::jobs::command::{Event, RegisterOutcome, Registration, Release};
+use crate::jobs::command::{Event, Outcome, RegisterOutcome, Registration, Release};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::lease::ProcessClaim;
 use crate::queue::apply::jobs::withdrawn;
+use crate::queue::apply::retries::outcome_unknown;
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::End;
 use crate::queue::machine::Machine;
-use crate::types::{Fence, Incarnation, JobId, WorkerId};
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{Fence, Incarnation, JobId, Level, WorkerId};
 
 /// Maximum number of departed workers that one registration evicts. A registration evicts several
 /// workers only after the worker limit was lowered. Later registrations then evict the rest.
@@ -18,13 +21,13 @@ const DROPPED_PER_REGISTRATION_MAX: usize = 16;
 
 /// Whether taking a job from its worker costs the job an attempt.
 #[derive(Debug)]
-enum AttemptCost {
-    /// The worker released the jobs.
-    Nothing,
+pub(super) enum AttemptCost<'a> {
+    /// The worker released the jobs, or they did not cause its death.
+    Nothing { why: Option<&'a str> },
     /// The worker died, so each job loses an attempt.
     Attempt {
         /// How the worker died, for the error text.
-        fate: &'static str,
+        fate: &'a str,
         /// Caches the previous job's ending, keyed by the counts of used and allowed attempts. The
         /// next job usually has the same counts, and then reuses the ending.
         last: Option<((u32, u32), End)>,
@@ -40,10 +43,32 @@ impl Machine {
         is_valid(new) && new.incarnation.may_follow(former) && former < Some(new.incarnation)
     }
 
-    /// Registers a worker or a new incarnation, and requeues the previous incarnation's jobs.
+    /// Registers a worker that obeys long leases.
+    pub(in crate::queue) fn register_process(
+        &mut self,
+        new: &Registration,
+        claim: &ProcessClaim,
+        events: &mut Vec<Event>,
+    ) -> Outcome {
+        let outcome = self.register(new, Some(claim), events);
+        // An earlier copy of the registration may have been applied without its claim.
+        let has_claim = self.leases.process_of(&new.worker) == Some(claim.id);
+        match self.registry.get(&new.worker) {
+            Some(worker) if outcome == RegisterOutcome::Registered && has_claim => {
+                let lost =
+                    claim.kept.iter().filter(|(job, it)| worker.running.get(it) != Some(job));
+                Outcome::ProcessRegistered(lost.copied().collect())
+            }
+            Some(_) | None => Outcome::Registered(outcome),
+        }
+    }
+
+    /// Registers a worker or a new incarnation, and requeues or detaches the previous incarnation's
+    /// jobs.
     pub(in crate::queue) fn register(
         &mut self,
         new: &Registration,
+        claim: Option<&ProcessClaim>,
         events: &mut Vec<Event>,
     ) -> RegisterOutcome {
         if !is_valid(new) {
@@ -58,6 +83,7 @@ impl Machine {
                 return RegisterOutcome::Exhausted;
             }
             self.put_start(new, Fence(0), Intake::Open);
+            self.attach_process(&new.worker, claim, events);
             return RegisterOutcome::Registered;
         };
         if former.incarnation == new.incarnation {
@@ -75,9 +101,13 @@ impl Machine {
         }
         let same_process = new.gave_up == Some(former.incarnation);
         let mut price = match same_process {
-            true => AttemptCost::Nothing,
+            true => {
+                let why = "the worker lost contact with the leader, and the lease expired";
+                AttemptCost::Nothing { why: (self.level >= Level::RESILIENCE).then_some(why) }
+            }
             false => AttemptCost::Attempt { fate: "was restarted", last: None },
         };
+        let former = self.detach_attempts(former, claim, !same_process);
         self.make_room_for_changes(&former, events);
         for job in former.running.values() {
             self.take_back(*job, &mut price, events);
@@ -85,6 +115,7 @@ impl Machine {
         self.end_incarnation(&former.id);
         let intake = former.intake.after_restart(same_process);
         self.put_start(new, former.last_assigned, intake);
+        self.attach_process(&new.worker, claim, events);
         RegisterOutcome::Registered
     }
 
@@ -130,11 +161,12 @@ impl Machine {
         }
         let mut count = 0;
         for (job, fence) in &given.jobs {
-            if self.stopping.get(*job).is_some_and(|attempt| attempt.worker == given.worker) {
+            let is_own = self.stopping.get(*job).is_some_and(|it| it.worker == given.worker);
+            if is_own && self.leases.detachment(*job).is_none() {
                 self.end_stop(*job, *fence);
             }
             if worker.running.get(fence) == Some(job) && self.runs_under(*job, *fence) {
-                self.take_back(*job, &mut AttemptCost::Nothing, events);
+                self.take_back(*job, &mut AttemptCost::Nothing { why: None }, events);
                 count += 1;
             }
         }
@@ -142,7 +174,7 @@ impl Machine {
             self.make_room_for_changes(&worker, events);
             for (fence, job) in &worker.running {
                 if self.runs_under(*job, *fence) {
-                    self.take_back(*job, &mut AttemptCost::Nothing, events);
+                    self.take_back(*job, &mut AttemptCost::Nothing { why: None }, events);
                     count += 1;
                 }
             }
@@ -161,6 +193,7 @@ impl Machine {
         if worker.incarnation != incarnation || worker.state != WorkerState::Live {
             return false;
         }
+        let worker = self.detach_attempts(worker, None, true);
         self.set_gone(&worker, WorkerState::Lost);
         self.make_room_for_changes(&worker, events);
         let mut price = AttemptCost::Attempt { fate: "was lost", last: None };
@@ -188,6 +221,7 @@ impl Machine {
     fn end_incarnation(&mut self, worker: &WorkerId) {
         self.end_stops_of(worker);
         self.draining.set(worker, false);
+        self.leases.set_process(worker, None);
     }
 
     fn runs_under(&self, job: JobId, fence: Fence) -> bool {
@@ -203,16 +237,27 @@ impl Machine {
     }
 
     /// Requeues a running job at its old position. A job with no attempts left fails instead.
-    fn take_back(&mut self, id: JobId, price: &mut AttemptCost, events: &mut Vec<Event>) {
+    pub(super) fn take_back(
+        &mut self,
+        id: JobId,
+        price: &mut AttemptCost<'_>,
+        events: &mut Vec<Event>,
+    ) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawn(job));
-        let AttemptCost::Attempt { fate, last } = price else { return self.wait_again(id, events) };
+        let (fate, last) = match price {
+            AttemptCost::Nothing { why } => return self.wait_again(id, *why, events),
+            AttemptCost::Attempt { fate, last } => (fate, last),
+        };
+        let worker = job.worker().map_or("nobody", WorkerId::as_str);
+        if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
+            return self.end(id, outcome_unknown(&format!("worker {worker} {fate}")), events);
+        }
         let used = job.attempts_used();
         let attempts_max = self.limits.attempts_max.max(job.retries().saturating_add(1)).max(1);
         let end = match last.take() {
             Some((counts, end)) if counts == (used, attempts_max) => end,
             Some(_) | None => {
-                let worker = job.worker().map_or("nobody", WorkerId::as_str);
                 let counts = format!("{used} of {attempts_max} attempts used");
                 End::decided(Status::Failed, &format!("worker {worker} {fate}; {counts}"))
             }

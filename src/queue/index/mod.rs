@@ -10,6 +10,7 @@ pub(super) mod group_lines;
 mod group_tree;
 pub(crate) mod groups;
 pub mod jobs;
+pub(crate) mod leases;
 pub mod purged_ids;
 pub mod ready_lines;
 pub(super) mod relations;

@@ -54,6 +54,23 @@ impl Machine {
         (is_all || !assignments.is_empty()).then_some(assignments)
     }
 
+    /// Iterates over the jobs that were assigned to an incarnation above the fence `after`. The
+    /// attempts that it adopted are omitted, because they have started already.
+    pub(crate) fn assigned_jobs(
+        &self,
+        worker: &WorkerId,
+        incarnation: Incarnation,
+        after: Fence,
+    ) -> impl Iterator<Item = (Fence, &Job)> {
+        let worker = self.registry.get(worker).filter(|worker| worker.incarnation == incarnation);
+        let above = (Bound::Excluded(after), Bound::Unbounded);
+        let held = worker.into_iter().flat_map(move |worker| worker.running.range(above));
+        held.map(|(fence, id)| (*fence, &**self.jobs.get(id).expect("a running job exists")))
+            .filter(move |(_, job)| {
+                job.run.as_ref().is_some_and(|run| run.incarnation == incarnation)
+            })
+    }
+
     /// Collects assignments until a body is unavailable. Also returns whether all bodies were
     /// available.
     fn assigned(
@@ -66,13 +83,8 @@ impl Machine {
         body: impl Fn(&Job) -> Option<Whole<'_>>,
     ) -> (Vec<Assignment>, bool) {
         let mut assignments = Vec::new();
-        let worker = self.registry.get(worker).filter(|worker| worker.incarnation == incarnation);
-        let Some(worker) = worker else { return (assignments, true) };
         let mut bytes = 0usize;
-        for (fence, id) in
-            worker.running.range((Bound::Excluded(after), Bound::Unbounded)).take(max)
-        {
-            let job = self.jobs.get(id).expect("a running job exists");
+        for (fence, job) in self.assigned_jobs(worker, incarnation, after).take(max) {
             bytes = bytes.saturating_add(
                 job.body.len()
                     + job.asked().map_or(0, |it| it.setup_memory() + it.meta.encoded_bytes_max()),
@@ -81,7 +93,8 @@ impl Machine {
                 break;
             }
             let Some(whole) = body(job) else { return (assignments, false) };
-            assignments.push(job.assignment(*fence, whole, self.starts_clean));
+            let lease_ms = self.leases.get(job.id).map(|attempt| attempt.lease_ms);
+            assignments.push(job.leased_assignment(fence, whole, self.starts_clean, lease_ms));
         }
         (assignments, true)
     }

@@ -12,6 +12,7 @@ use crate::queue::digest::Digest;
 use crate::queue::index::crons::{self, Cron, Crons};
 use crate::queue::index::dependencies::{Dependencies, Due};
 use crate::queue::index::jobs::Indexes;
+use crate::queue::index::leases::Leases;
 use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
 use crate::queue::index::sorted_map::Ordered;
@@ -45,6 +46,8 @@ impl Machine {
             "the index of stopping attempts is inconsistent"
         );
         assert_eq!(rebuilt.relations, self.relations, "the relations do not match the jobs");
+        assert_eq!(rebuilt.leases, self.leases, "the index of leases is inconsistent");
+        assert_eq!(self.check_leases(), Ok(()));
         self.assert_waits_end();
         assert_eq!(rebuilt.crons, self.crons, "the cron index is inconsistent");
         assert_eq!(rebuilt.digest(), self.digest());
@@ -58,12 +61,17 @@ impl Machine {
             assert!(self.forgotten.get(job.id).is_none(), "job {} exists but is purged", job.id);
             let awaits_key = job.status == Status::Pending && self.key_user(job).is_some();
             assert_eq!(job.constraints().awaits_key, awaits_key, "job {}", job.id);
-            if job.status == Status::Running {
+            let is_running = job.status == Status::Running;
+            assert!(
+                !is_running || self.stopping.get(job.id).is_none(),
+                "job {} runs twice",
+                job.id
+            );
+            if is_running && self.leases.detachment(job.id).is_none() {
                 let run = job.run.as_ref().expect("a running job has an assignment");
                 let worker = self.registry.get(&run.worker).expect("its worker is registered");
-                assert!(self.stopping.get(job.id).is_none(), "job {} runs twice", job.id);
                 assert_eq!(worker.state, WorkerState::Live);
-                assert_eq!(worker.incarnation, run.incarnation);
+                assert!(worker.incarnation == run.incarnation || self.supports_leases(&worker.id));
                 assert_eq!(worker.running.get(&run.fence), Some(&job.id));
             }
         }
@@ -121,9 +129,11 @@ impl Machine {
             relations: Relations::default(),
             stopping: Stopping::default(),
             draining: Draining::default(),
+            leases: Leases::default(),
             crons: Crons::default(),
             ..self.clone()
         };
+        self.leases.records().for_each(|record| rebuilt.leases.restore(record));
         for (order, due) in self.dependencies.due() {
             rebuilt.dependencies.note(order, *due);
         }

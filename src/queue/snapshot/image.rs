@@ -2,10 +2,10 @@
 //! reads.
 //!
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
-//! workers, jobs, purged ids, timed unique keys, pending notifications, tokens, revocations,
-//! stopping attempts, draining workers, kept outputs, retained jobs, groups, sweeps, the number of
-//! starts, turns, bulk operations, and a trailer with the counts and the digest. Each kind is
-//! sorted by key.
+//! workers, leases, jobs, purged ids, timed unique keys, pending notifications, tokens,
+//! revocations, stopping attempts, draining workers, kept outputs, retained jobs, groups, sweeps,
+//! the number of starts, turns, bulk operations, and a trailer with the counts and the digest. Each
+//! kind is sorted by key.
 //!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
@@ -115,6 +115,8 @@ pub(in crate::queue) const OUTPUTS: u8 = 17;
 pub(in crate::queue) const RETAINED: u8 = 18;
 /// The records of bulk operations, from [`Level::RESILIENCE`] on.
 pub(in crate::queue) const BULK: u8 = 19;
+/// The records of leases, from [`Level::RESILIENCE`] on. They precede the jobs.
+pub(in crate::queue) const LEASES: u8 = 20;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -394,6 +396,7 @@ impl Machine {
             ruled.filter_map(|(name, it)| Some((name, it.rules.as_deref()?))).peekable();
         let mut crons = self.crons.after(None).peekable();
         let mut workers = self.registry.iter().peekable();
+        let mut leases = grouped(LEASES, self.leases.records());
         let mut jobs = self.jobs.values().peekable();
         let mut forgotten = self.forgotten.iter().peekable();
         let mut uniques = self.uniques.timed().peekable();
@@ -415,6 +418,9 @@ impl Machine {
             if workers.peek().is_some() {
                 let group = workers.by_ref().take(GROUP_WORKERS);
                 return Some(part(WORKERS, &group.map(|it| worker_out(it)).collect::<Vec<_>>()));
+            }
+            if let Some(part) = leases.next() {
+                return Some(part);
             }
             if jobs.peek().is_some() {
                 let mut bytes = 0;

@@ -3,6 +3,7 @@
 pub mod consistency;
 mod groups;
 pub mod image;
+mod leases;
 pub mod rebase;
 pub mod restore;
 mod restore_job;

@@ -9,7 +9,9 @@
 use std::collections::BTreeSet;
 
 use crate::jobs::command::{Command, Outcome, QueueOutcome, Release, Stamped};
+use crate::jobs::job::Status;
 use crate::jobs::queue_rules::QueueChange;
+use crate::queue::apply::retries::outcome_unknown;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::machine::Machine;
 use crate::queue::queues::RULED_QUEUES_MAX;
@@ -75,10 +77,12 @@ pub enum RebaseError {
 
 impl Machine {
     /// Turns this state into a new cluster's initial state. All workers leave and release their
-    /// jobs, the log clock is set, and the index jumps forward.
+    /// jobs, except those with long leases. The log clock is set, and the index jumps forward.
     pub fn rebase(mut self, how: Rebase) -> Result<(Self, Rebased), RebaseError> {
         let start = self.start_index(how)?;
         let interrupted = self.counts().running;
+        self.detach_all();
+        self.fail_at_most_once_jobs(how.now);
         let live = self.workers().filter(|worker| worker.state == WorkerState::Live);
         let live: Vec<_> = live.map(|worker| (worker.id.clone(), worker.incarnation)).collect();
         for (worker, incarnation) in live {
@@ -91,6 +95,21 @@ impl Machine {
         self.digests.clear();
         let fence_floor = Fence::new(self.applied, 0);
         Ok((self, Rebased { fence_floor, interrupted, paused }))
+    }
+
+    /// Fails the unfinished at-most-once jobs, which may have run since this state was saved. The
+    /// next entry notifies their dependents. A detached attempt is left to its worker or its lease.
+    fn fail_at_most_once_jobs(&mut self, now: Millis) {
+        self.now = self.now.max(now);
+        let unsure = self.jobs.values().filter(|job| {
+            job.options().is_at_most_once()
+                && !job.status.is_final()
+                && (job.status == Status::Pending || self.leases.detachment(job.id).is_none())
+        });
+        let end = outcome_unknown("the cluster was restored, and the job may have run before that");
+        for id in unsure.map(|job| job.id).collect::<Vec<_>>() {
+            self.end(id, end.clone(), &mut Vec::new());
+        }
     }
 
     fn start_index(&self, how: Rebase) -> Result<Index, RebaseError> {

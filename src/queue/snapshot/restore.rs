@@ -32,9 +32,9 @@ use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     BULK, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN, ForgottenRecord,
-    GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, OUTPUTS, QUEUES, RECORD_BYTES_MAX,
-    RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer, UNIQUES, UniqueIn,
-    WORKERS, WorkerRecord, level_of,
+    GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS, QUEUES,
+    RECORD_BYTES_MAX, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer,
+    UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, contradiction, ending_in, fence_is_past, fits,
@@ -104,12 +104,13 @@ impl Restore {
         // Restoring an output re-indexes its job, which may reset a turn, so outputs precede turns.
         let place = |code: u8| match code {
             TRAILER => (u8::MAX, 0),
+            LEASES => (WORKERS, code),
             OUTPUTS | RETAINED => (DRAINING, code),
             _ => (code, 0),
         };
         if place(code) < place(self.last) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
-                "expected header, queues, crons, workers, jobs, purged ids, unique keys, \
+                "expected header, queues, crons, workers, leases, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
                  kept outputs, retained jobs, groups, sweeps, starts, turns, bulk operations, \
                  trailer",
@@ -164,6 +165,10 @@ impl Restore {
                 group.iter().try_for_each(|worker| self.draining(worker))
             }
             GROUPS | SWEEPS | STARTS | TURNS => self.groups(code, record),
+            LEASES => {
+                let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+                records.into_iter().try_for_each(|it| machine.restore_lease(it))
+            }
             BULK => self.bulk_operations(record),
             OUTPUTS => {
                 let (machine, List::<OutputRecord<'_>>(group)) =
@@ -559,6 +564,7 @@ impl Restore {
         }
         if let Some(machine) = &self.machine {
             self.check_waits(machine)?;
+            machine.check_leases()?;
         }
         self.digest = Some(trailer.digest);
         Ok(())

@@ -50,8 +50,12 @@ pub(in crate::queue) fn fits(machine: &Machine, job: &Job) -> Result<(), &'stati
         return Ok(());
     }
     let Some(run) = &job.run else { return Err("no worker although it is running") };
+    if machine.leases.detachment(job.id).is_some() {
+        return Ok(());
+    }
     let holds = machine.registry.get(&run.worker).is_some_and(|worker| {
-        worker.incarnation == run.incarnation
+        let is_adopted = worker.incarnation != run.incarnation;
+        (!is_adopted || machine.supports_leases(&worker.id))
             && worker.has_slot()
             && worker.takes(&job.class())
             && worker.last_assigned >= run.fence

@@ -216,7 +216,8 @@ impl<W> Replica<W> {
 
     /// Lets a removed node finish its running commands, and rejects all its other requests.
     fn limit_to_finishing(&self, node: NodeId, mut request: Request) -> Result<Request, Refusal> {
-        let gets_jobs = matches!(request, Request::RegisterWorker(_) | Request::Reserve { .. });
+        let gets_jobs =
+            request.registration().is_some() || matches!(request, Request::Reserve { .. });
         if gets_jobs || request.call().needs != Right::Work {
             // The error is retryable, because the removed node may only be forwarding the request.
             // The client could then succeed through another node.
@@ -281,7 +282,7 @@ impl<W> Replica<W> {
     fn limit_to_own(&self, owner: Owner, request: Request) -> Result<Request, Refusal> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the others name neither")]
         match request {
-            Request::RegisterWorker(ref new) => {
+            Request::RegisterWorker(ref new) | Request::RegisterProcess(ref new, _) => {
                 let known = self.machine.worker(&new.worker);
                 let is_free = known.is_none_or(|it| it.state != WorkerState::Live);
                 if is_free {
@@ -362,6 +363,20 @@ impl<W> Replica<W> {
         let stopping = self.machine.stopping().get(job).filter(|attempt| attempt.fence == fence);
         let worker = self.machine.job(job).and_then(|job| job.worker_under(fence));
         let worker = worker.or(stopping.map(|attempt| &attempt.worker));
-        Ok(if worker.is_some_and(|worker| self.owns(owner, worker)) { fence } else { Fence(0) })
+        let lease = self.machine.leases().get(job).filter(|attempt| attempt.fence == fence);
+        let is_own = match (owner, lease.and_then(|attempt| attempt.detachment)) {
+            // Another token may have registered the worker's name since.
+            (Owner::Token(id), Some(detachment)) => detachment.owner == Some(id),
+            _ => worker.is_some_and(|worker| self.owns(owner, worker)),
+        };
+        if is_own {
+            return Ok(fence);
+        }
+        // After a token change, the result of a long job must not be dropped as stale.
+        let token = if let Owner::Token(id) = owner { self.machine.keys().get(&id) } else { None };
+        if lease.is_some() && token.is_some_and(|token| !self.is_hidden(token, job)) {
+            return Err(retry("another token received this attempt: register again to adopt it"));
+        }
+        Ok(Fence(0))
     }
 }

@@ -25,7 +25,12 @@ pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) ->
     let deaths = |id| machine.job(id).map_or(0, |job| deaths_of(job).count);
     let held: Vec<_> = start.running.iter().map(|(fence, id)| (*id, *fence, deaths(*id))).collect();
     let most = held.iter().map(|(.., deaths)| *deaths).max()?;
-    let spared = held.into_iter().filter(|(.., deaths)| *deaths < most);
+    // An attempt with a long lease may still be running. The state machine spares it if it is lost.
+    let may_release = |id| {
+        machine.leases().get(id).is_none()
+            && machine.job(id).is_some_and(|job| !job.options().is_at_most_once())
+    };
+    let spared = held.into_iter().filter(|(id, _, deaths)| *deaths < most && may_release(*id));
     let jobs: Vec<_> = spared.map(|(id, fence, _)| (id, fence)).collect();
     let worker = worker.clone();
     (!jobs.is_empty()).then_some(Release { worker, incarnation, jobs, leaving: false })
@@ -53,10 +58,14 @@ impl<W> Replica<W> {
     }
 
     /// Calls `spare` for the previous incarnation when a worker registers again. Does nothing if
-    /// the worker reports that it stopped its jobs itself.
-    pub(in crate::replica) fn release_innocent_of_former(&mut self, new: &Registration) {
+    /// the worker has not crashed: it has stopped its jobs itself, or has kept some.
+    pub(in crate::replica) fn release_innocent_of_former(
+        &mut self,
+        new: &Registration,
+        has_kept: bool,
+    ) {
         let former = self.machine.worker(&new.worker).map(|former| former.incarnation);
-        if let Some(former) = former.filter(|it| new.gave_up != Some(*it))
+        if let Some(former) = former.filter(|it| new.gave_up != Some(*it) && !has_kept)
             && self.machine.is_succeeded_by(new)
         {
             // Suspend assignments. Otherwise the previous incarnation would get the same jobs again

@@ -64,7 +64,8 @@ fn elapsed_ms(since: Ticks, now: Ticks) -> u64 {
 }
 
 impl<W> Replica<W> {
-    /// Proposes entries that expire overdue attempts and record which workers are draining.
+    /// Proposes entries that expire overdue attempts, change leases, and record which workers are
+    /// draining.
     pub(super) fn supervise_workers(&mut self) {
         if self.machine.level() < Level::ORDERING
             || self.deadlines.proposed > self.machine.applied_index()
@@ -81,7 +82,7 @@ impl<W> Replica<W> {
             (!overdue.is_empty()).then_some(Command::ExpireAttempts(overdue)),
             (!draining.is_empty()).then_some(Command::MarkDraining(draining)),
         ];
-        for command in commands.into_iter().flatten() {
+        for command in commands.into_iter().chain(self.lease_commands()).flatten() {
             if let Some(index) = self.propose(command, self.now, Waits::Nobody) {
                 self.deadlines.proposed = index;
             }

@@ -3,6 +3,7 @@
 pub mod crash_attribution;
 pub(super) mod crons;
 pub(super) mod deadlines;
+pub(super) mod leases;
 pub(super) mod refill;
 mod tasks;
 pub mod worker_liveness;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use crate::jobs::command::Pair;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Proposed;
+use crate::replica::leader::leases::PendingLeases;
 use crate::replica::leader::refill::Refills;
 use crate::replica::leader::worker_liveness::Liveness;
 use crate::replica::membership::changes::MemberChecks;
@@ -23,6 +25,7 @@ use crate::types::{Index, Term, Ticks};
 pub(super) struct LeaderState {
     term: Term,
     pub(super) liveness: Liveness,
+    pub(super) leases: PendingLeases,
     /// When the workers' leases were last checked. The value is `None` until the leader applies an
     /// entry of this term.
     leases_checked_at: Option<Ticks>,

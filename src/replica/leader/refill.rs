@@ -76,6 +76,7 @@ impl Refills {
             | Command::BatchUpdateJobStatus(_)
             | Command::ReportProgress(_)
             | Command::ExtendAttempt(_)
+            | Command::GrowLeases(_)
             | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })
             | Command::Tick => {}
             Command::By(_, command) => self.proposed(index, command),

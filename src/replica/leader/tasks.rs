@@ -46,6 +46,7 @@ impl<W> Replica<W> {
     /// Creates or drops the leader's state when the role has changed.
     pub(in crate::replica) fn follow_leadership(&mut self) {
         self.deadlines.observe(self.log_time(), self.now);
+        self.lease_timers.observe(&self.machine, self.now);
         let term = self.raft.term();
         if self.raft.role() != Role::Leader {
             self.cluster.has_seen_leader |= self.raft.leader().is_some();
@@ -208,7 +209,7 @@ impl<W> Replica<W> {
         // The entry may not have had room for all lost workers, so check again in the next tick.
         leader.leases_checked_at = Some(Ticks(now.0.saturating_sub(LEASE_CHECK_TICKS - 1)));
         for (worker, _) in &lost {
-            log::warn!("{worker} is lost after 3 s without a heartbeat: its jobs are requeued");
+            log::warn!("{worker} is lost after 3 s without a heartbeat");
         }
     }
 

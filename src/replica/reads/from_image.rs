@@ -1,10 +1,9 @@
 //! Builds responses from an image of the queue outside the Raft thread, and describes log entries.
 
-use std::ops::Bound::{Excluded, Unbounded};
-
 use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::{JobView, Status};
+use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::codec;
@@ -18,7 +17,7 @@ use crate::queue::tokens::Token;
 use crate::raft::configuration::{self, Member};
 use crate::raft::message::{Entry, EntryKind};
 use crate::replica::leader::crons::list_crons;
-use crate::types::{Fence, JobId, Level, Millis, QueueName};
+use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 use crate::wire::message::{
     Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
     RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
@@ -48,6 +47,7 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
         Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
         Request::ReadInputs(read) => inputs(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
+        Request::ListLeases { job, worker } => list_leases(machine, *job, worker.as_ref()),
         Request::ListQueues(filter) => list_queues(machine, filter),
         Request::ListGroups { queues, limit } => {
             let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
@@ -74,12 +74,9 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             let max = usize::try_from(*max).unwrap_or(RESERVE_JOBS_MAX);
             let assignments =
                 machine.assignments_within(worker, *incarnation, *after, max, RESERVE_BYTES_MAX);
-            let holder = machine.worker(worker).filter(|it| it.incarnation == *incarnation);
-            let first =
-                holder.and_then(|it| it.running.range((Excluded(*after), Unbounded)).next());
-            match first {
-                Some((_, id)) if assignments.is_empty() && max > 0 => {
-                    Reply::Refused(unreadable(*id, StoredPart::Payload))
+            match machine.assigned_jobs(worker, *incarnation, *after).next() {
+                Some((_, job)) if assignments.is_empty() && max > 0 => {
+                    Reply::Refused(unreadable(job.id, StoredPart::Payload))
                 }
                 Some(_) | None => Reply::Reserved(assignments),
             }
@@ -92,6 +89,17 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
         Request::ReadAt { read, .. } => read_at(machine, answer_for(machine, read, pass)),
         _ => Reply::Refused(Refusal::new(Code::Internal, "an image cannot serve this request")),
     }
+}
+
+fn list_leases(machine: &Machine, job: Option<JobId>, worker: Option<&WorkerId>) -> Reply {
+    let is_wanted = |lease: &LeaseView| worker.is_none_or(|worker| *worker == lease.worker);
+    let mut attempts: Vec<_> = match job {
+        Some(job) => machine.lease_of(job).filter(is_wanted).into_iter().collect(),
+        None => machine.lease_views().filter(is_wanted).take(ATTEMPTS_MAX + 1).collect(),
+    };
+    let more = attempts.len() > ATTEMPTS_MAX;
+    attempts.truncate(ATTEMPTS_MAX);
+    Reply::Leases { default: machine.default_lease(), attempts, more }
 }
 
 fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {

@@ -170,6 +170,7 @@ impl<W> Replica<W> {
             | Request::ListCrons(_)
             | Request::ListTokens
             | Request::GetLimits
+            | Request::ListLeases { .. }
             | Request::ReadInputs(_)
             | Request::WhyJob { .. } => {
                 self.answer_from_image(waiter, request);

@@ -3,6 +3,7 @@
 //! A worker in any language can register, reserve jobs, send heartbeats and report. Fences apply to
 //! HTTP workers as to all other workers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use crate::jobs::job::{
     Assignment, ERROR_BYTES_MAX, OUTPUT_BYTES_MAX, Serves, Status, Verdict, WORKER_QUEUES_MAX,
     WORKER_SLOTS_MAX, exit_error,
 };
+use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease, Process, ProcessSecret};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags};
@@ -66,6 +68,28 @@ pub(super) struct RegisterBody {
     /// The incarnation whose jobs this process stopped after it lost contact with the cluster.
     #[serde(default)]
     gave_up: Option<Number>,
+    /// Declares that the worker obeys long leases. A secret of 32 random hexadecimal digits, which
+    /// is the same in every registration of this process.
+    #[serde(default)]
+    process: Option<String>,
+    /// The attempts that this process is still running with a long lease, or has not reported yet.
+    #[serde(default)]
+    #[schemars(length(max = ATTEMPTS_MAX))]
+    kept: Vec<HeldBody>,
+}
+
+fn process_of(secret: Option<&str>, kept: &[HeldBody]) -> Result<Option<Process>, Refusal> {
+    if kept.len() > ATTEMPTS_MAX {
+        let text = format!("`kept` lists {} jobs; the limit is {ATTEMPTS_MAX}", kept.len());
+        return Err(Refusal::invalid(text));
+    }
+    let kept = kept.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
+    match secret.map(str::parse) {
+        None if kept.is_empty() => Ok(None),
+        None => Err(Refusal::invalid("`kept` needs `process`")),
+        Some(Ok(JobId(bytes))) => Ok(Some(Process { secret: ProcessSecret(bytes), kept })),
+        Some(Err(_)) => Err(Refusal::invalid("`process` must be 32 hexadecimal digits")),
+    }
 }
 
 fn one() -> u32 {
@@ -78,13 +102,20 @@ pub(super) struct Registered {
     worker: WorkerId,
     /// Identifies this run of the worker in later requests.
     incarnation: Number,
+    /// The cluster grants long leases to this worker. Otherwise it has adopted nothing in `kept`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    leases: bool,
+    /// The attempts in `kept` that the worker must stop. Present if `leases` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    withdrawn: Option<Vec<WithdrawnShape>>,
 }
 
 /// Registers a new incarnation of a worker, and returns its number.
 pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Registered>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let RegisterBody { queues, slots, tags, gave_up } = body;
+    let RegisterBody { queues, slots, tags, gave_up, process, kept } = body;
+    let process = process_of(process.as_deref(), &kept)?;
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return Err(Refusal::invalid(format!(
             "`slots` must be between 1 and {WORKER_SLOTS_MAX}, not {slots}"
@@ -117,19 +148,24 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
             tags: tags.clone(),
             gave_up: gave_up.map(|number| Incarnation(number.0)),
         };
-        match call.ask(Request::RegisterWorker(registration)).await {
-            Ok(Reply::Registered) => {
-                let registered = Registered { worker, incarnation: Number(incarnation.0) };
-                return Ok(Json::new(&registered));
-            }
+        let request = match process.clone() {
+            Some(process) => Request::RegisterProcess(registration, process),
+            None => Request::RegisterWorker(registration),
+        };
+        let withdrawn = match call.ask(request).await {
+            Ok(Reply::Registered) => None,
+            Ok(Reply::ProcessRegistered { withdrawn }) => Some(withdrawn_shapes(&withdrawn)),
             Ok(_) => return Err(misplaced()),
             // The previous incarnation number came from a clock that was ahead. The rejection
             // contains the number to exceed.
             Err(refusal) if refusal.incarnation.is_some() => {
                 incarnation = incarnation.next(refusal.incarnation, fastrand::u64(..));
+                continue;
             }
             Err(refusal) => return Err(refusal),
-        }
+        };
+        let (incarnation, leases) = (Number(incarnation.0), withdrawn.is_some());
+        return Ok(Json::new(&Registered { worker, incarnation, leases, withdrawn }));
     }
     Err(Refusal::unavailable(format!("{worker} is being registered concurrently; retry")))
 }
@@ -193,6 +229,9 @@ struct AssignedShape {
     cron: Option<CronName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     slot_ms: Option<Number>,
+    /// How long the attempt may run without contact, if that is longer than 3 s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_ms: Option<Number>,
     #[serde(flatten)]
     #[schemars(with = "Option<Setup>")]
     setup: Option<SetupShape>,
@@ -218,7 +257,11 @@ impl From<&Assignment> for AssignedShape {
             keep_output: details.keep_output,
             cron: details.cron.as_ref().map(|cron| cron.name.clone()),
             slot_ms: details.cron.as_ref().map(|cron| Number(cron.slot_ms.0)),
-            setup: setup.clone().map(SetupShape),
+            lease_ms: details.lease_ms.map(Number),
+            // The setup's keys are flattened into the assignment.
+            setup: setup.as_deref().map(|setup| {
+                SetupShape(Arc::new(Setup { at_most_once: details.at_most_once, ..setup.clone() }))
+            }),
             body: BodyShape::from(body),
         }
     }
@@ -249,7 +292,7 @@ pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<Reserv
     let after = Fence(after.map_or(0, |after| after.0));
     let max = max.unwrap_or(1).clamp(1, u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX));
     loop {
-        let (intake, _) = beat(&call, &worker, incarnation, draining, Vec::new()).await?;
+        let (intake, ..) = beat(&call, &worker, incarnation, draining, Vec::new()).await?;
         let step_ms = left_ms.min(BEAT_MS);
         let worker = worker.clone();
         let request = Request::Reserve { worker, incarnation, after, max, wait_ms: step_ms };
@@ -267,20 +310,22 @@ pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<Reserv
     }
 }
 
-/// Sends a heartbeat, and returns the worker's intake setting and its withdrawn jobs.
+/// Sends a heartbeat, and returns the worker's intake setting, withdrawn jobs and long leases.
 async fn beat(
     call: &Call,
     worker: &WorkerId,
     incarnation: Incarnation,
     draining: bool,
     held: Vec<(JobId, Fence)>,
-) -> Result<(Intake, Vec<Withdrawn>), Refusal> {
+) -> Result<(Intake, Vec<Withdrawn>, Vec<AttemptLease>), Refusal> {
     let worker = worker.clone();
     let request = Request::Heartbeat { worker, incarnation, draining, held };
-    let Reply::HeartbeatAck { intake, withdrawn, .. } = call.ask(request).await? else {
-        return Err(misplaced());
-    };
-    Ok((intake, withdrawn))
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a heartbeat has no other response")]
+    match call.ask(request).await? {
+        Reply::HeartbeatAck { intake, withdrawn, .. } => Ok((intake, withdrawn, Vec::new())),
+        Reply::LeasesRenewed { intake, withdrawn, leases, .. } => Ok((intake, withdrawn, leases)),
+        _ => Err(misplaced()),
+    }
 }
 
 /// A worker's heartbeat, with the attempts that it is running.
@@ -306,11 +351,30 @@ struct WithdrawnShape {
     status: Option<&'static str>,
 }
 
+fn withdrawn_shapes(withdrawn: &[Withdrawn]) -> Vec<WithdrawnShape> {
+    let shape = |it: &Withdrawn| WithdrawnShape {
+        fence: Number(it.fence.0),
+        status: it.status.map(Status::as_str),
+    };
+    withdrawn.iter().map(shape).collect()
+}
+
+/// How long an attempt may run after this heartbeat was sent.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AttemptLease")]
+struct AttemptLeaseShape {
+    fence: Number,
+    lease_ms: Number,
+}
+
 /// The response to a heartbeat.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Beaten {
     intake: Intake,
     withdrawn: Vec<WithdrawnShape>,
+    /// The listed attempts whose leases are longer than 3 s.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    leases: Vec<AttemptLeaseShape>,
 }
 
 pub(super) async fn heartbeat(call: Call, body: HeartbeatBody) -> Result<Json<Beaten>, Refusal> {
@@ -322,21 +386,19 @@ pub(super) async fn heartbeat(call: Call, body: HeartbeatBody) -> Result<Json<Be
         let text = format!("the heartbeat lists {} jobs; the limit is {HELD_MAX}", held.len());
         return Err(Refusal::invalid(text));
     }
-    let (intake, withdrawn) =
+    let (intake, withdrawn, leases) =
         beat(&call, &worker, Incarnation(incarnation.0), draining, held).await?;
-    let withdrawn: Vec<WithdrawnShape> = withdrawn
-        .iter()
-        .map(|it| WithdrawnShape {
-            fence: Number(it.fence.0),
-            status: it.status.map(Status::as_str),
-        })
-        .collect();
-    let beaten = Beaten { intake, withdrawn };
+    let shape = |it: &AttemptLease| AttemptLeaseShape {
+        fence: Number(it.fence.0),
+        lease_ms: Number(it.lease_ms),
+    };
+    let leases = leases.iter().map(shape).collect();
+    let beaten = Beaten { intake, withdrawn: withdrawn_shapes(&withdrawn), leases };
     Ok(Json::new(&beaten))
 }
 
 /// The result of an attempt. The attempt succeeded unless it has an error, a failing exit code,
-/// `final` or `retry_after_ms`.
+/// `final`, `retry_after_ms`, `interrupted` or `unstarted`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "AttemptResult")]
@@ -370,14 +432,22 @@ struct EndBody {
     /// Also delay the other jobs of the job's group. Requires `retry_after_ms`.
     #[serde(default)]
     hold_group: bool,
+    /// The worker stopped the attempt, and `error` says why. The job is released.
+    #[serde(default)]
+    interrupted: bool,
+    /// The attempt never started. The job is released, even if it runs at most once.
+    #[serde(default)]
+    unstarted: bool,
 }
 
 impl EndBody {
     fn report(self) -> Result<AttemptReport, Refusal> {
         let retry_after_ms = self.retry_after_ms.map(|ms| ms.0);
         let next = NextStep::from_keys(self.is_final, retry_after_ms, self.hold_group);
+        let next = next.and_then(|next| next.or_released(self.interrupted, self.unstarted));
         let next = next.map_err(Refusal::invalid)?;
         let implied = match retry_after_ms {
+            _ if next.is_release() => Some("its worker stopped it".into()),
             _ if self.exit_code.is_some() => None,
             Some(ms) => Some(format!("asked to be retried after {}", in_words(ms))),
             None => self.is_final.then(|| "failed, and asked not to be retried".into()),
@@ -435,8 +505,8 @@ pub(super) struct Reported {
     jobs: Vec<ReportedShape>,
 }
 
-/// Reports finished attempts. A report for a withdrawn attempt gets `STALE_FENCE` and changes
-/// nothing.
+/// Reports finished attempts. A report for a withdrawn attempt gets `STALE_FENCE`, and only adds
+/// its output to the job.
 pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported>, Refusal> {
     let _worker: WorkerId = call.name()?;
     call.query.end()?;

@@ -1,0 +1,243 @@
+//! Grants long leases, and detaches, adopts and expires the attempts that have them.
+//!
+//! When an incarnation ends, its attempts with long leases are *detached*: they keep their status,
+//! fence, unique key and limits, but no longer have a slot. A detached attempt ends with its
+//! report, with its lease, or when its process registers without it. If the process still has the
+//! attempt, the new incarnation *adopts* it. The log orders these events, and only the first counts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::jobs::command::Event;
+use crate::jobs::job::Status;
+use crate::jobs::lease::{
+    ATTEMPTS_MAX, ForgetOutcome, LEASE_MS_MAX, LEASE_MS_MIN, Lease, LeaseView, ProcessClaim,
+};
+use crate::jobs::queue_rules::in_words;
+use crate::queue::apply::workers::AttemptCost;
+use crate::queue::index::leases::{Detachment, LeasedAttempt, Leases};
+use crate::queue::index::workers::{Worker, WorkerState};
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{Fence, Index, JobId, Millis, WorkerId};
+
+impl Machine {
+    pub(crate) fn leases(&self) -> &Leases {
+        &self.leases
+    }
+
+    /// Returns the lease of jobs that set none.
+    pub(crate) fn default_lease(&self) -> Lease {
+        self.leases.default_lease()
+    }
+
+    /// Returns whether a worker is live and has declared that it obeys long leases.
+    pub(crate) fn supports_leases(&self, worker: &WorkerId) -> bool {
+        self.leases.process_of(worker).is_some()
+    }
+
+    /// Returns the lease of a job's running or stopping attempt, if it is longer than 3 s.
+    pub(crate) fn lease_of(&self, job: JobId) -> Option<LeaseView> {
+        self.lease_view(self.leases.get(job)?)
+    }
+
+    /// Iterates over all long leases, those of detached attempts first.
+    pub(crate) fn lease_views(&self) -> impl Iterator<Item = LeaseView> {
+        let attached = self.leases.iter().filter(|attempt| attempt.detachment.is_none());
+        self.leases.detached_after(Index(0)).chain(attached).filter_map(|it| self.lease_view(it))
+    }
+
+    fn lease_view(&self, attempt: &LeasedAttempt) -> Option<LeaseView> {
+        let LeasedAttempt { job, fence, ref worker, lease_ms, detachment } = *attempt;
+        let detached_ms = detachment.map(|it| it.at_ms);
+        let stopping = self.stopping.get(job);
+        let queue = stopping.map(|it| &it.queue).or_else(|| Some(&self.jobs.get(&job)?.queue))?;
+        Some(LeaseView {
+            job,
+            queue: queue.clone(),
+            fence,
+            worker: worker.clone(),
+            lease_ms,
+            is_stopping: stopping.is_some(),
+            detached_ms,
+            expires_ms: detached_ms.map(|at| Millis(at.0.saturating_add(lease_ms))),
+        })
+    }
+
+    /// Returns the lease that a running job should have at this age, if that is longer than its
+    /// current lease.
+    pub(crate) fn longer_lease_ms(&self, job: &Job, age_ms: u64) -> Option<u64> {
+        let asked = job.options().setup.as_ref().and_then(|setup| setup.lease);
+        let wanted_ms = asked.unwrap_or(self.default_lease()).length_ms(age_ms);
+        (wanted_ms > self.leases.get(job.id).map_or(LEASE_MS_MIN, |it| it.lease_ms))
+            .then_some(wanted_ms)
+    }
+
+    /// Lengthens the lease of an attempt, if a worker that supports leases still holds it.
+    pub(in crate::queue) fn grant_lease(&mut self, job: JobId, fence: Fence, lease_ms: u64) {
+        let holds = |worker: &&WorkerId| {
+            self.supports_leases(worker)
+                && self.registry.get(worker).is_some_and(|it| it.running.get(&fence) == Some(&job))
+        };
+        let Some(worker) = self.jobs.get(&job).and_then(|it| it.worker()).filter(holds) else {
+            return;
+        };
+        let lease_ms = lease_ms.min(LEASE_MS_MAX);
+        if lease_ms > self.leases.get(job).map_or(LEASE_MS_MIN, |it| it.lease_ms) {
+            let worker = worker.clone();
+            self.leases.put(LeasedAttempt { job, fence, worker, lease_ms, detachment: None });
+        }
+    }
+
+    /// Detaches the attempts that may outlive a worker's incarnation: those with long leases, and
+    /// those that `claim` keeps. Unless `is_crash` is set, losing them later costs no attempt.
+    /// Returns the worker with its other attempts.
+    pub(in crate::queue) fn detach_attempts(
+        &mut self,
+        worker: Arc<Worker>,
+        claim: Option<&ProcessClaim>,
+        is_crash: bool,
+    ) -> Arc<Worker> {
+        let process = self.leases.process_of(&worker.id);
+        let Some(process) = process.filter(|_| !is_planted(Bug::LeaseIgnored)) else {
+            return worker;
+        };
+        let kept = claim.filter(|claim| claim.id == process).map(kept_fences).unwrap_or_default();
+        let deaths = |id: JobId| self.jobs.get(&id).map_or(0, |job| job.deaths().count());
+        let most_deaths = worker.running.values().map(|id| deaths(*id)).max().unwrap_or(0);
+        let stopping = self.stopping.of_worker(&worker.id).map(|it| (it.fence, it.job));
+        let all = worker.running.iter().map(|(fence, job)| (*fence, *job)).chain(stopping);
+        let detached = all.filter_map(|(fence, job)| {
+            let lease_ms = match self.leases.get(job) {
+                Some(attempt) => attempt.detachment.is_none().then_some(attempt.lease_ms),
+                None => kept.contains(&fence).then_some(LEASE_MS_MIN),
+            }?;
+            let detachment = Some(Detachment {
+                index: self.applied,
+                at_ms: self.now,
+                process,
+                owner: worker.owner,
+                is_spared: !is_crash || deaths(job) < most_deaths,
+            });
+            Some(LeasedAttempt { job, fence, worker: worker.id.clone(), lease_ms, detachment })
+        });
+        for attempt in detached.collect::<Vec<_>>() {
+            if worker.running.contains_key(&attempt.fence) {
+                self.registry.release(&worker.id, attempt.fence);
+            }
+            self.leases.put(attempt);
+        }
+        self.registry.get(&worker.id).cloned().unwrap_or(worker)
+    }
+
+    /// Records a new incarnation's process, if it has declared one. The incarnation adopts the
+    /// detached attempts that the process has kept, and the process's other attempts end.
+    pub(in crate::queue) fn attach_process(
+        &mut self,
+        worker: &WorkerId,
+        claim: Option<&ProcessClaim>,
+        events: &mut Vec<Event>,
+    ) {
+        let Some(claim) = claim else { return };
+        self.leases.set_process(worker, Some(claim.id));
+        let kept = kept_fences(claim);
+        for job in self.leases.detached_from(worker, Some(claim.id)).collect::<Vec<_>>() {
+            let Some(attempt) = self.leases.get(job).cloned() else { continue };
+            if kept.contains(&attempt.fence) {
+                self.adopt(attempt);
+            } else {
+                self.end_detached(job, "returned without this attempt", events);
+            }
+        }
+    }
+
+    /// Leaves the attempt detached if the worker could not be assigned its job now.
+    fn adopt(&mut self, attempt: LeasedAttempt) {
+        let Some(worker) = self.registry.get(&attempt.worker) else { return };
+        let LeasedAttempt { job: id, fence, .. } = attempt;
+        let is_stopping = self.stopping.get(id).is_some();
+        if is_stopping {
+            self.move_stop(id, worker.incarnation);
+        } else if worker.has_slot()
+            && self.jobs.get(&id).is_some_and(|it| worker.takes(&it.class()))
+        {
+            self.registry.hold(&attempt.worker, fence, id);
+        } else {
+            return;
+        }
+        self.leases.remove(id);
+        if attempt.lease_ms > LEASE_MS_MIN {
+            self.leases.put(LeasedAttempt { detachment: None, ..attempt });
+        }
+        if !is_stopping {
+            self.allow_late_report(id);
+        }
+    }
+
+    /// Expires the lease of an attempt, if the attempt is still detached by the entry at `index`.
+    pub(in crate::queue) fn expire_lease(
+        &mut self,
+        job: JobId,
+        index: Index,
+        events: &mut Vec<Event>,
+    ) {
+        if let Some(attempt) = self.detached_by(job, index) {
+            let fate = format!("was lost, and the lease of {} expired", in_words(attempt.lease_ms));
+            self.end_detached(job, &fate, events);
+        }
+    }
+
+    /// Returns a job's attempt if it has been detached since the entry at `index`.
+    pub(crate) fn detached_by(&self, job: JobId, index: Index) -> Option<&LeasedAttempt> {
+        self.leases.get(job).filter(|attempt| {
+            attempt.detachment.is_some_and(|it| it.index == index)
+                || is_planted(Bug::ExpiryIgnoresAdoption)
+        })
+    }
+
+    /// Ends the attempts that are detached from a worker that the operator knows to be dead.
+    pub(in crate::queue) fn forget_worker(
+        &mut self,
+        worker: &WorkerId,
+        events: &mut Vec<Event>,
+    ) -> ForgetOutcome {
+        let jobs: Vec<_> = self.leases.detached_from(worker, None).take(ATTEMPTS_MAX).collect();
+        match self.registry.get(worker).map(|known| known.state) {
+            None if jobs.is_empty() => return ForgetOutcome::NotFound,
+            Some(WorkerState::Live) if jobs.is_empty() => return ForgetOutcome::Live,
+            Some(_) | None => {}
+        }
+        let by = self.by.as_ref().map_or(String::new(), |by| format!(" by {}", by.name));
+        let fate = format!("was lost, and declared dead{by}");
+        jobs.iter().for_each(|job| self.end_detached(*job, &fate, events));
+        ForgetOutcome::Ended(jobs.len())
+    }
+
+    /// Detaches the attempts with long leases before a restore makes all workers leave. The workers
+    /// of the old cluster may still be running them.
+    pub(in crate::queue) fn detach_all(&mut self) {
+        for worker in self.registry.iter().cloned().collect::<Vec<_>>() {
+            self.detach_attempts(worker, None, false);
+        }
+    }
+
+    /// Ends a detached attempt whose process no longer runs it. `fate` says what the worker did.
+    fn end_detached(&mut self, job: JobId, fate: &str, events: &mut Vec<Event>) {
+        let Some(attempt) = self.leases.get(job) else { return };
+        let fence = attempt.fence;
+        if self.jobs.get(&job).is_none_or(|job| job.status != Status::Running) {
+            return self.end_stop(job, fence);
+        }
+        let why = format!("worker {} {fate}", attempt.worker);
+        let mut cost = match attempt.detachment.is_some_and(|it| it.is_spared) {
+            true => AttemptCost::Nothing { why: Some(&why) },
+            false => AttemptCost::Attempt { fate, last: None },
+        };
+        self.take_back(job, &mut cost, events);
+    }
+}
+
+fn kept_fences(claim: &ProcessClaim) -> BTreeSet<Fence> {
+    claim.kept.iter().map(|(_, fence)| *fence).collect()
+}
