@@ -614,6 +614,12 @@ impl Client {
         self.pool.cluster().addrs()
     }
 
+    /// Returns whether an open connection was told that the cluster has at least this level.
+    #[cfg(feature = "server")]
+    pub(crate) fn has_seen_level(&self, level: crate::types::Level) -> bool {
+        self.addrs().iter().filter_map(|addr| self.pool.up(addr)).any(|it| it.level() >= level)
+    }
+
     /// Returns a client for the same cluster with its own connections.
     pub(crate) fn sibling(&self) -> Self {
         let cluster = self.pool.cluster().sibling();

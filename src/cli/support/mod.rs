@@ -7,6 +7,7 @@ pub mod credentials;
 pub mod deadline;
 pub mod exit;
 pub(super) mod job_ids;
+pub(super) mod leases;
 pub(super) mod list_style;
 pub mod output;
 pub(in crate::cli) mod own_attempt;

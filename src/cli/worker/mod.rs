@@ -15,6 +15,7 @@ use signal_hook::iterator::Signals;
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
+use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::{Session, failure_of};
@@ -22,6 +23,7 @@ use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
 use crate::cli::workers::{self, WorkersArgs};
 use crate::client::worker_protocol::{StopReason, StopReport};
 use crate::clock;
+use crate::format::display::counted_jobs;
 use crate::format::values;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
@@ -199,8 +201,8 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut was_told = false;
     let mut changes = ChangeWait::new(None);
     loop {
-        match session.workers() {
-            Ok(workers) => match left(worker, &workers) {
+        match left_now(worker, session) {
+            Ok(left) => match left {
                 Left::Nothing(how) => {
                     drop(progress);
                     narrate(&format!("raftq: worker {worker} {how}"));
@@ -210,6 +212,12 @@ fn drain(args: &DrainArgs, session: &Session, out: &mut Out) -> Outcome {
                     let jobs = if running == 1 { "job" } else { "jobs" };
                     progress.show(&format!("worker {worker}: {running} {jobs} left to finish"));
                 }
+                Left::Leases(attempts) => progress.show(&format!(
+                    "worker {worker} is out of contact, and may still be running {}. If it is \
+                     dead: {} worker forget {worker}",
+                    counted_jobs(attempts as u64),
+                    session.program()
+                )),
                 Left::Reopened => {
                     let text = format!("worker {worker} is no longer draining: it was resumed");
                     return Err(Failure::other(text));
@@ -242,8 +250,21 @@ enum Left {
     Nothing(&'static str),
     /// The number of running jobs. The count is zero if the worker is idle but has not exited.
     Jobs(u32),
+    /// The number of attempts that may outlive the worker's registration under their leases.
+    Leases(usize),
     /// The worker was resumed.
     Reopened,
+}
+
+fn left_now(worker: &WorkerId, session: &Session) -> Result<Left, Failure> {
+    let left = left(worker, &session.workers()?);
+    if !matches!(left, Left::Nothing(_)) {
+        return Ok(left);
+    }
+    Ok(match leases::list(Some(worker), session)?.map_or(0, |it| it.attempts.len()) {
+        0 => left,
+        attempts => Left::Leases(attempts),
+    })
 }
 
 fn left(worker: &WorkerId, workers: &[WorkerView]) -> Left {

@@ -205,6 +205,12 @@ impl Connection {
         self.handle.shared.is_broken()
     }
 
+    /// Returns the cluster's level at the time when the connection was opened.
+    #[cfg(feature = "server")]
+    pub(crate) fn level(&self) -> crate::types::Level {
+        self.handle.shared.welcome.level
+    }
+
     /// Closes the connection and fails all waiting requests.
     pub(crate) fn close(&self) {
         self.handle.shared.fail("closed by the client");
