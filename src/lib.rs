@@ -177,6 +177,7 @@ pub use crate::client::{fan_in::SubmittedFanIn, json::ResultError, task::Task};
 pub mod admin {
     #[doc(inline)]
     pub use crate::{
+        client::leases::Leases,
         jobs::access::{KeyChange, Role, TokenView},
         jobs::command::Limits,
         jobs::cron::{CronChange, Placing},
