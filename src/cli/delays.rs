@@ -1,5 +1,7 @@
 //! The `retry-after` and `run-now` subcommands, which set and skip the delay before an attempt.
 
+use std::time::Duration;
+
 use clap::Args;
 
 use crate::cli::jobs::show_changed;
@@ -12,11 +14,14 @@ use crate::format::job_options::Pause;
 use crate::format::job_references::Named;
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 
+/// Timeout for reading the options of the job that calls `retry-after`.
+const LOOK_TIME: Duration = Duration::from_secs(2);
+
 /// Options of `retry-after`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "If the command then fails, its job runs again after DUR, and the retry \
         uses no attempt. If the command succeeds, the request has no effect. The exit code is 1 if \
-        this attempt no longer owns the job.\n\n\
+        this attempt no longer owns the job, or if the job has --at-most-once.\n\n\
         Example:\n  \
         raftq retry-after 30s --hold-group; exit 1")]
 #[non_exhaustive]
@@ -49,7 +54,16 @@ pub(super) fn retry_after(args: &RetryAfterArgs, session: &Session) -> Outcome {
     let next = NextStep::from_keys(false, Some(args.delay.0), args.hold_group);
     let next = next.map_err(Failure::usage)?;
     let (job, fence) = own_attempt("retry-after")?;
-    session.note_attempt(AttemptNote::new(job, fence, Note::Next(next)), None).map(|()| Exit::Ok)
+    session.note_attempt(AttemptNote::new(job, fence, Note::Next(next)), None)?;
+    let setup = session.get_within(job, LOOK_TIME).and_then(|job| job.options?.setup.clone());
+    if setup.is_some_and(|setup| setup.at_most_once) {
+        return Err(Failure::other(format!(
+            "job {job} has --at-most-once, so it is not retried: if this command fails, the job \
+             will fail"
+        ))
+        .hint(format!("To run it again later: raftq dead retry {job}")));
+    }
+    Ok(Exit::Ok)
 }
 
 pub(super) fn run_now(args: &RunNowArgs, session: &Session, out: &mut Out) -> Outcome {

@@ -7,6 +7,7 @@ use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::leases;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::read_options::{ReadArgs, Seen};
@@ -154,10 +155,11 @@ pub struct CancelArgs {
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     let job =
         args.reads.job(job_ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?;
+    let lease = leases::of_job(&job, args.reads, session);
     if session.json() {
-        out.json(&JobShape::whole(&job))?;
+        out.json(&JobShape::whole(&job).with_lease(lease))?;
     } else {
-        describe(&job, args.reads.when(), out)?;
+        describe(&job, show::options_and_lease(&job, lease, session), args.reads.when(), out)?;
     }
     out.flush().map(|()| Exit::Ok)
 }
@@ -454,7 +456,12 @@ pub fn describe_end(job: &JobView) -> String {
 }
 
 /// Prints the job as of `when`: one line per field, then its output.
-fn describe(job: &JobView, when: &str, out: &mut Out) -> Result<(), Failure> {
+fn describe(
+    job: &JobView,
+    options: Vec<(&'static str, String)>,
+    when: &str,
+    out: &mut Out,
+) -> Result<(), Failure> {
     let (error, note) = timeline::error_and_note(job);
     let fields = [
         ("id", job.id.to_string()),
@@ -473,7 +480,7 @@ fn describe(job: &JobView, when: &str, out: &mut Out) -> Result<(), Failure> {
         ("progress", show::progress_in_words(job)),
         ("job", show::body_in_words(job)),
     ];
-    show::fields(fields.into_iter().chain(show::options_in_words(job)), out)?;
+    show::fields(fields.into_iter().chain(options), out)?;
     if !job.past.is_empty() {
         out.line("what happened:")?;
         for (at, what) in show::in_words(job, when) {

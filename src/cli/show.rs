@@ -6,6 +6,7 @@ use clap::Args;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
+use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
@@ -13,6 +14,7 @@ use crate::cli::workers::in_a_row;
 use crate::format::display::{command_line, moment, plain};
 use crate::format::job_references::Named;
 use crate::format::json::JobShape;
+use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
 use crate::format::timeline::asked_until;
 use crate::jobs::command_setup::Setup;
@@ -22,7 +24,7 @@ use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::queue_rules::in_words as span_in_words;
 use crate::jobs::reason::roughly;
-use crate::types::Millis;
+use crate::types::{Millis, WorkerId};
 
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
@@ -32,7 +34,8 @@ use crate::types::Millis;
         With --json, the output is the same as for `raftq get`. Its \"timeline\" lists these \
         events in order:\n  submitted (at_ms), held (until_ms), waits (until_ms), ended (at_ms \
         status),\n  attempt (attempt worker fence started_ms ended_ms exit_code error note).\n\
-        The \"note\" key describes cleanup after an attempt that completed."
+        The \"note\" key describes cleanup after an attempt that completed. A running job also \
+        has \"attempt_lease\" (lease_ms worker_too_old detached_ms expires_ms)."
 )]
 pub struct ShowArgs {
     /// The job's id, or its first or last digits.
@@ -46,13 +49,30 @@ pub struct ShowArgs {
 
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::one(&args.id, Purpose::Look(args.reads), session)?;
-    show(&args.reads.job(id, session)?, args.reads.when(), session, out)
+    let job = args.reads.job(id, session)?;
+    show_with_lease(
+        &job,
+        leases::of_job(&job, args.reads, session),
+        args.reads.when(),
+        session,
+        out,
+    )
 }
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).
 pub fn show(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outcome {
+    show_with_lease(job, None, when, session, out)
+}
+
+fn show_with_lease(
+    job: &JobView,
+    lease: Option<AttemptLeaseShape>,
+    when: &str,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
     if session.json() {
-        out.json(&JobShape::whole(job))?;
+        out.json(&JobShape::whole(job).with_lease(lease))?;
         return out.flush().map(|()| Exit::Ok);
     }
     let fields = [
@@ -62,7 +82,7 @@ pub fn show(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outc
         ("progress", progress_in_words(job)),
         ("job", body_in_words(job)),
     ];
-    self::fields(fields.into_iter().chain(options_in_words(job)), out)?;
+    self::fields(fields.into_iter().chain(options_and_lease(job, lease, session)), out)?;
     out.line("")?;
     for (at, what) in in_words(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
@@ -88,7 +108,7 @@ pub fn body_in_words(job: &JobView) -> String {
 }
 
 /// Options that [`options_in_words`] or [`in_words`] describe. Others are shown raw.
-const IN_WORDS: [&str; 22] = [
+const IN_WORDS: [&str; 25] = [
     "priority",
     "delay_ms",
     "at_ms",
@@ -111,6 +131,9 @@ const IN_WORDS: [&str; 22] = [
     "stdin_bytes",
     "keep_output",
     "slot_ms",
+    "lease",
+    "lease_ms",
+    "at_most_once",
 ];
 
 /// Returns the job's options as names and values. The value is empty if the option has its default.
@@ -170,6 +193,8 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
         ("retries", retries),
         ("timeout", span(options.timeout_ms)),
         ("ttl", span(options.ttl_ms)),
+        ("lease", setup.lease.map(|lease| lease.to_string()).unwrap_or_default()),
+        ("runs", if setup.at_most_once { "at most once".into() } else { String::new() }),
         ("unique", unique),
         ("after", after),
         ("in batch", in_batch),
@@ -189,6 +214,38 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     ];
     let others = options.rows().filter(|(name, differs, _)| *differs && !IN_WORDS.contains(name));
     words.extend(others.map(|(name, _, value)| (name, value.to_string())));
+    words
+}
+
+/// Like [`options_in_words`], but with the running attempt's lease in place of the job's option.
+pub(super) fn options_and_lease(
+    job: &JobView,
+    lease: Option<AttemptLeaseShape>,
+    session: &Session,
+) -> Vec<(&'static str, String)> {
+    let mut words = options_in_words(job);
+    let Some(lease) = lease else { return words };
+    let option = words.iter().position(|(name, _)| *name == "lease").map(|at| words.remove(at).1);
+    let length = span_in_words(lease.lease_ms.0);
+    let option = option.filter(|option| !option.is_empty() && *option != length);
+    let worker = job.worker.as_ref().map(WorkerId::as_str).unwrap_or_default();
+    let remark = match (lease.worker_too_old, option) {
+        (true, option) => format!(
+            "{}, because worker {worker} is too old to support leases",
+            option.map(|option| format!(" instead of {option}")).unwrap_or_default()
+        ),
+        (false, Some(option)) => format!(" ({option})"),
+        (false, None) => String::new(),
+    };
+    words.push(("lease", length + &remark));
+    if let Some((since, until)) = lease.detached_ms.zip(lease.expires_ms) {
+        let (since, until) = (moment(Millis(since.0)), moment(Millis(until.0)));
+        let forget = format!("{} worker forget {worker}", session.program());
+        words.extend([
+            ("contact", format!("worker {worker} is out of contact since {since}")),
+            ("expires", format!("{until}; if the worker is dead, end the wait: {forget}")),
+        ]);
+    }
     words
 }
 

@@ -12,7 +12,7 @@ use crate::cli::support::session::Session;
 use crate::clock;
 use crate::format::display::plain;
 use crate::format::job_references::Named;
-use crate::format::why::WhyShape;
+use crate::format::why::{WhyShape, detailed_lines};
 use crate::jobs::reason::Explanation;
 
 /// Options of `why`.
@@ -25,7 +25,8 @@ use crate::jobs::reason::Explanation;
         in \"reason\". The codes include deadlock, delayed, retry, after, batch, queue_paused, \
         no_worker, no_worker_with_tags, queue_at_limit, queue_rate, slot_reserved, \
         group_held, group_order, group_at_limit, group_rate, unique_key_in_use, workers_full, \
-        holders_waiting, behind, turn, next, expires, running and ended. More codes may be added."
+        holders_waiting, crash_suspect, behind, turn, next, expires, running, lease, \
+        lease_unsupported, worker_out_of_contact and ended. More codes may be added."
 )]
 pub struct WhyArgs {
     /// The job's id, or its first or last digits.
@@ -51,7 +52,7 @@ pub fn run(args: &WhyArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let Explanation { id, queue, status, .. } = &explanation.plain;
     out.line(&format!("job {id}, {} in queue {queue}", status.as_str()))?;
-    for line in lines(&explanation.plain) {
+    for line in detailed_lines(&explanation) {
         out.line(&format!("  {}", plain(&line)))?;
     }
     out.flush().map(|()| Exit::Ok)

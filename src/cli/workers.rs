@@ -7,15 +7,20 @@ use clap::Args;
 
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Outcome, narrate};
+use crate::cli::support::leases;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
+use crate::client::leases::Leases;
 use crate::format::display::moment;
 use crate::format::json::WorkerShape;
+use crate::format::lease::detached_counts;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
+use crate::jobs::reason::count;
 use crate::types::QueueName;
 use crate::wire::message::WorkerView;
+use crate::wire::reads::Consistency;
 
 /// Timeout for fetching the worker list. After a timeout, the warning is omitted.
 const LOOK_TIME: Duration = Duration::from_secs(1);
@@ -25,6 +30,9 @@ const LIVE: &str = "live";
 
 /// Options of `workers`.
 #[derive(Clone, Debug, Args)]
+#[command(after_help = "DETACHED counts the attempts that a worker may still be running under \
+        their leases, although it is out of contact. The column appears only if there are any, and \
+        not with --stale, --min-index or --at-index.")]
 pub struct WorkersArgs {
     /// Read options.
     #[command(flatten)]
@@ -33,11 +41,20 @@ pub struct WorkersArgs {
 
 pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     let workers = args.reads.workers(session)?;
+    // Only the current leases can be read, and only while there is a leader.
+    let is_current = args.reads.consistency().is_none_or(|it| it == Consistency::Linearizable);
+    let leases = if is_current { leases::list(None, session)? } else { None };
+    let is_cut = |it: &Leases| it.more && it.attempts.iter().all(|it| it.detached_ms.is_some());
+    if leases.as_ref().is_some_and(is_cut) {
+        narrate("raftq: there are too many detached attempts to count them all");
+    }
+    let detached = detached_counts(leases.into_iter().flat_map(|it| it.attempts));
+    let detached_of = |worker: &WorkerView| detached.get(&worker.id).copied().unwrap_or_default();
     if session.json() {
-        workers.iter().try_for_each(|worker| out.json(&WorkerShape::from(worker)))?;
+        workers.iter().try_for_each(|it| out.json(&WorkerShape::new(it, detached_of(it))))?;
         return out.flush().map(|()| Exit::Ok);
     }
-    let mut table = Table::new(&[
+    let mut columns = vec![
         Column::Left("WORKER"),
         Column::Left("STATE"),
         Column::Right("RUNNING"),
@@ -45,7 +62,10 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         Column::Left("SERVES"),
         Column::Left("TAGS"),
         Column::Left("REGISTERED"),
-    ]);
+    ];
+    // Scripts select columns by position, so the optional column comes last.
+    columns.extend((!detached.is_empty()).then_some(Column::Right("DETACHED")));
+    let mut table = Table::new(&columns);
     for worker in &workers {
         let serves = match &worker.serves {
             Serves::Commands => "commands".into(),
@@ -54,7 +74,7 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
                 format!("payloads of {}", names.join(","))
             }
         };
-        table.row(vec![
+        let mut row = vec![
             worker.id.to_string(),
             worker.intake.beside(&worker.state),
             worker.running.to_string(),
@@ -62,10 +82,21 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
             serves,
             in_a_row(&worker.tags),
             moment(worker.registered_ms),
-        ]);
+        ];
+        row.extend((!detached.is_empty()).then(|| detached_of(worker).to_string()));
+        table.row(row);
     }
     table.write(out, true)?;
-    out.flush().map(|()| Exit::Ok)
+    out.flush()?;
+    for (worker, attempts) in &detached {
+        narrate(&format!(
+            "raftq: worker {worker} may still be running {} without contact. If it is dead: {} \
+             worker forget {worker}",
+            count(u64::from(*attempts), "attempt", "attempts"),
+            session.program()
+        ));
+    }
+    Ok(Exit::Ok)
 }
 
 /// What a job requires of a worker.

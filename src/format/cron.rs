@@ -6,6 +6,7 @@ use serde::Serialize;
 use crate::format::json::SetupShape;
 use crate::format::number::Number;
 use crate::format::schedule;
+use crate::format::schema::add_lease_keys;
 use crate::jobs::cron::{CronOutcome, CronView, Missed};
 use crate::jobs::job::{Body, Status};
 use crate::jobs::options::Options;
@@ -100,7 +101,7 @@ impl<'a> AddedShape<'a> {
 
 /// The options of a cron's jobs.
 #[derive(Debug, Serialize, JsonSchema)]
-#[schemars(rename = "CronOptions")]
+#[schemars(rename = "CronOptions", transform = add_lease_keys)]
 pub struct AskedShape {
     #[serde(flatten)]
     #[schemars(with = "Option<Options>")]

@@ -7,9 +7,11 @@ use std::str::FromStr;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use crate::format::lease;
 use crate::format::metadata::MetaEntry;
 use crate::format::variable::Variable;
 use crate::jobs::command_setup::variable_fault;
+use crate::jobs::lease::Lease;
 
 /// Maximum length of a command that is quoted in an error.
 const REPEATED_BYTES_MAX: usize = 200;
@@ -22,6 +24,14 @@ where
 {
     let word = Option::<Word>::deserialize(deserializer)?;
     word.map(|word| word.text().parse()).transpose().map_err(D::Error::custom)
+}
+
+/// Reads `auto` or a duration.
+pub(super) fn lease_or_auto<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Lease>, D::Error> {
+    let word = Option::<Word>::deserialize(deserializer)?;
+    word.map(|word| lease::parse(&word.text())).transpose().map_err(D::Error::custom)
 }
 
 /// Reads one value, or a list of them.

@@ -15,16 +15,18 @@ use serde_json::{Map, Value};
 
 use crate::format::display::quote;
 use crate::format::fields::{
-    all_counted, command, counted, metadata, milliseconds, one_or_many, said, variables,
+    all_counted, command, counted, lease_or_auto, metadata, milliseconds, one_or_many, said,
+    variables,
 };
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
 use crate::format::metadata::{MetaEntry, OutputSize};
-use crate::format::schema::{Base64, OneOrMany, Pairs};
+use crate::format::schema::{Base64, LeaseText, OneOrMany, Pairs};
 use crate::format::variable::Variable;
-use crate::format::{times, values};
+use crate::format::{lease, times, values};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
+use crate::jobs::lease::Lease;
 use crate::jobs::options::{
     BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, DURATION_MS_MAX, Options, PRIORITY_DEFAULT,
     PRIORITY_MAX, RETRIES_MAX, Shown, Tags, UniqueUntil,
@@ -104,6 +106,24 @@ pub struct JobOptions {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     #[serde(deserialize_with = "counted")]
     pub interruptions: Option<Times>,
+
+    /// How long an attempt may run without contact with a leader, from 3s to 24h. If its host dies,
+    /// the job waits this long to restart. With auto, the lease grows from 3s to 5m with the
+    /// running time [default: see cluster limits].
+    #[arg(long, value_name = "DUR|auto", allow_hyphen_values = true, value_parser = lease::parse)]
+    #[serde(deserialize_with = "lease_or_auto")]
+    #[schemars(description = "How long an attempt may run without contact with a leader: 3s to \
+        24h, or `auto` to grow with the running time. The cluster has a default.")]
+    #[schemars(with = "Option<LeaseText>")]
+    pub lease: Option<Lease>,
+
+    /// Never restart the job automatically. If its worker is lost or stopped, the job fails with
+    /// "outcome unknown". Cannot be combined with --retries or --interruptions.
+    #[arg(long, num_args = 0, default_missing_value = "true")]
+    #[serde(alias = "at_most_once")]
+    #[schemars(description = "Fail the job instead of ever restarting it. Conflicts with \
+        `retries` and `interruptions`.")]
+    pub at_most_once: Option<bool>,
 
     /// Run only on a worker that has this tag, such as gpu or zone=a (see node --tag). If you
     /// repeat the flag, the worker must have all the tags.
@@ -274,6 +294,11 @@ pub struct JobOptions {
     #[serde(rename = "kill_after_ms", deserialize_with = "milliseconds")]
     #[schemars(skip)]
     pub kill_after_ms: Option<u64>,
+    /// `lease` in milliseconds.
+    #[arg(skip)]
+    #[serde(rename = "lease_ms", deserialize_with = "milliseconds")]
+    #[schemars(skip)]
+    pub lease_ms: Option<u64>,
 
     // The remaining fields are not options. They are here because serde can reject unknown keys
     // only if one struct has all of them.
@@ -327,7 +352,13 @@ impl JobOptions {
             ("backoff_max_ms", self.backoff_max_ms),
         )?;
         set_from_ms(("unique-for", &mut self.unique_for), ("unique_for_ms", self.unique_for_ms))?;
-        set_from_ms(("kill-after", &mut self.kill_after), ("kill_after_ms", self.kill_after_ms))
+        set_from_ms(("kill-after", &mut self.kill_after), ("kill_after_ms", self.kill_after_ms))?;
+        let Some(lease) = self.lease_ms.map(Lease::Fixed) else { return Ok(()) };
+        match (self.lease.replace(lease), lease.fault()) {
+            (Some(_), _) => Err("specify `lease` or `lease_ms`, not both".into()),
+            (None, Some(why)) => Err(format!("lease_ms: {why}")),
+            (None, None) => Ok(()),
+        }
     }
 
     /// Fills in unspecified options from `defaults`. `in` and `at` are treated as one option, and
@@ -347,6 +378,8 @@ impl JobOptions {
             job_timeout: self.job_timeout.or(defaults.job_timeout),
             retries: self.retries.or(defaults.retries),
             interruptions: self.interruptions.or(defaults.interruptions),
+            lease: self.lease.or(defaults.lease),
+            at_most_once: self.at_most_once.or(defaults.at_most_once),
             backoff: self.backoff.or(defaults.backoff),
             backoff_max: self.backoff_max.or(defaults.backoff_max),
             tags: self.tags.or_else(|| defaults.tags.clone()),
@@ -387,6 +420,7 @@ impl JobOptions {
             backoff_max_ms: self.backoff_max_ms,
             unique_for_ms: self.unique_for_ms,
             kill_after_ms: self.kill_after_ms,
+            lease_ms: self.lease_ms,
             command: self.command,
             payload: self.payload,
             payload_base64: self.payload_base64,
@@ -479,6 +513,8 @@ impl JobOptions {
             ok_codes: set(&self.ok_codes),
             final_codes: set(&self.final_codes),
             stdin: self.stdin.clone(),
+            lease: self.lease,
+            at_most_once: self.at_most_once.unwrap_or_default(),
             ..Setup::default()
         })
     }
@@ -500,6 +536,7 @@ impl JobOptions {
         flag("job-timeout", shown(&self.job_timeout));
         flag("retries", shown(&self.retries));
         flag("interruptions", shown(&self.interruptions));
+        flag("lease", shown(&self.lease));
         flag("backoff", shown(&self.backoff));
         flag("backoff-max", shown(&self.backoff_max));
         self.tags.iter().flatten().for_each(|tag| flag("tag", Some(tag)));
@@ -518,6 +555,9 @@ impl JobOptions {
         self.ok_codes.iter().flatten().for_each(|codes| flag("ok-codes", Some(codes)));
         self.final_codes.iter().flatten().for_each(|codes| flag("final-codes", Some(codes)));
         flag("stdin", shown(&self.stdin_file.as_ref().map(|path| path.display())));
+        if self.at_most_once == Some(true) {
+            flags.push_str(" --at-most-once");
+        }
         if self.replace == Some(true) {
             flags.push_str(" --replace");
         }
@@ -739,6 +779,17 @@ mod tests {
         assert_eq!(copy, JobOptions { after: None, after_failed: None, in_batch: None, ..asked });
         let at = JobOptions { at: Some(At(Millis(1_795_773_600_000))), ..JobOptions::default() };
         assert_eq!(at.flags(), " --at 2026-11-27T10:00:00Z");
+    }
+
+    #[test]
+    fn lease_and_at_most_once_round_trip() {
+        for (lease, text) in [(Lease::Auto, "auto"), (Lease::Fixed(600_000), "10m")] {
+            let (lease, at_most_once) = (Some(lease), Some(true));
+            let asked = JobOptions { lease, at_most_once, ..JobOptions::default() };
+            assert_eq!(asked.flags(), format!(" --lease {text} --at-most-once"));
+            let copy = json_for_copy(&asked.options().unwrap().unwrap());
+            assert_eq!(serde_json::from_value::<JobOptions>(copy.into()).unwrap(), asked);
+        }
     }
 
     #[test]

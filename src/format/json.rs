@@ -9,6 +9,7 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::format::catch_up::Behind;
+use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
 use crate::format::schema;
 use crate::format::timeline::{Event, error_and_note, timeline};
@@ -71,6 +72,9 @@ pub struct JobShape {
     progress: Option<ProgressShape>,
     #[serde(skip_serializing_if = "is_zero")]
     interrupted: u32,
+    /// The lease of the running attempt. Present only if a single running job was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attempt_lease: Option<AttemptLeaseShape>,
     /// In lists: the start of the command or payload, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     preview: Option<String>,
@@ -110,6 +114,10 @@ impl JobShape {
         let body = job.body.as_ref().map(BodyShape::from);
         Self { body, timeline: Some(timeline(job)), ..Self::from(job) }
     }
+
+    pub(crate) fn with_lease(self, attempt_lease: Option<AttemptLeaseShape>) -> Self {
+        Self { attempt_lease, ..self }
+    }
 }
 
 impl From<&JobView> for JobShape {
@@ -147,6 +155,7 @@ impl From<&JobView> for JobShape {
             members: job.members.as_ref().map(MembersShape::from),
             progress: job.progress.as_ref().map(ProgressShape::from),
             interrupted: job.interrupted,
+            attempt_lease: None,
             preview: job.preview.clone(),
             body: None,
             timeline: None,
@@ -525,12 +534,21 @@ pub struct WorkerShape {
     intake: &'static str,
     slots: u32,
     running: u32,
+    /// Attempts that may still be running under their leases, although contact was lost.
+    #[serde(skip_serializing_if = "is_zero")]
+    detached: u32,
     /// `commands` or `payloads`.
     serves: &'static str,
     queues: Option<Vec<String>>,
     tags: Vec<String>,
     incarnation: Number,
     registered_ms: Number,
+}
+
+impl WorkerShape {
+    pub(crate) fn new(worker: &WorkerView, detached: u32) -> Self {
+        Self { detached, ..Self::from(worker) }
+    }
 }
 
 impl From<&WorkerView> for WorkerShape {
@@ -547,6 +565,7 @@ impl From<&WorkerView> for WorkerShape {
             intake: worker.intake.as_str(),
             slots: worker.slots,
             running: worker.running,
+            detached: 0,
             serves,
             queues,
             tags: names(&worker.tags),

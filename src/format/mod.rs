@@ -10,6 +10,7 @@ pub(crate) mod input_limits;
 pub mod job_options;
 pub mod job_references;
 pub mod json;
+pub(crate) mod lease;
 pub mod metadata;
 mod natural_time;
 pub mod new_job;

@@ -193,6 +193,7 @@ mod tests {
             ("backoff-max", "backoff_max_ms"),
             ("unique-for", "unique_for_ms"),
             ("kill-after", "kill_after_ms"),
+            ("lease", "lease_ms"),
         ] {
             let expected = parse(&format!(r#""{name}":"90s","{key}":null"#)).unwrap();
             assert_eq!(parse(&format!(r#""{key}":90000"#)), Ok(expected), "{key}");

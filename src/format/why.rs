@@ -7,8 +7,8 @@ use serde_json::Value;
 use crate::format::display::moment;
 use crate::format::number::{EXACT_MAX, Number};
 use crate::jobs::job::Status;
-use crate::jobs::reason::Explanation;
 use crate::jobs::reason::details::DetailedExplanation;
+use crate::jobs::reason::{Explanation, OUT_OF_CONTACT, roughly};
 use crate::wire::reasons::{self, ReasonBody};
 
 /// The reasons why a job has its status, most important first.
@@ -50,6 +50,29 @@ pub fn lines(explanation: &Explanation) -> Vec<String> {
         }
     };
     explanation.reasons.iter().map(line).collect()
+}
+
+/// Like [`lines`], and adds the times of a worker that is out of contact.
+pub(crate) fn detailed_lines(why: &DetailedExplanation) -> Vec<String> {
+    let now = why.plain.now_ms;
+    let mut all = Vec::new();
+    for (line, (reason, details)) in lines(&why.plain).into_iter().zip(why.reasons()) {
+        all.push(line);
+        let times = details.since_ms.zip(details.until_ms);
+        all.extend(times.filter(|_| reason.name() == OUT_OF_CONTACT).map(|(since, until)| {
+            let expiry = match until > now {
+                true => format!("expires in {}", roughly(until.since(now))),
+                false => "is due to expire".into(),
+            };
+            format!(
+                "Contact was lost {} ago ({}). The lease {expiry} ({}).",
+                roughly(now.since(since)),
+                moment(since),
+                moment(until)
+            )
+        }));
+    }
+    all
 }
 
 impl From<&Explanation> for WhyShape {

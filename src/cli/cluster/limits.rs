@@ -6,12 +6,14 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
+use crate::cli::support::leases;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::purge_preview::{Purge, PurgeFlags};
 use crate::cli::support::session::Session;
 use crate::format::number::Number;
-use crate::format::values;
+use crate::format::{lease, values};
 use crate::jobs::command::Limits;
+use crate::jobs::lease::Lease;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::{Retain, in_words};
 
@@ -19,7 +21,8 @@ use crate::jobs::queue_rules::{Retain, in_words};
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  raftq cluster limits\n  \
     raftq cluster limits --finished-keep 1000000 --finished-age 30d\n  \
-    raftq cluster limits --dead-bytes 100MiB --dry-run\n\n\
+    raftq cluster limits --dead-bytes 100MiB --dry-run\n  \
+    raftq cluster limits --lease auto\n\n\
     Limits that you do not specify are unchanged. Lowering a limit purges the completed, cancelled \
     or failed jobs that exceed it, oldest first. The command says how many, and asks first on a \
     terminal. Pending and running jobs are never purged.")]
@@ -50,6 +53,11 @@ pub struct LimitsArgs {
     #[arg(long, value_name = "SIZE", value_parser = values::size, allow_hyphen_values = true)]
     pub resident_max: Option<u64>,
 
+    /// The lease of jobs that have no --lease: how long an attempt may run without contact with a
+    /// leader. With auto, it grows from 3s to 5m with the running time.
+    #[arg(long, value_name = "DUR|auto", value_parser = lease::parse, allow_hyphen_values = true)]
+    pub lease: Option<Lease>,
+
     #[command(flatten)]
     purge: PurgeFlags,
 }
@@ -63,6 +71,11 @@ struct LimitsShape {
     dead_age_ms: Number,
     dead_bytes: Number,
     resident_max: Number,
+    /// `auto` or a duration, as the flag takes it.
+    lease: String,
+    /// Absent if the lease is `auto`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_ms: Option<Number>,
     #[serde(skip_serializing_if = "Option::is_none")]
     purge: Option<Purge>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -77,19 +90,28 @@ pub(in crate::cli) fn run(args: &LimitsArgs, session: &Session, out: &mut Out) -
         dead_age_ms_max: args.dead_age.map(values::whole_ms),
         dead_bytes_max: args.dead_bytes,
         resident_bytes_max: args.resident_max,
+        lease: args.lease,
     };
     if let Some(fault) = change.fault() {
         return Err(Failure::usage(fault));
     }
+    let lease = match args.lease {
+        Some(lease) => lease,
+        None => leases::default(session)?,
+    };
+    // The lease purges nothing.
+    let retention = LimitsChange { lease: None, ..change };
     let (limits, purge) = if args.purge.dry_run {
-        (change.applied_to(session.limits()?), Some(Purge::preview(change, None, session)?))
+        (change.applied_to(session.limits()?), Some(Purge::preview(retention, None, session)?))
     } else if change == LimitsChange::default() {
         (session.limits()?, None)
+    } else if retention == LimitsChange::default() {
+        (session.change_limits(change)?, None)
     } else {
-        let purge = args.purge.confirm(Purge::preview(change, None, session))?;
+        let purge = args.purge.confirm(Purge::preview(retention, None, session))?;
         (session.change_limits(change)?, purge.inspect(|purge| purge.report()))
     };
-    show(&limits, purge, args.purge.dry_run, session, out)?;
+    show(&limits, lease, purge, args.purge.dry_run, session, out)?;
     if let Some(warning) = memory_warning(&limits) {
         narrate(&format!("raftq: {warning}"));
     }
@@ -98,6 +120,7 @@ pub(in crate::cli) fn run(args: &LimitsArgs, session: &Session, out: &mut Out) -
 
 fn show(
     limits: &Limits,
+    lease: Lease,
     purge: Option<Purge>,
     dry_run: bool,
     session: &Session,
@@ -111,6 +134,8 @@ fn show(
             dead_age_ms: Number(limits.dead_age_ms_max),
             dead_bytes: Number(limits.dead_bytes_max),
             resident_max: Number(limits.resident_bytes_max),
+            lease: lease.to_string(),
+            lease_ms: if let Lease::Fixed(ms) = lease { Some(Number(ms)) } else { None },
             purge,
             dry_run,
         })?;
@@ -124,6 +149,7 @@ fn show(
         ("dead-age", in_words(limits.dead_age_ms_max)),
         ("dead-bytes", size(limits.dead_bytes_max)),
         ("resident-max", size(limits.resident_bytes_max)),
+        ("lease", lease.to_string()),
     ] {
         table.row(vec![name.into(), value]);
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
+use crate::cli::cluster::interrupted_jobs;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
@@ -87,15 +88,17 @@ pub(super) fn may_stop(
     let ids: Vec<NodeId> = args.ids.iter().copied().map(NodeId).collect();
     let mut looks = 0;
     let mut interval = PollInterval::up_to(POLL_PAUSE);
-    let verdict = loop {
-        let verdict = session.status().and_then(|status| judge(&status, &ids, is_ready));
+    let (verdict, keeps_quorum) = loop {
+        let quorum = session.status().and_then(|status| judge(&status, &ids, is_ready));
+        let keeps_quorum = quorum.as_ref().ok().map(Result::is_ok);
+        let verdict = quorum.and_then(|verdict| verdict);
         looks += 1;
         let may_change = |no: &Failure| {
             (no.exit == Exit::Unhealthy && (args.wait || looks < LOOKS_MIN))
                 || (no.exit == Exit::Unreachable && args.wait)
         };
         if !verdict.as_ref().is_err_and(may_change) || deadline.has_passed() {
-            break verdict;
+            break (verdict, keeps_quorum);
         }
         let pause = if args.wait { interval.next_pause() } else { POLL_PAUSE };
         std::thread::sleep(deadline.left_at_most(pause));
@@ -107,15 +110,18 @@ pub(super) fn may_stop(
         out.line(why)?;
     }
     out.flush()?;
+    let warnings = keeps_quorum.map(|keeps| interrupted_jobs::warnings(&ids, !keeps, session));
+    warnings.iter().flatten().for_each(|line| narrate(line));
     verdict.map(|_why| Exit::Ok)
 }
 
-/// Explains whether the cluster keeps its quorum without these nodes.
+/// Explains whether the cluster keeps its quorum without these nodes. The outer error is any other
+/// obstacle.
 fn judge(
     status: &ClusterStatus,
     ids: &[NodeId],
     is_ready: &dyn Fn(&str) -> bool,
-) -> Result<String, Failure> {
+) -> Result<Result<String, Failure>, Failure> {
     if !status.from_leader {
         return Err(Failure::new(Exit::Unreachable, "no: there is no leader"));
     }
@@ -147,14 +153,14 @@ fn judge(
         majority(voters)
     );
     if up.len() >= majority(voters) {
-        return Ok(format!("yes: {count}"));
+        return Ok(Ok(format!("yes: {count}")));
     }
     let no = Failure::new(Exit::Unhealthy, format!("no: {count}"));
-    Err(match down.as_slice() {
+    Ok(Err(match down.as_slice() {
         [] => no.hint("The cluster would stop accepting jobs, but would not lose any"),
         down => no.hint(format!(
             "Down or catching up: node {}",
             NodeId::list(down.iter().map(|node| node.id))
         )),
-    })
+    }))
 }

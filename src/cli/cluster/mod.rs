@@ -1,6 +1,7 @@
 //! The `cluster` subcommand: status, readiness, level and leadership transfer.
 
 mod certificate_expiry;
+mod interrupted_jobs;
 pub mod limits;
 pub mod members;
 
@@ -74,12 +75,15 @@ pub enum ClusterVerb {
     ///
     /// The exit code is 0 for yes, 5 for no, and 4 if there is no leader. A positive answer does
     /// not prevent another node from stopping at the same time.
+    ///
+    /// Running jobs that the stop would interrupt are listed on stderr. They do not change the exit
+    /// code.
     MayStop(MayStopArgs),
     /// Show the cluster's level: the set of features that all its nodes support.
     ///
     /// The level rises automatically 10 s after the last node is upgraded, and never falls.
     Level(LevelArgs),
-    /// Show or change the cluster's retention and memory limits.
+    /// Show or change the cluster's retention and memory limits, and its default lease.
     Limits(LimitsArgs),
     /// Print a ticket that another host uses to get a certificate and join (raftq node --join
     /// TICKET).

@@ -87,9 +87,9 @@ impl Stated {
     pub(in crate::cli) fn settings(&self, line: &Setup, known: Option<&CronView>) -> Settings {
         let kept = known.and_then(|known| known.options.as_deref()).unwrap_or(Options::NONE);
         let options = self.options.as_ref().unwrap_or(kept);
-        let Setup { kill_after_ms, ok_codes, final_codes, .. } =
-            options.setup.as_deref().unwrap_or(Setup::NONE).for_payload();
-        let setup = Setup { kill_after_ms, ok_codes, final_codes, ..line.clone() };
+        let stated = options.setup.as_deref().unwrap_or(Setup::NONE).for_payload();
+        let Setup { chdir, env, stdin, .. } = line.clone();
+        let setup = Setup { chdir, env, stdin, ..stated };
         let tags = self.tags.as_ref().unwrap_or(&kept.tags).clone();
         let on_failure = self.on_failure.clone().or_else(|| options.on_failure.clone());
         Settings {

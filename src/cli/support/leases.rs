@@ -48,8 +48,7 @@ pub(in crate::cli) fn list(
         return Ok(None);
     }
     let read = Request::ListLeases { job: None, worker: worker.cloned() };
-    let Some(Reply::Leases { default, attempts, more }) =
-        session.read_if_supported(read, None)?
+    let Some(Reply::Leases { default, attempts, more }) = session.read_if_supported(read, None)?
     else {
         return Ok(None);
     };

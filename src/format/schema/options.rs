@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::format::job_options::JobOptions;
 use crate::format::number::Number;
@@ -38,6 +38,21 @@ pub(crate) fn job_options(generator: &mut SchemaGenerator, always: &[&str]) -> S
     if let Some(Value::Object(keys)) = schema.get_mut("properties") {
         keys.insert("held_ms".into(), held.into());
     }
+    add_lease_keys(&mut schema);
     schema.insert("required".into(), always.iter().copied().chain(["held_ms"]).collect());
     schema
+}
+
+/// Describes the `lease` option in a response, where it has one of two keys.
+pub(crate) fn add_lease_keys(schema: &mut Schema) {
+    let keys = schema.ensure_object().entry("properties").or_insert_with(|| json!({}));
+    keys["lease"] = json!({
+        "description": "`auto` if the lease grows with the running time. A fixed lease is in \
+            `lease_ms`. Without either key, the cluster's default applies.",
+        "type": "string",
+    });
+    keys["lease_ms"] = json!({
+        "description": "How long an attempt may run without contact with a leader.",
+        "type": "integer",
+    });
 }

@@ -27,6 +27,9 @@ use crate::wire::message::Code;
 /// Describes a duration in a string.
 pub(crate) struct Duration;
 
+/// Describes a lease in a request: `auto` or a duration.
+pub(crate) struct LeaseText;
+
 /// Describes bytes in a string.
 pub(crate) struct Base64;
 
@@ -88,6 +91,9 @@ schemas! {
     );
     Pause = |generator| generator.subschema_for::<Duration>();
     Span = |generator| generator.subschema_for::<Duration>();
+    LeaseText = |generator| json_schema!({
+        "anyOf": [generator.subschema_for::<Duration>(), names(&["auto"])],
+    });
     At = |_| json_schema!({ "type": "string", "examples": ["2026-11-27T10:00:00Z"] });
     Priority = |_| integer(PRIORITY_MAX.into());
     Times = |_| integer(RETRIES_MAX);

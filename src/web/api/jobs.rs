@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 use crate::clock;
 use crate::format::job_options::JobOptions;
 use crate::format::json::JobShape;
+use crate::format::lease::AttemptLeaseShape;
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::number::Number;
 use crate::format::schema::keep_null;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
-use crate::jobs::job::NewJob;
+use crate::jobs::job::{NewJob, Status};
 use crate::jobs::text_search;
 use crate::jobs::text_search::Text;
 use crate::queue::query::list::Filter;
@@ -124,7 +125,8 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
         if job.body.is_none() {
             return Err(no_payload(machine, id));
         }
-        Ok(JobShape::whole(&job))
+        let why = (job.status == Status::Running).then(|| machine.why_in_detail(id)).flatten();
+        Ok(JobShape::whole(&job).with_lease(why.and_then(|why| AttemptLeaseShape::of(&job, &why))))
     })
     .await
 }

@@ -88,6 +88,8 @@ pub(super) const ROUTES: &[Route] = routes! {
         "listWorkers", "List the workers.";
     PATCH "workers/{name}" => worker_admin::patch, Admin,
         "updateWorker", "Set whether a worker is assigned jobs.";
+    POST "workers/{name}:forget" => worker_admin::forget, Admin,
+        "forgetWorker", "Expire the leases of a worker that is known to be dead.";
     POST "workers/{name}:register" => workers::register, Work,
         "registerWorker", "Register a worker.";
     POST "workers/{name}:reserve" => workers::reserve, Work,

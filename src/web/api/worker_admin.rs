@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::format::json::WorkerShape;
+use crate::format::lease::detached_counts;
 use crate::format::number::Number;
 use crate::jobs::intake::Intake;
 use crate::replica::reads::from_image::worker_views;
@@ -25,8 +26,12 @@ pub(super) async fn list(mut call: Call) -> Result<Read<WorkersShape>, Refusal> 
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, |machine| {
-        let views = worker_views(machine);
-        let workers: Vec<WorkerShape> = views.map(|view| WorkerShape::from(&view)).collect();
+        let detached = detached_counts(machine.lease_views());
+        let workers = worker_views(machine)
+            .map(|view| {
+                WorkerShape::new(&view, detached.get(&view.id).copied().unwrap_or_default())
+            })
+            .collect();
         Ok(WorkersShape { workers, index: Number(machine.applied_index().0) })
     })
     .await
@@ -56,4 +61,19 @@ pub(super) async fn patch(call: Call, body: IntakeBody) -> Result<Json<WorkerCha
     let running = call.client().change_worker(worker.clone(), intake).await?;
     let changed = WorkerChanged { worker, intake, running };
     Ok(Json::new(&changed))
+}
+
+/// A worker that was declared dead.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct WorkerForgotten {
+    worker: WorkerId,
+    /// The number of attempts whose leases were expired.
+    attempts: Number,
+}
+
+pub(super) async fn forget(call: Call) -> Result<Json<WorkerForgotten>, Refusal> {
+    let worker: WorkerId = call.name()?;
+    call.query.end()?;
+    let attempts = Number(call.client().forget_worker(worker.clone()).await?);
+    Ok(Json::new(&WorkerForgotten { worker, attempts }))
 }

@@ -6,6 +6,7 @@ use crate::format::queue_rules;
 use crate::jobs::cron::CronChange;
 use crate::jobs::intake::Intake;
 use crate::jobs::queue_rules::QueueChange;
+use crate::jobs::reason::count;
 use crate::types::{CronName, JobId, NodeId, QueueName, WorkerId};
 use crate::web::pages::actions::submit::submitted;
 use crate::web::pages::actions::{Confirmation, Outcome, required, unknown_action};
@@ -30,6 +31,12 @@ pub(super) fn confirm(form: &mut Query, action: &str) -> Result<Confirmation, Re
             "Drain worker",
             "The worker accepts no new jobs, and exits when its running jobs have finished.",
         ),
+        "forget-worker" => (
+            "worker",
+            "Forget worker",
+            "The leases of its detached attempts expire now. Make sure that its host is off: \
+             otherwise those jobs may run twice at the same time.",
+        ),
         "remove-cron" => (
             "cron",
             "Delete cron",
@@ -47,7 +54,7 @@ pub(super) fn confirm(form: &mut Query, action: &str) -> Result<Confirmation, Re
     Ok(Confirmation {
         label: if field == "id" { verb.into() } else { format!("{verb} {target}") },
         explanation: html! { p { (explanation) } },
-        is_destructive: action == "remove-cron",
+        is_destructive: matches!(action, "remove-cron" | "forget-worker"),
         fields: vec![("do", action.into()), (field, target)],
     })
 }
@@ -63,6 +70,13 @@ pub(super) async fn perform(
             change_group_rules(call, form, action).await
         }
         "quiet" | "drain-worker" | "resume-worker" => change_worker(call, form, action).await,
+        "forget-worker" => {
+            let worker: WorkerId = required(form.get("worker")?, "worker")?;
+            form.end()?;
+            let expired = call.client().forget_worker(worker.clone()).await?;
+            let leases = count(expired, "lease", "leases");
+            Ok(Outcome::Done(format!("Expired {leases} of worker {worker}.")))
+        }
         "pause-cron" | "resume-cron" | "remove-cron" | "trigger" => {
             change_cron(call, form, action).await
         }

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
+use crate::format::lease::detached_counts;
 use crate::jobs::reason::Reason;
 use crate::types::{JobId, Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::search::{Failing, failure};
 use crate::web::pages::views::crons::alerts;
 use crate::web::pages::views::wait_reasons;
-use crate::web::pages::widgets::buttons::button;
+use crate::web::pages::widgets::buttons::{button, confirmed};
 use crate::web::pages::widgets::display::{count, jobs, number};
-use crate::web::pages::widgets::links::{job_url, to_cron, to_queue};
+use crate::web::pages::widgets::links::{job_url, to_cron, to_queue, to_worker};
 use crate::wire::message::ClusterStatus;
 
 /// Maximum queues to inspect.
@@ -107,6 +108,7 @@ pub(super) fn digests_differ(status: &ClusterStatus) -> bool {
 /// Returns the problems of queues, jobs and crons.
 pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
     let mut found = crons(seen, frame);
+    found.extend(detached(seen, frame));
     let mut queues = seen.machine.queues();
     for (name, queue) in queues.by_ref().take(QUEUES_MAX) {
         let pending = queue.counts.pending();
@@ -128,6 +130,19 @@ pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
     found.extend(failures(seen, frame));
 
     found
+}
+
+/// Reports the workers that are out of contact while their attempts' leases last.
+fn detached(seen: &Seen<'_>, frame: &Frame) -> impl Iterator<Item = Finding> {
+    detached_counts(seen.machine.lease_views()).into_iter().map(|(worker, attempts)| {
+        warn(html! {
+            span {
+                "Worker " (to_worker(frame, &worker)) " is out of contact, and may still be "
+                "running " (jobs(attempts.into())) "."
+            }
+            (confirmed(frame, "Forget worker", "forget-worker", &[("worker", worker.as_str())]))
+        })
+    })
 }
 
 /// Reports a queue whose first job cannot run on any live worker.

@@ -9,7 +9,9 @@ use crate::format::timeline::{Event, timeline};
 use crate::format::values;
 use crate::jobs::access::Right;
 use crate::jobs::job::{Body, Status};
+use crate::jobs::lease::LEASE_MS_MIN;
 use crate::jobs::options::Options;
+use crate::jobs::queue_rules::in_words;
 use crate::jobs::reason::roughly;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
@@ -254,6 +256,7 @@ fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                     dt { "Worker" } dd { (to_worker(frame, &run.worker)) }
                     dt { "Fencing token" } dd { (number(run.fence.0)) }
                 }
+                @if job.status == Status::Running { (lease(seen, frame, job)) }
                 @if interrupted > 0 {
                     dt { "Interrupted" } dd { (count(interrupted.into(), "time", "times")) }
                 }
@@ -261,6 +264,18 @@ fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                     dt { "Note" } dd { (note) }
                 }
             }
+        }
+    }
+}
+
+/// Renders the facts about a running attempt's lease.
+fn lease(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
+    let lease = seen.machine.lease_of(job.id);
+    html! {
+        dt { "Lease" } dd { (in_words(lease.as_ref().map_or(LEASE_MS_MIN, |it| it.lease_ms))) }
+        @if let Some((since, until)) = lease.and_then(|it| it.detached_ms.zip(it.expires_ms)) {
+            dt { "Contact lost" } dd { (frame.when(since)) }
+            dt { "Lease expires" } dd { (frame.when(until)) }
         }
     }
 }

@@ -87,10 +87,14 @@ pub(super) fn section(frame: &Frame, job: &Job, live: Option<&LiveOutput>) -> Ma
     let start = bytes.len().saturating_sub(SHOWN_BYTES_MAX);
     let (shown, is_partial) = (bytes.get(start..).unwrap_or_default(), is_cut || start > 0);
     let is_behind = job.status == Status::Running && live.is_some_and(|live| !live.is_current);
+    let last = job.extra.as_ref().and_then(|extra| extra.past.back());
+    let was_interrupted = last.is_some_and(|past| past.attempt == job.attempt);
     html! {
         section #job-output {
             div .title {
-                h2 { "Output" @if job.status == Status::Pending { " of the failed attempt" } }
+                h2 { "Output" @if job.status == Status::Pending {
+                    " of the " (if was_interrupted { "interrupted" } else { "failed" }) " attempt"
+                } }
                 @if !shown.is_empty() { div .actions {
                     button .script .small type="button" data-copy="#output" {
                         @if is_partial { "Copy this part" } @else { "Copy" }

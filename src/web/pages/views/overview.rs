@@ -71,6 +71,9 @@ fn verdict(seen: &Seen<'_>, frame: &Frame, status: &ClusterStatus, findings: &[F
     let alive = status.nodes.iter().filter(|node| node.is_alive).count();
     let is_in_sync = alive > 1 && alive == status.nodes.len() && !health::digests_differ(status);
     let counts = seen.machine.counts();
+    // A detached attempt is running, but not in a live worker's slot.
+    let detached = seen.machine.lease_views().take_while(|it| it.detached_ms.is_some());
+    let busy = counts.running.saturating_sub(detached.filter(|it| !it.is_stopping).count() as u64);
     html! {
         section #verdict class={ "verdict " (tone) } {
             div .title {
@@ -86,7 +89,7 @@ fn verdict(seen: &Seen<'_>, frame: &Frame, status: &ClusterStatus, findings: &[F
                     } @else { a href=(frame.link("cluster")) { "View nodes" } }
                     @if warning.is_none() {
                         a href=(frame.link("workers")) {
-                            (number(counts.running)) " of "
+                            (number(busy)) " of "
                             (count(counts.slots_live, "slot", "slots")) " busy"
                         }
                     }

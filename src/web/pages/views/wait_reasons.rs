@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Status;
 use crate::jobs::reason::{
-    Explanation, GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, Reason,
+    Explanation, GROUP_AT_LIMIT, GROUP_HELD, GROUP_ORDER, GROUP_RATE, LEASE, OUT_OF_CONTACT, Reason,
 };
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
@@ -21,9 +21,10 @@ const RESUMABLE_MAX: usize = 6;
 pub(super) fn section(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
     let Some(why) = seen.machine.why(job.id) else { return html! {} };
     let why = why.as_of(frame.now);
-    // Other parts of the page show where a job runs and how it ended.
-    let is_shown =
-        |reason: &&Reason| !matches!(reason, Reason::Running { .. } | Reason::Ended { .. });
+    // Other parts of the page show where a job runs, its lease, and how it ended.
+    let is_shown = |it: &&Reason| {
+        !matches!(it, Reason::Running { .. } | Reason::Ended { .. }) && it.name() != LEASE
+    };
     let reasons: Vec<&Reason> = why.reasons.iter().filter(is_shown).collect();
     html! {
         @if !reasons.is_empty() {
@@ -102,6 +103,12 @@ fn remedy(seen: &Seen<'_>, frame: &Frame, job: &Job, reason: &Reason) -> Markup 
             confirmed(frame, "Close batch", "close", &[("id", &job.id.to_string())])
         }
         Reason::Closed { .. } => resume_workers(seen, frame, job),
+        Reason::Other { name, .. } if name == OUT_OF_CONTACT => html! {
+            @if let Some(lease) = seen.machine.lease_of(job.id) {
+                @let target = [("worker", lease.worker.as_str())];
+                (confirmed(frame, "Forget worker", "forget-worker", &target))
+            }
+        },
         Reason::Other { name, .. } if name == GROUP_HELD => html! {
             @if let Some(target) = seen.machine.job_to_end_hold(job) {
                 (button(frame, "End hold", "run-now", &[("id", &target.id.to_string())]))

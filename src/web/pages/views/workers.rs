@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 
+use crate::format::lease::detached_counts;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Serves;
 use crate::net::http::messages::Response;
@@ -14,7 +15,7 @@ use crate::web::pages::widgets::links::{to_queue, to_worker};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-/// Maximum workers to show. Live ones come first.
+/// Maximum workers to show. Live ones and those with detached attempts come first.
 const SHOWN: usize = 500;
 
 pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
@@ -23,8 +24,9 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
 
 fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
     let mut workers: Vec<&Worker> = seen.machine.workers().map(|worker| &**worker).collect();
+    let detached = detached_counts(seen.machine.lease_views());
     // Keep the order stable, because the rows have buttons.
-    workers.sort_by_key(|worker| worker.state != WorkerState::Live);
+    workers.sort_by_key(|it| it.state != WorkerState::Live && !detached.contains_key(&it.id));
     let counts = seen.machine.counts();
     html! {
         div .title {
@@ -43,7 +45,8 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
                 th .end { "Registered" } (hidden_heading("Actions"))
             } }
             tbody data-hold { @for worker in workers.iter().take(SHOWN) {
-                (row(frame, worker, seen.machine.occupied_slots(worker).into()))
+                @let detached = detached.get(&worker.id).copied().unwrap_or_default();
+                (row(frame, worker, seen.machine.occupied_slots(worker).into(), detached))
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
@@ -51,7 +54,7 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
     }
 }
 
-fn row(frame: &Frame, worker: &Worker, running: u64) -> Markup {
+fn row(frame: &Frame, worker: &Worker, running: u64, detached: u32) -> Markup {
     let target = [("worker", worker.id.as_str())];
     let is_live = worker.state == WorkerState::Live;
     let (tone, label) = match (worker.state, worker.intake) {
@@ -68,7 +71,10 @@ fn row(frame: &Frame, worker: &Worker, running: u64) -> Markup {
     html! {
         tr data-key=(worker.id) {
             td .main { strong { (to_worker(frame, &worker.id)) } }
-            td { (badge(tone, label)) }
+            td {
+                (badge(tone, label))
+                @if detached > 0 { " " (badge("warn", &format!("{detached} detached"))) }
+            }
             td .nowrap { @if is_live {
                 (meter(running, worker.slots.into(), "Slots in use")) " "
                 (running) " of " (worker.slots)
@@ -83,12 +89,13 @@ fn row(frame: &Frame, worker: &Worker, running: u64) -> Markup {
             } }
             td { @for tag in worker.tags.as_slice() { span .tag { (tag) } " " } }
             td .end data-label="registered" { (frame.when(worker.registered_ms)) }
-            td .buttons { @if is_live {
-                @if worker.intake == Intake::Open {
+            td .buttons {
+                @if is_live && worker.intake == Intake::Open {
                     (button(frame, "Quiet", "quiet", &target))
                     (confirmed(frame, "Drain", "drain-worker", &target))
-                } @else { (button(frame, "Resume", "resume-worker", &target)) }
-            } }
+                } @else if is_live { (button(frame, "Resume", "resume-worker", &target)) }
+                @if detached > 0 { (confirmed(frame, "Forget", "forget-worker", &target)) }
+            }
         }
     }
 }

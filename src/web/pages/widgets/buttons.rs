@@ -19,7 +19,7 @@ pub(crate) fn primary(frame: &Frame, label: &str, action: &str, fields: Fields<'
 
 /// Renders a button that asks for confirmation first.
 pub(crate) fn confirmed(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
-    let is_destructive = matches!(action, "cancel" | "purge" | "remove-cron");
+    let is_destructive = matches!(action, "cancel" | "purge" | "remove-cron" | "forget-worker");
     let button = html! {
         button .danger[is_destructive] name="ask" value=(action) { (label) "\u{2026}" }
     };

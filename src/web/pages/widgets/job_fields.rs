@@ -17,7 +17,7 @@ use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
 /// The options that have their own field: the JSON key, the label and the placeholder.
-const FIELDS: [(&str, &str, &str); 10] = [
+const FIELDS: [(&str, &str, &str); 11] = [
     ("queue", "Queue", "default"),
     ("group", "Group", "none"),
     ("in", "Delay", "none"),
@@ -25,6 +25,7 @@ const FIELDS: [(&str, &str, &str); 10] = [
     ("retries", "Retries", "0"),
     ("backoff", "Backoff", "1s"),
     ("job-timeout", "Timeout", "none"),
+    ("lease", "Lease (3s to 24h, or auto)", "cluster default"),
     ("unique", "Unique key", "none"),
     ("unique-for", "Unique for", "until finished"),
     ("ttl", "Expires unless started in", "never"),
@@ -60,6 +61,7 @@ pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
     let values = FIELDS.map(|(key, ..)| {
         options.remove(key).map(|it| it.as_str().map_or_else(|| it.to_string(), String::from))
     });
+    let at_most_once = options.remove("at-most-once").is_some();
     let advanced: Vec<&str> = options.keys().map(String::as_str).collect();
     let json = if options.is_empty() { None } else { serde_json::to_string_pretty(&options).ok() };
     let choice = |value: &str, label: &str| {
@@ -83,6 +85,14 @@ pub(crate) fn render(frame: &Frame, template: Option<&Template<'_>>) -> Markup {
         }
         @for ((key, label, placeholder), value) in FIELDS.into_iter().zip(values) {
             label { (label) input name=(key) value=[value] placeholder=(placeholder); }
+        }
+        fieldset .choices {
+            legend { "Restarts" }
+            label {
+                input type="checkbox" name="at-most-once" value=[at_most_once.then_some("on")]
+                    checked[at_most_once];
+                "At most once: fail instead of running again"
+            }
         }
         // Closed, because the options include the values of environment variables.
         details .wide {
@@ -122,6 +132,9 @@ pub(crate) fn parse(form: &mut Query, original: Option<&Body>) -> Result<NewJob,
         let number = text.trim().parse::<u64>().ok();
         let number = number.filter(|_| matches!(key, "retries" | "priority"));
         set(key, number.map_or_else(|| text.into(), Value::from))?;
+    }
+    if form.text("at-most-once")?.is_some() {
+        set("at-most-once", true.into())?;
     }
     let kind = form.text("kind")?.unwrap_or_else(|| "command".into());
     let text = unix_lines(&form.text("line")?.unwrap_or_default());

@@ -1,0 +1,97 @@
+//! Names the running jobs that stopping some nodes would interrupt, for `cluster may-stop`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::cli::support::exit::{Effect, Failure};
+use crate::cli::support::session::Session;
+use crate::client::client::CallOptions;
+use crate::client::reads::Page;
+use crate::format::display::{counted_jobs, plain};
+use crate::jobs::job::{JobView, Status};
+use crate::types::{JobId, NodeId, WorkerId};
+use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Reply, Request};
+
+/// Maximum number of jobs that one warning names.
+const NAMED_MAX: usize = 10;
+
+/// Timeout of each lookup. The answer of `may-stop` does not depend on them.
+const LOOK_TIME: Duration = Duration::from_secs(2);
+
+/// Returns warnings about the jobs that stopping `nodes` would interrupt, one line each.
+pub(super) fn warnings(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Vec<String> {
+    find(nodes, loses_quorum, session).unwrap_or_else(|failure| {
+        vec![format!("raftq: cannot list the jobs that would be interrupted: {}", failure.message)]
+    })
+}
+
+fn find(nodes: &[NodeId], loses_quorum: bool, session: &Session) -> Result<Vec<String>, Failure> {
+    let program = session.program();
+    let built_in: BTreeSet<WorkerId> = nodes.iter().copied().map(WorkerId::built_in).collect();
+    let mut lines = Vec::new();
+    for worker in &built_in {
+        lines.extend(warning(
+            &running(Some(worker.clone()), session)?,
+            &format!("on worker {worker}, which stops with its node"),
+            &format!("To let them finish first: {program} worker drain {worker} --wait"),
+        ));
+    }
+    if loses_quorum {
+        let (mut page, leased) = (running(None, session)?, leased(session)?);
+        let is_listed = |job: &JobView| job.worker.as_ref().is_some_and(|it| built_in.contains(it));
+        page.jobs.retain(|job| !is_listed(job) && !leased.contains(&job.id));
+        lines.extend(warning(
+            &page,
+            "whose lease of 3s would expire without a quorum",
+            &format!(
+                "To let them finish first: {program} worker drain NAME --wait. For future jobs, \
+                 use submit --lease"
+            ),
+        ));
+    }
+    Ok(lines)
+}
+
+fn running(worker: Option<WorkerId>, session: &Session) -> Result<Page, Failure> {
+    let (status, limit) = (Some(Status::Running), u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX));
+    let filter = Filter { status, worker, limit, previews: true, ..Filter::default() };
+    let request = Request::ListJobs(Box::new(filter));
+    let reply = session.client().call(request, CallOptions::timeout(LOOK_TIME));
+    session.told(reply.and_then(Page::of), Effect::Reads)
+}
+
+/// Returns the jobs that have a long lease. A cluster below level 8 has none.
+fn leased(session: &Session) -> Result<BTreeSet<JobId>, Failure> {
+    let request = Request::ListLeases { job: None, worker: None };
+    let reply = session.client().call(request, CallOptions::timeout(LOOK_TIME));
+    let refusal = reply.as_ref().err().and_then(|error| error.refusal());
+    if refusal.is_some_and(|it| it.code == Code::FailedPrecondition) {
+        return Ok(BTreeSet::new());
+    }
+    let Reply::Leases { attempts, .. } = session.told(reply, Effect::Reads)? else {
+        return Err(Failure::other("a node sent an unexpected response"));
+    };
+    Ok(attempts.iter().map(|attempt| attempt.job).collect())
+}
+
+fn warning(page: &Page, which: &str, remedy: &str) -> Vec<String> {
+    if page.jobs.is_empty() {
+        return Vec::new();
+    }
+    let at_least = if page.next.is_some() { "at least " } else { "" };
+    let count = counted_jobs(page.jobs.len() as u64);
+    let mut lines = vec![format!("raftq: stopping would interrupt {at_least}{count} {which}:")];
+    lines.extend(page.jobs.iter().take(NAMED_MAX).map(row));
+    if page.jobs.len() > NAMED_MAX {
+        lines.push(format!("  and {} more", page.jobs.len() - NAMED_MAX));
+    }
+    lines.push(format!("  {remedy}"));
+    lines
+}
+
+fn row(job: &JobView) -> String {
+    let worker = job.worker.as_ref().map(WorkerId::as_str).unwrap_or_default();
+    let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
+    let fate = if setup.is_some_and(|it| it.at_most_once) { "would fail" } else { "would restart" };
+    format!("  {}  {worker}  {fate}  {}", job.id, plain(job.preview.as_deref().unwrap_or_default()))
+}

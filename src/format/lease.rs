@@ -1,0 +1,86 @@
+//! Parses the `lease` option, and describes the lease of a running attempt.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::format::number::Number;
+use crate::format::values;
+use crate::jobs::job::{JobView, Status};
+use crate::jobs::lease::{LEASE_MS_MIN, Lease, LeaseView};
+use crate::jobs::reason::details::DetailedExplanation;
+use crate::jobs::reason::{LEASE, LEASE_UNSUPPORTED, OUT_OF_CONTACT, Reason};
+use crate::types::WorkerId;
+
+/// Parses `auto` or a duration.
+pub(crate) fn parse(text: &str) -> Result<Lease, String> {
+    if text.trim().eq_ignore_ascii_case("auto") {
+        return Ok(Lease::Auto);
+    }
+    let duration = values::duration(text).map_err(|why| format!("{why}; or write auto"))?;
+    let lease = Lease::Fixed(values::whole_ms(duration));
+    lease.fault().map_or(Ok(lease), Err)
+}
+
+/// Counts the detached attempts of each worker that has any. Detached attempts must come first.
+pub(crate) fn detached_counts(leases: impl Iterator<Item = LeaseView>) -> BTreeMap<WorkerId, u32> {
+    let mut counts = BTreeMap::new();
+    for lease in leases.take_while(|it| it.detached_ms.is_some()) {
+        *counts.entry(lease.worker).or_default() += 1;
+    }
+    counts
+}
+
+/// The lease of a running attempt.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "AttemptLease")]
+pub(crate) struct AttemptLeaseShape {
+    /// How long the attempt may run without contact with a leader.
+    pub(crate) lease_ms: Number,
+    /// The job should have a longer lease, but its worker does not support one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) worker_too_old: bool,
+    /// When the worker was found to be out of contact, if it still is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) detached_ms: Option<Number>,
+    /// The earliest time at which the attempt expires, unless the worker returns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) expires_ms: Option<Number>,
+}
+
+impl AttemptLeaseShape {
+    /// Extracts the lease of a job's running attempt. Returns `None` if the job is not running, or
+    /// if the explanation is about another attempt.
+    pub(crate) fn of(job: &JobView, why: &DetailedExplanation) -> Option<Self> {
+        let is_same_attempt =
+            |it: &Reason| matches!(it, Reason::Running { fence, .. } if Some(*fence) == job.fence);
+        if job.status != Status::Running || !why.plain.reasons.iter().any(is_same_attempt) {
+            return None;
+        }
+        let names = [LEASE, LEASE_UNSUPPORTED, OUT_OF_CONTACT];
+        let found = why.reasons().find(|(reason, _)| names.contains(&reason.name()));
+        let details = found.map(|(_, details)| details);
+        Some(Self {
+            lease_ms: Number(details.and_then(|it| it.lease_ms).unwrap_or(LEASE_MS_MIN)),
+            worker_too_old: found.is_some_and(|(reason, _)| reason.name() == LEASE_UNSUPPORTED),
+            detached_ms: details.and_then(|it| it.since_ms).map(|at| Number(at.0)),
+            expires_ms: details.and_then(|it| it.until_ms).map(|at| Number(at.0)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_is_auto_or_from_three_seconds_to_a_day() {
+        assert_eq!(parse("auto"), Ok(Lease::Auto));
+        assert_eq!(parse("3s"), Ok(Lease::Fixed(3000)));
+        assert_eq!(parse("24h"), Ok(Lease::Fixed(86_400_000)));
+        for invalid in ["2999ms", "86400001ms", "0s", "-5s", "10", "none", ""] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
+    }
+}
