@@ -13,7 +13,7 @@ struct State {
 }
 
 /// Builds a value of a private type from a value that has the same encoding.
-fn private<T: DeserializeOwned>(value: impl Serialize) -> T {
+pub(super) fn private<T: DeserializeOwned>(value: impl Serialize) -> T {
     rmp_serde::from_slice(&rmp_serde::to_vec_named(&value).expect("an encoding")).expect("a value")
 }
 

@@ -4,6 +4,7 @@ mod bulk;
 mod groups;
 mod inputs;
 mod inspection;
+mod leases;
 
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::access::{By, KeyChange, NewToken, Role as KeyRole, Secret, TokenView};
@@ -199,6 +200,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(queues());
     samples.extend(groups::samples());
     samples.extend(bulk::samples());
+    samples.extend(leases::samples());
     samples.extend(crons());
     samples.extend(inspection::samples());
     samples.extend(inputs::samples());
