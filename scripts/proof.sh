@@ -13,7 +13,7 @@ target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$PWD/$target ;; esac
 export CARGO_TARGET_DIR=$target
 
-rows=(simulation planted histories model kill9 kill-full commands cuts-ext4 cuts-xfs damage sync-errors fuzz nemesis members hostile overload upgrade)
+rows=(simulation planted histories model kill9 kill-full commands at-most-once cuts-ext4 cuts-xfs damage sync-errors fuzz nemesis members hostile overload upgrade)
 size=short chosen=()
 for word in "$@"; do
     case $word in
@@ -48,7 +48,9 @@ short_kill-full() { scripts/faults/kill_full.sh --kills 8 --jobs 400000; }
 long_kill-full() { scripts/faults/kill_full.sh --kills 100 && scripts/faults/kill_full.sh --kills 100 --nodes 5; }
 # This seed deals the most telling faults first: node and guard killed, a freeze beyond the lease, both kinds of stop.
 short_commands() { scripts/faults/commands.sh --minutes 0.5 --seed 1263; }
-long_commands() { scripts/faults/commands.sh --minutes 10 && scripts/faults/commands.sh --minutes 10 --nodes 5 --seed 2; }
+long_commands() { scripts/faults/commands.sh --minutes 10 && scripts/faults/commands.sh --minutes 10 --nodes 5 --seed 2 --lease 8s; }
+short_at-most-once() { scripts/faults/commands.sh --minutes 2.5 --at-most-once; }
+long_at-most-once() { scripts/faults/commands.sh --minutes 10 --at-most-once --lease 8s; }
 cuts() { scripts/faults/power_cuts.sh --fs "$1" --cuts "$2" --state "$logs/cuts-$1.json" $fresh; }
 short_cuts-ext4() { cuts ext4 5; }
 long_cuts-ext4() { cuts ext4 50; }

@@ -41,6 +41,8 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="which faults hit whom (default 1)")
     parser.add_argument("--bin", default=os.environ.get("RAFTQ"), help="the program (default: $RAFTQ, or a release built now)")
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS, metavar="FAULT", help="only some of: %(choices)s")
+    parser.add_argument("--lease", metavar="DUR", help="the lease of every job (default: the cluster's)")
+    parser.add_argument("--at-most-once", action="store_true", help="submit at-most-once jobs, none of which may start twice")
     parser.add_argument("--keep", action="store_true", help="keep the directory of a green run too")
     parser.add_argument("--judge", type=Path, metavar="DIR", help="only judge a directory that was kept")
     parser.add_argument("--self-test", action="store_true", help="only try the judge on doctored records, as each run does first")
@@ -95,7 +97,7 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix="raftq-commands-")).resolve()
     try:
-        record = run(program, options.nodes, options.minutes * 60, options.seed, options.faults, folder)
+        record = run(program, options.nodes, options.minutes * 60, options.seed, options.faults, folder, options.lease, options.at_most_once)
         record.save(folder / "record.json")
         is_green = report(record)
     except (Stuck, subprocess.TimeoutExpired) as why:

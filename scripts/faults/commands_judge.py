@@ -87,6 +87,8 @@ def check_job(name: str, job: Job, verdict: Verdict) -> None:
         verdict.broken.append(("no end", f"job {name} was acknowledged, and is {job.status}"))
     if any(it.what in FINAL for it in job.changes[:-1]):
         verdict.broken.append(("ran again", f"job {name} went on after its end"))
+    if job.at_most_once and sum(it.what == "begin" for it in job.signs) > 1:
+        verdict.broken.append(("started twice", f"job {name} runs at most once, but started again"))
     given = Counter(it.fence for it in job.changes if it.what == "assigned")
     for fence in Counter(it.fence for it in job.signs if it.what == "begin") - given:
         verdict.broken.append(("ran again", f"job {name} began under fence {fence} more often than it was assigned"))
@@ -150,6 +152,8 @@ def check_repeat(attempt: Attempt, verdict: Verdict) -> None:
 def check_charge(attempt: Attempt, verdict: Verdict) -> None:
     """An attempt is used up only by its own failure, or by a kill or a freeze that hit it."""
     own = attempt.own_faults()
+    if attempt.outcome.error.startswith("outcome unknown"):
+        return
     if attempt.outcome.what not in CHARGED or attempt.has_own_verdict() or any(attempt.may_have_ended_of(it) for it in own):
         return
     if attempt.was_lost() and not any(it.cuts_at and it.began <= attempt.outcome.at <= it.ended for it in own):

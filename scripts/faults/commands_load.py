@@ -65,7 +65,8 @@ finish
 class Load:
     """The jobs that were acknowledged, and the files that their commands write."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
+    def __init__(self, folder: Path, seed: int, lease: str | None, at_most_once: bool) -> None:
+        self.lease, self.at_most_once = lease, at_most_once
         self.folder, self.dice = folder, random.Random(seed)
         self.jobs: dict[str, Job] = {}
         self.enough = threading.Event()
@@ -93,8 +94,10 @@ class Load:
             steps = round(STEPS_MAX ** self.dice.random())
             body = {"payload": f"{kind} {steps}\n"} if queue == EXEC_QUEUE else {"command": [*self.command, kind, str(steps)]}
             retries = {} if kind == "fails" else {"retries": 5, "backoff": "100ms"}
-            lines.append(json.dumps({"id": name, "queue": queue, **body, **retries}) + "\n")
-            new[name] = Job(kind, steps)
+            options = {"at-most-once": True} if self.at_most_once else retries
+            lease = {"lease": self.lease} if self.lease else {}
+            lines.append(json.dumps({"id": name, "queue": queue, **body, **options, **lease}) + "\n")
+            new[name] = Job(kind, steps, at_most_once=self.at_most_once)
         world.insist("submit", "--batch", "-", given="".join(lines))
         self.jobs.update(new)
 

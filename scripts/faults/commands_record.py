@@ -42,6 +42,7 @@ class Job:
 
     kind: Kind
     steps: int
+    at_most_once: bool = False
     is_cancelled: bool = False
     status: str = "unknown"
     output: str = ""

@@ -21,8 +21,10 @@ CLEANUP_S = 15
 JOBS_MAX = 100_000
 
 
-def run(program: str, nodes: int, seconds: float, seed: int, names: list[str], folder: Path) -> Record:
-    load = Load(folder, seed)
+def run(
+    program: str, nodes: int, seconds: float, seed: int, names: list[str], folder: Path, lease: str | None, at_most_once: bool
+) -> Record:
+    load = Load(folder, seed, lease, at_most_once)
     record = Record(load.jobs)
     try:
         world = World(program, nodes, folder, load.command)

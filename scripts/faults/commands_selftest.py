@@ -40,6 +40,9 @@ def cases() -> Iterator[tuple[Record, str]]:
         yield story(KILL, output=output), "lost output"
     yield story(KILL, sign=(2, "begin", 19)), "ran again"
     yield story(KILL, sign=(3, "begin", 19)), "ran again"
+    twice = story(KILL)
+    twice.jobs["a"].at_most_once = True
+    yield twice, "started twice"
     revived = story(KILL)
     revived.jobs["a"].changes.append(Change("assigned", 19, 3, "node-3"))
     yield revived, "ran again"
