@@ -12,7 +12,7 @@ import { formatLog } from './log-format.js';
 import type { Declaration, Registry } from './registry.js';
 
 /** How long a job waits before another worker is asked, if this worker does not know its task. */
-const UNKNOWN_TASK_MS = 2000;
+export const UNKNOWN_TASK_MS = 2000;
 
 export const KILL_AFTER_MS_DEFAULT = 5000;
 
@@ -40,7 +40,7 @@ export interface JobContext {
   readonly meta: Readonly<Record<string, string>>;
   /** The time for which a cron scheduled the job. */
   readonly slot: Date | null;
-  /** Aborts with an `Aborted` on a timeout, a cancellation, a lost lease or a forced shutdown. */
+  /** Aborts with an `Aborted` when the attempt must stop, such as on a timeout or lost lease. */
   readonly signal: AbortSignal;
   /** Like `signal.throwIfAborted()`, but also works while the handler blocks the event loop. */
   readonly throwIfAborted: () => void;
@@ -62,6 +62,8 @@ export interface Assignment {
   retries_left: number;
   timeout_ms?: number | null | undefined;
   kill_after_ms?: number;
+  lease_ms?: number | null;
+  at_most_once?: boolean;
   keep_output?: number;
   slot_ms?: number;
 }
@@ -80,6 +82,14 @@ export interface Input {
   stdout_base64?: string;
 }
 
+/** An error that nothing in the handler has caught. */
+export interface Uncaught {
+  summary: string;
+  trace: string;
+  /** The application has its own listener, so the error is only logged. */
+  isHandled: boolean;
+}
+
 /** Connects an attempt to the worker or the test queue that runs it. */
 export interface Host {
   signal: AbortSignal;
@@ -88,17 +98,27 @@ export interface Host {
   log(text: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
+  /** Records an uncaught error from the attempt's context. Returns whether the handler runs. */
+  uncaught?(error: Uncaught): boolean;
 }
 
-const current = new AsyncLocalStorage<JobContext>();
+const current = new AsyncLocalStorage<{ context: JobContext; host: Host }>();
 
 /** Returns the attempt on whose behalf the calling code runs, for example in a logger. */
 export function currentJob(): JobContext | undefined {
-  return current.getStore();
+  return current.getStore()?.context;
+}
+
+export function currentHost(): Host | undefined {
+  return current.getStore()?.host;
 }
 
 export function outputBytesMax(job: Assignment): number {
   return job.keep_output ?? OUTPUT_BYTES_DEFAULT;
+}
+
+export function label({ id, meta }: Assignment): string {
+  return `job ${id} (${meta?.task ?? 'no task'})`;
 }
 
 export function timeoutMessage(job: Assignment): string {
@@ -205,7 +225,8 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     return orFinal('cannot store the result', () => toJson(result, name, 'result', limit));
   };
   try {
-    return { output: await current.run(context, () => around(app.runHooks, context, run)) };
+    const output = await current.run({ context, host }, () => around(app.runHooks, context, run));
+    return { output };
   } catch (error) {
     try {
       return failure(error, job, task, host);

@@ -15,6 +15,7 @@ const SYNONYMS = new Map([
   ['attempts', 'retries'],
   ['concurrency', 'slots'],
   ['jobId', 'id'],
+  ['lockDuration', 'lease'],
   ['key', 'group'],
   ['limitPerKey', 'limitPerGroup'],
   ['ratePerKey', 'ratePerGroup'],

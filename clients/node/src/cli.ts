@@ -8,6 +8,7 @@ import { parseArgs } from 'node:util';
 import { App } from './app.js';
 import { stackTrace } from './error-text.js';
 import { RaftqError, messageOf } from './errors.js';
+import { watchUncaught } from './worker/uncaught.js';
 
 const USAGE = `Usage: raftq-node worker MODULE [OPTIONS]    run the app's tasks until SIGTERM
        raftq-node apply MODULE [--dry-run]   install the app's queue rules and crons
@@ -84,15 +85,8 @@ function exit(code: number): void {
   process.stdout.write('', () => process.stderr.write('', () => process.exit(code)));
 }
 
-// Node.js would print all properties of an uncaught error. The listener is added at the last
-// moment, because error reporters do not exit the process if they find another listener.
-process.on('uncaughtExceptionMonitor', () => {
-  if (process.listenerCount('uncaughtException') > 0) return;
-  process.once('uncaughtException', (error) => {
-    console.error('raftq-node: uncaught', stackTrace(error));
-    process.exit(1);
-  });
-});
+// Node.js would print all properties of an uncaught error, also before the worker starts.
+watchUncaught();
 
 main(process.argv.slice(2)).then(() => exit(0), (error: unknown) => {
   const isExpected = error instanceof UsageError || error instanceof RaftqError;

@@ -47,6 +47,13 @@ export function durationMs(value: unknown, name: string): number {
   return Math.ceil(ms);
 }
 
+/** Returns for example `5m`, in the largest unit that is exact. */
+export function durationText(ms: number): string {
+  const units = [['h', 3_600_000], ['m', 60_000], ['s', 1000]] as const;
+  const [unit, unitMs] = units.find(([, each]) => ms % each === 0) ?? ['ms', 1];
+  return `${ms / unitMs}${unit}`;
+}
+
 export interface Rate {
   count: number;
   per_ms: number;

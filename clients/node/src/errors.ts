@@ -88,8 +88,11 @@ export class RetryAfter extends Error {
   }
 }
 
-/** Why an attempt must stop. After `lost`, another worker may be running the job. */
-export type AbortCause = 'timeout' | 'cancelled' | 'lost' | 'shutdown';
+/**
+ * Why an attempt must stop. After `lost`, another worker may be running the job. `uncaught` means
+ * that code which the handler started has thrown an error that nothing caught.
+ */
+export type AbortCause = 'timeout' | 'cancelled' | 'lost' | 'shutdown' | 'uncaught';
 
 /** The `reason` of an aborted `job.signal`. */
 export class Aborted extends Error {

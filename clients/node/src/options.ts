@@ -51,6 +51,13 @@ export type JobOptions = Optional<{
   timeout: Duration;
   /** How long a handler has to stop after `job.signal` aborts. Default 5 s. */
   killAfter: Duration;
+  /**
+   * How long an attempt may run without contact with the cluster: 3 s to 24 h, or `'auto'`, which
+   * grows with the attempt's running time. Default: the cluster's setting.
+   */
+  lease: Duration;
+  /** The job fails instead of starting a second time, even if its worker is lost. */
+  atMostOnce: boolean;
   /** The job fails unless it starts within this time. */
   ttl: Duration;
   /** Only a worker with all of these tags runs the job. */
@@ -143,6 +150,9 @@ const GROUP_BYTES_MAX = 256;
 /** The cluster allows 256 bytes, of which the task's name and a colon take up to 65. */
 const UNIQUE_BYTES_MAX = 191;
 
+const LEASE_MS_MIN = 3000;
+const LEASE_MS_MAX = 86_400_000;
+
 const LIMIT_MAX = 1 << 24;
 export const WORKER_QUEUES_MAX = 64;
 
@@ -181,6 +191,15 @@ function durationIn(min: number, max = Infinity): Check<number> {
     return ms;
   };
 }
+
+const lease: Check<number | 'auto'> = (value, option) => {
+  if (value === 'auto') return value;
+  try {
+    return durationIn(LEASE_MS_MIN, LEASE_MS_MAX)(value, option);
+  } catch {
+    throw wrong(option, value, "'auto', or a duration from 3 s to 24 h such as '10m'");
+  }
+};
 
 /** Checks metadata, including the entries that the package sets. */
 export const fullMeta: Check<Record<string, string>> = (value, option) => {
@@ -241,6 +260,8 @@ const JOB = {
   backoffMax: durationMs,
   timeout: durationIn(1),
   killAfter: durationIn(0, 3_600_000),
+  lease,
+  atMostOnce: boolean,
   ttl: durationIn(1),
   tags,
   uniqueFor: durationIn(1),
@@ -315,6 +336,12 @@ export function checkCombination(call: string, options: CheckedSubmit): void {
     throw new TypeError(
       `${call}: \`backoff\` (${backoff} ms) exceeds \`backoffMax\` (${backoffMax} ms): ` +
         'raise `backoffMax`',
+    );
+  }
+  if (options.atMostOnce && options.retries) {
+    throw new TypeError(
+      `${call}: \`retries\` is ${options.retries}, but a job with \`atMostOnce\` never runs ` +
+        'again: set `retries` to 0',
     );
   }
   if (options.uniqueUntil === 'started' && options.uniqueFor !== undefined) {

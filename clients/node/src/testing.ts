@@ -272,6 +272,8 @@ export class MemoryQueue implements Backend, TestQueue {
     if ('output' in outcome) {
       entry.result = outcome.output;
       this.#finish(entry, 'completed', null);
+    } else if (entry.job.atMostOnce) {
+      this.#finish(entry, 'failed', outcome.error);
     } else if (outcome.retry_after_ms !== undefined && entry.retryAfters++ < RETRY_AFTERS_MAX) {
       retryIn(outcome.retry_after_ms);
     } else if (++entry.failures > retries || outcome.final) {

@@ -98,6 +98,23 @@ export const CASES: Record<string, Case> = {
     return async () => assert.deepEqual(await (await task.submit()).result(), [4, false]);
   },
 
+  'an at-most-once job runs again only when it is retried by hand': (app, queue) => {
+    let starts = 0;
+    const task = app.task('once', { queue, atMostOnce: true, lease: '1m' }, () => {
+      if (++starts === 1) throw new RetryAfter(1);
+      return starts;
+    });
+    return async () => {
+      const job = await task.submit();
+      await failure(job);
+      await job.retry();
+      assert.equal(await job.result(), 2);
+      for (const lease of ['auto', 3000, '24h']) {
+        await (await task.submit(undefined, { lease })).result();
+      }
+    };
+  },
+
   'a timeout aborts the signal, and discards a late result': (app, queue) => {
     const task = app.task('slow', { queue, timeout: 20 }, async (_: void, { signal }) => {
       await once(signal, 'abort');

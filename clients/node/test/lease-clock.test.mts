@@ -1,4 +1,4 @@
-// The clock for a worker's lease.
+// The clock for a worker's leases, and when they end.
 
 import assert from 'node:assert/strict';
 import os from 'node:os';
@@ -18,4 +18,13 @@ test('the lease clock counts a suspend', { skip: process.platform !== 'linux' },
   assert.equal(now(), 61_000);
   time.awakeMs += 500;
   assert.equal(now(), 61_500, 'it also advances if the uptime does not');
+});
+
+test('a handler is aborted in time to stop before its lease ends', async () => {
+  type Lease = { abortAfterMs: (leaseMs: number, killAfterMs: number) => number };
+  const { abortAfterMs } = (await import(new URL('lease.js', module).href)) as Lease;
+  assert.equal(abortAfterMs(3000, 0), 2500);
+  assert.equal(abortAfterMs(4000, 5000), 2500);
+  assert.equal(abortAfterMs(8000, 5000), 3420);
+  assert.equal(abortAfterMs(300_000, 5000), 291_500);
 });

@@ -9,11 +9,12 @@ import { type RequestListener, createServer } from 'node:http';
 import { type AddressInfo, connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import type { TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
 
-import type { Logger } from 'raftq';
+import type { App, Logger, WorkOptions } from 'raftq';
 
 const DEADLINE_MS = 60_000;
 
@@ -51,6 +52,24 @@ export async function until<T>(what: string, probe: () => T | Promise<T>): Promi
     if (isLate) throw new Error(`timed out waiting for ${what}`);
     await sleep(25);
   }
+}
+
+export function latch(): { opened: Promise<void>; open: () => void } {
+  let open = () => undefined as void;
+  const opened = new Promise<void>((resolve) => (open = resolve));
+  return { opened, open };
+}
+
+/** Starts a worker in this process, and returns a function that stops it. */
+export function work(t: TestContext, app: App, options?: WorkOptions): () => Promise<void> {
+  const stopping = new AbortController();
+  const done = app.work({ signal: stopping.signal, handleSignals: false, ...options });
+  const stop = () => {
+    stopping.abort();
+    return done;
+  };
+  t.after(stop);
+  return stop;
 }
 
 export class Process {
@@ -184,6 +203,12 @@ export class Cluster {
     const env = { RAFTQ_ADDRS, XDG_CONFIG_HOME: join(this.directory, 'config') };
     const options = { env, cwd: this.directory, maxBuffer: 1 << 28 };
     return (await promisify(execFile)(this.#binary, args, options)).stdout.trim();
+  }
+
+  /** Waits until the leader has declared a worker lost. */
+  async lost(worker: string): Promise<void> {
+    const line = new RegExp(`^${worker} .*\\blost\\b`, 'm');
+    await until(`the loss of ${worker}`, async () => line.test(await this.cli('workers')));
   }
 
   /** Returns the leader's index in `nodes`. */

@@ -67,6 +67,12 @@ test('a wrong option is rejected with its name', async () => {
     [{ meta: { count: 1 } }, /`meta`\.count/],
     [{ replace: true }, /`replace` needs/],
     [{ backoff: '1h' }, /`backoffMax`/],
+    [{ lease: 2999 }, /`lease` is 2999: expected 'auto', or a duration from 3 s to 24 h/],
+    [{ lease: '24h 1ms' }, /`lease` is '24h 1ms'/],
+    [{ lease: 'forever' }, /`lease` is 'forever': expected 'auto'/],
+    [{ lockDuration: 30_000 }, /use `lease`/],
+    [{ atMostOnce: 'yes' }, /`atMostOnce` is 'yes'/],
+    [{ atMostOnce: true, retries: 1 }, /`retries` is 1, but a job with `atMostOnce`/],
   ];
   for (const [options, message] of submits) await assert.rejects(echo.submit(1, options), message);
   assert.deepEqual(queue.jobs, []);
@@ -77,6 +83,12 @@ test('a wrong option is rejected with its name', async () => {
   assert.throws(() => app.task('a', { ratePerGroup: '5' }, run), /`ratePerGroup`/);
   assert.throws(() => app.task('a', { ordered: true }, run), /needs `limitPerGroup`/);
   assert.throws(() => app.cron('a', {} as never, run), /`schedule`/);
+  const once = { atMostOnce: true, retries: 2 };
+  assert.throws(() => app.task('a', once, run), /`atMostOnce`/);
+  assert.throws(() => app.cron('a', { schedule: '@daily', ...once }, run), /`atMostOnce`/);
+  const retried = app.task('retried', { retries: 2 }, run);
+  await assert.rejects(retried.submit(undefined, { atMostOnce: true }), /set `retries` to 0/);
+  await retried.submit(undefined, { atMostOnce: true, retries: 0 });
   app.task('a', { limit: 1 }, run);
   assert.throws(() => app.task('b', { limit: 2 }, run), /`limit` conflicts/);
   assert.throws(() => new App({ addrs: 'http://node:1' }), /invalid address/);

@@ -4,13 +4,15 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { type TestContext, after, describe, test } from 'node:test';
+import { after, describe, test } from 'node:test';
 
-import { type Aborted, App, type AppOptions, type Job, type WorkOptions } from 'raftq';
+import { type Aborted, App, type AppOptions, type Job } from 'raftq';
 
 import { CASES, failure } from './behaviour.mjs';
 import { awaitFile, hang, outlastLease, spin } from './blocking-app.mjs';
-import { CLI, Cluster, Process, directory, path, quiet, stopAll, until } from './support.mjs';
+import {
+  CLI, Cluster, Process, directory, latch, path, quiet, stopAll, until, work,
+} from './support.mjs';
 
 after(stopAll);
 const cluster = await Cluster.start(1);
@@ -21,24 +23,6 @@ const newApp = (options?: AppOptions) => new App({ logger: quiet, ...options });
 const spawnWorker = (queue: string) =>
   Process.node([CLI, 'worker', BLOCKING_APP, '--queue', queue]);
 const running = (job: Job) => until('a start', async () => (await job.info()).status === 'running');
-
-/** Starts a worker in this process, and returns a function that stops it. */
-function work(t: TestContext, app: App, options?: WorkOptions): () => Promise<void> {
-  const stopping = new AbortController();
-  const done = app.work({ signal: stopping.signal, handleSignals: false, ...options });
-  const stop = () => {
-    stopping.abort();
-    return done;
-  };
-  t.after(stop);
-  return stop;
-}
-
-function latch(): { opened: Promise<void>; open: () => void } {
-  let open = () => undefined as void;
-  const opened = new Promise<void>((resolve) => (open = resolve));
-  return { opened, open };
-}
 
 void describe('a worker', { concurrency: 6 }, () => {
   test('keeps its lease while a handler blocks the event loop', async () => {

@@ -8,6 +8,7 @@ import * as tls from 'node:tls';
 
 import { messageOf } from '../errors.js';
 import type { Credentials } from './credentials.js';
+import { lookup } from './resolver.js';
 
 /** Time for a connection and its handshake. */
 const CONNECT_MS = 2000;
@@ -17,6 +18,17 @@ const IDLE_MS = 10_000;
 
 /** The peer's certificate or protocol is wrong, so that a quick retry cannot succeed. */
 export class TlsFailure extends Error {}
+
+/** The TCP socket below each TLS socket. */
+const carriers = new WeakMap<net.Socket, net.Socket>();
+
+/**
+ * Closes a connection and discards its unsent data. After an ordinary close, the kernel keeps
+ * retransmitting, and can deliver an obsolete request minutes later.
+ */
+export function reset(socket: net.Socket): void {
+  if (!socket.destroyed) (carriers.get(socket) ?? socket).resetAndDestroy();
+}
 
 function isLoopback(socket: net.Socket): boolean {
   return /^(::1$|(::ffff:)?127\.)/.test(socket.remoteAddress ?? '');
@@ -44,7 +56,7 @@ async function ready<S extends net.Socket>(socket: S, event: string): Promise<S>
 }
 
 async function connect(host: string, port: number, credentials: Credentials): Promise<net.Socket> {
-  const open = () => ready(net.connect({ host, port, noDelay: true }), 'connect');
+  const open = () => ready(net.connect({ host, port, lookup, noDelay: true }), 'connect');
   const socket = await open();
   const secureContext = credentials.tlsContext();
   if (!secureContext) return socket;
@@ -52,7 +64,9 @@ async function connect(host: string, port: number, credentials: Credentials): Pr
   try {
     const options = { socket, secureContext, checkServerIdentity: checkNodeName };
     // Explicit, so that NODE_TLS_REJECT_UNAUTHORIZED cannot turn verification off.
-    return await ready(tls.connect({ ...options, rejectUnauthorized: true }), 'secureConnect');
+    const secure = tls.connect({ ...options, rejectUnauthorized: true });
+    carriers.set(secure, socket);
+    return await ready(secure, 'secureConnect');
   } catch (error) {
     socket.destroy();
     const { code } = error as NodeJS.ErrnoException;

@@ -49,6 +49,9 @@ export function jobLine(job: NewJob): Record<string, unknown> {
     'ttl': time(job.ttl),
     'job-timeout': time(job.timeout),
     'kill-after': time(job.killAfter),
+    ...(job.lease === 'auto' ? { lease: job.lease } : { lease_ms: job.lease }),
+    // An older node rejects the key, whatever its value.
+    'at-most-once': job.atMostOnce ? true : undefined,
     'retries': job.retries,
     'backoff': time(job.backoff),
     'backoff-max': time(job.backoffMax),

@@ -5,8 +5,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { RaftqError, messageOf } from '../errors.js';
 import type { Address } from './addresses.js';
-import { NodeAgent, TlsFailure, isPrivate } from './connect.js';
+import { NodeAgent, TlsFailure, isPrivate, reset } from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
+import { prefetch } from './resolver.js';
 import { Semaphore } from './semaphore.js';
 
 /** Maximum concurrent requests, not counting long polls. Further requests wait in order. */
@@ -29,6 +30,7 @@ export interface Connection {
 }
 
 export interface RequestOptions {
+  /** A function is called for each try, and returns the body. */
   body?: unknown;
   /** How long the node may hold a long poll. */
   waitMs?: number;
@@ -42,7 +44,7 @@ export interface RequestOptions {
 interface Message {
   method: string;
   path: string;
-  body: Buffer | undefined;
+  encodeBody: () => Buffer | undefined;
   signal: AbortSignal | undefined;
 }
 
@@ -54,6 +56,18 @@ type Exchange =
 export function isTemporary(code: string): boolean {
   const codes = ['UNAVAILABLE', 'NOT_LEADER', 'DEADLINE_EXCEEDED', 'RESOURCE_EXHAUSTED'];
   return codes.includes(code);
+}
+
+/** Returns whether the cluster has rejected the token, as it does for a while after a change. */
+export function isDenial(code: string): boolean {
+  return code === 'UNAUTHENTICATED' || code === 'PERMISSION_DENIED';
+}
+
+function bodyEncoder(body: unknown): Message['encodeBody'] {
+  const encode = (value: unknown) => Buffer.from(JSON.stringify(value));
+  if (typeof body === 'function') return () => encode((body as () => unknown)());
+  const bytes = body === undefined ? undefined : encode(body);
+  return () => bytes;
 }
 
 function parseObject(text: string): Record<string, unknown> | undefined {
@@ -87,6 +101,8 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
 }
 
 export class Transport {
+  /** Resolves once every node's host name has been looked up. */
+  readonly resolved: Promise<void>;
   readonly #connection: Connection;
   readonly #credentials: Credentials;
   readonly #agent: NodeAgent;
@@ -98,6 +114,7 @@ export class Transport {
     this.#connection = connection;
     this.#credentials = new Credentials(connection.credentials, warn);
     this.#agent = new NodeAgent(this.#credentials);
+    this.resolved = prefetch(connection.addresses.map(({ host }) => host));
   }
 
   /** Sends further requests to the next node. */
@@ -114,8 +131,8 @@ export class Transport {
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
     const { waitMs = 0, timeoutMs = this.#connection.requestMs, isUrgent, signal } = options;
     const deadline = performance.now() + timeoutMs + waitMs;
-    const body = options.body === undefined ? undefined : Buffer.from(JSON.stringify(options.body));
-    const send = () => this.#failOver({ method, path, body, signal }, waitMs, deadline);
+    const encodeBody = bodyEncoder(options.body);
+    const send = () => this.#failOver({ method, path, encodeBody, signal }, waitMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
       signal?.throwIfAborted();
@@ -177,10 +194,11 @@ export class Transport {
   #exchange(
     { host, port }: Address,
     token: string | undefined,
-    { method, path, body, signal }: Message,
+    { method, path, encodeBody, signal }: Message,
     timeoutMs: number,
   ): Promise<Exchange> {
     return new Promise((resolve) => {
+      const body = encodeBody();
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
       const request = http.request({
         host, port, method, path: `/api/v1/${path}`, agent: this.#agent,
@@ -196,6 +214,7 @@ export class Transport {
         if (state.isSettled) return;
         const failure = error instanceof Error ? error : new Error(messageOf(error));
         settle({ error: failure, isSent: state.isSent, isTimeout });
+        if (isTimeout && request.socket) reset(request.socket);
         request.destroy();
       };
       const abort = () => fail('aborted');

@@ -1,77 +1,149 @@
-// The attempts that a worker holds: their slots, timeouts, aborts and logs.
+// The attempts that a worker holds: their slots, leases, timeouts, aborts and logs.
 
 import {
-  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, outputBytesMax, timeoutMessage,
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, label, outputBytesMax, timeoutMessage,
 } from '../attempt.js';
+import { durationText } from '../duration.js';
 import type { AbortCause } from '../errors.js';
 import { JobLog } from '../job-log.js';
-import type { ToRunner } from './messages.js';
-import type { Reporter } from './reporter.js';
+import { GIVE_UP_MS, ORDINARY_LEASE_MS, abortAfterMs } from './lease.js';
+import { PULSE_MS, type ToRunner } from './messages.js';
+import type { AttemptId, Reporter } from './reporter.js';
 
 /** Maximum number of jobs in one heartbeat. */
 const HELD_MAX = 256;
+
+/** How long an attempt waits for the handler of its job's earlier attempt. */
+const PREDECESSOR_MS = 10_000;
 
 interface Attempt {
   key: string;
   job: Assignment;
   log: JobLog;
-  /** When the timeout expires or, after an abort, when the handler counts as stuck. */
+  leaseMs: number;
+  isStarted: boolean;
+  /**
+   * When the current stage ends: the wait for a predecessor, the timeout, the time to stop after an
+   * abort, or the wait for rejections after the handler has returned.
+   */
   deadline: number;
   aborted?: { why: AbortCause; message: string };
 }
 
-function label({ id, meta }: Assignment): string {
-  return `job ${id} (${meta?.task ?? 'no task'})`;
+/** What the attempts need from the worker. */
+export interface Owner {
+  send(message: ToRunner): void;
+  /** The time since the last acknowledged heartbeat or registration was sent. */
+  silenceMs(): number;
+  /** Returns a job that has not started to the cluster. */
+  giveBack(job: Assignment, reason: string): void;
 }
+
+const isLeased = ({ leaseMs }: Attempt) => leaseMs > ORDINARY_LEASE_MS;
+const killAfterMs = ({ job }: Attempt) => job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT;
+const idOf = ({ job: { id, fence } }: Attempt): AttemptId => ({ id, fence });
 
 export class Attempts {
   readonly #slots: number;
   readonly #reporter: Reporter;
-  readonly #send: (message: ToRunner) => void;
+  readonly #owner: Owner;
   /** The leader refills a cancelled job's slot before the handler has stopped. */
   readonly #waiting = new Map<string, Attempt>();
   readonly #running = new Map<string, Attempt>();
+  /** Handlers that have just returned. A rejection that they left behind can still fail them. */
+  readonly #returned = new Map<string, Attempt & { outcome: Outcome }>();
   /** Handlers that have ignored their abort. Their attempts are over. */
   readonly #stuck = new Map<string, Assignment>();
+  /** By job id: the running and stuck handlers, and since when each has delayed a later attempt. */
+  readonly #handlers = new Map<string, { blocksSince?: number }>();
   #heldOffset = 0;
+  #isAbandoned = false;
 
-  constructor(slots: number, reporter: Reporter, send: (message: ToRunner) => void) {
+  constructor(slots: number, reporter: Reporter, owner: Owner) {
     this.#slots = slots;
     this.#reporter = reporter;
-    this.#send = send;
+    this.#owner = owner;
   }
 
   get size(): number {
-    return this.#waiting.size + this.#running.size;
+    return this.#waiting.size + this.#running.size + this.#returned.size;
+  }
+
+  /** The number of running attempts that can outlive the worker's incarnation. */
+  get leased(): number {
+    return [...this.#running.values()].filter(isLeased).length;
   }
 
   get stuck(): string[] {
     return [...this.#stuck.values()].map(label);
   }
 
+  /** Whether attempts were stopped without a report, so that the worker must not release them. */
+  get isAbandoned(): boolean {
+    return this.#isAbandoned;
+  }
+
+  /** If the worker does nothing but wait for stuck handlers, returns since when it has waited. */
+  get stalledSince(): number {
+    if (this.#running.size > 0) return Infinity;
+    const since = ({ job }: Attempt) => this.#handlers.get(job.id)?.blocksSince ?? Infinity;
+    return Math.min(...[...this.#waiting.values()].map(since));
+  }
+
   /** Returns the jobs for the next heartbeat. If there are too many, they take turns. */
-  held(): Pick<Assignment, 'id' | 'fence'>[] {
+  held(): AttemptId[] {
     const all = [...this.#running.values(), ...this.#waiting.values()].filter((it) => !it.aborted);
     const start = this.#heldOffset < all.length ? this.#heldOffset : 0;
     this.#heldOffset = start + HELD_MAX;
-    return all.slice(start, start + HELD_MAX).map(({ job: { id, fence } }) => ({ id, fence }));
+    return all.slice(start, start + HELD_MAX).map(idOf);
+  }
+
+  /** Returns the attempts that the next incarnation adopts. Those that still run come first. */
+  kept(): AttemptId[] {
+    const unreported = [...this.#running.values(), ...this.#returned.values()].map(idOf);
+    return [...unreported, ...this.#reporter.unacknowledged()];
   }
 
   add(job: Assignment): void {
     const key = String(job.fence);
-    this.#waiting.set(key, { key, job, log: new JobLog(), deadline: Infinity });
-    this.#fill();
+    const leaseMs = job.lease_ms ?? ORDINARY_LEASE_MS;
+    const predecessor = this.#handlers.get(job.id);
+    if (predecessor) predecessor.blocksSince ??= performance.now();
+    const deadline = performance.now() + PREDECESSOR_MS;
+    this.#waiting.set(key, { key, job, log: new JobLog(), leaseMs, isStarted: false, deadline });
+  }
+
+  /** Starts waiting attempts. A process that was frozen or suspended must not start any. */
+  fill(): void {
+    if (this.#waiting.size === 0 || this.#owner.silenceMs() >= GIVE_UP_MS) return;
+    for (const [key, attempt] of this.#waiting) {
+      if (this.#running.size >= this.#slots) return;
+      if (this.#handlers.has(attempt.job.id)) continue;
+      attempt.deadline = Infinity;
+      this.#waiting.delete(key);
+      this.#running.set(key, attempt);
+      this.#handlers.set(attempt.job.id, {});
+      this.#owner.send({ type: 'start', key, job: attempt.job });
+    }
   }
 
   started(key: string): void {
     const attempt = this.#running.get(key);
-    if (attempt && !attempt.aborted) {
+    if (!attempt) return;
+    attempt.isStarted = true;
+    if (!attempt.aborted) {
       attempt.deadline = performance.now() + (attempt.job.timeout_ms ?? Infinity);
     }
   }
 
+  /** A lease never shrinks, but acknowledgements can arrive out of order. */
+  extendLease(key: string, leaseMs: number): void {
+    const attempt = this.#running.get(key) ?? this.#waiting.get(key);
+    if (attempt) attempt.leaseMs = Math.max(attempt.leaseMs, leaseMs);
+  }
+
   log(key: string, text: string, omitted: number): void {
-    this.#running.get(key)?.log.append(text, omitted);
+    (this.#running.get(key) ?? this.#returned.get(key))?.log.append(text, omitted);
   }
 
   progress(key: string, percent: number, note: string): void {
@@ -80,31 +152,79 @@ export class Attempts {
   }
 
   finished(key: string, outcome: Outcome): void {
-    this.#stuck.delete(key);
     const attempt = this.#running.get(key);
-    if (!attempt) return;
-    if (!attempt.aborted && performance.now() >= attempt.deadline) {
-      attempt.aborted = { why: 'timeout', message: timeoutMessage(attempt.job) };
+    const job = attempt?.job ?? this.#stuck.get(key);
+    if (job) this.#handlers.delete(job.id);
+    this.#stuck.delete(key);
+    this.#running.delete(key);
+    if (attempt?.isStarted) {
+      const now = performance.now();
+      if (!attempt.aborted && now >= attempt.deadline) {
+        attempt.aborted = { why: 'timeout', message: timeoutMessage(attempt.job) };
+      }
+      this.#returned.set(key, { ...attempt, outcome, deadline: now + PULSE_MS });
+    } else if (attempt) {
+      this.#skip(attempt, 'error' in outcome ? outcome.error : 'not started');
     }
-    this.#end(attempt, outcome);
+    this.fill();
+  }
+
+  /** Reports the handlers that have returned, once the event loop has turned or is overdue. */
+  reportReturned(dueBy = Infinity): void {
+    for (const [key, attempt] of this.#returned) {
+      if (attempt.deadline > dueBy) return;
+      this.#returned.delete(key);
+      this.#report(attempt, attempt.outcome);
+    }
+  }
+
+  uncaught(key: string, message: string): void {
+    const returned = this.#returned.get(key);
+    if (!returned) this.abort(key, 'uncaught', message);
+    else if ('output' in returned.outcome) returned.aborted ??= { why: 'uncaught', message };
   }
 
   abort(key: string, why: AbortCause, message: string): void {
     const attempt = this.#running.get(key) ?? this.#waiting.get(key);
     if (!attempt || attempt.aborted) return;
     attempt.aborted = { why, message };
-    attempt.deadline = performance.now() + (attempt.job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT);
-    if (this.#waiting.delete(key)) this.#end(attempt, { error: message });
-    else this.#send({ type: 'abort', key, why, message });
+    attempt.deadline = performance.now() + killAfterMs(attempt);
+    if (this.#waiting.delete(key)) this.#skip(attempt, message);
+    else this.#owner.send({ type: 'abort', key, why, message });
   }
 
   abortAll(why: AbortCause, message: string): void {
-    this.#waiting.clear();
-    for (const key of this.#running.keys()) this.abort(key, why, message);
+    for (const key of [...this.#waiting.keys(), ...this.#running.keys()]) {
+      this.abort(key, why, message);
+    }
+  }
+
+  /** Ends the attempts that cannot outlive the incarnation. */
+  abortUnleased(message: string): void {
+    const ordinary = [...this.#running.values()].filter((attempt) => !isLeased(attempt));
+    for (const { key } of [...this.#waiting.values(), ...ordinary]) {
+      this.abort(key, 'lost', message);
+    }
+  }
+
+  /** Lets the cluster count the jobs that the shutdown aborts as lost with their worker. */
+  abandon(): void {
+    this.#isAbandoned ||= [...this.#running.values()].some((attempt) => !attempt.aborted);
+  }
+
+  checkLeases(silenceMs: number): void {
+    for (const attempt of this.#running.values()) {
+      const { key, job, leaseMs, aborted } = attempt;
+      if (aborted || silenceMs < abortAfterMs(leaseMs, killAfterMs(attempt))) continue;
+      const message = `its lease of ${durationText(leaseMs)} expired`;
+      this.#owner.send({ type: 'warn', message: `stopping ${label(job)}: ${message}` });
+      this.abort(key, 'lost', message);
+    }
   }
 
   checkDeadlines(): void {
     const now = performance.now();
+    this.reportReturned(now);
     for (const attempt of this.#running.values()) {
       const { key, job, deadline, aborted } = attempt;
       if (now < deadline) continue;
@@ -114,39 +234,48 @@ export class Attempts {
       }
       const message = `${label(job)} is still running after its abort (${aborted.message}): ` +
         'pass job.signal to everything that the handler awaits';
-      this.#send({ type: 'warn', message });
+      this.#owner.send({ type: 'warn', message });
       attempt.log.append(`[raftq: ${message}]\n`);
+      this.#running.delete(key);
       this.#stuck.set(key, job);
-      this.#end(attempt, { error: aborted.message });
+      this.#report(attempt, { error: aborted.message });
     }
-  }
-
-  /** After an abort, the handler's outcome is ignored, because its work may be incomplete. */
-  #end({ key, job, log, aborted }: Attempt, own: Outcome): void {
-    this.#running.delete(key);
-    // After `lost` and `shutdown` the job is requeued, and a report would use up its attempt. After
-    // `cancelled` the report is rejected, but it confirms that the job has stopped.
-    if (aborted?.why !== 'lost' && aborted?.why !== 'shutdown') {
-      const outcome = aborted ? { error: aborted.message } : own;
-      const resultBytes = 'output' in outcome ? Buffer.byteLength(outcome.output) : 0;
-      const stderr = log.text(outputBytesMax(job) - resultBytes - 1);
-      // `raftq logs` shows the log directly after the result.
-      const ending = stderr && 'output' in outcome ? { output: `${outcome.output}\n` } : {};
-      this.#reporter.report(job, { ...outcome, ...ending }, stderr);
-      if ('error' in outcome && !('retry_after_ms' in outcome) && aborted?.why !== 'cancelled') {
-        const message = `${label(job)} failed in attempt ${job.attempt}: ${outcome.error}`;
-        this.#send({ type: 'warn', message });
-      }
-    }
-    this.#fill();
-  }
-
-  #fill(): void {
-    for (const [key, attempt] of this.#waiting) {
-      if (this.#running.size >= this.#slots) return;
+    for (const { key, job, deadline } of this.#waiting.values()) {
+      if (now < deadline || !this.#handlers.has(job.id)) continue;
+      const reason = 'its worker still runs an earlier attempt';
+      this.#owner.send({ type: 'warn', message: `returning ${label(job)}: ${reason}` });
       this.#waiting.delete(key);
-      this.#running.set(key, attempt);
-      this.#send({ type: 'start', key, job: attempt.job });
+      this.#owner.giveBack(job, reason);
+    }
+    this.fill();
+  }
+
+  /** Ends an attempt whose handler was never called. */
+  #skip({ job, aborted }: Attempt, reason: string): void {
+    if (aborted?.why === 'cancelled') this.#reporter.report(job, { error: aborted.message });
+    else this.#owner.giveBack(job, aborted?.message ?? reason);
+  }
+
+  /**
+   * After an abort, the handler's outcome is ignored, because its work may be incomplete. The
+   * report of a withdrawn attempt is rejected, but it confirms the stop and delivers the log.
+   */
+  #report(attempt: Attempt, own: Outcome): void {
+    const { job, log, aborted } = attempt;
+    const outcome = aborted ? { error: aborted.message } : own;
+    const resultBytes = 'output' in outcome ? Buffer.byteLength(outcome.output) : 0;
+    const stderr = log.text(outputBytesMax(job) - resultBytes - 1);
+    if (aborted?.why === 'shutdown' && this.#isAbandoned) return this.#reporter.forget(job);
+    if (aborted?.why === 'lost' || aborted?.why === 'shutdown') {
+      const error = aborted.why === 'lost' ? aborted.message : 'its worker was stopped';
+      return this.#reporter.report(job, { error, interrupted: true }, stderr, isLeased(attempt));
+    }
+    // `raftq logs` shows the log directly after the result.
+    const ending = stderr && 'output' in outcome ? { output: `${outcome.output}\n` } : {};
+    this.#reporter.report(job, { ...outcome, ...ending }, stderr, isLeased(attempt));
+    if ('error' in outcome && !('retry_after_ms' in outcome) && aborted?.why !== 'cancelled') {
+      const message = `${label(job)} failed in attempt ${job.attempt}: ${outcome.error}`;
+      this.#owner.send({ type: 'warn', message });
     }
   }
 }

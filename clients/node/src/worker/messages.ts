@@ -9,7 +9,7 @@ import type { Assignment, Outcome } from '../attempt.js';
 import type { Connection } from '../cluster/transport.js';
 import type { AbortCause } from '../errors.js';
 
-/** How often the runner shows that its event loop is turning. */
+/** How often the runner shows that its event loop is turning. It also does so after a handler. */
 export const PULSE_MS = 250;
 
 export interface Settings {
@@ -35,7 +35,9 @@ export type ToProtocol =
   | { type: 'log'; key: string; text: string; omitted: number }
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'finished'; key: string; outcome: Outcome }
-  | { type: 'stop'; graceMs: number };
+  | { type: 'uncaught'; key: string; message: string }
+  /** `hasSuspects`: the process must exit after an error that any running job may have caused. */
+  | { type: 'stop'; graceMs: number; hasSuspects?: boolean };
 
 export type ToRunner =
   | { type: 'start'; key: string; job: Assignment }

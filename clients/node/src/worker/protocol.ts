@@ -1,14 +1,16 @@
-// A worker's life cycle: registration, lease, reservations and shutdown (wire-spec.md §12).
+// A worker's life cycle: registration, heartbeats, reservations and shutdown (wire-spec.md §12).
 
 import { writeSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Assignment } from '../attempt.js';
-import { type RequestOptions, Transport, isTemporary } from '../cluster/transport.js';
+import { type RequestOptions, Transport, isDenial, isTemporary } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
+import { GIVE_UP_MS } from './lease.js';
 import type { Settings, ToProtocol, ToRunner } from './messages.js';
+import { type Registered, Registrar, type Withdrawn } from './registrar.js';
 import { Reporter } from './reporter.js';
 
 /** How often deadlines are checked. */
@@ -16,16 +18,16 @@ const TICK_MS = 50;
 
 const HEARTBEAT_MS = 500;
 
-/** Jobs may run this long after the last acknowledged heartbeat was sent. The leader waits 3 s. */
-const LEASE_MS = 2500;
-
-/** Short, because the node keeps the lease alive during a long poll, even for a frozen worker. */
+/** Short, because the node sends heartbeats during a long poll, even for a frozen worker. */
 const RESERVE_WAIT_MS = 1000;
 
 const RETRY_MS = 200;
 
-/** How long outstanding reports may delay a new registration, which would invalidate them. */
+/** How long outstanding reports may delay a new registration, which may invalidate them. */
 const FLUSH_MS = 1000;
+
+/** How long the first registration waits for the lookups of all nodes. */
+const RESOLVE_MS = 1000;
 
 /** How long a stopping worker tries to send its last reports, and again to deregister. */
 const LEAVE_MS = 3000;
@@ -42,18 +44,22 @@ const KILL_MS = 5000;
 const WARNING_INTERVAL_MS = 60_000;
 
 /** One registration of the worker. */
-interface Lease {
+interface Session {
   incarnation: number | string;
-  /** A time of the lease clock. */
-  expires: number;
-  /** The wall-clock time of the last acknowledgement. */
-  renewedAt: number;
+  /** The highest fence that this incarnation has received. */
+  after: Assignment['fence'];
   isOver: boolean;
 }
 
 interface Acknowledgement {
   intake: string;
-  withdrawn: { fence: number | string; status: string | null }[];
+  withdrawn: Withdrawn[];
+  leases?: { fence: number | string; lease_ms: number }[];
+}
+
+interface Reserved {
+  jobs: Assignment[];
+  intake: string;
 }
 
 export class Protocol {
@@ -63,7 +69,12 @@ export class Protocol {
   readonly #reporter: Reporter;
   readonly #attempts: Attempts;
   readonly #leaseNow = newLeaseClock();
-  #lease: Lease | undefined;
+  readonly #registrar: Registrar;
+  #session: Session | undefined;
+  /** When the last acknowledged heartbeat or registration was sent, on the lease clock. */
+  #renewed = -Infinity;
+  /** The wall-clock time of the last acknowledgement. */
+  #renewedAt = 0;
   #heartbeatDue = 0;
   #isHeartbeatPending = false;
   #lastPulse = performance.now();
@@ -73,7 +84,9 @@ export class Protocol {
   #isDrained = false;
   /** The end of the grace period, once the worker is stopping. */
   #graceEnd: number | undefined;
-  readonly #stopping = new AbortController();
+  /** The process exits after an error that any running job may have caused. */
+  #hasSuspects = false;
+  #isLeaving = false;
   #error: RaftqError | undefined;
 
   constructor(settings: Settings, send: (message: ToRunner) => void) {
@@ -82,14 +95,25 @@ export class Protocol {
     const warn = (message: string) => this.#warn(message);
     this.#transport = new Transport(settings.connection, warn);
     this.#reporter = new Reporter(this.#transport, settings.name, warn, (it) => this.#stop(0, it));
-    this.#attempts = new Attempts(settings.slots, this.#reporter, send);
+    this.#attempts = new Attempts(settings.slots, this.#reporter, {
+      send,
+      silenceMs: () => this.#silenceMs(),
+      giveBack: (job, reason) => this.#giveBack([job], reason),
+    });
+    const register = (body: object) =>
+      this.#call<Registered>('register', body, { timeoutMs: LEAVE_MS });
+    this.#registrar = new Registrar(settings, register, this.#leaseNow);
+  }
+
+  get #isStopping(): boolean {
+    return this.#graceEnd !== undefined;
   }
 
   receive(message: ToProtocol): void {
     switch (message.type) {
       case 'pulse':
         this.#lastPulse = performance.now();
-        return;
+        return this.#attempts.reportReturned();
       case 'started':
         return this.#attempts.started(message.key);
       case 'log':
@@ -98,22 +122,22 @@ export class Protocol {
         return this.#attempts.progress(message.key, message.percent, message.note);
       case 'finished':
         return this.#attempts.finished(message.key, message.outcome);
+      case 'uncaught':
+        return this.#attempts.uncaught(message.key, message.message);
       case 'stop':
+        this.#hasSuspects ||= message.hasSuspects ?? false;
         return this.#stop(message.graceMs);
     }
   }
 
   async run(): Promise<void> {
     setInterval(() => this.#tick(), TICK_MS);
-    while (!this.#stopping.signal.aborted) {
-      const lease = await this.#register();
-      if (!lease) break;
-      this.#lease = lease;
-      void this.#reserve(lease);
-      await this.#until(() => lease.isOver || this.#stopping.signal.aborted);
-      if (lease.isOver) await this.#until(() => this.#reporter.isIdle, FLUSH_MS);
-    }
-    await this.#until(() => this.#attempts.size === 0);
+    await Promise.race([this.#transport.resolved, sleep(RESOLVE_MS)]);
+    const registering = this.#stayRegistered();
+    await this.#until(() => this.#isStopping && this.#attempts.size === 0);
+    await this.#finishReports();
+    this.#isLeaving = true;
+    await registering;
     await this.#leave();
     const error = this.#error && { code: this.#error.code, message: this.#error.message };
     if (error && this.#stuckSince !== undefined) await this.#killIfBlocked(error.message);
@@ -147,8 +171,12 @@ export class Protocol {
     while (!isDone() && performance.now() < deadline) await sleep(TICK_MS);
   }
 
-  #isExpired(lease: Lease): boolean {
-    return this.#leaseNow() >= lease.expires;
+  #silenceMs(): number {
+    return this.#leaseNow() - this.#renewed;
+  }
+
+  #hasLeasedAttempt(): boolean {
+    return this.#attempts.leased > 0 || this.#reporter.hasLeasedAttempt;
   }
 
   #isBlocked(): boolean {
@@ -157,68 +185,94 @@ export class Protocol {
 
   /** Returns whether the leader should assign no more jobs to this worker. */
   #isDraining(): boolean {
-    return this.#stopping.signal.aborted || this.#stuckSince !== undefined || this.#isBlocked();
+    return this.#isStopping || this.#stuckSince !== undefined || this.#isBlocked();
   }
 
   #stop(graceMs: number, error?: RaftqError): void {
     this.#error ??= error;
-    if (this.#graceEnd === undefined && !error) {
+    if (!this.#isStopping && !error) {
       const message = `worker ${this.#settings.name} is stopping; ` +
         `${this.#attempts.size} running jobs have ${graceMs / 1000} s to finish`;
       this.#send({ type: 'info', message });
     }
     this.#graceEnd = Math.min(this.#graceEnd ?? Infinity, performance.now() + graceMs);
-    this.#stopping.abort();
     this.#heartbeatDue = 0;
     this.#tick();
   }
 
   #tick(): void {
     const now = performance.now();
-    const lease = this.#lease;
-    if (lease && this.#isExpired(lease)) this.#lose(lease, 'no leader acknowledged a heartbeat');
-    if (lease && !lease.isOver && now >= this.#heartbeatDue) void this.#heartbeat(lease);
+    this.#checkLeases();
+    const session = this.#session;
+    if (session && !session.isOver && now >= this.#heartbeatDue) void this.#heartbeat(session);
     if (now >= (this.#graceEnd ?? Infinity)) {
+      // A release costs nothing, so the job that caused the error would keep crashing workers.
+      if (this.#hasSuspects) this.#attempts.abandon();
       this.#attempts.abortAll('shutdown', 'the worker is shutting down');
     }
     this.#attempts.checkDeadlines();
-    if (this.#graceEnd !== undefined) return;
-    if (this.#isDrained && this.#attempts.size === 0) return this.#stop(0);
+    if (this.#isStopping) return;
+    if (this.#isDrained && this.#attempts.size === 0 && this.#reporter.isIdle) return this.#stop(0);
 
-    const { stuck } = this.#attempts;
+    const { stuck, stalledSince } = this.#attempts;
     const isFull = stuck.length >= (this.#isBlocked() ? 1 : this.#settings.slots);
     this.#stuckSince = isFull ? (this.#stuckSince ?? now) : undefined;
-    if (now - (this.#stuckSince ?? Infinity) >= (this.#settings.stuckMs ?? Infinity)) {
+    const since = Math.min(this.#stuckSince ?? Infinity, stalledSince);
+    if (now - since >= (this.#settings.stuckMs ?? Infinity)) {
       const message = `stuck handlers block the worker: ${stuck.slice(0, 10).join(', ')}`;
       this.#stop(0, new RaftqError('HANDLERS_STUCK', message));
     }
   }
 
-  /** Retries while the cluster is unavailable. Returns nothing if the worker must stop. */
-  async #register(): Promise<Lease | undefined> {
-    const { name, queues, slots, tags } = this.#settings;
-    const body = { queues, slots, tags, gave_up: this.#lease?.incarnation };
-    let deniedSince: number | undefined;
-    while (!this.#stopping.signal.aborted) {
-      const sent = this.#leaseNow();
-      type Registered = Pick<Lease, 'incarnation'>;
-      const response = await this.#call<Registered>('register', body, { timeoutMs: LEAVE_MS });
-      if (!(response instanceof RaftqError)) {
-        const message = `worker ${name} is ready: ${slots} slots for ${queues.join(', ')}`;
-        this.#send({ type: 'info', message });
-        this.#lastWarning = -Infinity;
-        this.#heartbeatDue = 0;
-        // A registration counts as a heartbeat.
-        const { incarnation } = response;
-        return { incarnation, expires: sent + LEASE_MS, renewedAt: Date.now(), isOver: false };
+  /** Must precede every renewal, because an expired attempt stays lost even if contact returns. */
+  #checkLeases(): void {
+    const silenceMs = this.#silenceMs();
+    if (!this.#session || silenceMs < GIVE_UP_MS) return;
+    this.#giveUp(this.#session, 'no leader acknowledged a heartbeat');
+    this.#attempts.checkLeases(silenceMs);
+  }
+
+  #renew(sent: number): void {
+    this.#renewed = Math.max(this.#renewed, sent);
+    this.#renewedAt = Date.now();
+  }
+
+  /** A stopping worker registers again only to keep its leased attempts. */
+  #needsSession(): boolean {
+    if (this.#isLeaving || this.#error) return false;
+    return !this.#isStopping || this.#hasLeasedAttempt();
+  }
+
+  async #stayRegistered(): Promise<void> {
+    while (this.#needsSession()) {
+      const registered = await this.#register();
+      if (!registered) return;
+      const session = this.#begin(registered);
+      void this.#reserve(session);
+      await this.#until(() => session.isOver || this.#isLeaving);
+      if (!this.#hasLeasedAttempt() && !this.#isLeaving) {
+        await this.#until(() => this.#reporter.isIdle, FLUSH_MS);
       }
-      const isTakeover = this.#lease && response.code === 'PERMISSION_DENIED' &&
-        sent - (deniedSince ??= sent) < TAKEOVER_MS;
-      if (!isTemporary(response.code) && !isTakeover) {
-        const message = `cannot register worker ${name}: ${response.message}`;
-        this.#stop(0, new RaftqError(response.code, message));
-      } else if (sent - this.#lastWarning >= WARNING_INTERVAL_MS) {
-        this.#lastWarning = sent;
+    }
+  }
+
+  /** Retries while the cluster is unavailable. Returns nothing if the worker must stop. */
+  async #register(): Promise<Registered | undefined> {
+    const { name } = this.#settings;
+    let deniedSince: number | undefined;
+    while (this.#needsSession()) {
+      const response = await this.#registrar.register(() => this.#attempts.kept());
+      if (!(response instanceof RaftqError)) return response;
+      const now = performance.now();
+      const { code } = response;
+      deniedSince = isDenial(code) ? (deniedSince ?? now) : undefined;
+      // A leased attempt is worth waiting for a token file that is replaced after the revocation.
+      const mayChange = code === 'PERMISSION_DENIED' ? this.#session : this.#hasLeasedAttempt();
+      const isTakeover = mayChange && now - (deniedSince ?? -Infinity) < TAKEOVER_MS;
+      if (!isTemporary(code) && !isTakeover) {
+        this.#stop(0, new RaftqError(code, `cannot register worker ${name}: ${response.message}`));
+      } else if (now - this.#lastWarning >= WARNING_INTERVAL_MS) {
+        this.#lastWarning = now;
         this.#warn(`cannot register worker ${name}, and will keep trying: ${response.message}`);
       }
       await sleep(RETRY_MS);
@@ -226,99 +280,159 @@ export class Protocol {
     return undefined;
   }
 
-  /** Stops all jobs, because the leader may have given them to other workers. */
-  #lose(lease: Lease, reason: string): void {
-    if (lease.isOver) return;
-    lease.isOver = true;
-    const { name } = this.#settings;
-    this.#warn(`worker ${name} lost its lease, and stops ${this.#attempts.size} jobs: ${reason}`);
-    this.#attempts.abortAll('lost', `the worker lost its lease: ${reason}`);
+  /** Starts a new incarnation, and stops the attempts that it has not adopted. */
+  #begin({ incarnation, leases = false, withdrawn = [], sent }: Registered): Session {
+    this.#checkLeases();
+    this.#reporter.hasLeases = leases;
+    if (!leases) this.#attempts.abortAll('lost', 'the cluster does not support leases');
+    this.#withdraw(withdrawn, 'lost');
+    // A registration counts as a heartbeat.
+    this.#renew(sent);
+    this.#lastWarning = -Infinity;
+    this.#heartbeatDue = 0;
+    const { name, queues, slots } = this.#settings;
+    const message = `worker ${name} is ready: ${slots} slots for ${queues.join(', ')}`;
+    this.#send({ type: 'info', message });
+    return (this.#session = { incarnation, after: 0, isOver: false });
   }
 
-  async #heartbeat(lease: Lease): Promise<void> {
+  /** `why` applies to the attempts whose jobs were not cancelled. */
+  #withdraw(withdrawn: Withdrawn[], why: 'lost' | 'cancelled'): void {
+    for (const { fence, status } of withdrawn) {
+      const key = String(fence);
+      if (status === 'cancelled') this.#attempts.abort(key, 'cancelled', 'the job was cancelled');
+      else this.#attempts.abort(key, why, 'the attempt was withdrawn');
+    }
+  }
+
+  /** Stops the ordinary attempts, because the leader may have given them to other workers. */
+  #giveUp(session: Session, reason: string): void {
+    if (session.isOver) return;
+    session.isOver = true;
+    const { size, leased } = this.#attempts;
+    this.#warn(
+      `worker ${this.#settings.name} lost contact, stops ${size - leased} jobs and keeps ` +
+        `${leased} with longer leases: ${reason}`,
+    );
+    this.#attempts.abortUnleased(`the worker lost its lease: ${reason}`);
+  }
+
+  async #heartbeat(session: Session): Promise<void> {
     const sent = this.#leaseNow();
     this.#heartbeatDue = performance.now() + HEARTBEAT_MS;
     // A frozen node accepts requests, but never responds. The earlier heartbeat stays in flight, in
     // case the node is only slow.
     if (this.#isHeartbeatPending) this.#transport.rotate();
     this.#isHeartbeatPending = true;
-    const { incarnation } = lease;
+    const { incarnation } = session;
     const body = { incarnation, jobs: this.#attempts.held(), draining: this.#isDraining() };
-    const response = await this.#call<Acknowledgement>('heartbeat', body, { timeoutMs: LEASE_MS });
+    const options = { timeoutMs: GIVE_UP_MS };
+    const response = await this.#call<Acknowledgement>('heartbeat', body, options);
     this.#isHeartbeatPending = false;
     if (response instanceof RaftqError) {
-      this.#rejected(lease, response);
+      this.#rejected(session, response);
       return;
     }
-    if (lease.isOver) return;
-    lease.expires = Math.max(lease.expires, sent + LEASE_MS);
-    lease.renewedAt = Date.now();
+    this.#checkLeases();
+    if (session.isOver) return;
+    this.#renew(sent);
     this.#isDrained = response.intake === 'drain';
-    for (const { fence, status } of response.withdrawn) {
-      const reason = status === 'cancelled' ? 'the job was cancelled' : 'the attempt was withdrawn';
-      this.#attempts.abort(String(fence), 'cancelled', reason);
+    for (const lease of response.leases ?? []) {
+      this.#attempts.extendLease(String(lease.fence), lease.lease_ms);
     }
+    this.#withdraw(response.withdrawn, 'cancelled');
   }
 
-  #rejected(lease: Lease, error: RaftqError): void {
-    if (isTemporary(error.code) || lease.isOver) return;
+  #rejected(session: Session, error: RaftqError): void {
+    if (isTemporary(error.code) || session.isOver) return;
     // Registering again would only repeat the rejection.
     if (error.code === 'INVALID_ARGUMENT') return this.#stop(0, error);
-    this.#lose(lease, error.message);
-    // The leader does not end a lease early, unless another process has registered the name. The
-    // older process exits, or the two would keep taking each other's jobs. The pause of a virtual
-    // machine may show only on the wall clock.
-    const isEarly = !this.#isExpired(lease) && Date.now() < lease.renewedAt + LEASE_MS;
-    if (error.code === 'FAILED_PRECONDITION' && isEarly && this.#settings.isNamed) {
+    this.#giveUp(session, error.message);
+    // The leader does not end an incarnation early, unless the name was registered again. The older
+    // process exits, or the two would keep taking each other's jobs. The pause of a virtual machine
+    // may show only on the wall clock.
+    const isEarly = this.#silenceMs() < GIVE_UP_MS && Date.now() < this.#renewedAt + GIVE_UP_MS;
+    const mayHaveRival = this.#settings.isNamed && !this.#registrar.hasStrayRequest;
+    if (error.code === 'FAILED_PRECONDITION' && isEarly && mayHaveRival) {
       const message = `a newer worker is also named ${this.#settings.name}: use distinct names`;
       this.#stop(0, new RaftqError('ALREADY_EXISTS', message));
     }
   }
 
-  async #reserve(lease: Lease): Promise<void> {
-    const { incarnation } = lease;
-    const isOver = () => lease.isOver;
-    let after: Assignment['fence'] = 0;
+  async #reserve(session: Session): Promise<void> {
+    const { incarnation } = session;
+    const isOver = () => session.isOver;
     while (!isOver()) {
       const wait = `${RESERVE_WAIT_MS}ms`;
       const max = this.#settings.slots;
-      const body: object = { incarnation, after, max, wait, draining: this.#isDraining() };
-      const options = { waitMs: RESERVE_WAIT_MS, timeoutMs: LEASE_MS };
-      type Reserved = { jobs: Assignment[]; intake: string };
+      const body = { incarnation, after: session.after, max, wait, draining: this.#isDraining() };
+      const options = { waitMs: RESERVE_WAIT_MS, timeoutMs: GIVE_UP_MS };
       const response = await this.#call<Reserved>('reserve', body, options);
-      // A process that was frozen or suspended must not start jobs.
-      if (this.#isExpired(lease)) this.#tick();
-      if (isOver()) return;
+      this.#checkLeases();
       if (response instanceof RaftqError) {
-        this.#rejected(lease, response);
+        this.#rejected(session, response);
         await sleep(RETRY_MS);
         continue;
       }
       const { jobs, intake } = response;
-      after = jobs.at(-1)?.fence ?? after;
-      if (this.#stopping.signal.aborted) await this.#release(lease, jobs);
+      session.after = jobs.at(-1)?.fence ?? session.after;
+      if (isOver()) this.#giveBack(jobs, 'its worker lost contact');
+      else if (this.#isStopping) this.#giveBack(jobs, 'its worker was stopped');
       else for (const job of jobs) this.#attempts.add(job);
+      this.#attempts.fill();
       // A node responds at once to a drained worker.
       if (intake === 'drain') await sleep(RETRY_MS);
     }
   }
 
-  /** Returns jobs that arrived during the shutdown. If this fails, leaving releases them. */
-  async #release({ incarnation }: Lease, assigned: Assignment[]): Promise<void> {
+  /** Requeues jobs that have not started. A plain release would fail an at-most-once job. */
+  #giveBack(jobs: Assignment[], error: string): void {
+    if (this.#reporter.hasLeases) {
+      for (const job of jobs) this.#reporter.report(job, { error, unstarted: true });
+    } else if (this.#session && jobs.length > 0) {
+      void this.#release(this.#session, jobs);
+    }
+  }
+
+  /** Retries until the incarnation ends, which also releases the jobs. */
+  async #release(session: Session, assigned: Assignment[]): Promise<void> {
     const jobs = assigned.map(({ id, fence }) => ({ id, fence }));
-    if (jobs.length === 0) return;
-    await this.#call('release', { incarnation, jobs }, { timeoutMs: LEASE_MS });
+    const body = { incarnation: session.incarnation, jobs };
+    while (!session.isOver) {
+      const response = await this.#call('release', body, { timeoutMs: GIVE_UP_MS });
+      if (!(response instanceof RaftqError && isTemporary(response.code))) return;
+      await sleep(RETRY_MS);
+    }
+  }
+
+  /** The report of a leased attempt may also use the rest of the grace period. */
+  async #finishReports(): Promise<void> {
+    const isGraceOver = () => performance.now() >= (this.#graceEnd ?? 0);
+    await this.#until(() => !this.#reporter.hasLeasedAttempt || isGraceOver());
+    await this.#until(() => this.#reporter.isIdle, LEAVE_MS);
+    if (!this.#reporter.isIdle) this.#warn('some results were not reported, and are lost');
+  }
+
+  /** Returns the jobs that the worker was assigned, but has not received. */
+  async #returnUnreceived({ incarnation, after }: Session): Promise<void> {
+    // Without `after`, the node first catches up with the leader.
+    const body = { incarnation, max: this.#settings.slots, draining: true };
+    const response = await this.#call<Reserved>('reserve', body, { timeoutMs: GIVE_UP_MS });
+    if (response instanceof RaftqError) return;
+    const unreceived = response.jobs.filter(({ fence }) => BigInt(fence) > BigInt(after));
+    this.#giveBack(unreceived, 'its worker was stopped');
+    await this.#until(() => this.#reporter.isIdle, LEAVE_MS);
   }
 
   /** Deregisters, which requeues the remaining jobs without using up their attempts. */
   async #leave(): Promise<void> {
-    const lease = this.#lease;
-    if (!lease) return;
-    await this.#until(() => this.#reporter.isIdle, LEAVE_MS);
-    if (!this.#reporter.isIdle) this.#warn('some results were not reported; their jobs run again');
+    const session = this.#session;
+    if (!session) return;
+    if (this.#reporter.hasLeases && !session.isOver) await this.#returnUnreceived(session);
     // Heartbeats that arrive after the request would be rejected.
-    lease.isOver = true;
-    const body = { incarnation: lease.incarnation, leaving: true };
+    session.isOver = true;
+    if (this.#attempts.isAbandoned) return;
+    const body = { incarnation: session.incarnation, leaving: true };
     const response = await this.#call('release', body, { timeoutMs: LEAVE_MS });
     if (response instanceof RaftqError && isTemporary(response.code)) {
       this.#warn(`cannot deregister worker ${this.#settings.name}: ${response.message}`);

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Assignment, Outcome } from '../attempt.js';
-import { type Transport, isTemporary } from '../cluster/transport.js';
+import { type Transport, isDenial, isTemporary } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 
 // A request may have 128 reports and 4 MiB. One report, with its escapes, stays below 3 MiB.
@@ -16,7 +16,12 @@ const RETRY_MS = 200;
 /** Minimum time between two progress reports of an attempt. */
 const PROGRESS_MS = 250;
 
-type Report = Outcome & Pick<Assignment, 'id' | 'fence'> & { stderr?: string };
+export type AttemptId = Pick<Assignment, 'id' | 'fence'>;
+
+/** Ends an attempt without using it up. Only a cluster with leases accepts these keys. */
+export type Requeue = { error: string } & ({ interrupted: true } | { unstarted: true });
+
+type Report = (Outcome | Requeue) & AttemptId & { stderr?: string };
 
 interface Pending {
   report: Report;
@@ -30,13 +35,27 @@ interface Verdict {
   error?: string;
 }
 
+/** A denial lasts until the worker has registered with its new token, or has exited. */
+function isRetryable(code: string): boolean {
+  return isTemporary(code) || isDenial(code);
+}
+
+function requeueKey(report: Report): { interrupted: true } | { unstarted: true } | undefined {
+  if ('interrupted' in report) return { interrupted: true };
+  return 'unstarted' in report ? { unstarted: true } : undefined;
+}
+
 export class Reporter {
+  /** Whether the cluster supports leases, according to the latest registration. */
+  hasLeases = false;
   readonly #transport: Transport;
   readonly #path: string;
   readonly #warn: (message: string) => void;
   readonly #fail: (error: RaftqError) => void;
   /** Bounded by the slots, because the leader refills a slot only after its report. */
   readonly #queue: Pending[] = [];
+  /** By fence: the attempts whose reports are queued or in flight. */
+  readonly #unacknowledged = new Map<Assignment['fence'], AttemptId & { isLeased: boolean }>();
   #inFlight = 0;
   /** By fence: the newest unsent progress of each attempt that has sent some recently. */
   readonly #progress = new Map<Assignment['fence'], { percent: number; note: string } | null>();
@@ -54,14 +73,26 @@ export class Reporter {
   }
 
   get isIdle(): boolean {
-    return this.#inFlight === 0 && this.#queue.length === 0;
+    return this.#unacknowledged.size === 0;
   }
 
-  report({ id, fence }: Assignment, outcome: Outcome, stderr: string): void {
+  get hasLeasedAttempt(): boolean {
+    return [...this.#unacknowledged.values()].some((each) => each.isLeased);
+  }
+
+  unacknowledged(): AttemptId[] {
+    return [...this.#unacknowledged.values()].map(({ id, fence }) => ({ id, fence }));
+  }
+
+  /** Without leases, a `Requeue` is dropped. Registering again or leaving then requeues the job. */
+  report(job: AttemptId, outcome: Outcome | Requeue, stderr = '', isLeased = false): void {
+    const { id, fence } = job;
     const report = { id, fence, ...outcome, ...(stderr ? { stderr } : {}) };
+    this.#progress.delete(fence);
+    if (!this.#isSupported(report) || this.#unacknowledged.has(fence)) return;
     const bytes = Buffer.byteLength(JSON.stringify(report));
     this.#queue.push({ report, bytes, stage: 'batched' });
-    this.#progress.delete(fence);
+    this.#unacknowledged.set(fence, { id, fence, isLeased });
     // Attempts that finish together share a request.
     if (this.#queue.length === 1) setImmediate(() => this.#flush());
   }
@@ -72,12 +103,26 @@ export class Reporter {
     if (!isSending) void this.#sendProgress(job);
   }
 
+  /** Stops sending the progress of an attempt that ends without a report. */
+  forget({ fence }: AttemptId): void {
+    this.#progress.delete(fence);
+  }
+
+  #isSupported(report: Report): boolean {
+    return this.hasLeases || !requeueKey(report);
+  }
+
   async #sendProgress({ id, fence }: Assignment): Promise<void> {
     for (let latest; (latest = this.#progress.get(fence));) {
       this.#progress.set(fence, null);
       const body = { fence, ...latest };
-      // Progress is advisory, and heartbeats detect whatever made this request fail.
-      await this.#transport.request('POST', `jobs/${id}:progress`, { body }).catch(() => undefined);
+      try {
+        await this.#transport.request('POST', `jobs/${id}:progress`, { body });
+      } catch (error) {
+        // Progress is advisory, and heartbeats detect whatever made this request fail.
+        const mayPass = error instanceof RaftqError && isRetryable(error.code);
+        if (mayPass && this.#progress.get(fence) === null) this.#progress.set(fence, latest);
+      }
       await sleep(PROGRESS_MS);
     }
     this.#progress.delete(fence);
@@ -107,13 +152,17 @@ export class Reporter {
       verdicts = (await this.#transport.request<Results>('POST', this.#path, options)).jobs;
     } catch (error) {
       if (!(error instanceof RaftqError)) throw error;
-      if (!isTemporary(error.code) && batch.length > 1) {
+      if (!isRetryable(error.code) && batch.length > 1) {
         this.#queue.push(...batch.map((each) => ({ ...each, stage: 'alone' as const })));
         return;
       }
       verdicts = batch.map(() => ({ code: error.code, error: error.message }));
     }
-    const again = batch.flatMap((each, index) => this.#next(each, verdicts[index] ?? {}) ?? []);
+    const again = batch.flatMap((each, index) => {
+      const next = this.#next(each, verdicts[index] ?? {});
+      if (!next) this.#unacknowledged.delete(each.report.fence);
+      return next ?? [];
+    });
     if (again.length > 0) await sleep(RETRY_MS);
     this.#queue.push(...again);
   }
@@ -122,13 +171,13 @@ export class Reporter {
   #next(pending: Pending, { code, error = '' }: Verdict): Pending | undefined {
     const { id, fence } = pending.report;
     if (code === undefined || code === 'STALE_FENCE' || code === 'NOT_FOUND') return undefined;
-    if (isTemporary(code)) return pending;
+    if (!this.#isSupported(pending.report)) return undefined;
+    if (isRetryable(code)) return pending;
     const message = `the report of job ${id} was rejected: ${error}`;
     this.#warn(message);
-    // The token has changed. The lease ends too, and the leader then requeues the job.
-    if (code === 'UNAUTHENTICATED' || code === 'PERMISSION_DENIED') return undefined;
     if (pending.stage !== 'plain') {
-      return { report: { id, fence, error: message }, bytes: 0, stage: 'plain' };
+      const report = { id, fence, error: message, ...requeueKey(pending.report) };
+      return { report, bytes: 0, stage: 'plain' };
     }
     this.#fail(new RaftqError(code, message));
     return undefined;

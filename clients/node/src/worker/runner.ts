@@ -7,7 +7,9 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { MessageChannel, Worker, receiveMessageOnPort } from 'node:worker_threads';
 
-import { type Assignment, type Input, type Outcome, runAttempt } from '../attempt.js';
+import {
+  type Assignment, type Input, type Outcome, UNKNOWN_TASK_MS, type Uncaught, label, runAttempt,
+} from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError } from '../errors.js';
 import { type CheckedWork, type Logger, WORKER_QUEUES_MAX } from '../options.js';
@@ -16,6 +18,7 @@ import {
   PULSE_MS, type Settings, type ThreadData, type ToProtocol, type ToRunner,
 } from './messages.js';
 import { Outbox } from './outbox.js';
+import { protect } from './uncaught.js';
 
 const SLOTS_DEFAULT = 10;
 const GRACE_MS_DEFAULT = 10_000;
@@ -39,6 +42,7 @@ class Runner {
   readonly #channel = new MessageChannel();
   readonly #aborts = new Map<string, AbortController>();
   readonly #unknownTasks = new Set<string>();
+  #isPulseScheduled = false;
   #finish: (error?: Error) => void = () => undefined;
 
   constructor(app: Registry, connection: Connection, logger: Logger) {
@@ -114,10 +118,25 @@ class Runner {
     const outcome = signal.aborted ? { error: 'not started' } : await this.#run(key, job, signal);
     this.#aborts.delete(key);
     this.send({ type: 'finished', key, outcome });
+    // By the next turn, Node.js has raised the rejections that the handler has left behind.
+    if (this.#isPulseScheduled) return;
+    this.#isPulseScheduled = true;
+    setImmediate(() => {
+      this.#isPulseScheduled = false;
+      this.send({ type: 'pulse' });
+    });
   }
 
   async #run(key: string, job: Assignment, signal: AbortSignal): Promise<Outcome> {
-    this.#noteUnknownTask(job);
+    const task = job.meta?.task;
+    if (task !== undefined && !this.#app.tasks.has(task)) {
+      this.#noteUnknownTask(task);
+      // Asking for a retry would fail this job, so it waits here and is returned as unstarted.
+      if (job.at_most_once) {
+        await sleep(UNKNOWN_TASK_MS, undefined, { signal }).catch(() => undefined);
+        return { error: `this worker does not know the task ${task}` };
+      }
+    }
     this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
     const outcome = await runAttempt(this.#app, job, {
@@ -126,14 +145,25 @@ class Runner {
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs: () => this.#inputs(job, signal),
+      uncaught: (error) => this.#uncaught(key, job, outbox, error),
     });
     outbox.flush();
     return outcome;
   }
 
-  #noteUnknownTask({ meta: { task } = {} }: Assignment): void {
-    if (task === undefined || this.#app.tasks.has(task) || this.#unknownTasks.has(task)) return;
-    if (this.#unknownTasks.size >= UNKNOWN_TASKS_MAX) return;
+  #uncaught(key: string, job: Assignment, outbox: Outbox, error: Uncaught): boolean {
+    const { summary, trace, isHandled } = error;
+    outbox.log(`${trace}\n`);
+    outbox.flush();
+    if (!isHandled) {
+      this.send({ type: 'uncaught', key, message: summary });
+      this.#logger.warn(`${label(job)} caused an ${trace}`);
+    }
+    return this.#aborts.has(key);
+  }
+
+  #noteUnknownTask(task: string): void {
+    if (this.#unknownTasks.has(task) || this.#unknownTasks.size >= UNKNOWN_TASKS_MAX) return;
     this.#unknownTasks.add(task);
     this.#logger.warn(`unknown task ${JSON.stringify(task)}: its jobs wait for another worker`);
   }
@@ -199,11 +229,15 @@ export async function work(
   const names = options.handleSignals === false ? [] : ['SIGTERM', 'SIGINT'];
   for (const each of names) process.on(each, onSignal);
   signal?.addEventListener('abort', stop);
+  const release = protect((hasSuspects) => {
+    runner.send({ type: 'stop', graceMs: grace, hasSuspects });
+  });
   try {
     const isNamed = options.name !== undefined;
     await runner.run({ connection, name, isNamed, queues, tags, slots, stuckMs });
   } finally {
     for (const each of names) process.off(each, onSignal);
     signal?.removeEventListener('abort', stop);
+    release();
   }
 }

@@ -1,0 +1,56 @@
+// Remembers the addresses of host names, so that a new connection does not wait for a lookup.
+//
+// `dns.lookup` runs in libuv's thread pool, which all threads of a process share. Handlers that use
+// crypto, zlib or files can keep that pool busy for much longer than a lease.
+
+import { ADDRCONFIG, type LookupAddress, promises as dns } from 'node:dns';
+import { type LookupFunction, isIP } from 'node:net';
+
+/** Minimum time between two background lookups of a name. */
+const REFRESH_MS = 1000;
+
+interface Entry {
+  addresses?: LookupAddress[];
+  pending?: Promise<LookupAddress[]> | undefined;
+  refreshDue: number;
+}
+
+/** Bounded by the configured nodes. */
+const entries = new Map<string, Entry>();
+
+async function refresh(host: string, entry: Entry): Promise<LookupAddress[]> {
+  try {
+    // The same hints as in `net.connect`.
+    const hints = process.platform === 'win32' ? 0 : ADDRCONFIG;
+    return (entry.addresses = await dns.lookup(host, { all: true, hints }));
+  } finally {
+    entry.pending = undefined;
+    entry.refreshDue = performance.now() + REFRESH_MS;
+  }
+}
+
+/** Returns the last known addresses, and refreshes them in the background. */
+async function resolve(host: string): Promise<LookupAddress[]> {
+  const entry = entries.get(host) ?? { refreshDue: 0 };
+  entries.set(host, entry);
+  if (!entry.addresses) return (entry.pending ??= refresh(host, entry));
+  const { addresses } = entry;
+  if (performance.now() >= entry.refreshDue) {
+    entry.pending ??= refresh(host, entry).catch(() => addresses);
+  }
+  return addresses;
+}
+
+/** Looks up the names before they are needed. Never rejects, because a connection tries again. */
+export async function prefetch(hosts: string[]): Promise<void> {
+  await Promise.allSettled(hosts.filter((host) => !isIP(host)).map(resolve));
+}
+
+/** The `lookup` option of `net.connect`. */
+export const lookup: LookupFunction = (host, { all }, done) => {
+  resolve(host).then((addresses) => {
+    const [first] = addresses;
+    if (first && !all) done(null, first.address, first.family);
+    else done(null, addresses);
+  }, (error: unknown) => done(error as Error, []));
+};

@@ -1,0 +1,48 @@
+// A relay between a worker and a node, which a test can disconnect or make respond differently.
+
+import { request as forward } from 'node:http';
+import { text } from 'node:stream/consumers';
+import type { TestContext } from 'node:test';
+
+import { serve } from './support.mjs';
+
+export interface Call {
+  /** For example `heartbeat`. */
+  verb: string;
+  body: string;
+}
+
+export interface Relay {
+  address: string;
+  port: number;
+  /** Requests get no response, as during packet loss. */
+  isCut: boolean;
+  /** The requests that arrived while the relay was connected. */
+  calls: Call[];
+  /** Returns the message of a 400 response, or nothing to forward the request. */
+  rejection?: (call: Call) => string | undefined;
+  close(): Promise<void>;
+}
+
+export async function startRelay(t: TestContext, node: string): Promise<Relay> {
+  const server = await serve((request, response) => void text(request).then((body) => {
+    if (relay.isCut) return;
+    const { method, url = '' } = request;
+    const call = { verb: url.split(':')[1] ?? '', body };
+    relay.calls.push(call);
+    const message = relay.rejection?.(call);
+    if (message !== undefined) {
+      response.writeHead(400).end(JSON.stringify({ code: 'INVALID_ARGUMENT', message }));
+      return;
+    }
+    const options = { method, headers: { ...request.headers, host: node } };
+    forward(`http://${node}${url}`, options, (answer) => {
+      answer.pipe(response.writeHead(answer.statusCode ?? 502));
+    }).on('error', () => response.destroy()).end(body);
+  }, () => undefined));
+  let closing: Promise<void> | undefined;
+  const close = () => (closing ??= server.close());
+  const relay: Relay = { ...server, close, isCut: false, calls: [] };
+  t.signal.addEventListener('abort', () => void close());
+  return relay;
+}
