@@ -304,7 +304,7 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
         Verb::Wait(args) => jobs::wait(args, &session()?, out),
         Verb::Watch(args) => watch::run(args, &session()?, out),
         Verb::Why(args) => why::run(args, &session()?, out),
-        Verb::Worker(args) => worker::run(args, &session()?, out),
+        Verb::Worker(args) => worker::run_with(args, matches, &session()?, out),
         Verb::Workers(args) => workers::run(args, &session()?, out),
     };
     outcome.map(Exit::code)

@@ -1,12 +1,13 @@
 //! The `worker` subcommand: runs a command for each payload, and manages running workers.
 
 pub mod exec;
+mod forget;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgMatches, Args, Subcommand};
 use futures::channel::oneshot;
 use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -39,6 +40,8 @@ use crate::worker::stop_signals::without_echoes;
 #[derive(Clone, Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
+    // This is not a variant of `WorkerVerb`, because existing programs may match that exhaustively.
+    subcommands = [forget::command()],
     after_help = "Examples:\n  \
         raftq worker --queue mail --slots 8 --exec ./send-mail\n  \
         raftq worker --queue thumbs --tag gpu --name thumbs-1 --exec ./thumb 64\n  \
@@ -46,7 +49,8 @@ use crate::worker::stop_signals::without_echoes;
         raftq worker quiet thumbs-1         assign it no more jobs, even after a restart\n  \
         raftq worker resume thumbs-1        undo quiet or drain\n  \
         raftq worker drain thumbs-1         finish its jobs and exit with code 0\n  \
-        raftq worker drain thumbs-1 --wait  also wait for that, showing progress\n\n\
+        raftq worker drain thumbs-1 --wait  also wait for that, showing progress\n  \
+        raftq worker forget thumbs-1        its host is dead: restart its jobs now\n\n\
         The --exec option must come last: every word after it belongs to the command. The command \
         runs once per job, with the payload on stdin and with RAFTQ_JOB_ID, RAFTQ_QUEUE, \
         RAFTQ_ATTEMPT, RAFTQ_FENCE and RAFTQ_ADDRS set. By default the job keeps 16 KiB of output, \
@@ -171,6 +175,20 @@ pub fn run(args: &WorkerArgs, session: &Session, out: &mut Out) -> Outcome {
         Some(WorkerVerb::Drain(args)) => drain(args, session, out),
         Some(WorkerVerb::Quiet(name)) => decide(&name.worker, Intake::Quiet, session, out),
         Some(WorkerVerb::Resume(name)) => decide(&name.worker, Intake::Open, session, out),
+    }
+}
+
+/// Like [`run`], but also handles the arguments that are not fields of [`WorkerArgs`].
+pub(super) fn run_with(
+    args: &WorkerArgs,
+    matches: &ArgMatches,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let matches = matches.subcommand_matches("worker").expect("the subcommand is `worker`");
+    match forget::worker_in(matches) {
+        Some(worker) => forget::run(worker, session, out),
+        None => run(args, session, out),
     }
 }
 
