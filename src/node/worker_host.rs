@@ -42,7 +42,9 @@ impl NodeHost {
     /// Notifies the replica when the worker registers a new incarnation. Returns whether the
     /// request may be sent.
     fn announce(&self, request: &Request) -> bool {
-        let Request::RegisterWorker(new) = request else { return true };
+        let (Request::RegisterWorker(new) | Request::RegisterProcess(new, _)) = request else {
+            return true;
+        };
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
         self.shared.inbox.ask(Ask::LocalWorker { worker, incarnation }).is_ok()
     }
@@ -68,7 +70,10 @@ impl Host for NodeHost {
 /// Returns whether a request needs a ready node. A worker must not send heartbeats while its
 /// replica has no leader. The worker would be assigned jobs but never receive them.
 pub(crate) fn needs_ready(request: &Request) -> bool {
-    matches!(request, Request::RegisterWorker(_) | Request::Heartbeat { .. })
+    matches!(
+        request,
+        Request::RegisterWorker(_) | Request::RegisterProcess(..) | Request::Heartbeat { .. }
+    )
 }
 
 /// Returns the error for a request that arrives before the node is ready.

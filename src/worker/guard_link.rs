@@ -11,20 +11,25 @@ use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use serde::Serialize;
 
+use crate::types::Fence;
 use crate::worker::frame_writer::FrameWriter;
 use crate::worker::guard::piped_variables;
-use crate::worker::guard_protocol::{Event, Look, Order, read_frame};
+use crate::worker::guard_protocol::{Event, Look, Order, Prolong, read_frame};
 use crate::worker::huge_pages;
-use crate::worker::orphans::{Orphans, end_survivors, write_down};
+use crate::worker::orphans::{Orphans, end_commands, end_survivors, write_down};
 use crate::worker::proc::{ENV_ATTEMPT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE};
 
 /// This binary, even if its file has been replaced or removed.
 const OWN_EXECUTABLE: &str = "/proc/self/exe";
 
-/// The order queue holds three orders per slot (a start and two kills), plus this many spare
-/// orders. If the queue fills, the guard is considered dead.
+/// The order queue holds [`ORDERS_PER_SLOT`] orders per slot, plus this many spare orders. If the
+/// queue fills, the guard is considered dead.
 const ORDERS_SPARE: usize = 64;
+
+/// A start, two longer leases and four kills.
+const ORDERS_PER_SLOT: usize = 7;
 
 /// Capacity of the queue of output reads. When the queue is full, the reader must retry. Reads have
 /// their own queue, so that they never displace an order.
@@ -48,6 +53,8 @@ pub struct Link {
     orders_max: usize,
     looks: Sender<Look>,
     child: Arc<Mutex<Child>>,
+    pid: Pid,
+    name: String,
 }
 
 /// Returns `PATH` with the binary's directory appended, so that commands can run `raftq progress`.
@@ -111,12 +118,13 @@ impl Link {
         };
         let child = Arc::new(Mutex::new(child));
         let (looks, looking) = bounded(OUTPUT_REQUESTS_MAX);
-        let reading = Arc::clone(&child);
+        let (reading, orphans) =
+            (Arc::clone(&child), Orphans { guard: pid, name: name.clone(), adopts });
         // If a thread fails to start, its pipe is dropped and the guard exits. If the reader thread
         // did not start, this function must reap the guard.
         let reader = thread::Builder::new().name("guard-reader".into()).spawn(move || {
             read_events(output, &deliver);
-            let how = end_guard(&reading, &Orphans { guard: pid, name, adopts });
+            let how = end_guard(&reading, &orphans);
             deliver(FromGuard::Gone { how });
         });
         if let Err(error) = reader {
@@ -128,7 +136,8 @@ impl Link {
         }
         let orders = FrameWriter::spawn(input.into(), "guard-writer")?;
         let forwarding = orders.clone();
-        let link = Self { orders, orders_max: 3 * slots + ORDERS_SPARE, looks, child };
+        let orders_max = ORDERS_PER_SLOT * slots + ORDERS_SPARE;
+        let link = Self { orders, orders_max, looks, child, pid, name };
         if let Some(variables) = variables {
             link.orders.send(&variables, 1)?;
         }
@@ -141,7 +150,16 @@ impl Link {
     /// Sends an order. If the order cannot be queued, the guard is killed and [`FromGuard::Gone`]
     /// follows.
     pub fn order(&self, order: Order) {
-        let why = match self.orders.offer(&order, self.orders_max) {
+        self.send(&order);
+    }
+
+    /// Like [`Link::order`].
+    pub(super) fn prolong(&self, prolong: Prolong) {
+        self.send(&prolong);
+    }
+
+    fn send(&self, order: &impl Serialize) {
+        let why = match self.orders.offer(order, self.orders_max) {
             Ok(true) => return,
             Ok(false) => "its queue is full".into(),
             Err(error) => error.to_string(),
@@ -159,6 +177,19 @@ impl Link {
     pub fn kill(&self) {
         if let Err(error) = lock(&self.child).kill() {
             log::debug!("cannot kill the guard: {error}");
+        }
+    }
+
+    /// Returns a blocking function that kills commands without the guard's help. Each command has
+    /// its pid, if that is known. The function returns the commands' fences.
+    pub(super) fn killer(
+        &self,
+        commands: Vec<(Fence, Option<u32>)>,
+    ) -> impl FnOnce() -> Vec<Fence> + use<> {
+        let (guard, name) = (self.pid, self.name.clone());
+        move || {
+            end_commands(guard, &name, &commands);
+            commands.into_iter().map(|(fence, _)| fence).collect()
         }
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::client::worker_protocol::Overtime;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{Assignment, Body, Verdict};
 use crate::types::{Fence, GroupName, JobId, QueueName};
@@ -36,7 +37,8 @@ pub enum Order {
         /// The time between the two signals.
         grace: Duration,
     },
-    /// Sends `SIGKILL` to every command, because the node has lost its lease.
+    /// Sends `SIGKILL` to every command that has no lease of its own, because the node has lost its
+    /// lease.
     KillAll,
     /// Extends the lease. The guard ignores a deadline that is earlier than its current deadline.
     Lease { until: Moment },
@@ -45,6 +47,22 @@ pub enum Order {
     Look(Look),
     /// Stops all commands and then the guard, as closing the pipe does.
     Stop,
+}
+
+/// An order that lengthens a command's lease. The guard ignores it if the command has exited or
+/// already has a longer lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Prolong {
+    pub(crate) fence: Fence,
+    pub(crate) lease_ms: u64,
+}
+
+/// A frame on the order pipe. [`Order`] cannot gain variants, because it was released.
+#[derive(Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "orders are handled one at a time")]
+pub(super) enum AnyOrder {
+    Order(Order),
+    Prolong(Prolong),
 }
 
 /// A request for a command's output.
@@ -95,6 +113,9 @@ pub struct Start {
     /// The variables for the job's metadata and cron. They are not in `setup`, which may already
     /// have as many variables as its decoder accepts.
     pub variables: BTreeMap<String, String>,
+    /// The attempt's lease. If it exceeds 3 s, the command outlives the node's lease.
+    #[serde(default)]
+    pub lease_ms: Option<u64>,
 }
 
 impl Start {
@@ -102,7 +123,7 @@ impl Start {
     /// the job's payload as stdin. Returns `None` if the job has the wrong kind of body.
     #[must_use]
     pub fn of(assignment: Assignment, exec: Option<&[String]>) -> Option<Self> {
-        let group = assignment.details().group.clone();
+        let (group, lease_ms) = (assignment.details().group.clone(), assignment.details().lease_ms);
         let Assignment { id: job, queue, attempt, fence, timeout_ms, setup, clean, body } =
             assignment;
         let asked = setup.as_deref().unwrap_or(Setup::NONE);
@@ -127,7 +148,13 @@ impl Start {
             group,
             keep_output,
             variables,
+            lease_ms,
         })
+    }
+
+    /// Returns `None` if the command has no lease of its own.
+    pub(crate) fn overtime(&self) -> Option<Overtime> {
+        Overtime::of(self.lease_ms, self.setup.kill_after_ms)
     }
 }
 
@@ -220,6 +247,18 @@ impl Frames {
 
     /// Returns the next complete frame, if any. After `InvalidData` the pipe is unusable.
     pub fn take<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+        self.take_with(decode)
+    }
+
+    /// Like [`Frames::take`], for the order pipe.
+    pub(super) fn take_order(&mut self) -> io::Result<Option<AnyOrder>> {
+        self.take_with(|body| match decode(body) {
+            Ok(order) => Ok(AnyOrder::Order(order)),
+            Err(error) => decode(body).map(AnyOrder::Prolong).or(Err(error)),
+        })
+    }
+
+    fn take_with<T>(&mut self, decode: fn(&[u8]) -> io::Result<T>) -> io::Result<Option<T>> {
         let Some((length, rest)) = self.bytes.split_first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };
@@ -262,6 +301,7 @@ mod tests {
             group: GroupName::new("customer 42").ok(),
             keep_output: Some(1 << 20),
             variables: [("RAFTQ_CRON".to_owned(), "nightly".to_owned())].into(),
+            lease_ms: Some(8000),
         })
     }
 
@@ -315,6 +355,17 @@ mod tests {
             }
             assert_eq!(taken, [start(&["a", "b"]), Order::Stop]);
         }
+    }
+
+    #[test]
+    fn prolong_shares_the_pipe_with_the_released_orders() {
+        let (mut frames, prolong) = (Frames::default(), Prolong { fence: Fence(0), lease_ms: 1 });
+        frames.push(&encode_frame(&prolong).unwrap());
+        frames.push(&encode_frame(&Order::KillAll).unwrap());
+        frames.push(&encode_frame(&"unknown").unwrap());
+        assert_eq!(frames.take_order().unwrap(), Some(AnyOrder::Prolong(prolong)));
+        assert_eq!(frames.take_order().unwrap(), Some(AnyOrder::Order(Order::KillAll)));
+        assert!(frames.take_order().is_err());
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod job_variables;
 pub mod live_output;
 pub mod orphans;
 pub(crate) mod proc;
+mod process_secret;
 pub mod runner;
 pub(crate) mod stop_signals;
 pub mod supervisor;

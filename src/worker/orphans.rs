@@ -1,4 +1,5 @@
-//! Kills the processes that a dead guard left behind, immediately or at the node's next start.
+//! Kills the processes that a guard cannot kill, because it is dead or frozen. A dead guard's
+//! processes are killed immediately or at the node's next start.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,8 +15,9 @@ use rustix::process::{
     waitpid,
 };
 
+use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::proc;
+use crate::worker::{proc, process_secret};
 
 /// Maximum time spent killing a dead guard's processes. Processes that survive longer are left
 /// running.
@@ -65,6 +67,21 @@ impl Orphans {
     }
 }
 
+/// Kills the processes of some commands of a live guard, and waits up to [`KILL_TIMEOUT`]. A
+/// command's pid is also the id of its process group.
+pub(super) fn end_commands(guard: Pid, name: &str, commands: &[(Fence, Option<u32>)]) {
+    let fences: BTreeSet<Fence> = commands.iter().map(|(fence, _)| *fence).collect();
+    let groups: BTreeSet<i32> =
+        commands.iter().filter_map(|(_, pid)| pid.map(u32::cast_signed)).collect();
+    end_all(|pid| {
+        let Some(stat) = proc::stat(pid).filter(|stat| !stat.zombie) else { return false };
+        match proc::fence_below(pid, name) {
+            Some(fence) => fences.contains(&fence),
+            None => stat.session == guard.as_raw_pid() && groups.contains(&stat.group),
+        }
+    });
+}
+
 /// Returns a warning if `pidfd_open` is unavailable. The check makes a real call, because the
 /// kernel version does not reveal backports or seccomp filters.
 pub(super) fn kernel_fault() -> Option<String> {
@@ -81,18 +98,18 @@ fn is_missing(error: Errno) -> bool {
 }
 
 /// Kills the processes that match `has`, and waits up to [`KILL_TIMEOUT`]. Returns the number of
-/// killed processes.
-fn end_all(has: impl Fn(Pid) -> bool) -> usize {
+/// killed processes, or `None` if some are still alive.
+fn end_all(has: impl Fn(Pid) -> bool) -> Option<usize> {
     let deadline = Moment::now().after(KILL_TIMEOUT);
     let mut killed = BTreeSet::new();
     loop {
         let found: Vec<_> = proc::all().into_iter().filter(|pid| has(*pid)).collect();
         if found.is_empty() {
-            return killed.len();
+            return Some(killed.len());
         }
         if Moment::now() >= deadline {
-            log::error!("cannot kill {} processes of a dead guard", found.len());
-            return killed.len();
+            log::error!("cannot kill {} processes of commands", found.len());
+            return None;
         }
         let mut last = None;
         for pid in found {
@@ -127,27 +144,37 @@ fn end_all(has: impl Fn(Pid) -> bool) -> usize {
 /// On a node that has slots, [`crate::worker::guard_link::Link::open`] makes the call. The search
 /// misses a process that has changed both its mark and its environment.
 pub fn end_survivors(notes: &Path) {
+    if notes.join(NOTE).exists() && !kill_survivors(notes) {
+        process_secret::forget(notes);
+    }
+}
+
+/// Like [`end_survivors`]. Returns whether the previous guard is known, and has no process left.
+pub(super) fn kill_survivors(notes: &Path) -> bool {
     let path = notes.join(NOTE);
     let mut text = String::new();
     let read = File::open(&path)
         .and_then(|file| file.take(NAME_DIGITS as u64 + 2).read_to_string(&mut text));
     match read {
         Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return false,
         Err(error) => {
-            return log::warn!("ignoring {}, which cannot be read: {error}", path.display());
+            log::warn!("ignoring {}, which cannot be read: {error}", path.display());
+            return false;
         }
     }
     let Some(name) = parse(&text) else {
-        return log::warn!("ignoring {}, which does not contain a guard's name", path.display());
+        log::warn!("ignoring {}, which does not contain a guard's name", path.display());
+        return false;
     };
     // This node may itself be a descendant of that guard.
     let own = getpid();
     let lives = |pid| proc::stat(pid).is_some_and(|stat| !stat.zombie);
     let count = end_all(|pid| pid != own && proc::is_below(pid, name) && lives(pid));
-    if count > 0 {
+    if let Some(count @ 1..) = count {
         log::warn!("killed {count} processes that were still running from the node's previous run");
     }
+    count.is_some()
 }
 
 fn parse(text: &str) -> Option<&str> {
@@ -162,6 +189,7 @@ pub(super) fn write_down(notes: &Path, name: &str) {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
     if let Err(error) = file.and_then(|mut file| file.write_all(format!("{name}\n").as_bytes())) {
         log::warn!("cannot write {}: {error}", path.display());
+        process_secret::forget(notes);
     }
 }
 

@@ -102,6 +102,15 @@ pub(super) fn is_below(pid: Pid, guard: &str) -> bool {
             .is_some_and(|environ| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
 }
 
+/// Returns the fence of the command of `guard` that a process descends from.
+pub(super) fn fence_below(pid: Pid, guard: &str) -> Option<Fence> {
+    let marked = Mark::of(pid).filter(|mark| mark.guard == process_mark::number(guard));
+    marked.map(|mark| mark.fence).or_else(|| {
+        let environ = environ(pid)?;
+        parse_fence(&environ).filter(|_| variable(&environ, ENV_GUARD) == Some(guard.as_bytes()))
+    })
+}
+
 /// Returns a process's name, which the kernel truncates. Returns an empty string if the process is
 /// gone.
 pub(super) fn name_of(pid: Pid) -> String {

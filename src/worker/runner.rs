@@ -28,6 +28,7 @@ use crate::worker::guard_link::{FromGuard, Link};
 use crate::worker::guard_protocol::{Event, Order, Start};
 use crate::worker::live_output::Live;
 use crate::worker::orphans::kernel_fault;
+use crate::worker::process_secret;
 use crate::worker::supervisor::saved_reports;
 use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::{Action, Input, Supervisor};
@@ -154,6 +155,7 @@ impl Runner {
             set_child_subreaper(Some(getpid()))?;
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
+        let process = process_secret::obtain(config.notes.as_deref());
         let link = open_link(&config, 0, inbox.clone())?;
         let (serves, source, exec, prepare) = match feed {
             Feed::Jobs(Jobs::Commands(notices)) => {
@@ -169,7 +171,7 @@ impl Runner {
         };
         let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
         let (runs, timing) = (Runs::Commands, Timing::default());
-        let profile = Profile { worker, serves, tags, slots, source, runs, timing };
+        let profile = Profile { worker, serves, tags, slots, source, runs, timing, process };
         let saved = config.notes.as_deref().and_then(saved_reports::read);
         let status = Arc::new(SharedStatus { incarnation: first.0.into(), running: 0.into() });
         let driver = Driver {
@@ -342,6 +344,14 @@ impl Driver {
                 self.deliver_when_ready(tasks::spawn_blocking(move || {
                     Message::Started(of, open_link(&config, of, inbox))
                 }));
+            }
+            Action::Prolong(prolong) => self.link.iter().for_each(|link| link.prolong(prolong)),
+            Action::KillCommands(commands) => {
+                if let Some(kill) = self.link.as_ref().map(|link| link.killer(commands)) {
+                    self.deliver_when_ready(tasks::spawn_blocking(move || {
+                        Message::Input(Input::CommandsKilled(kill()))
+                    }));
+                }
             }
             Action::KillGuard => self.link.iter().for_each(Link::kill),
             Action::Keep(reports) => self.save_reports(reports),

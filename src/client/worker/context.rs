@@ -11,6 +11,7 @@ use crate::client::clock;
 use crate::client::inputs::{InputReader, InputSource};
 use crate::client::moment::Moment;
 use crate::client::worker::job_log::JobLog;
+use crate::client::worker_protocol::Overtime;
 use crate::jobs::command_setup::JobDetails;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
@@ -28,7 +29,7 @@ pub enum Abandoned {
     Cancelled,
     /// The attempt exceeded the job's timeout and has failed.
     TimedOut,
-    /// The job was or will be reassigned. Either the worker's lease expired, or the worker is
+    /// The job was or will be reassigned. Either the attempt's lease expired, or the worker is
     /// stopping or was replaced by a newer worker.
     TakenAway,
 }
@@ -76,8 +77,8 @@ impl Lease {
         self.0.store(end.0, Ordering::Release);
     }
 
-    fn is_over(&self) -> bool {
-        clock::now().0 >= self.0.load(Ordering::Acquire)
+    fn is_over(&self, overtime_ms: u64) -> bool {
+        clock::now().0 >= self.0.load(Ordering::Acquire).saturating_add(overtime_ms)
     }
 }
 
@@ -96,15 +97,25 @@ struct SharedState {
     /// The numeric code of an [`Abandoned`] reason, or 0 if the attempt was not abandoned.
     abandoned: AtomicU8,
     lease: Lease,
+    /// How long the attempt may outlive the worker's lease.
+    overtime_ms: AtomicU64,
+    kill_after_ms: Option<u64>,
     /// Pending updates, and the channel that wakes the worker. One queued wakeup is enough.
     said: Mutex<(PendingUpdates, mpsc::Sender<()>)>,
-    log: Mutex<JobLog>,
+    /// Shared with the [`WeakHandle`], because the log outlives an abandoned handler.
+    log: Arc<Mutex<JobLog>>,
 }
 
 impl SharedState {
     fn abandon(&self, why: Abandoned) {
         let (is_new, not) = (Ordering::AcqRel, Ordering::Acquire);
         let _was_before = self.abandoned.compare_exchange(0, why.code(), is_new, not).is_err();
+    }
+
+    fn prolong(&self, lease_ms: Option<u64>) {
+        if let Some(overtime) = Overtime::of(lease_ms, self.kill_after_ms) {
+            self.overtime_ms.fetch_max(clock::whole_ms(overtime.stop), Ordering::AcqRel);
+        }
     }
 
     fn said(&self) -> MutexGuard<'_, (PendingUpdates, mpsc::Sender<()>)> {
@@ -139,20 +150,41 @@ pub(crate) struct ContextHandle {
     _over: oneshot::Sender<()>,
 }
 
-/// Shows whether an abandoned handler is still running.
+/// Shows whether an abandoned handler is still running, and what it has logged.
 #[derive(Debug)]
-pub(crate) struct WeakHandle(Weak<SharedState>);
+pub(crate) struct WeakHandle {
+    state: Weak<SharedState>,
+    log: Arc<Mutex<JobLog>>,
+    output_max: usize,
+}
 
 impl WeakHandle {
     /// Returns whether the [`ContextHandle`] and every [`Context`] have been dropped.
     pub(crate) fn is_gone(&self) -> bool {
-        self.0.strong_count() == 0
+        self.state.strong_count() == 0
+    }
+
+    /// Returns the log so far, in an otherwise empty verdict.
+    pub(crate) fn log(&self) -> Verdict {
+        let mut verdict = Verdict::failed(String::new());
+        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        log.add_to(&mut verdict, self.output_max);
+        verdict
     }
 }
 
 impl ContextHandle {
     pub(crate) fn remnant(&self) -> WeakHandle {
-        WeakHandle(Arc::downgrade(&self.state))
+        WeakHandle {
+            state: Arc::downgrade(&self.state),
+            log: Arc::clone(&self.state.log),
+            output_max: output_limit(self.state.details.keep_output),
+        }
+    }
+
+    /// Lengthens the attempt's lease.
+    pub(crate) fn prolong(&self, lease_ms: u64) {
+        self.state.prolong(Some(lease_ms));
     }
 
     pub(crate) fn take_updates(&self) -> PendingUpdates {
@@ -190,9 +222,12 @@ impl Context {
             over: over.shared(),
             abandoned: AtomicU8::new(0),
             lease,
+            overtime_ms: AtomicU64::new(0),
+            kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
             said: Mutex::new((PendingUpdates::default(), wake)),
-            log: Mutex::default(),
+            log: Arc::default(),
         });
+        state.prolong(state.details.lease_ms);
         (Self { state: Arc::clone(&state) }, ContextHandle { state, _over: sender })
     }
 
@@ -283,8 +318,8 @@ impl Context {
         self.state.say(|said| said.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
-    /// Adds a line to the job's log, which `raftq logs` shows once the handler has returned or
-    /// panicked. The log keeps its last 16 KiB. An abandoned attempt stores no log.
+    /// Adds a line to the job's log, which `raftq logs` shows once the attempt has ended. The log
+    /// keeps its last 16 KiB. A cancelled or interrupted attempt stores its log from level 8 on.
     ///
     /// A completed job keeps its log only if it has [`Job::keep_output`](crate::Job::keep_output),
     /// as every job of `Job::json` does.
@@ -293,11 +328,12 @@ impl Context {
         self.state.log().push_line(line);
     }
 
-    /// Moves the log into the attempt's verdict.
+    /// Copies the log into the attempt's verdict.
     pub(super) fn add_log_to(&self, verdict: &mut Verdict) {
         // An old cluster would merge the log into the result. `keep_output` proves level 7.
         if !verdict.completed || self.state.details.keep_output.is_some() {
-            std::mem::take(&mut *self.state.log()).add_to(verdict, self.result_bytes_max());
+            let log = self.state.log().clone();
+            log.add_to(verdict, self.result_bytes_max());
         }
     }
 
@@ -319,7 +355,7 @@ impl Context {
     /// Returns why the attempt was abandoned, or `None` if it was not.
     #[must_use]
     pub fn why_abandoned(&self) -> Option<Abandoned> {
-        if self.state.lease.is_over() {
+        if self.state.lease.is_over(self.state.overtime_ms.load(Ordering::Acquire)) {
             self.state.abandon(Abandoned::TakenAway);
         }
         Abandoned::from_code(self.state.abandoned.load(Ordering::Acquire))
@@ -388,6 +424,25 @@ mod tests {
         assert_eq!(context.why_abandoned(), Some(Abandoned::TakenAway));
         context.state.lease.set(Moment::NEVER);
         assert!(context.is_abandoned() && hold.is_let_go(), "a late answer does not take it back");
+    }
+
+    #[test]
+    fn leased_handler_outlives_the_lease_of_its_worker() {
+        let (context, hold, _woken) = context();
+        hold.prolong(300_000);
+        context.state.lease.set(clock::now());
+        assert!(!context.is_abandoned());
+    }
+
+    #[test]
+    fn log_outlives_an_abandoned_handler() {
+        let (context, hold, _woken) = context();
+        let remnant = hold.remnant();
+        drop(hold);
+        context.log("saved a checkpoint");
+        drop(context);
+        assert!(remnant.is_gone());
+        assert_eq!(remnant.log().output, "saved a checkpoint\n");
     }
 
     #[test]

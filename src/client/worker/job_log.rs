@@ -9,7 +9,7 @@ use crate::jobs::output_layout::{Layout, Span, Stream};
 const LOG_BYTES_MAX: usize = 16 << 10;
 
 /// The end of the text that a handler has logged.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct JobLog {
     bytes: VecDeque<u8>,
     is_truncated: bool,

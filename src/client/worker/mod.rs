@@ -10,6 +10,7 @@ mod json;
 pub(super) mod panic_trace;
 mod redaction;
 mod returns;
+mod secret;
 pub(crate) mod test_attempt;
 
 use std::collections::BTreeMap;
@@ -33,9 +34,10 @@ use crate::client::worker::executor::{Attempt, Spawner};
 use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
-    Ask, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
+    Ask, Interruption, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
 };
 use crate::jobs::job::{Assignment, Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::lease::ProcessSecret;
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::Reply;
@@ -53,9 +55,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A worker that runs a Rust handler for each job. Configure it, then call [`Worker::run`].
 ///
 /// The worker keeps running through leader changes and node restarts. It resends each report until
-/// the cluster acknowledges the report. If no heartbeat is acknowledged for 3 s, the cluster
-/// reassigns the worker's jobs. The worker abandons the jobs before they are reassigned, and then
-/// registers again.
+/// the cluster acknowledges the report. If no heartbeat is acknowledged for the length of a job's
+/// [`Lease`](crate::Lease), the cluster reassigns the job. The worker abandons the job before it is
+/// reassigned, and never starts a job while an earlier handler for that job is still running.
 ///
 /// Every job runs at least once, and exactly one result is recorded. See [`Context::fence`].
 pub struct Worker {
@@ -271,6 +273,7 @@ impl Worker {
             source: Source::LongPoll,
             runs: Runs::Handlers,
             timing: self.timing,
+            process: ProcessSecret::random(),
         };
         let first = Incarnation::first(clock::wall(), fastrand::u64(..));
         let protocol = WorkerProtocol::new(profile, first, fastrand::u64(..));
@@ -350,8 +353,9 @@ impl WorkerLoop {
         // creating a timer for each step.
         let (mut timer, mut timer_at) = (Fuse::terminated(), Moment::NEVER);
         loop {
-            self.lease.set(protocol.lease().unwrap_or_default());
-            for (fence, _) in self.abandoned.extract_if(.., |_, remnant| remnant.is_gone()) {
+            self.lease.set(protocol.lease_end());
+            for (fence, remnant) in self.abandoned.extract_if(.., |_, remnant| remnant.is_gone()) {
+                protocol.logged(fence, remnant.log());
                 protocol.stopped(fence);
             }
             for order in protocol.step(clock::now()) {
@@ -364,7 +368,10 @@ impl WorkerLoop {
                         );
                     }
                     Order::Start(assignment) => self.start(assignment),
-                    Order::Abandon(fence, why) => self.abandon(fence, why),
+                    Order::Prolong(fence, lease_ms) => {
+                        self.running.get(&fence).inspect(|it| it.hold.prolong(lease_ms));
+                    }
+                    Order::Abandon(fence, why) => self.abandon(fence, why, &mut protocol),
                 }
             }
             if let Some(report) = protocol.ended_with() {
@@ -389,8 +396,12 @@ impl WorkerLoop {
                         match self.running.remove(&fence) {
                             // The handler detected that the lease had expired, and may have
                             // returned early.
-                            Some(running) if running.hold.is_let_go() => protocol.gave_back(fence),
-                            Some(_) | None => protocol.ended_then(fence, verdict, step, now),
+                            Some(running) if running.hold.is_let_go() => {
+                                let log = running.hold.remnant().log();
+                                protocol.interrupted(fence, Interruption::LeaseExpired, Some(log));
+                            }
+                            Some(_) => protocol.ended_then(fence, verdict, step, now),
+                            None => {}
                         }
                         next = endings.next().now_or_never().flatten();
                     }
@@ -418,10 +429,13 @@ impl WorkerLoop {
         }
     }
 
-    fn abandon(&mut self, fence: Fence, why: Abandoned) {
+    fn abandon(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
         if let Some(running) = self.running.remove(&fence) {
             running.hold.let_go(why);
-            self.abandoned.insert(fence, running.hold.remnant());
+            let remnant = running.hold.remnant();
+            // The handler may not stop before the attempt is reported.
+            protocol.logged(fence, remnant.log());
+            self.abandoned.insert(fence, remnant);
         }
     }
 
@@ -435,13 +449,16 @@ impl WorkerLoop {
             self.wake.clone(),
         );
         let (handling, abort) = abortable(run(&self.handlers, context.clone(), assignment));
-        let ended = self.ended.clone();
+        let (ended, mut wake) = (self.ended.clone(), self.wake.clone());
         self.running.insert(fence, Running { abort, hold });
         let attempt = async move {
-            if let Ok(verdict) = handling.await {
-                let _nobody_asks = ended.unbounded_send((fence, verdict)).is_err();
-            }
+            let handled = handling.await;
             drop(context);
+            let _nobody_asks = match handled {
+                Ok(verdict) => ended.unbounded_send((fence, verdict)).is_err(),
+                // The worker waits for an abandoned handler to stop.
+                Err(_aborted) => wake.try_send(()).is_err(),
+            };
         };
         let _worker_was_dropped = self.started.unbounded_send(attempt.boxed()).is_err();
     }

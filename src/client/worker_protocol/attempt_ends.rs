@@ -1,29 +1,58 @@
-//! How attempts end: with a verdict, by timeout, by withdrawal or by release.
+//! How attempts end: with a verdict, by timeout, by withdrawal or by interruption.
 
 use std::time::Duration;
 
-use crate::client::clock;
-use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker::context::Abandoned;
-use crate::client::worker_protocol::backoff::Backoff;
-use crate::client::worker_protocol::lease::is_over;
-use crate::client::worker_protocol::{Ask, CALL_TIME, Order, Running, Runs, WorkerProtocol};
-use crate::jobs::command::{Release, StatusUpdate};
+use crate::client::worker_protocol::{Attempt, Interruption, Order, Running, Runs, WorkerProtocol};
+use crate::jobs::command::StatusUpdate;
+use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::{AttemptReport, NextStep};
-use crate::jobs::queue_rules::in_words;
-use crate::types::{Fence, JobId};
-use crate::wire::message::{Reply, Request};
-use crate::wire::request::RELEASE_JOBS_MAX;
+use crate::types::{Fence, Incarnation};
 
 /// Maximum wait for abandoned commands to exit before their jobs may be reassigned. A command that
 /// is still alive after this time continues to occupy its slot.
 const ENDING_TIME: Duration = Duration::from_secs(8);
 
-/// The worker tracks at most this many withdrawn attempts until they stop. The leader expires any
+/// The time between the end of a worker's lease and the reassignment of its jobs. A worker that
+/// must not delay the cluster waits this long for an attempt to stop.
+const STOP_TIME: Duration = Duration::from_millis(500);
+
+/// The worker tracks at most this many abandoned handlers until they stop. The leader expires any
 /// untracked attempts.
-const STOPPING_MAX: usize = 4096;
+const ENDING_HANDLERS_MAX: usize = 4096;
+
+/// An attempt that the worker has abandoned, and that has not stopped yet.
+#[derive(Debug)]
+pub(super) struct Ending {
+    pub(super) attempt: Attempt,
+    why: Interruption,
+    /// The incarnation that abandoned the attempt.
+    abandoned_by: Incarnation,
+    /// When a command is killed at the latest. A handler cannot be killed, so the worker reports
+    /// the attempt at this time instead. `None` for a cancelled attempt, until its lease expires.
+    pub(super) kill_at: Option<Moment>,
+    /// The handler's log, in an otherwise empty verdict.
+    log: Option<Verdict>,
+    /// The handler has outlived `kill_at`. It now only blocks other attempts of its job.
+    pub(super) is_reported: bool,
+    /// `ends_wait` applies to this command.
+    pub(super) is_awaited: bool,
+}
+
+impl Ending {
+    /// Returns whether the cluster has taken the attempt away, and only waits for it to stop.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        matches!(self.why, Interruption::Cancelled | Interruption::Withdrawn)
+    }
+
+    /// Returns when to report a handler that has not stopped. The report of a withdrawn attempt
+    /// confirms its stop, and so has no deadline.
+    pub(super) fn report_at(&self) -> Option<Moment> {
+        self.kill_at.filter(|_| !self.is_reported && !self.is_withdrawn())
+    }
+}
 
 impl WorkerProtocol {
     /// Records that an attempt finished with a verdict.
@@ -40,58 +69,123 @@ impl WorkerProtocol {
         next: NextStep,
         now: Moment,
     ) {
-        self.stopped(fence);
+        if self.profile.runs == Runs::Handlers && self.ending.contains_key(&fence) {
+            return self.stopped(fence);
+        }
         // A command may have completed just before it was abandoned. Report the result anyway. If
         // the fencing token is still current, the report saves the job from running again.
-        let given_up = self.ending.remove(&fence).flatten().filter(|_| verdict.completed);
-        let Some(job) = self.running.remove(&fence).map(|it| it.job).or(given_up) else { return };
+        let is_void =
+            |it: &Ending| !verdict.completed || (it.is_withdrawn() && !self.supports_leases);
+        if self.ending.get(&fence).is_some_and(is_void) {
+            return self.finish_ending(fence, Some(verdict));
+        }
         if let Some(report) = self.notes.last_word(fence, now) {
             self.call_progress(report);
         }
-        self.outbox.push_back(AttemptReport::new(StatusUpdate { job, fence, verdict }, next));
+        if let Some(attempt) = self.remove(fence) {
+            self.queue_report(fence, &attempt, verdict, next);
+        }
     }
 
-    /// Records that an attempt ended without a verdict. The job is requeued, and the attempt does
-    /// not count as a failure.
-    pub(crate) fn gave_back(&mut self, fence: Fence) {
-        self.stopped(fence);
-        self.ending.remove(&fence);
-        if let Some(Running { job, .. }) = self.running.remove(&fence) {
-            self.abandoned += 1;
-            self.notes.forget(fence);
-            self.session.released.push((job, fence));
+    /// Records that an attempt has stopped without a result. The job is requeued, and the attempt
+    /// does not count as a failure. `why` applies unless the worker had abandoned the attempt.
+    pub(crate) fn interrupted(&mut self, fence: Fence, why: Interruption, output: Option<Verdict>) {
+        if self.ending.contains_key(&fence) {
+            return self.finish_ending(fence, output);
         }
+        let Some(attempt) = self.remove(fence) else { return };
+        self.abandoned += 1;
+        if self.supports_leases {
+            self.report_interruption(fence, &attempt, why, output);
+        } else {
+            self.session.released.push((attempt.job, fence));
+        }
+    }
+
+    /// Records an abandoned handler's log, for the attempt's report.
+    pub(crate) fn logged(&mut self, fence: Fence, log: Verdict) {
+        if let Some(ending) = self.ending.get_mut(&fence) {
+            ending.log = Some(log);
+        }
+    }
+
+    /// Records that an abandoned handler has stopped.
+    pub(crate) fn stopped(&mut self, fence: Fence) {
+        self.finish_ending(fence, None);
+    }
+
+    fn finish_ending(&mut self, fence: Fence, output: Option<Verdict>) {
+        self.report_ending(fence, output);
+        if self.ending.contains_key(&fence) {
+            self.remove(fence);
+        }
+    }
+
+    /// Tells the cluster that an abandoned attempt is over, unless the worker has already done so.
+    fn report_ending(&mut self, fence: Fence, output: Option<Verdict>) {
+        let Some(ending) = self.ending.get_mut(&fence).filter(|it| !it.is_reported) else { return };
+        ending.is_reported = true;
+        let (attempt, why, output) = (ending.attempt, ending.why, output.or(ending.log.take()));
+        let needs_confirmation = ending.is_withdrawn() && ending.abandoned_by == self.incarnation;
+        if self.supports_leases || matches!(why, Interruption::TimedOut(_)) {
+            self.report_interruption(fence, &attempt, why, output);
+        } else if needs_confirmation {
+            // The release confirms the stop, so that the leader can unblock waiting jobs. The end
+            // of the incarnation releases all other jobs.
+            self.session.released.push((attempt.job, fence));
+        }
+    }
+
+    fn report_interruption(
+        &mut self,
+        fence: Fence,
+        attempt: &Attempt,
+        why: Interruption,
+        output: Option<Verdict>,
+    ) {
+        let output = output.unwrap_or_else(|| Verdict::failed(String::new()));
+        let verdict =
+            Verdict { completed: false, error: Some(why.error(attempt.lease_ms)), ..output };
+        let is_failure = matches!(why, Interruption::TimedOut(_));
+        let next = if is_failure { NextStep::Usual } else { NextStep::Interrupted };
+        self.queue_report(fence, attempt, verdict, next);
+    }
+
+    pub(super) fn queue_report(
+        &mut self,
+        fence: Fence,
+        attempt: &Attempt,
+        verdict: Verdict,
+        next: NextStep,
+    ) {
+        self.leased_reports.extend(attempt.overtime().map(|overtime| (fence, overtime)));
+        let report = AttemptReport::new(StatusUpdate { job: attempt.job, fence, verdict }, next);
+        let queue = if is_return(&report) { &mut self.returns } else { &mut self.outbox };
+        queue.push_back(report);
+    }
+
+    /// Forgets a running or ending attempt.
+    pub(super) fn remove(&mut self, fence: Fence) -> Option<Attempt> {
+        let running = self.running.remove(&fence).map(|it| it.attempt);
+        let attempt = running.or_else(|| self.ending.remove(&fence).map(|it| it.attempt))?;
+        self.notes.forget(fence);
+        self.jobs.remove(&attempt.job);
+        Some(attempt)
     }
 
     /// Handles a job that the cluster has withdrawn. If the attempt has already finished, the
     /// worker still reports the result, and the leader rejects the report.
-    pub(crate) fn withdraw(&mut self, fence: Fence, why: Abandoned) {
-        if let Some(at) = self.session.waiting.iter().position(|waiting| waiting.fence == fence) {
-            self.session.released.extend(self.session.waiting.remove(at).map(|it| (it.id, fence)));
-        }
-        if let Some(Running { job, .. }) = self.running.remove(&fence) {
-            self.notes.forget(fence);
-            self.abandon(fence, None, why);
-            if self.session.stopping.len() == STOPPING_MAX {
-                self.session.stopping.pop_first();
-            }
-            self.session.stopping.insert(fence, job);
-        }
-    }
-
-    /// Records that an attempt has fully stopped. If the attempt was withdrawn, the worker releases
-    /// it. The release confirms the stop, so that the leader can unblock waiting jobs. If the
-    /// attempt timed out, the worker now reports the timeout.
-    pub(crate) fn stopped(&mut self, fence: Fence) {
-        let job = self.session.stopping.remove(&fence);
-        self.session.released.extend(job.map(|job| (job, fence)));
-        if let Some(Running { job, times_out: Some((_, timeout)), has_timed_out: true, .. }) =
-            self.running.get(&fence).copied()
+    pub(crate) fn withdraw(&mut self, fence: Fence, why: Abandoned, now: Moment) {
+        if let Some(at) = self.session.waiting.iter().position(|it| it.assignment.fence == fence)
+            && let Some(waiting) = self.session.waiting.remove(at)
         {
-            self.running.remove(&fence);
-            let error = format!("timed out after {}", in_words(clock::whole_ms(timeout)));
-            self.outbox
-                .push_back(StatusUpdate { job, fence, verdict: Verdict::failed(error) }.into());
+            self.return_waiting(&waiting.assignment, "the cluster took it from its worker");
+        }
+        match why {
+            Abandoned::Cancelled => self.abandon(fence, Interruption::Cancelled, None),
+            Abandoned::TakenAway | Abandoned::TimedOut => {
+                self.abandon(fence, Interruption::Withdrawn, Some(now));
+            }
         }
     }
 
@@ -99,75 +193,120 @@ impl WorkerProtocol {
     /// queue slot, unique key and dependents. The report therefore waits until the handler stops or
     /// `kill_after` elapses.
     pub(super) fn time_out(&mut self, now: Moment) {
-        let is_due = |running: &Running| running.times_out.is_some_and(|(at, _)| at <= now);
-        let due: Vec<_> = self.running.extract_if(.., |_, running| is_due(running)).collect();
-        for (fence, mut running) in due {
-            if !running.has_timed_out {
-                self.orders.push(Order::Abandon(fence, Abandoned::TimedOut));
-                if let Some(report) = self.notes.last_word(fence, now) {
-                    self.call_progress(report);
-                }
-                running.has_timed_out = true;
-                running.times_out =
-                    running.times_out.map(|(at, timeout)| (at.after(running.kill_after), timeout));
+        let due = self.running.iter().filter_map(|(fence, Running { attempt, times_out, .. })| {
+            let (at, timeout) = times_out.filter(|(at, _)| *at <= now)?;
+            let kill_after_ms = attempt.kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT);
+            Some((*fence, timeout, at.after(Duration::from_millis(kill_after_ms))))
+        });
+        for (fence, timeout, kill_at) in due.collect::<Vec<_>>() {
+            let progress = self.notes.last_word(fence, now);
+            self.abandon(fence, Interruption::TimedOut(timeout), Some(kill_at));
+            progress.into_iter().for_each(|report| self.call_progress(report));
+        }
+    }
+
+    /// Reports the abandoned handlers that have not stopped in time.
+    pub(super) fn report_overdue_handlers(&mut self, now: Moment) {
+        if self.profile.runs == Runs::Handlers {
+            let due =
+                self.ending.iter().filter(|(_, it)| it.report_at().is_some_and(|at| at <= now));
+            let due: Vec<Fence> = due.map(|(fence, _)| *fence).collect();
+            due.into_iter().for_each(|fence| self.report_ending(fence, None));
+        }
+    }
+
+    /// Stops the attempts at once, because their incarnation is about to end. If the worker's lease
+    /// has expired, the leased attempts continue.
+    pub(super) fn abandon_all(&mut self, why: Interruption, now: Moment) {
+        let is_spared = |it: &Attempt| why == Interruption::LeaseExpired && it.overtime().is_some();
+        let running = self.running.iter().map(|(fence, it)| (fence, &it.attempt));
+        let ending = self.ending.iter().filter(|(_, it)| !it.is_awaited && !it.is_reported);
+        let all = running.chain(ending.map(|(fence, it)| (fence, &it.attempt)));
+        let fences: Vec<Fence> =
+            all.filter(|(_, it)| !is_spared(it)).map(|(fence, _)| *fence).collect();
+        for fence in fences {
+            match self.profile.runs {
+                Runs::Commands => self.kill_command(fence, why, now),
+                Runs::Handlers => self.drop_handler(fence, why, now),
             }
-            self.running.insert(fence, running);
-            if is_due(&running) {
-                self.stopped(fence);
+        }
+    }
+
+    /// Kills a command, and delays the end of the incarnation until the command has exited. The
+    /// leader then assumes that even the cancelled commands have stopped.
+    fn kill_command(&mut self, fence: Fence, why: Interruption, now: Moment) {
+        self.abandon(fence, why, Some(now));
+        self.ending.entry(fence).and_modify(|ending| ending.is_awaited = true);
+        // Leased attempts need the next registration, which keeps the dying commands too.
+        let is_urgent = why == Interruption::LeaseExpired && self.runs_leased_attempt();
+        self.ends_wait = Some(now.after(if is_urgent { STOP_TIME } else { ENDING_TIME }));
+    }
+
+    fn drop_handler(&mut self, fence: Fence, why: Interruption, now: Moment) {
+        match self.ending.get(&fence).map(|ending| ending.why) {
+            // A timed-out attempt counts as a failure, so its job must not simply be requeued.
+            Some(Interruption::TimedOut(_)) => self.report_ending(fence, None),
+            Some(_) | None => self.abandon(fence, why, Some(now.after(STOP_TIME))),
+        }
+    }
+
+    /// Tells the driver to stop an attempt. For an attempt that is already stopping, only an
+    /// earlier `kill_at` has an effect.
+    pub(super) fn abandon(&mut self, fence: Fence, why: Interruption, kill_at: Option<Moment>) {
+        if let Some(Running { attempt, .. }) = self.running.remove(&fence) {
+            self.abandoned += u64::from(!matches!(why, Interruption::TimedOut(_)));
+            self.notes.forget(fence);
+            self.make_room_for_ending();
+            let ending = Ending {
+                attempt,
+                why,
+                abandoned_by: self.incarnation,
+                kill_at,
+                log: None,
+                is_reported: false,
+                is_awaited: false,
+            };
+            self.ending.insert(fence, ending);
+            self.orders.push(Order::Abandon(fence, why.abandoned()));
+        } else if let Some((ending, kill_at)) = self.ending.get_mut(&fence).zip(kill_at)
+            && ending.kill_at.is_none_or(|before| kill_at < before)
+        {
+            ending.kill_at = Some(kill_at);
+            if self.profile.runs == Runs::Commands {
+                self.orders.push(Order::Abandon(fence, why.abandoned()));
             }
         }
     }
 
-    /// Abandons all running attempts. Their jobs are released later, when the incarnation ends.
-    pub(super) fn abandon_all(&mut self, now: Moment) {
-        // A timed-out attempt counts as a failure, so its job must not simply be requeued.
-        let timed_out = self.running.iter().filter(|(_, running)| running.has_timed_out);
-        for fence in timed_out.map(|(fence, _)| *fence).collect::<Vec<_>>() {
-            self.stopped(fence);
+    fn make_room_for_ending(&mut self) {
+        if self.profile.runs == Runs::Handlers
+            && self.ending.len() >= ENDING_HANDLERS_MAX
+            && let Some(oldest) = self.ending.keys().next().copied()
+        {
+            if self.ending.get(&oldest).is_some_and(|it| !it.is_withdrawn()) {
+                self.report_ending(oldest, None);
+            }
+            self.remove(oldest);
         }
-        for (fence, Running { job, .. }) in std::mem::take(&mut self.running) {
-            self.abandon(fence, Some(job), Abandoned::TakenAway);
-            self.ends_wait = (!self.ending.is_empty()).then(|| now.after(ENDING_TIME));
-        }
-        // When the incarnation ends, the leader assumes that the cancelled commands have stopped.
-        if !std::mem::take(&mut self.session.stopping).is_empty() && !self.ending.is_empty() {
-            self.ends_wait = Some(now.after(ENDING_TIME));
-        }
-        self.notes.clear();
     }
 
-    fn abandon(&mut self, fence: Fence, job: Option<JobId>, why: Abandoned) {
-        self.abandoned += 1;
-        if self.profile.runs == Runs::Commands {
-            self.ending.insert(fence, job);
-        }
-        self.orders.push(Order::Abandon(fence, why));
+    /// Returns whether an abandoned attempt delays a shutdown. Once the shutdown `is_late`, only a
+    /// handler that is about to be reported does.
+    pub(super) fn awaits_ending(&self, is_late: bool) -> bool {
+        self.ending.values().any(|ending| match self.profile.runs {
+            Runs::Commands => !is_late,
+            Runs::Handlers if ending.is_withdrawn() => {
+                !is_late && ending.abandoned_by == self.incarnation
+            }
+            Runs::Handlers => {
+                let is_timeout = matches!(ending.why, Interruption::TimedOut(_));
+                !ending.is_reported && (self.supports_leases || is_timeout)
+            }
+        })
     }
+}
 
-    /// Releases jobs that have no verdict. A draining worker first waits until the leader has
-    /// acknowledged the drain. Otherwise the leader would keep reassigning the same jobs to this
-    /// worker.
-    pub(super) fn give_back(&mut self, now: Moment) {
-        let may = self.is_registered() && (self.session.known_draining || !self.refuses_jobs());
-        let is_needed = !self.session.released.is_empty() && !self.leaving.in_flight;
-        if !may || !is_needed || !self.session.giving_back.begin(now) {
-            return;
-        }
-        let jobs: Vec<_> = self.session.released.iter().take(RELEASE_JOBS_MAX).copied().collect();
-        let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
-        let ask = Ask::GiveBack { incarnation, count: jobs.len() };
-        let release = Release { worker, incarnation, jobs, leaving: false };
-        self.call(ask, Request::ReleaseJobs(release), CALL_TIME);
-    }
-
-    /// Handles the response to a release of the first `count` jobs.
-    pub(super) fn took_back(&mut self, count: usize, answer: Result<Reply, Error>, now: Moment) {
-        // After a permanent rejection, drop the jobs. The next heartbeat shows the leader that the
-        // worker no longer has them.
-        if answer.is_err_and(|error| !is_over(&error) && !self.is_final(&error)) {
-            return self.session.giving_back.failed(now, &mut self.rng);
-        }
-        self.session.released.drain(..count);
-        self.session.giving_back = Backoff::default();
-    }
+/// Returns whether a report returns its job to the queue, instead of giving a result.
+pub(super) fn is_return(report: &AttemptReport) -> bool {
+    matches!(report.next, NextStep::Interrupted | NextStep::Unstarted)
 }

@@ -6,9 +6,8 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{
-    Ask, CALL_TIME, Order, Running, Runs, Source, WorkerProtocol,
+    Ask, Attempt, CALL_TIME, Order, Running, Runs, Source, Waiting, WorkerProtocol,
 };
-use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::job::Assignment;
 use crate::wire::message::{RESERVE_JOBS_MAX, Reply, Request};
 
@@ -17,6 +16,9 @@ const RESERVE_MS: u64 = 20_000;
 
 /// Pause after an empty response, to avoid a busy loop.
 const RESERVE_PAUSE: Duration = Duration::from_millis(20);
+
+/// How long a job waits for its earlier attempt in this process to stop.
+const OVERLAP_WAIT: Duration = Duration::from_secs(10);
 
 impl WorkerProtocol {
     /// Keeps a long poll open while the worker has room for more jobs. Applies only to
@@ -69,9 +71,9 @@ impl WorkerProtocol {
         }
         // A long poll returns no more jobs than requested, but the replica has no such limit.
         if self.profile.source == Source::LongPoll || self.session.waiting.len() < self.slots() {
-            self.session.waiting.push_back(assignment);
+            self.session.waiting.push_back(Waiting { assignment, returns_at: None });
         } else {
-            self.session.released.push((assignment.id, assignment.fence));
+            self.return_waiting(&assignment, "its worker had no free slot");
         }
     }
 
@@ -83,27 +85,47 @@ impl WorkerProtocol {
     /// Starts waiting jobs in the free slots, or releases them if the worker is not starting jobs.
     pub(super) fn start(&mut self, now: Moment) {
         if self.refuses_jobs() {
-            let waiting = self.session.waiting.drain(..);
-            return self.session.released.extend(waiting.map(|it| (it.id, it.fence)));
+            return self.return_all_waiting("its worker was not accepting jobs");
         }
         if self.lease().is_none() {
             return;
         }
-        let count = self.free_slots().min(self.session.waiting.len());
-        for assignment in self.session.waiting.drain(..count) {
-            let timeout = assignment.timeout_ms.filter(|_| self.profile.runs == Runs::Handlers);
-            let timeout = timeout.map(Duration::from_millis);
-            let times_out = timeout.map(|timeout| (now.after(timeout), timeout));
-            let kill_after_ms = assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms);
-            let running = Running {
-                job: assignment.id,
-                times_out,
-                extension: Duration::ZERO,
-                kill_after: Duration::from_millis(kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT)),
-                has_timed_out: false,
+        let mut index = 0;
+        while let Some(waiting) = self.session.waiting.get_mut(index) {
+            let is_blocked = self.jobs.contains(&waiting.assignment.id);
+            let is_due = match is_blocked {
+                true => *waiting.returns_at.get_or_insert(now.after(OVERLAP_WAIT)) <= now,
+                false => self.free_slots() > 0,
             };
-            self.running.insert(assignment.fence, running);
-            self.orders.push(Order::Start(assignment));
+            match is_due.then(|| self.session.waiting.remove(index)).flatten() {
+                Some(Waiting { assignment, .. }) if is_blocked => {
+                    let attempt = Attempt::of(&assignment, self.incarnation);
+                    let why = "an earlier attempt was still running on its worker";
+                    log::warn!("returning job {}: {why}", assignment.id);
+                    self.report_unstarted(assignment.fence, &attempt, why);
+                }
+                Some(Waiting { assignment, .. }) => self.start_one(assignment, now),
+                None => index += 1,
+            }
+        }
+    }
+
+    fn start_one(&mut self, assignment: Assignment, now: Moment) {
+        let timeout = assignment.timeout_ms.filter(|_| self.profile.runs == Runs::Handlers);
+        let timeout = timeout.map(Duration::from_millis);
+        let running = Running {
+            attempt: Attempt::of(&assignment, self.incarnation),
+            times_out: timeout.map(|timeout| (now.after(timeout), timeout)),
+            extension: Duration::ZERO,
+        };
+        self.jobs.insert(assignment.id);
+        self.running.insert(assignment.fence, running);
+        self.orders.push(Order::Start(assignment));
+    }
+
+    pub(super) fn return_all_waiting(&mut self, why: &str) {
+        for waiting in std::mem::take(&mut self.session.waiting) {
+            self.return_waiting(&waiting.assignment, why);
         }
     }
 
@@ -112,6 +134,7 @@ impl WorkerProtocol {
     }
 
     fn free_slots(&self) -> usize {
-        self.slots().saturating_sub(self.running.len() + self.ending.len())
+        let ending = if self.profile.runs == Runs::Commands { self.ending.len() } else { 0 };
+        self.slots().saturating_sub(self.running.len() + ending)
     }
 }

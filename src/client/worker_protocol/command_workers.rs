@@ -2,9 +2,11 @@
 //! previous process.
 
 use crate::client::moment::Moment;
+use crate::client::worker_protocol::attempt_ends::is_return;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{Stop, StopReason, WorkerProtocol};
 use crate::jobs::command::StatusUpdate;
+use crate::jobs::next_step::AttemptReport;
 use crate::types::{Fence, Incarnation};
 
 impl WorkerProtocol {
@@ -12,15 +14,30 @@ impl WorkerProtocol {
         self.incarnation
     }
 
-    /// Returns the fencing tokens of waiting and running jobs.
-    pub(crate) fn fences(&self) -> impl Iterator<Item = Fence> {
-        self.session.waiting.iter().map(|it| it.fence).chain(self.running.keys().copied())
+    /// Returns the fencing tokens of waiting and running jobs, except those that this incarnation
+    /// has adopted.
+    pub(crate) fn received_fences(&self) -> impl Iterator<Item = Fence> {
+        let own = self.running.iter().filter(|(_, it)| it.attempt.received_by == self.incarnation);
+        let waiting = self.session.waiting.iter().map(|it| it.assignment.fence);
+        waiting.chain(own.map(|(fence, _)| *fence))
     }
 
-    /// Returns the fencing token of the job that gets the next free slot. Other waiting jobs have
-    /// higher tokens.
+    /// Returns when an abandoned command must be killed at the latest, if it has such a deadline.
+    pub(crate) fn kill_at(&self, fence: Fence) -> Option<Moment> {
+        self.ending.get(&fence)?.kill_at
+    }
+
+    /// Records that a command never started. `why` completes "it was not started".
+    pub(crate) fn unstarted(&mut self, fence: Fence, why: &str) {
+        self.abandoned += u64::from(self.running.contains_key(&fence));
+        if let Some(attempt) = self.remove(fence) {
+            self.return_unstarted(fence, &attempt, why);
+        }
+    }
+
+    /// Returns the lowest fencing token among the jobs that are waiting for a slot.
     pub(crate) fn first_waiting(&self) -> Option<Fence> {
-        self.session.waiting.front().map(|it| it.fence)
+        self.session.waiting.front().map(|it| it.assignment.fence)
     }
 
     /// Pauses or resumes job starts. A paused worker reports that it is draining, and releases any
@@ -48,22 +65,29 @@ impl WorkerProtocol {
     /// so the attempt counts as a failure. This prevents a crash loop. The driver reports all other
     /// commands before the next step.
     pub(crate) fn crashed(&mut self, fence: Fence) {
-        self.ending.remove(&fence);
-        if self.running.remove(&fence).is_some() {
+        if self.running.contains_key(&fence) {
             self.abandoned += 1;
             self.session.has_crashed = true;
+            // A leased command can crash its guard between two incarnations.
+            self.gave_up = None;
         }
+        self.remove(fence);
     }
 
     /// Returns the results that no leader has acknowledged.
     pub(crate) fn unreported(&self) -> Vec<StatusUpdate> {
-        self.reported.iter().chain(&self.outbox).map(|report| report.update.clone()).collect()
+        self.pending_reports().filter(|it| !is_return(it)).map(|it| it.update.clone()).collect()
+    }
+
+    /// Returns the reports of interrupted and unstarted attempts that no leader has acknowledged.
+    pub(crate) fn unreturned(&self) -> Vec<AttemptReport> {
+        self.pending_reports().filter(|report| is_return(report)).cloned().collect()
     }
 
     /// Takes over unsent reports and incarnations from the previous process. Before registering,
     /// the worker sends the reports and deregisters the old incarnations.
-    pub(crate) fn inherit(&mut self, leavers: Vec<Incarnation>, reports: Vec<StatusUpdate>) {
+    pub(crate) fn inherit(&mut self, leavers: Vec<Incarnation>, reports: Vec<AttemptReport>) {
         self.leavers = leavers;
-        self.outbox = reports.into_iter().map(Into::into).collect();
+        self.outbox = reports.into();
     }
 }

@@ -9,10 +9,11 @@ use crate::client::moment::Moment;
 use crate::client::worker::context::Abandoned;
 use crate::client::worker_protocol::backoff::{Backoff, PAUSE_MAX, backoff};
 use crate::client::worker_protocol::{
-    Ask, CALL_TIME, RegistrationState, Session, Source, StopReason, WorkerProtocol,
+    Ask, CALL_TIME, Interruption, RegistrationState, Session, Source, StopReason, WorkerProtocol,
 };
 use crate::jobs::command::Registration;
 use crate::jobs::intake::Intake;
+use crate::jobs::lease::Process;
 use crate::types::{Fence, Incarnation, JobId};
 use crate::wire::message::{Code, HELD_MAX, Reply, Request, Withdrawn};
 
@@ -64,21 +65,33 @@ impl WorkerProtocol {
             return;
         }
         let ask = Ask::Register { incarnation: self.incarnation, sent: now };
-        let request = Request::RegisterWorker(Registration {
+        let registration = Registration {
             worker: self.profile.worker.clone(),
             incarnation: self.incarnation,
             slots: self.profile.slots,
             serves: self.profile.serves.clone(),
             tags: self.profile.tags.clone(),
             gave_up: self.gave_up,
-        });
+        };
+        let request = match self.profile.process {
+            Some(secret) => {
+                Request::RegisterProcess(registration, Process { secret, kept: self.kept() })
+            }
+            None => Request::RegisterWorker(registration),
+        };
         self.call(ask, request, CALL_TIME);
     }
 
     pub(super) fn registered(&mut self, sent: Moment, answer: Result<Reply, Error>, now: Moment) {
         match answer {
-            Ok(_) => {
+            Ok(reply) => {
                 log::info!("worker {} is registered as {}", self.profile.worker, self.incarnation);
+                self.expire_leases(now);
+                if let Reply::ProcessRegistered { withdrawn } = reply {
+                    self.adopt(withdrawn, now);
+                } else {
+                    self.adopt_nothing(now);
+                }
                 self.has_lived = true;
                 self.denied_at = None;
                 self.gave_up = None;
@@ -87,7 +100,9 @@ impl WorkerProtocol {
                 self.session.heartbeat_due = sent.after(self.profile.timing.heartbeat);
                 // A registration counts as a heartbeat, but only if the response arrives before the
                 // next heartbeat is due.
-                self.session.acknowledged = (now < self.session.heartbeat_due).then_some(sent);
+                if now < self.session.heartbeat_due {
+                    self.renew(sent);
+                }
             }
             Err(error) if is_over(&error) => self.superseded(&error, now),
             Err(error) if self.has_lived && is_denied(&error) && !self.is_takeover_over(now) => {
@@ -96,6 +111,7 @@ impl WorkerProtocol {
             }
             Err(error) if self.is_final(&error) => {
                 log::error!("worker {} is stopping: {error}", self.profile.worker);
+                self.abandon_all(Interruption::WorkerStopped, now);
                 self.ends = Some(StopReason::Refused(error));
             }
             // A node holds back its worker's registration until the node is ready.
@@ -112,6 +128,12 @@ impl WorkerProtocol {
                 self.session.registering.failed(now, &mut self.rng);
             }
         }
+    }
+
+    /// Starts a lease at the send time of an acknowledged heartbeat or registration.
+    fn renew(&mut self, sent: Moment) {
+        self.session.acknowledged = Some(sent);
+        self.lease_end = self.lease_end.max(sent.after(self.profile.timing.lease));
     }
 
     fn is_takeover_over(&self, now: Moment) -> bool {
@@ -131,10 +153,9 @@ impl WorkerProtocol {
         self.session.said_draining = draining;
         self.session.known_draining &= draining;
         let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
-        let held = match self.profile.source {
-            Source::LongPoll => self.held(),
-            Source::Replica => Vec::new(),
-        };
+        // The replica announces withdrawals, but only a heartbeat lets leases grow.
+        let lists_jobs = self.profile.source == Source::LongPoll || self.supports_leases;
+        let held = if lists_jobs { self.held() } else { Vec::new() };
         let request = Request::Heartbeat { worker, incarnation, draining, held };
         let ask = Ask::Heartbeat { incarnation, sent: now, draining };
         self.call(ask, request, self.profile.timing.lease);
@@ -151,9 +172,9 @@ impl WorkerProtocol {
     fn held(&mut self) -> Vec<(JobId, Fence)> {
         let next = self.running.range((Bound::Excluded(self.session.held_to), Bound::Unbounded));
         let first = self.running.range(..=self.session.held_to);
-        let running = next.chain(first).map(|(fence, running)| (running.job, *fence));
+        let running = next.chain(first).map(|(fence, running)| (running.attempt.job, *fence));
         // Jobs that are waiting for a slot can be withdrawn too.
-        let waiting = self.session.waiting.iter().map(|waiting| (waiting.id, waiting.fence));
+        let waiting = self.session.waiting.iter().map(|it| (it.assignment.id, it.assignment.fence));
         let held: Vec<_> = waiting.chain(running).take(HELD_MAX).collect();
         self.session.held_to = held.last().map_or(Fence(0), |(_, fence)| *fence);
         held
@@ -167,21 +188,26 @@ impl WorkerProtocol {
         now: Moment,
     ) {
         self.session.heartbeats_in_flight = self.session.heartbeats_in_flight.saturating_sub(1);
-        match answer {
-            Ok(Reply::HeartbeatAck { intake, withdrawn, .. }) => {
-                self.short_lives = 0;
-                if self.session.acknowledged <= Some(sent) {
-                    self.session.acknowledged = Some(sent);
-                    self.session.known_draining = draining && self.session.said_draining;
-                    self.heed(intake);
-                }
-                for Withdrawn { fence, status } in withdrawn {
-                    self.withdraw(fence, Abandoned::by(status));
-                }
+        let (intake, withdrawn, leases) = match answer {
+            Ok(Reply::HeartbeatAck { intake, withdrawn, .. }) => (intake, withdrawn, Vec::new()),
+            Ok(Reply::LeasesRenewed { intake, withdrawn, leases, .. }) => {
+                (intake, withdrawn, leases)
             }
-            Err(error) if is_over(&error) => self.superseded(&error, now),
-            Ok(_) | Err(_) => self.beat_by(now.after(HEARTBEAT_RETRY)),
+            Err(error) if is_over(&error) => return self.superseded(&error, now),
+            Ok(_) | Err(_) => return self.beat_by(now.after(HEARTBEAT_RETRY)),
+        };
+        self.short_lives = 0;
+        // A late response must not revive an attempt whose time was up.
+        self.expire_leases(now);
+        if self.session.acknowledged <= Some(sent) {
+            self.renew(sent);
+            self.session.known_draining = draining && self.session.said_draining;
+            self.heed(intake);
         }
+        for Withdrawn { fence, status } in withdrawn {
+            self.withdraw(fence, Abandoned::by(status), now);
+        }
+        leases.into_iter().for_each(|lease| self.prolong(lease));
     }
 
     /// Applies an operator's setting for whether this worker accepts jobs.
@@ -204,22 +230,40 @@ impl WorkerProtocol {
         // If two live workers share a name, the older worker sees a higher incarnation and must
         // stop. If it registered again instead, the two workers would keep replacing each other.
         let has_rival = self.has_lived && named.is_some_and(|named| named > self.incarnation);
+        let why = match has_rival {
+            true => "a newer worker has the same name",
+            false => "the cluster has ended this incarnation",
+        };
+        let cause =
+            if has_rival { Interruption::WorkerReplaced } else { Interruption::LeaseExpired };
+        self.end_incarnation(why, cause, named, now);
         if has_rival && self.profile.source == Source::LongPoll {
-            self.give_up("a newer worker has the same name", named, now);
             self.ends = Some(StopReason::Superseded);
             return;
         }
-        self.give_up("the cluster has ended this incarnation", named, now);
         // Back off, because each registration adds a log entry.
         let pause = backoff(self.short_lives, PAUSE_MAX, &mut self.rng);
         self.short_lives = self.short_lives.saturating_add(1);
         self.session.registering = Backoff::at(now.after(pause));
     }
 
-    /// Abandons all running jobs, and chooses a new incarnation above `named`.
+    /// Abandons the attempts that are not leased, and chooses a new incarnation above `named`.
     pub(crate) fn give_up(&mut self, why: &str, named: Option<Incarnation>, now: Moment) {
-        log::warn!("worker {} abandoned {} jobs: {why}", self.profile.worker, self.running.len());
-        self.abandon_all(now);
+        self.end_incarnation(why, Interruption::LeaseExpired, named, now);
+    }
+
+    fn end_incarnation(
+        &mut self,
+        why: &str,
+        cause: Interruption,
+        named: Option<Incarnation>,
+        now: Moment,
+    ) {
+        let before = self.running.len();
+        self.abandon_all(cause, now);
+        let (worker, kept) = (&self.profile.worker, self.running.len());
+        let rest = if kept > 0 { format!("; {kept} leased jobs continue") } else { String::new() };
+        log::warn!("worker {worker} abandoned {} jobs: {why}{rest}", before - kept);
         // Remember only a registered incarnation. An unregistered incarnation had no jobs, and the
         // earlier incarnations have already lost their jobs.
         let is_in_order = self.is_registered() && !self.session.has_crashed;
@@ -231,13 +275,18 @@ impl WorkerProtocol {
     /// cause the crash, so that they do not lose an attempt.
     pub(super) fn finish_crash(&mut self) {
         let Session { has_crashed, known_draining, released, .. } = &self.session;
-        if *has_crashed && *known_draining && released.is_empty() {
+        if *has_crashed && *known_draining && released.is_empty() && !self.returns_wait() {
             assert!(self.running.is_empty(), "jobs are running after their guard died");
             self.next_incarnation(None);
+            // Only a registration ends leased attempts at once, so even a stopping worker sends it.
+            if self.supports_leases && self.stop.is_some() {
+                self.session.standing = RegistrationState::Uncertain;
+            }
         }
     }
 
     pub(super) fn next_incarnation(&mut self, named: Option<Incarnation>) {
+        self.return_all_waiting("its worker lost contact with the leader");
         self.incarnation = self.incarnation.next(named, self.rng.u64(..));
         self.session = Session::default();
     }

@@ -6,32 +6,41 @@
 //! orders from `WorkerProtocol::step` and reports the outcomes.
 
 mod attempt_ends;
+mod attempt_leases;
 mod attempt_starts;
 pub(crate) mod backoff;
 #[cfg(feature = "server")]
 mod command_workers;
+mod interruption;
 mod lease;
+mod overtime;
 mod progress_and_extensions;
 mod progress_throttle;
+mod releases;
 mod reporting;
 mod shutdown;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker::context::Abandoned;
+use crate::client::worker_protocol::attempt_ends::Ending;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::progress_throttle::ProgressThrottle;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::{Assignment, Serves};
+use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::AttemptReport;
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, JobId, WorkerId};
-use crate::wire::message::{Reply, Request};
+use crate::wire::message::{Code, Reply, Request};
+
+pub(crate) use interruption::Interruption;
+pub(crate) use overtime::Overtime;
 
 /// Timeout before a report or release is resent. A leader always responds sooner.
 const CALL_TIME: Duration = Duration::from_secs(6);
@@ -42,7 +51,8 @@ pub struct Timing {
     /// The interval between heartbeats.
     pub heartbeat: Duration,
     /// How long jobs may run after the last acknowledged heartbeat was *sent*. The cluster
-    /// reassigns the jobs half a second after that, which gives a busy host time to stop them.
+    /// reassigns the jobs half a second after that, which gives a busy host time to stop them. A
+    /// job with a longer lease of its own runs longer.
     pub lease: Duration,
 }
 
@@ -82,6 +92,8 @@ pub(crate) struct Profile {
     pub(crate) source: Source,
     pub(crate) runs: Runs,
     pub(crate) timing: Timing,
+    /// Without a secret, the worker gets no long leases.
+    pub(crate) process: Option<ProcessSecret>,
 }
 
 /// Identifies a call, to match its response.
@@ -102,9 +114,12 @@ pub(crate) enum Ask {
 pub(crate) enum Order {
     /// Make this call, and pass the result to `WorkerProtocol::heard`.
     Call { ask: Ask, request: Request, timeout: Duration },
-    /// Run this job, then call `WorkerProtocol::ended` or `WorkerProtocol::gave_back`.
+    /// Run this job, then call `WorkerProtocol::ended` or `WorkerProtocol::interrupted`.
     Start(Assignment),
-    /// Stop this attempt, because the worker no longer owns it.
+    /// This attempt's lease has grown to so many milliseconds.
+    Prolong(Fence, u64),
+    /// Stop this attempt, because the worker no longer owns it. Call `WorkerProtocol::stopped` once
+    /// a handler has stopped. For a command, the order is repeated if its time becomes shorter.
     Abandon(Fence, Abandoned),
 }
 
@@ -138,18 +153,43 @@ pub struct StopReport {
     pub abandoned: u64,
 }
 
+/// What the worker remembers of an assignment.
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    job: JobId,
+    received_by: Incarnation,
+    lease_ms: Option<u64>,
+    kill_after_ms: Option<u64>,
+    is_at_most_once: bool,
+}
+
+impl Attempt {
+    fn of(assignment: &Assignment, received_by: Incarnation) -> Self {
+        Self {
+            job: assignment.id,
+            received_by,
+            lease_ms: assignment.details().lease_ms,
+            kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
+            is_at_most_once: assignment.details().at_most_once,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Waiting {
+    assignment: Assignment,
+    /// Set if an earlier attempt of the job is still running here. The worker returns the job
+    /// unless that attempt stops by this time.
+    returns_at: Option<Moment>,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Running {
-    job: JobId,
+    attempt: Attempt,
     /// The deadline, and the timeout's length.
     times_out: Option<(Moment, Duration)>,
     /// How much the handler has added to the timeout.
     extension: Duration,
-    /// How long the handler may take to stop after the timeout.
-    kill_after: Duration,
-    /// The handler was notified of the timeout. `times_out` is then the deadline for reporting the
-    /// timeout.
-    has_timed_out: bool,
 }
 
 /// Whether the cluster has registered an incarnation, as far as the worker knows.
@@ -184,12 +224,7 @@ struct Session {
     /// The last job listed in a heartbeat.
     held_to: Fence,
     /// Received jobs that are waiting for a slot. There are always fewer than `2 * slots`.
-    waiting: VecDeque<Assignment>,
-    /// Withdrawn attempts that are still running here. The worker notifies the leader when an
-    /// attempt stops.
-    stopping: BTreeMap<Fence, JobId>,
-    /// Extensions of timeouts that the leader has not acknowledged.
-    extensions: BTreeMap<Fence, Extension>,
+    waiting: VecDeque<Waiting>,
     /// Jobs to release. The list includes withdrawn attempts that have stopped. Each entry occupied
     /// a slot.
     released: Vec<(JobId, Fence)>,
@@ -210,10 +245,11 @@ struct Stop {
 
 /// The worker's state.
 ///
-/// - `running` is empty while the worker has no lease.
-/// - Together, `running` and `ending` never have more entries than the worker has slots. The leader
-///   enforces the same limit. However, the leader frees a cancelled job's slot before the worker
-///   learns of the cancellation.
+/// - While the worker has no lease, `running` has only leased attempts.
+/// - Together, `running` and the commands in `ending` never outnumber the worker's slots. The
+///   leader enforces the same limit. However, the leader frees a cancelled job's slot before the
+///   worker learns of the cancellation.
+/// - A job has at most one attempt in `running` and `ending`.
 #[derive(Debug)]
 pub(crate) struct WorkerProtocol {
     profile: Profile,
@@ -233,15 +269,27 @@ pub(crate) struct WorkerProtocol {
     denied_at: Option<Moment>,
     /// The driver is temporarily unable to start jobs.
     is_paused: bool,
+    /// Whether the last registration showed that the cluster supports leases, and the reports that
+    /// return a job.
+    supports_leases: bool,
+    /// The end of the latest lease of any incarnation. A leased attempt's overtime starts here.
+    lease_end: Moment,
     running: BTreeMap<Fence, Running>,
-    /// Abandoned commands that have not exited. The job id is `None` if the job was withdrawn.
-    ending: BTreeMap<Fence, Option<JobId>>,
-    /// The jobs in `ending` must not be reassigned before this time. The worker delays any request
-    /// that could cause a reassignment.
+    ending: BTreeMap<Fence, Ending>,
+    /// The jobs of the attempts in `running` and `ending`.
+    jobs: BTreeSet<JobId>,
+    /// Extensions of timeouts that the leader has not acknowledged.
+    extensions: BTreeMap<Fence, Extension>,
+    /// The jobs of killed commands must not be reassigned before this time. The worker delays any
+    /// request that could cause a reassignment.
     ends_wait: Option<Moment>,
     /// Results to report. There is at most one result per slot, because a slot stays occupied until
     /// the leader acknowledges the result.
     outbox: VecDeque<AttemptReport>,
+    /// Reports of interrupted and unstarted attempts that must not be sent yet.
+    returns: VecDeque<AttemptReport>,
+    /// The leased attempts whose reports are unacknowledged.
+    leased_reports: BTreeMap<Fence, Overtime>,
     /// The results that are currently being reported.
     reported: Vec<AttemptReport>,
     reporting: Backoff,
@@ -271,10 +319,16 @@ impl WorkerProtocol {
             has_lived: false,
             denied_at: None,
             is_paused: false,
+            supports_leases: false,
+            lease_end: Moment(0),
             running: BTreeMap::new(),
             ending: BTreeMap::new(),
+            jobs: BTreeSet::new(),
+            extensions: BTreeMap::new(),
             ends_wait: None,
             outbox: VecDeque::new(),
+            returns: VecDeque::new(),
+            leased_reports: BTreeMap::new(),
             reported: Vec::new(),
             reporting: Backoff::default(),
             reports_put_off: 0,
@@ -295,11 +349,15 @@ impl WorkerProtocol {
         if self.ends.is_none() {
             // Check the lease first: a worker that was frozen must not start any job.
             self.check_lease(now);
-            self.ends_wait = self.ends_wait.filter(|end| !self.ending.is_empty() && now < *end);
+            self.expire_leases(now);
+            let is_awaited = || self.ending.values().any(|ending| ending.is_awaited);
+            self.ends_wait = self.ends_wait.filter(|end| now < *end && is_awaited());
             self.time_out(now);
+            self.report_overdue_handlers(now);
             self.start(now);
             self.finish_crash();
             self.send_progress(now);
+            self.forward_returns(now);
             self.report(now);
             self.stop_if_drained(now);
             match self.stop {
@@ -319,9 +377,13 @@ impl WorkerProtocol {
         let Session { registering, reserving, giving_back, heartbeat_due, .. } = &self.session;
         let calls = [registering, reserving, giving_back, &self.reporting, &self.leaving];
         let timeouts = self.running.values().map(|it| it.times_out.map(|(at, _)| at));
-        let others = [self.lease(), Some(*heartbeat_due), self.ends_wait, self.notes.wake_at()];
+        let overdue = self.ending.values().map(Ending::report_at);
+        let blocked = self.session.waiting.iter().map(|waiting| waiting.returns_at);
+        let leases = [self.lease(), self.next_expiry()];
+        let others = [Some(*heartbeat_due), self.ends_wait, self.notes.wake_at()];
         let stop = self.stop.iter().flat_map(Stop::times);
-        let all = calls.into_iter().map(Backoff::wake_at).chain(timeouts).chain(others).chain(stop);
+        let all = calls.into_iter().map(Backoff::wake_at).chain(timeouts).chain(overdue);
+        let all = all.chain(blocked).chain(leases).chain(others).chain(stop);
         all.flatten().filter(|at| *at > self.stepped).min().unwrap_or(Moment::NEVER)
     }
 
@@ -355,8 +417,14 @@ impl WorkerProtocol {
 
     /// Returns whether to stop retrying after this error. A node's worker always retries, because
     /// the cause (such as a bad certificate) can be fixed while the node is running.
+    ///
+    /// A rejected token may be replaced too, so a leased attempt waits for that within its lease.
     fn is_final(&self, error: &Error) -> bool {
-        !error.is_retryable() && self.profile.source == Source::LongPoll
+        let is_about_token = |code| matches!(code, Code::Unauthenticated | Code::PermissionDenied);
+        let awaits_token = || {
+            error.refusal().is_some_and(|it| is_about_token(it.code)) && self.has_leased_attempt()
+        };
+        !error.is_retryable() && self.profile.source == Source::LongPoll && !awaits_token()
     }
 
     fn call(&mut self, ask: Ask, request: Request, timeout: Duration) {

@@ -18,16 +18,16 @@ impl WorkerProtocol {
             *at = at.after(more);
             *timeout = timeout.saturating_add(more);
             running.extension = running.extension.saturating_add(more);
-            let extension = Extension::new(running.job, fence, clock::whole_ms(running.extension));
-            self.session.extensions.insert(fence, extension);
+            let more_ms = clock::whole_ms(running.extension);
+            self.extensions.insert(fence, Extension::new(running.attempt.job, fence, more_ms));
         }
     }
 
     /// Sends the unacknowledged extensions with each heartbeat. This delay is safe, because the
     /// leader waits at least one lease period before it enforces a timeout.
     pub(super) fn send_extensions(&mut self) {
-        self.session.extensions.retain(|fence, _| self.running.contains_key(fence));
-        let extensions: Vec<Extension> = self.session.extensions.values().copied().collect();
+        self.extensions.retain(|fence, _| self.running.contains_key(fence));
+        let extensions: Vec<Extension> = self.extensions.values().copied().collect();
         for extension in extensions {
             self.call(
                 Ask::Extend(extension),
@@ -41,15 +41,15 @@ impl WorkerProtocol {
     /// extensions, it does not enforce timeouts either.
     pub(super) fn extended(&mut self, extension: Extension, answer: &Result<Reply, Error>) {
         let is_settled = !answer.as_ref().is_err_and(Error::is_retryable);
-        if is_settled && self.session.extensions.get(&extension.fence) == Some(&extension) {
-            self.session.extensions.remove(&extension.fence);
+        if is_settled && self.extensions.get(&extension.fence) == Some(&extension) {
+            self.extensions.remove(&extension.fence);
         }
     }
 
     /// Queues a handler's progress report.
     pub(crate) fn say(&mut self, fence: Fence, progress: (u8, String), now: Moment) {
         if let Some(running) = self.running.get(&fence) {
-            self.notes.say(running.job, fence, progress, now);
+            self.notes.say(running.attempt.job, fence, progress, now);
         }
     }
 

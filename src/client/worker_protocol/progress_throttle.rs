@@ -63,10 +63,6 @@ impl ProgressThrottle {
         self.notes.remove(&fence);
     }
 
-    pub(crate) fn clear(&mut self) {
-        self.notes.clear();
-    }
-
     /// Returns when the next report is due.
     pub(crate) fn wake_at(&self) -> Option<Moment> {
         if self.under_way() >= UNDER_WAY_MAX {

@@ -2,6 +2,7 @@
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
+use crate::client::worker_protocol::attempt_ends::is_return;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{Ask, CALL_TIME, WorkerProtocol};
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER};
@@ -15,15 +16,28 @@ use crate::wire::request::{BATCH_BYTES_MAX, update_bytes_max};
 const PUT_OFF_MAX: u32 = 16;
 
 impl WorkerProtocol {
-    pub(super) fn reports_wait(&self) -> bool {
-        !self.outbox.is_empty() || !self.reported.is_empty()
+    /// Returns the reports that no leader has acknowledged.
+    pub(super) fn pending_reports(&self) -> impl Iterator<Item = &AttemptReport> {
+        self.reported.iter().chain(&self.outbox).chain(&self.returns)
     }
 
-    /// Returns whether a registration must wait for pending reports. Registering would invalidate
-    /// the reports, and their jobs would run again. Time without a leader does not count towards
-    /// `PUT_OFF_MAX`.
+    pub(super) fn reports_wait(&self) -> bool {
+        self.pending_reports().next().is_some()
+    }
+
+    /// Returns whether a report that returns a job is unacknowledged.
+    pub(super) fn returns_wait(&self) -> bool {
+        self.pending_reports().any(is_return)
+    }
+
+    /// Returns whether a registration must wait for pending reports. Registering with an old
+    /// cluster would invalidate the reports, and their jobs would run again. Time without a leader
+    /// does not count towards `PUT_OFF_MAX`.
+    ///
+    /// A leased attempt cannot wait. Its cluster keeps the reports valid.
     pub(super) fn reports_go_first(&self) -> bool {
-        self.reporting.in_flight || (self.reports_wait() && self.reports_put_off < PUT_OFF_MAX)
+        let is_due = !self.outbox.is_empty() && self.reports_put_off < PUT_OFF_MAX;
+        (self.reporting.in_flight || is_due) && !self.has_leased_attempt()
     }
 
     /// Sends as many pending results as fit into one request.
@@ -47,14 +61,20 @@ impl WorkerProtocol {
     pub(super) fn updated(&mut self, answer: Result<Reply, Error>, now: Moment) {
         let reported = std::mem::take(&mut self.reported);
         let is_by_leader = !answer.as_ref().is_err_and(|error| error.refusal().is_none());
-        let again = match answer {
+        let sent: Vec<_> = reported.iter().map(|report| report.update.fence).collect();
+        let again: Vec<_> = match answer {
             Ok(Reply::Updated(results)) if results.len() == reported.len() => {
                 let answered = reported.into_iter().zip(results);
                 answered.filter_map(|(update, result)| self.settle(update, result)).collect()
             }
             Err(error) if is_below_level(&error, &reported) => {
                 log::warn!("worker {}: {error}; reporting ordinary failures", self.profile.worker);
-                reported.into_iter().map(without_next_step).collect()
+                // An interruption must not become a failure. Its job is released instead.
+                let (returns, results): (Vec<_>, Vec<_>) =
+                    reported.into_iter().partition(is_return);
+                let jobs = returns.iter().map(|it| (it.update.job, it.update.fence));
+                self.session.released.extend(jobs);
+                results.into_iter().map(without_next_step).collect()
             }
             Err(error) if self.is_final(&error) => {
                 log::error!("worker {}: {error}; dropping its reports", self.profile.worker);
@@ -62,6 +82,9 @@ impl WorkerProtocol {
             }
             Ok(_) | Err(_) => reported,
         };
+        self.leased_reports.retain(|fence, _| {
+            !sent.contains(fence) || again.iter().any(|report| report.update.fence == *fence)
+        });
         if again.is_empty() {
             (self.reporting, self.reports_put_off) = (Backoff::default(), 0);
             return;
@@ -79,8 +102,10 @@ impl WorkerProtocol {
         result: Result<(), Refusal>,
     ) -> Option<AttemptReport> {
         match result {
-            Ok(()) => self.finished += 1,
+            Ok(()) => self.finished += u64::from(!is_return(&report)),
             Err(refusal) if refusal.is_retryable() || refusal.unknown => return Some(report),
+            // The cluster had already taken the job back, as the worker usually knows.
+            Err(_) if is_return(&report) => {}
             // The job was reassigned or cancelled.
             Err(refusal) => {
                 let (worker, job) = (&self.profile.worker, report.update.job);

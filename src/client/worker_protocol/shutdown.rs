@@ -7,7 +7,9 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::lease::is_over;
-use crate::client::worker_protocol::{Ask, CALL_TIME, Source, Stop, StopReason, WorkerProtocol};
+use crate::client::worker_protocol::{
+    Ask, CALL_TIME, Interruption, Runs, Source, Stop, StopReason, WorkerProtocol,
+};
 use crate::jobs::command::Release;
 use crate::types::Incarnation;
 use crate::wire::message::{Reply, Request};
@@ -32,6 +34,10 @@ impl Stop {
     pub(super) fn times(&self) -> [Option<Moment>; 3] {
         [Some(self.cutoff), self.deadline.map(|end| end.before(LAST_CALL)), self.deadline]
     }
+
+    pub(super) fn is_last_call(&self, now: Moment) -> bool {
+        self.deadline.is_some_and(|end| end.before(LAST_CALL) <= now)
+    }
 }
 
 impl WorkerProtocol {
@@ -41,8 +47,11 @@ impl WorkerProtocol {
     }
 
     pub(super) fn stop_if_drained(&mut self, now: Moment) {
-        let is_idle = self.running.is_empty() && self.ending.is_empty() && !self.reports_wait();
-        if self.session.is_drained && is_idle {
+        if !self.session.is_drained || !self.running.is_empty() || self.reports_wait() {
+            return;
+        }
+        let is_late = self.profile.runs == Runs::Handlers;
+        if !self.awaits_ending(is_late) {
             self.stop.get_or_insert(Stop::new(StopReason::Drained, now));
         }
     }
@@ -51,12 +60,10 @@ impl WorkerProtocol {
     pub(super) fn wind_down(&mut self, now: Moment) {
         let Some(Stop { grace_end, cutoff, .. }) = self.stop else { return };
         if cutoff <= now {
-            self.abandon_all(now);
-        } else if !self.running.is_empty()
-            || !self.ending.is_empty()
-            || !self.session.stopping.is_empty()
-        {
-            return;
+            self.abandon_all(Interruption::WorkerStopped, now);
+        }
+        if !self.running.is_empty() || self.awaits_ending(cutoff <= now) {
+            return self.stay_in_contact(now);
         }
         let Some(stop) = self.stop.as_mut().filter(|_| self.ends_wait.is_none()) else { return };
         let deadline = *stop.deadline.get_or_insert(match self.profile.source {
@@ -80,6 +87,16 @@ impl WorkerProtocol {
         match self.unparted().last() {
             Some(leaver) => self.leave(*leaver, now),
             None => self.finish(),
+        }
+    }
+
+    /// Serves the attempts that continue during a shutdown. Leased attempts need an incarnation. A
+    /// job that was assigned before the leader knew of the shutdown must be returned as unstarted.
+    fn stay_in_contact(&mut self, now: Moment) {
+        if self.is_registered() && self.supports_leases {
+            self.reserve(now);
+        } else if !self.is_registered() && self.runs_leased_attempt() {
+            self.register(now);
         }
     }
 

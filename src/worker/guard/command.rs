@@ -38,8 +38,7 @@ pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, channels: 
     let verdict = match launcher.launch(start, table) {
         Ok((pid, output)) => {
             if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
-                let kill_after = start.setup.kill_after_ms.map(Duration::from_millis);
-                table.lock().limit(fence, Moment::now().after(timeout), kill_after);
+                table.lock().limit(fence, Moment::now().after(timeout));
                 // While commands run, the guard's loop finds a later deadline by itself.
                 if timeout <= TICK {
                     channels.notifier.wake();

@@ -1,4 +1,4 @@
-//! The guard: the process that starts a node's commands, and kills them when the lease is lost.
+//! The guard: the process that starts a node's commands, and kills them when their leases expire.
 
 mod command;
 mod command_output;
@@ -42,7 +42,7 @@ use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::thread_pool::ThreadPool;
 use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, wakeup_channel};
-use crate::worker::guard_protocol::{Event, Frames, Look, Order, Start};
+use crate::worker::guard_protocol::{AnyOrder, Event, Frames, Look, Order, Start};
 use crate::worker::huge_pages;
 use crate::worker::proc;
 
@@ -112,6 +112,7 @@ fn guard(mut surroundings: Surroundings) -> io::Result<()> {
         wakeup_receiver,
         is_signalled: false,
         lease: None,
+        lease_end: Moment(0),
         tick_at: None,
         frames: Frames::default(),
         launcher,
@@ -151,6 +152,8 @@ struct Guard {
     is_signalled: bool,
     /// The lease deadline. `None` if no lease has arrived yet or the lease has expired.
     lease: Option<Moment>,
+    /// The latest lease deadline, even if it has passed. A leased command's overtime starts here.
+    lease_end: Moment,
     /// `None` while the guard has no commands, children or buffered output.
     tick_at: Option<Moment>,
     frames: Frames,
@@ -184,14 +187,21 @@ impl Guard {
             // rejects start orders that it reads after the lease has expired.
             self.handle_timers(Moment::now());
             self.frames.push(chunk.get(..count).unwrap_or_default());
-            while let Some(order) = self.frames.take()? {
+            while let Some(order) = self.frames.take_order()? {
+                let order = match order {
+                    AnyOrder::Order(order) => order,
+                    AnyOrder::Prolong(prolong) => {
+                        self.table.lock().prolong(prolong.fence, Some(prolong.lease_ms));
+                        continue;
+                    }
+                };
                 match order {
                     Order::Start(start) => self.start(start)?,
                     Order::Kill { fence, grace } => {
                         self.table.lock().take(fence, Moment::now().after(grace));
                     }
                     Order::KillAll => {
-                        self.table.take_all(KillReason::Ordered);
+                        self.table.take_unleased(KillReason::Ordered);
                     }
                     Order::Lease { until } => self.renew(until),
                     Order::Look(look) => self.look(look),
@@ -214,11 +224,12 @@ impl Guard {
     fn handle_timers(&mut self, now: Moment) -> Option<Moment> {
         if self.lease.is_some_and(|until| until <= now) {
             self.lease = None;
-            let count = self.table.take_all(KillReason::LeaseLost);
+            let count = self.table.take_unleased(KillReason::LeaseLost);
             if count > 0 {
                 log::warn!("the node's lease has expired: killed {count} commands");
             }
         }
+        let stop_at = self.table.expire_leases(self.lease_end, now);
         if self.tick_at.is_some_and(|at| at <= now) {
             self.events.flush();
             self.table.sweep(Which::Ownerless);
@@ -233,12 +244,13 @@ impl Guard {
         table.time_out(now, now.after(TIMEOUT_GRACE));
         let kill_at = table.kill_due(now);
         let check_at = (!table.is_empty()).then(|| now.after(TICK_RUNNING));
-        [kill_at, self.lease, Some(tick_at), check_at].into_iter().flatten().min()
+        [kill_at, stop_at, self.lease, Some(tick_at), check_at].into_iter().flatten().min()
     }
 
     /// Extends and acknowledges the lease. The acknowledgement shows that the guard is alive. The
     /// acknowledgement may be dropped if the node is not reading.
     fn renew(&mut self, until: Moment) {
+        self.lease_end = self.lease_end.max(until);
         if until > Moment::now() && self.lease.is_none_or(|lease| lease < until) {
             self.lease = Some(until);
         }
@@ -273,6 +285,8 @@ impl Guard {
                 log::warn!("ignoring a duplicate start of fence {fence}");
                 return Ok(());
             }
+            table.set_kill_after(fence, start.setup.kill_after_ms);
+            table.prolong(fence, start.lease_ms);
         }
         self.tick_at.get_or_insert_with(|| Moment::now().after(TICK));
         let (table, events, notifier) =

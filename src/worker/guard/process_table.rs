@@ -14,6 +14,7 @@ use rustix::process::{
     setpgid, waitid, waitpid,
 };
 
+use crate::client::worker_protocol::Overtime;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::guard::spawn::PidSlot;
@@ -57,16 +58,54 @@ impl Shared {
     }
 
     /// Kills all commands and orphans immediately. Returns the number of commands.
+    pub(super) fn take_all(&self, why: KillReason) -> usize {
+        let count = self.take_each(why, |_| true, Command::kill);
+        self.sweep(Which::All);
+        count
+    }
+
+    /// Like [`Shared::take_all`], but spares the leased commands and their orphans.
+    pub(super) fn take_unleased(&self, why: KillReason) -> usize {
+        let count = self.take_each(why, |command| command.overtime().is_none(), Command::kill);
+        self.sweep(Which::Unleased);
+        count
+    }
+
+    /// Gracefully stops the leased commands whose time is up. `lease_end` is the end of the node's
+    /// lease. Returns when the next command must stop.
+    pub(super) fn expire_leases(&self, lease_end: Moment, now: Moment) -> Option<Moment> {
+        let stop_at = |command: &Command| {
+            command.overtime().filter(|_| !command.has_expired).map(|it| lease_end.after(it.stop))
+        };
+        let next = || self.lock().commands.values().filter_map(stop_at).min();
+        let first = next()?;
+        if now < first {
+            return Some(first);
+        }
+        let is_due = |command: &Command| stop_at(command).is_some_and(|at| at <= now);
+        let count = self.take_each(KillReason::LeaseLost, is_due, |command| {
+            command.has_expired = true;
+            command.ask(command.overtime().map_or(now, |it| lease_end.after(it.kill)));
+        });
+        log::warn!("stopping {count} commands whose leases have expired");
+        next()
+    }
+
+    /// Applies `stop` to the selected commands, and returns their number.
     ///
     /// A command without live processes has finished, so it keeps its verdict. It may have finished
     /// while the guard was stalled. Such commands are identified first, because after the kill all
     /// commands look the same.
-    pub(super) fn take_all(&self, why: KillReason) -> usize {
-        self.lock().take_all(why, |_, process| !process.has_exited());
+    fn take_each(
+        &self,
+        why: KillReason,
+        is_selected: impl Fn(&Command) -> bool,
+        stop: impl Fn(&mut Command),
+    ) -> usize {
+        let fences = self.lock().take_running(why, is_selected, &stop);
         let children = proc::children();
-        let count = self.lock().take_lingering(why, &children);
-        self.sweep(Which::All);
-        count
+        self.lock().take_lingering(why, &fences, &children, stop);
+        fences.len()
     }
 }
 
@@ -75,7 +114,7 @@ impl Shared {
 pub(in crate::worker) enum KillReason {
     /// The node ordered it.
     Ordered,
-    /// The node's lease expired.
+    /// The node's lease or the command's own lease expired.
     LeaseLost,
     /// It exceeded the job's timeout.
     TimedOut,
@@ -125,8 +164,11 @@ struct Command {
     kill_at: Option<Moment>,
     /// The timeout deadline. `None` before the program runs.
     times_out_at: Option<Moment>,
-    /// The job's own grace period after a timeout, if any.
-    kill_after: Option<Duration>,
+    /// The job's own grace period, if any.
+    kill_after_ms: Option<u64>,
+    lease_ms: Option<u64>,
+    /// The command's own lease has expired. A later renewal does not delay `kill_at`.
+    has_expired: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -161,6 +203,8 @@ impl Process {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::worker) enum Which {
     All,
+    /// All orphans except those that may belong to a leased command.
+    Unleased,
     /// The orphans of one command.
     Of(Fence),
     /// Orphans whose command is not in the table. If the table is empty, unidentified orphans are
@@ -169,6 +213,10 @@ pub(in crate::worker) enum Which {
 }
 
 impl Command {
+    fn overtime(&self) -> Option<Overtime> {
+        Overtime::of(self.lease_ms, self.kill_after_ms)
+    }
+
     /// Returns the command's first process, unless it does not exist yet or has been reaped.
     fn first(&self) -> Option<Pid> {
         if self.process == Process::Starting { self.slot.get() } else { self.process.group() }
@@ -271,15 +319,22 @@ impl ProcessTable {
     }
 
     /// Sets a running command's timeout.
-    pub(super) fn limit(
-        &mut self,
-        fence: Fence,
-        times_out_at: Moment,
-        kill_after: Option<Duration>,
-    ) {
+    pub(super) fn limit(&mut self, fence: Fence, times_out_at: Moment) {
         if let Some(command) = self.commands.get_mut(&fence) {
             command.times_out_at = Some(times_out_at);
-            command.kill_after = kill_after;
+        }
+    }
+
+    pub(super) fn set_kill_after(&mut self, fence: Fence, kill_after_ms: Option<u64>) {
+        if let Some(command) = self.commands.get_mut(&fence) {
+            command.kill_after_ms = kill_after_ms;
+        }
+    }
+
+    /// Lengthens a command's lease.
+    pub(super) fn prolong(&mut self, fence: Fence, lease_ms: Option<u64>) {
+        if let Some(command) = self.commands.get_mut(&fence) {
+            command.lease_ms = command.lease_ms.max(lease_ms);
         }
     }
 
@@ -311,34 +366,50 @@ impl ProcessTable {
         for command in self.commands.values_mut() {
             if command.times_out_at.is_some_and(|at| at <= now) {
                 command.times_out_at = None;
-                let kill_at = command.kill_after.map_or(kill_at, |grace| now.after(grace));
+                let grace = command.kill_after_ms.map(Duration::from_millis);
+                let kill_at = grace.map_or(kill_at, |grace| now.after(grace));
                 command.take(KillReason::TimedOut, kill_at);
             }
         }
     }
 
-    /// Kills the matching commands immediately.
-    fn take_all(&mut self, why: KillReason, is_selected: impl Fn(Fence, Process) -> bool) {
-        for (_, command) in
-            self.commands.iter_mut().filter(|(fence, it)| is_selected(**fence, it.process))
-        {
-            command.taken.get_or_insert(why);
-            command.kill();
+    /// Stops the selected commands whose first process is alive. Returns all selected commands.
+    fn take_running(
+        &mut self,
+        why: KillReason,
+        is_selected: impl Fn(&Command) -> bool,
+        stop: impl Fn(&mut Command),
+    ) -> BTreeSet<Fence> {
+        let mut selected = BTreeSet::new();
+        for (fence, command) in self.commands.iter_mut().filter(|(_, it)| is_selected(it)) {
+            selected.insert(*fence);
+            if !command.process.has_exited() {
+                command.taken.get_or_insert(why);
+                stop(command);
+            }
         }
+        selected
     }
 
-    /// Kills the commands that have live leftover processes. Returns the total number of commands.
-    fn take_lingering(&mut self, why: KillReason, children: &[Pid]) -> usize {
+    /// Stops the selected commands. Those with live leftover processes lose their verdicts.
+    fn take_lingering(
+        &mut self,
+        why: KillReason,
+        selected: &BTreeSet<Fence>,
+        children: &[Pid],
+        stop: impl Fn(&mut Command),
+    ) {
         let orphans = self.orphans(children);
         let groups: BTreeSet<i32> = orphans.iter().map(|(_, stat)| stat.group).collect();
         let fences: BTreeSet<Fence> =
             orphans.iter().filter_map(|(pid, _)| proc::fence_of(*pid)).collect();
-        self.take_all(why, |fence, process| {
-            fences.contains(&fence)
-                || process.group().is_some_and(|it| groups.contains(&it.as_raw_pid()))
-        });
-        self.commands.values_mut().for_each(Command::kill);
-        self.commands.len()
+        for (fence, command) in self.commands.iter_mut().filter(|(it, _)| selected.contains(it)) {
+            let group = command.process.group().map(Pid::as_raw_pid);
+            if fences.contains(fence) || group.is_some_and(|it| groups.contains(&it)) {
+                command.taken.get_or_insert(why);
+            }
+            stop(command);
+        }
     }
 
     /// Sends the `SIGKILL`s that are due. Returns the time of the next kill or timeout.
@@ -468,6 +539,10 @@ impl ProcessTable {
     fn is_selected(&self, which: Which, pid: Pid, starting: bool) -> bool {
         match which {
             Which::All => true,
+            Which::Unleased => match proc::fence_of(pid) {
+                Some(fence) => self.commands.get(&fence).and_then(Command::overtime).is_none(),
+                None => self.commands.values().all(|command| command.overtime().is_none()),
+            },
             Which::Of(fence) => proc::fence_of(pid) == Some(fence),
             // A child between fork and exec still looks like the guard, and is not an orphan.
             Which::Ownerless if starting => false,
@@ -547,7 +622,7 @@ mod tests {
             assert_eq!(table.kill_due(kill_at), None);
         });
         let all = taken_while_starting(|table, _| {
-            table.take_all(KillReason::LeaseLost, |_, _| true);
+            table.take_running(KillReason::LeaseLost, |_| true, Command::kill);
         });
         assert_eq!((late, all), (Some(Signal::KILL.as_raw()), Some(Signal::KILL.as_raw())));
     }
@@ -570,7 +645,7 @@ mod tests {
         let late = Moment::now().after(Duration::from_secs(600));
         table.time_out(late, late);
         assert_eq!(table.taken(fence), None, "it has not begun");
-        table.limit(fence, late, None);
+        table.limit(fence, late);
         table.time_out(late, late);
         assert_eq!(table.taken(fence), Some(KillReason::TimedOut));
     }

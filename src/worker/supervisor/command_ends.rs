@@ -16,15 +16,17 @@ impl Supervisor {
         match event {
             Event::Started { fence, pid } => {
                 self.fitness.began();
+                self.attempts.entry(fence).and_modify(|attempt| attempt.pid = Some(pid));
                 log::debug!("fence {fence} runs as process {pid}");
             }
             Event::Leased { until: NO_LEASE } => self.lapse_deadline = None,
+            Event::Leased { until } => self.guard_lease = self.guard_lease.max(until),
             // Output goes directly to its reader.
-            Event::Leased { .. } | Event::Seen { .. } => {}
+            Event::Seen { .. } => {}
             Event::Signalled => self.signalled.guard(now),
             Event::Unfit { fence, why } => self.cannot_start(fence, &why, now),
-            Event::Ended { fence, taken: true, .. } if !is_planted(Bug::OutputCutOff) => {
-                self.taken(fence, now);
+            Event::Ended { fence, verdict, taken: true } if !is_planted(Bug::OutputCutOff) => {
+                self.taken(fence, verdict, now);
             }
             Event::Ended { fence, verdict, .. } => self.ended(fence, verdict, now),
         }
@@ -33,45 +35,62 @@ impl Supervisor {
     /// Handles a command that exited by itself.
     pub(super) fn ended(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
-        if !self.signalled.explains(&verdict, self.stop.is_some(), now) {
+        if matches!(attempt.stage, Stage::Killed { .. }) {
+            // The guard does not know of the kill, which may have cut the output short.
+            self.return_interrupted(fence, Some(verdict));
+        } else if !self.signalled.explains(&verdict, self.stop.is_some(), now) {
             self.attempts.remove(&fence);
             self.protocol.ended(fence, verdict, now);
         } else if matches!(attempt.stage, Stage::Running) {
             attempt.stage = Stage::Signalled(verdict, now.after(PATIENCE));
         } else {
-            self.give_back(fence);
+            self.return_interrupted(fence, Some(verdict));
         }
     }
 
     /// Resolves commands that were killed by a signal. Their jobs are released if the worker is
     /// stopping. Otherwise the attempts fail.
     pub(super) fn settle_signalled(&mut self, now: Moment) {
-        let is_stopping = self.stop.is_some();
-        let is_due = |_: &Fence, attempt: &mut Attempt| matches!(attempt.stage, Stage::Signalled(_, until) if is_stopping || until <= now);
-        for (fence, attempt) in self.attempts.extract_if(.., is_due) {
-            if !is_stopping && let Stage::Signalled(verdict, _) = attempt.stage {
-                self.protocol.ended(fence, verdict, now);
-            } else {
-                self.protocol.gave_back(fence);
+        let is_due = |attempt: &Attempt| match attempt.stage {
+            Stage::Signalled(_, until) => self.stop.is_some() || until <= now,
+            Stage::Pending(_) | Stage::Running | Stage::Ending | Stage::Killed { .. } => false,
+        };
+        let due = self.attempts.iter().filter(|(_, it)| is_due(it)).map(|(fence, _)| *fence);
+        due.collect::<Vec<_>>().into_iter().for_each(|fence| self.settle(fence, now));
+    }
+
+    /// Frees the slot of a command that is gone, without waiting for the guard or for a signal.
+    fn settle(&mut self, fence: Fence, now: Moment) {
+        match self.attempts.get(&fence).map(|attempt| &attempt.stage) {
+            Some(Stage::Signalled(verdict, _)) if self.stop.is_none() => {
+                self.protocol.ended(fence, verdict.clone(), now);
+                self.attempts.remove(&fence);
             }
+            Some(Stage::Pending(_)) => self.return_unstarted(fence, "its worker had no guard"),
+            Some(_) | None => self.return_interrupted(fence, None),
         }
     }
 
-    /// Handles a command that the guard killed. If the worker did not order the kill, the guard's
-    /// lease must have expired.
-    fn taken(&mut self, fence: Fence, now: Moment) {
-        let is_unasked =
-            self.attempts.get(&fence).is_some_and(|it| matches!(it.stage, Stage::Running));
-        if is_unasked && self.protocol.lease().is_some() {
+    /// Handles a command that the guard killed or refused to start. If the worker did not order the
+    /// kill, the guard's lease or the command's own lease must have expired.
+    fn taken(&mut self, fence: Fence, verdict: Verdict, now: Moment) {
+        let Some(attempt) = self.attempts.get(&fence) else { return };
+        let has_started = attempt.pid.is_some();
+        let is_unasked = matches!(attempt.stage, Stage::Running);
+        if is_unasked && attempt.overtime().is_none() && self.protocol.lease().is_some() {
             self.protocol.give_up("the guard's lease has expired", None, now);
         }
-        self.give_back(fence);
+        if has_started {
+            self.return_interrupted(fence, Some(verdict));
+        } else {
+            self.return_unstarted(fence, "its worker gave it up");
+        }
     }
 
     /// Releases a job and pauses the worker, because the host could not start the command. Without
     /// the pause, a worker that fails quickly would be assigned nearly all jobs.
     fn cannot_start(&mut self, fence: Fence, why: &str, now: Moment) {
-        self.give_back(fence);
+        self.return_unstarted(fence, why);
         if let Some(pause) = self.fitness.failed(now) {
             log::error!(
                 "this host cannot start commands: {why}; the worker will accept no jobs for {} s",
@@ -99,16 +118,8 @@ impl Supervisor {
             self.attempts.remove(&fence);
             self.protocol.crashed(fence);
         }
-        self.pending.clear();
-        for (fence, attempt) in std::mem::take(&mut self.attempts) {
-            if self.stop.is_none()
-                && let Stage::Signalled(verdict, _) = attempt.stage
-            {
-                self.protocol.ended(fence, verdict, now);
-            } else {
-                self.protocol.gave_back(fence);
-            }
-        }
+        let rest: Vec<Fence> = self.attempts.keys().copied().collect();
+        rest.into_iter().for_each(|fence| self.settle(fence, now));
     }
 
     /// Returns the jobs that may have killed the guard. An unresponsive guard was probably starved

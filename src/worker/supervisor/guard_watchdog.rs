@@ -77,7 +77,11 @@ impl GuardWatchdog {
     }
 
     pub(in crate::worker) fn heard(&mut self) {
-        if let State::Up { unanswered, has_spoken, .. } = &mut self.state {
+        if let State::Up { ask_at, unanswered, has_spoken } = &mut self.state {
+            // A stalled guard has missed renewals, and needs the lease before any new command.
+            if *unanswered > UNANSWERED_MAX {
+                *ask_at = Moment(0);
+            }
             (*unanswered, *has_spoken) = (0, true);
         }
     }
@@ -116,7 +120,7 @@ impl GuardWatchdog {
             State::Up { ask_at, unanswered, .. } => {
                 let max = if is_ending() { UNANSWERED_ENDING_MAX } else { UNANSWERED_MAX };
                 *ask_at = now.after(PING_INTERVAL);
-                *unanswered += 1;
+                *unanswered = unanswered.saturating_add(1);
                 Some(if *unanswered > max { Due::Kill } else { Due::Ask })
             }
             State::Down { .. } => {
@@ -139,6 +143,16 @@ impl GuardWatchdog {
 
     pub(super) fn is_up(&self) -> bool {
         matches!(self.state, State::Up { .. })
+    }
+
+    /// Returns whether the guard has missed so many pings that it may have lost its lease.
+    pub(super) fn is_slow(&self) -> bool {
+        matches!(self.state, State::Up { unanswered, .. } if unanswered > UNANSWERED_ENDING_MAX)
+    }
+
+    /// Returns whether the guard has missed so many pings that it is due to be killed.
+    pub(super) fn is_stalled(&self) -> bool {
+        matches!(self.state, State::Up { unanswered, .. } if unanswered > UNANSWERED_MAX)
     }
 
     pub(super) fn is_killed(&self) -> bool {

@@ -5,6 +5,7 @@
 //! `raftq worker --exec`. The simulator has its own driver.
 
 mod command_ends;
+mod guard_leases;
 mod guard_watchdog;
 pub(crate) mod probation;
 pub(crate) mod saved_reports;
@@ -20,23 +21,24 @@ use std::time::Duration;
 use crate::client::error::Error;
 use crate::client::worker::context::Abandoned;
 use crate::client::worker_protocol;
-use crate::client::worker_protocol::{Ask, Profile, Source, StopReport, WorkerProtocol};
+use crate::client::worker_protocol::{
+    Ask, Interruption, Overtime, Profile, Source, StopReport, WorkerProtocol,
+};
 use crate::jobs::job::{Assignment, Verdict};
 use crate::replica::view::{Deaths, Notice};
-use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, Incarnation, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
-use crate::worker::guard_protocol::{Event, Order, Start};
-use crate::worker::supervisor::guard_watchdog::{Due, GuardWatchdog};
+use crate::worker::guard_protocol::{Event, Order, Prolong, Start};
+use crate::worker::supervisor::guard_watchdog::GuardWatchdog;
 use crate::worker::supervisor::probation::{DEATHS_MIN, Probation, Probations};
 use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::signalled_commands::Signalled;
 use crate::worker::supervisor::spawn_backoff::SpawnBackoff;
 
-/// An unresponsive guard is killed this long after the lease expires. The guard may be frozen, and
-/// its jobs are reassigned half a second after the expiry.
+/// The guard must have killed a command this long after the command's lease expired. The guard may
+/// be frozen, and the job is reassigned half a second after the expiry.
 const LAPSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A worker without a lease sends this value to the guard. The guard's acknowledgement then
@@ -53,6 +55,8 @@ pub(crate) enum Input {
     /// An attempt ended with this verdict before its command was sent to the guard.
     NotStarted(Fence, Verdict),
     GuardStarted,
+    /// The processes of these commands are gone.
+    CommandsKilled(Vec<Fence>),
     /// The guard and its commands have exited, or the guard failed to start. The string describes
     /// how.
     GuardGone(String),
@@ -67,6 +71,11 @@ pub(crate) enum Action {
     Call { ask: Ask, request: Request, timeout: Duration },
     /// Send this order to the guard.
     Order(Order),
+    /// Send this order to the guard, in sequence with the other orders.
+    Prolong(Prolong),
+    /// Kill these commands without the guard's help, and respond with [`Input::CommandsKilled`].
+    /// Each command has its pid, if the guard has reported it.
+    KillCommands(Vec<(Fence, Option<u32>)>),
     /// Start a guard, and respond with [`Input::GuardStarted`] or [`Input::GuardGone`].
     StartGuard,
     /// Kill the guard, and respond with [`Input::GuardGone`] once all its processes are gone.
@@ -80,8 +89,24 @@ pub(crate) enum Action {
 struct Attempt {
     job: JobId,
     /// The job's time between `SIGTERM` and `SIGKILL`.
-    kill_after: Option<Duration>,
+    kill_after_ms: Option<u64>,
+    lease_ms: Option<u64>,
+    /// Set once the guard has reported the command's start.
+    pid: Option<u32>,
+    /// If a leased command has not exited by this time, the worker kills it.
+    overdue_at: Option<Moment>,
     stage: Stage,
+}
+
+impl Attempt {
+    fn kill_after(&self) -> Option<Duration> {
+        self.kill_after_ms.map(Duration::from_millis)
+    }
+
+    /// Returns `None` unless the attempt is leased.
+    fn overtime(&self) -> Option<Overtime> {
+        Overtime::of(self.lease_ms, self.kill_after_ms)
+    }
 }
 
 #[derive(Debug)]
@@ -91,6 +116,10 @@ enum Stage {
     Running,
     /// The guard was ordered to kill the command.
     Ending,
+    /// The worker has killed the command, because the guard was too slow.
+    Killed {
+        is_gone: bool,
+    },
     /// The command was killed by a signal. The worker reports the verdict at this time, unless it
     /// has been stopped by then.
     Signalled(Verdict, Moment),
@@ -112,8 +141,10 @@ pub(crate) struct Supervisor {
     guard: GuardWatchdog,
     /// The lease last sent to the guard.
     lease: Option<Moment>,
+    /// The latest lease that the guard has acknowledged.
+    guard_lease: Moment,
     /// After a lease expires, the guard must kill the affected commands by this deadline. Otherwise
-    /// the worker kills the guard.
+    /// the worker kills the guard, or only those commands.
     lapse_deadline: Option<Moment>,
     fitness: SpawnBackoff,
     signalled: Signalled,
@@ -149,9 +180,9 @@ impl Supervisor {
         if let Some(left) = left {
             log::info!(
                 "no leader acknowledged this worker's last shutdown: reporting {} saved results",
-                left.reports.len()
+                left.count()
             );
-            protocol.inherit(left.leavers(), left.reports);
+            protocol.inherit(left.leavers(), left.into_reports());
         }
         Self {
             protocol,
@@ -161,6 +192,7 @@ impl Supervisor {
             pending: BTreeSet::new(),
             guard: GuardWatchdog::new(!seed, now),
             lease: None,
+            guard_lease: Moment(0),
             lapse_deadline: None,
             fitness: SpawnBackoff::default(),
             signalled: Signalled::default(),
@@ -183,6 +215,7 @@ impl Supervisor {
             Input::Guard(event) => self.handle_guard_event(event, now),
             Input::NotStarted(fence, verdict) => self.ended(fence, verdict, now),
             Input::GuardStarted => self.guard.started(now),
+            Input::CommandsKilled(fences) => self.commands_killed(&fences),
             Input::GuardGone(how) => self.lose_guard(&how, now),
             Input::Stop(grace) => self.stop(grace, now),
         }
@@ -196,6 +229,7 @@ impl Supervisor {
             self.fitness.handle_timers(now);
             self.settle_signalled(now);
             self.interrupt(now);
+            self.return_killed(now);
             while self.follow_protocol(now) {}
             self.pass_lease(now);
             self.watch_guard(now);
@@ -209,8 +243,9 @@ impl Supervisor {
     pub(crate) fn wake_at(&self) -> Moment {
         let attempts = self.attempts.values().map(|attempt| match attempt.stage {
             Stage::Signalled(_, until) => Some(until),
-            Stage::Running => self.stop.map(|stop| stop.signals(attempt.kill_after).0),
-            Stage::Pending(_) | Stage::Ending => None,
+            Stage::Running => self.stop.map(|stop| stop.signals(attempt.kill_after()).0),
+            Stage::Ending => attempt.overdue_at,
+            Stage::Pending(_) | Stage::Killed { .. } => None,
         });
         let others = [
             Some(self.protocol.wake_at()),
@@ -241,13 +276,12 @@ impl Supervisor {
         self.attempts.len()
     }
 
-    /// Applies a notice from the replica, unless it is for another incarnation.
+    /// Applies a notice from the replica. Jobs for another incarnation are ignored, but a
+    /// withdrawal applies to an adopted attempt too.
     fn follow(&mut self, notice: Notice, now: Moment) {
         match notice {
             Notice::Leader => self.protocol.leader_changed(now),
-            Notice::Begin { incarnation, .. }
-            | Notice::Held { incarnation, .. }
-            | Notice::End { incarnation, .. }
+            Notice::Begin { incarnation, .. } | Notice::Held { incarnation, .. }
                 if incarnation != self.protocol.incarnation() => {}
             Notice::Begin { assignment, deaths, .. } => {
                 if deaths.count >= DEATHS_MIN {
@@ -258,14 +292,20 @@ impl Supervisor {
             Notice::Held { assignments, .. } => {
                 let held: BTreeSet<Fence> = assignments.iter().map(|it| it.fence).collect();
                 let missing: Vec<_> =
-                    self.protocol.fences().filter(|it| !held.contains(it)).collect();
-                // While a worker holds its lease, it can lose a job only by cancellation.
-                missing.into_iter().for_each(|it| self.protocol.withdraw(it, Abandoned::Cancelled));
+                    self.protocol.received_fences().filter(|it| !held.contains(it)).collect();
+                // While a worker holds its lease, it can lose a job only by cancellation. The list
+                // is also empty if the cluster has ended the incarnation, and then says nothing
+                // about leased attempts. The leader reports their withdrawal instead.
+                for fence in missing {
+                    if self.attempts.get(&fence).and_then(Attempt::overtime).is_none() {
+                        self.protocol.withdraw(fence, Abandoned::Cancelled, now);
+                    }
+                }
                 assignments.into_iter().for_each(|it| self.protocol.receive(it));
             }
             Notice::End { fence, waits_again, .. } => {
                 let why = if waits_again { Abandoned::TakenAway } else { Abandoned::Cancelled };
-                self.protocol.withdraw(fence, why);
+                self.protocol.withdraw(fence, why, now);
             }
         }
     }
@@ -273,13 +313,18 @@ impl Supervisor {
     /// Steps the protocol. Returns whether any attempt changed. If so, the protocol needs another
     /// step.
     fn follow_protocol(&mut self, now: Moment) -> bool {
-        let is_unable = self.stop.is_some() || self.guard.keeps_dying() || self.fitness.is_unfit();
+        let is_unable = self.stop.is_some()
+            || self.guard.keeps_dying()
+            || self.fitness.is_unfit()
+            || (self.guard.is_slow() && self.must_spare_guard(now));
         self.trials.handle_timers(now, |fence| self.attempts.contains_key(&fence));
         let apart = self.trials.now.map(|probation| probation.fence);
         let is_paused = is_unable || apart.is_some();
         if is_paused {
             let refused = self.pending.iter().copied().filter(|it| is_unable || Some(*it) != apart);
-            refused.collect::<Vec<_>>().into_iter().for_each(|fence| self.give_back(fence));
+            for fence in refused.collect::<Vec<_>>() {
+                self.return_unstarted(fence, "its worker was not accepting jobs");
+            }
         }
         self.protocol.pause(is_paused);
         let mut has_changed = false;
@@ -290,7 +335,8 @@ impl Supervisor {
                     self.actions.push(Action::Call { ask, request, timeout });
                 }
                 worker_protocol::Order::Start(assignment) => self.admit(assignment, now),
-                worker_protocol::Order::Abandon(fence, why) => self.abandon(fence, why),
+                worker_protocol::Order::Prolong(fence, lease_ms) => self.prolong(fence, lease_ms),
+                worker_protocol::Order::Abandon(fence, why) => self.abandon(fence, why, now),
             }
         }
         // Drop the entries of jobs that are no longer waiting for a slot.
@@ -301,7 +347,7 @@ impl Supervisor {
 
     /// Gives a job a slot. Probation applies if workers have died while running the job.
     fn admit(&mut self, assignment: Assignment, now: Moment) {
-        let (job, fence, kill_after) = (assignment.id, assignment.fence, assignment.kill_after());
+        let (job, fence) = (assignment.id, assignment.fence);
         let Some(start) = Start::of(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
             return self.protocol.ended(fence, Verdict::failed(error.into()), now);
@@ -309,13 +355,20 @@ impl Supervisor {
         if let Some(deaths) = self.deaths.remove(&fence).filter(|_| self.trials.now.is_none()) {
             self.trials.now = Probation::of(fence, deaths, self.last_start, now);
         }
-        let stage = Stage::Pending(Box::new(start));
-        self.attempts.insert(fence, Attempt { job, kill_after, stage });
+        let attempt = Attempt {
+            job,
+            kill_after_ms: start.setup.kill_after_ms,
+            lease_ms: start.lease_ms,
+            pid: None,
+            overdue_at: None,
+            stage: Stage::Pending(Box::new(start)),
+        };
+        self.attempts.insert(fence, attempt);
         self.pending.insert(fence);
     }
 
     fn start_pending(&mut self, now: Moment) {
-        if self.pending.is_empty() || !self.guard.is_up() {
+        if self.pending.is_empty() || !self.guard.is_up() || self.lease.is_none() {
             return;
         }
         // While a job is on probation, no other job is pending.
@@ -328,90 +381,60 @@ impl Supervisor {
         for fence in std::mem::take(&mut self.pending) {
             let attempt = self.attempts.get_mut(&fence).expect("a pending attempt has a slot");
             if let Stage::Pending(start) = std::mem::replace(&mut attempt.stage, Stage::Running) {
-                self.order(Order::Start(*start));
+                let lease_ms = attempt.lease_ms;
+                self.order(Order::Start(Start { lease_ms, ..*start }));
             }
         }
     }
 
-    /// Kills a command that the worker no longer owns. The command gets a grace period only if the
-    /// job will not be reassigned.
-    fn abandon(&mut self, fence: Fence, why: Abandoned) {
+    /// Kills a command that the worker no longer owns. The command gets a grace period only while
+    /// its job cannot be reassigned.
+    fn abandon(&mut self, fence: Fence, why: Abandoned, now: Moment) {
         let Some(attempt) = self.attempts.get_mut(&fence) else { return };
-        if matches!(attempt.stage, Stage::Pending(_) | Stage::Signalled(..)) {
-            return self.give_back(fence);
+        match attempt.stage {
+            Stage::Pending(_) => return self.return_unstarted(fence, "its worker gave it up"),
+            Stage::Signalled(..) => return self.return_interrupted(fence, None),
+            Stage::Killed { .. } => return,
+            Stage::Running | Stage::Ending => attempt.stage = Stage::Ending,
         }
-        attempt.stage = Stage::Ending;
+        let kill_at = self.protocol.kill_at(fence);
+        let left = kill_at.map(|at| at.since(now));
         let grace = match why {
-            Abandoned::Cancelled => attempt.kill_after.unwrap_or(KILL_GRACE),
-            Abandoned::TakenAway | Abandoned::TimedOut => Duration::ZERO,
+            Abandoned::Cancelled => {
+                attempt.kill_after().unwrap_or(KILL_GRACE).min(left.unwrap_or(Duration::MAX))
+            }
+            Abandoned::TakenAway | Abandoned::TimedOut => left.unwrap_or_default(),
         };
-        // Without a lease, `KillAll` covers every command.
-        if self.protocol.lease().is_some() {
+        let is_leased = attempt.overtime().is_some();
+        attempt.overdue_at =
+            kill_at.filter(|_| is_leased).map(|at| at.max(now).after(LAPSE_TIMEOUT));
+        // Without a lease, `KillAll` covers every other command.
+        if is_leased || self.protocol.lease().is_some() {
             self.order(Order::Kill { fence, grace });
         }
     }
 
-    /// Frees a slot, and releases the job if this worker still holds it.
-    fn give_back(&mut self, fence: Fence) {
+    /// Frees the slot of a command that never started, and returns its job.
+    fn return_unstarted(&mut self, fence: Fence, why: &str) {
         self.attempts.remove(&fence);
         self.pending.remove(&fence);
-        self.protocol.gave_back(fence);
+        self.protocol.unstarted(fence, why);
     }
 
-    /// Sends lease changes to the guard.
-    fn pass_lease(&mut self, now: Moment) {
-        let before = std::mem::replace(&mut self.lease, self.protocol.lease());
-        match (before, self.lease) {
-            (Some(end), None) if !self.attempts.is_empty() => {
-                self.order(Order::KillAll);
-                self.order_lease();
-                self.lapse_deadline = Some(end.max(now).after(LAPSE_TIMEOUT));
+    /// Frees the slot of a command that was stopped, and returns its job. `output` is the verdict
+    /// that the guard sent, if any.
+    fn return_interrupted(&mut self, fence: Fence, output: Option<Verdict>) {
+        let Some(attempt) = self.attempts.remove(&fence) else { return };
+        // If the protocol abandoned the attempt, it knows the reason better.
+        let (why, output) = match attempt.stage {
+            Stage::Signalled(verdict, _) => (Interruption::WorkerStopped, Some(verdict)),
+            Stage::Ending => (Interruption::WorkerStopped, output),
+            Stage::Running if output.is_some() => (Interruption::LeaseExpired, output),
+            Stage::Running | Stage::Pending(_) | Stage::Killed { .. } => {
+                (Interruption::GuardFailed, output)
             }
-            (_, Some(_)) if before != self.lease => {
-                self.order_lease();
-                if self.attempts.is_empty() {
-                    self.guard.renewed(now);
-                }
-                if self.stop.is_none() && std::mem::take(&mut self.has_inherited) {
-                    self.actions.push(Action::Keep(None));
-                }
-            }
-            (_, Some(_) | None) => {}
-        }
-    }
-
-    /// Sends the lease. The order also serves as a ping, because the guard acknowledges even an
-    /// unchanged lease.
-    fn order_lease(&mut self) {
-        let until = match is_planted(Bug::CommandWithoutLease) {
-            true => Moment::NEVER,
-            false => self.lease.unwrap_or(NO_LEASE),
         };
-        self.order(Order::Lease { until });
-    }
-
-    fn watch_guard(&mut self, now: Moment) {
-        let is_ending = || self.attempts.values().any(|it| matches!(it.stage, Stage::Ending));
-        self.lapse_deadline = self.lapse_deadline.filter(|_| is_ending());
-        let is_overdue = self.lapse_deadline.take_if(|end| *end <= now).is_some();
-        match if is_overdue {
-            Some(Due::Kill)
-        } else {
-            self.guard.due(self.attempts.is_empty(), is_ending, now)
-        } {
-            Some(Due::Ask) => self.order_lease(),
-            Some(Due::Kill) => self.kill_guard(),
-            Some(Due::Start) if self.stop.is_none() => self.actions.push(Action::StartGuard),
-            Some(Due::Start) | None => {}
-        }
-    }
-
-    fn kill_guard(&mut self) {
-        if self.guard.is_up() {
-            log::error!("killing the guard, which did not respond in time");
-            self.guard.killed();
-            self.actions.push(Action::KillGuard);
-        }
+        self.protocol.interrupted(fence, why, output);
     }
 
     /// Sends an order to the guard. If there is no guard, its commands are gone and no order is

@@ -14,6 +14,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::command::StatusUpdate;
+use crate::jobs::next_step::AttemptReport;
 use crate::msgpack::unpack::{Structs, unpack};
 use crate::types::Incarnation;
 
@@ -42,7 +43,11 @@ pub(crate) struct SavedReports {
     /// registered.
     #[serde(default)]
     former: Option<Incarnation>,
-    pub(super) reports: Vec<StatusUpdate>,
+    reports: Vec<StatusUpdate>,
+    /// The reports of interrupted and unstarted attempts. They have their own key, so that an
+    /// earlier release ignores them instead of reporting failures.
+    #[serde(default)]
+    returns: Vec<AttemptReport>,
 }
 
 impl SavedReports {
@@ -50,11 +55,20 @@ impl SavedReports {
     pub(in crate::worker) fn new(
         leavers: &[Incarnation],
         reports: Vec<StatusUpdate>,
+        returns: Vec<AttemptReport>,
     ) -> Option<Self> {
         let mut newest = leavers.iter().rev().copied();
         let (incarnation, former) = (newest.next(), newest.next());
-        let is_empty = incarnation.is_none() && reports.is_empty();
-        (!is_empty).then_some(Self { format: FORMAT, incarnation, former, reports })
+        let is_empty = incarnation.is_none() && reports.is_empty() && returns.is_empty();
+        (!is_empty).then_some(Self { format: FORMAT, incarnation, former, reports, returns })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.reports.len() + self.returns.len()
+    }
+
+    pub(super) fn into_reports(self) -> Vec<AttemptReport> {
+        self.reports.into_iter().map(Into::into).chain(self.returns).collect()
     }
 
     /// Returns the incarnations that must send a leave request, oldest first.
@@ -126,6 +140,7 @@ fn load(path: &Path) -> io::Result<Option<SavedReports>> {
 mod tests {
     use super::*;
     use crate::jobs::job::Verdict;
+    use crate::jobs::next_step::NextStep;
     use crate::jobs::output_layout::Layout;
     use crate::types::{Fence, JobId};
 
@@ -139,7 +154,9 @@ mod tests {
             layout: Layout::NONE,
         };
         let update = StatusUpdate { job: JobId([3; 16]), fence: Fence(4097), verdict };
-        SavedReports::new(&[Incarnation(6), Incarnation(7)], vec![update]).unwrap()
+        let stopped = StatusUpdate { verdict: Verdict::failed("stopped".into()), ..update.clone() };
+        let returns = vec![AttemptReport::new(stopped, NextStep::Interrupted)];
+        SavedReports::new(&[Incarnation(6), Incarnation(7)], vec![update], returns).unwrap()
     }
 
     fn folder(name: &str) -> std::path::PathBuf {

@@ -53,7 +53,7 @@ impl Supervisor {
             return;
         }
         let stop = Stop { began: now, grace, is_strict: self.source == Source::Replica };
-        let last_kill = self.attempts.values().map(|it| stop.signals(it.kill_after).1).max();
+        let last_kill = self.attempts.values().map(|it| stop.signals(it.kill_after()).1).max();
         self.protocol.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(GONE_TIME));
         self.stop = Some(stop);
         // Save now, so that the next process knows about the stop even if this process is killed.
@@ -64,7 +64,7 @@ impl Supervisor {
     pub(super) fn interrupt(&mut self, now: Moment) {
         let Some(stop) = self.stop.filter(|_| self.guard.is_up()) else { return };
         for (fence, attempt) in &mut self.attempts {
-            let (term, kill) = stop.signals(attempt.kill_after);
+            let (term, kill) = stop.signals(attempt.kill_after());
             if matches!(attempt.stage, Stage::Running) && term <= now {
                 attempt.stage = Stage::Ending;
                 let order = Order::Kill { fence: *fence, grace: kill.since(now) };
@@ -79,7 +79,7 @@ impl Supervisor {
             None if self.protocol.ended_with().is_some() => {
                 let parting = self.parting();
                 if let Some(parting) = parting.as_ref().filter(|_| self.stop.is_some()) {
-                    let count = parting.reports.len();
+                    let count = parting.count();
                     log::info!(
                         "no leader acknowledged the shutdown; {count} results are unreported"
                     );
@@ -94,7 +94,8 @@ impl Supervisor {
     }
 
     fn parting(&self) -> Option<SavedReports> {
-        SavedReports::new(&self.protocol.unparted(), self.protocol.unreported())
+        let protocol = &self.protocol;
+        SavedReports::new(&protocol.unparted(), protocol.unreported(), protocol.unreturned())
     }
 }
 

@@ -35,6 +35,7 @@ pub(crate) fn plain(fence: u64, argv: Vec<String>) -> Start {
         keep_output: None,
         variables: std::collections::BTreeMap::new(),
         group: None,
+        lease_ms: None,
     }
 }
 

@@ -1,0 +1,28 @@
+//! How much longer a leased attempt may run than an ordinary one.
+
+use std::time::Duration;
+
+use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
+use crate::jobs::lease::{LEASE_MS_MIN, stop_times};
+
+/// When a leased attempt must stop, counted from the end of its worker's own lease. One renewal of
+/// the worker's lease thus renews every attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Overtime {
+    /// A command gets `SIGTERM`, and a handler is abandoned.
+    pub(crate) stop: Duration,
+    /// A command gets `SIGKILL`.
+    pub(crate) kill: Duration,
+}
+
+impl Overtime {
+    /// Returns `None` for an ordinary attempt.
+    pub(crate) fn of(lease_ms: Option<u64>, kill_after_ms: Option<u64>) -> Option<Self> {
+        let lease_ms = lease_ms.filter(|ms| *ms > LEASE_MS_MIN)?;
+        let (ordinary_ms, _) = stop_times(LEASE_MS_MIN, 0);
+        let (stop_ms, kill_ms) =
+            stop_times(lease_ms, kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT));
+        let [stop, kill] = [stop_ms, kill_ms].map(|ms| Duration::from_millis(ms - ordinary_ms));
+        Some(Self { stop, kill })
+    }
+}

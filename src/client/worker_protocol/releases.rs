@@ -1,0 +1,86 @@
+//! Returns jobs that have no result to the cluster, by a release or by a report.
+
+use crate::client::error::Error;
+use crate::client::moment::Moment;
+use crate::client::worker_protocol::backoff::Backoff;
+use crate::client::worker_protocol::lease::is_over;
+use crate::client::worker_protocol::{Ask, Attempt, CALL_TIME, WorkerProtocol};
+use crate::jobs::command::Release;
+use crate::jobs::job::{Assignment, ERROR_BYTES_MAX, Verdict};
+use crate::jobs::next_step::NextStep;
+use crate::types::Fence;
+use crate::wire::message::{Reply, Request};
+use crate::wire::refusal::cut;
+use crate::wire::request::RELEASE_JOBS_MAX;
+
+impl WorkerProtocol {
+    /// Returns a job that was waiting for a slot.
+    pub(super) fn return_waiting(&mut self, assignment: &Assignment, why: &str) {
+        self.return_unstarted(assignment.fence, &Attempt::of(assignment, self.incarnation), why);
+    }
+
+    /// Returns a job that never started. A release is enough for an ordinary job. It would fail an
+    /// at-most-once job, and would not reach a leased attempt whose incarnation has ended.
+    pub(super) fn return_unstarted(&mut self, fence: Fence, attempt: &Attempt, why: &str) {
+        if attempt.is_at_most_once || attempt.overtime().is_some() {
+            self.report_unstarted(fence, attempt, why);
+        } else if attempt.received_by == self.incarnation || self.supports_leases {
+            self.session.released.push((attempt.job, fence));
+        }
+    }
+
+    /// Releases the job instead if the cluster does not support such reports.
+    pub(super) fn report_unstarted(&mut self, fence: Fence, attempt: &Attempt, why: &str) {
+        if !self.supports_leases {
+            return self.session.released.push((attempt.job, fence));
+        }
+        let error = format!("it was not started: {why}");
+        let verdict = Verdict::failed(cut(&error, ERROR_BYTES_MAX).into());
+        self.queue_report(fence, attempt, verdict, NextStep::Unstarted);
+    }
+
+    /// Returns whether the worker may return jobs now. A worker that starts no jobs first waits
+    /// until the leader knows that. Otherwise the leader would keep reassigning the same jobs to
+    /// this worker.
+    fn may_return_jobs(&self) -> bool {
+        self.is_registered() && (self.session.known_draining || !self.refuses_jobs())
+    }
+
+    /// Moves the reports that return jobs to the outbox, as soon as they may be sent.
+    ///
+    /// Between incarnations, they wait for the registration that keeps them, because the leader
+    /// could assign their jobs to the incarnation that the worker has given up. A stopping worker
+    /// does not wait, because it may never register again.
+    pub(super) fn forward_returns(&mut self, now: Moment) {
+        let is_last_chance = self.stop.as_ref().is_some_and(|stop| {
+            stop.is_last_call(now) || !(self.is_registered() || self.session.registering.in_flight)
+        });
+        if self.may_return_jobs() || is_last_chance {
+            self.outbox.append(&mut self.returns);
+        }
+    }
+
+    /// Releases jobs that have no report.
+    pub(super) fn give_back(&mut self, now: Moment) {
+        let is_needed = !self.session.released.is_empty() && !self.leaving.in_flight;
+        if !self.may_return_jobs() || !is_needed || !self.session.giving_back.begin(now) {
+            return;
+        }
+        let jobs: Vec<_> = self.session.released.iter().take(RELEASE_JOBS_MAX).copied().collect();
+        let (worker, incarnation) = (self.profile.worker.clone(), self.incarnation);
+        let ask = Ask::GiveBack { incarnation, count: jobs.len() };
+        let release = Release { worker, incarnation, jobs, leaving: false };
+        self.call(ask, Request::ReleaseJobs(release), CALL_TIME);
+    }
+
+    /// Handles the response to a release of the first `count` jobs.
+    pub(super) fn took_back(&mut self, count: usize, answer: Result<Reply, Error>, now: Moment) {
+        // After a permanent rejection, drop the jobs. The next heartbeat shows the leader that the
+        // worker no longer has them.
+        if answer.is_err_and(|error| !is_over(&error) && !self.is_final(&error)) {
+            return self.session.giving_back.failed(now, &mut self.rng);
+        }
+        self.session.released.drain(..count);
+        self.session.giving_back = Backoff::default();
+    }
+}

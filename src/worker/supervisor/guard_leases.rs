@@ -1,0 +1,151 @@
+//! Passes leases to the guard, and stops the commands of a guard that does not respond.
+//!
+//! The worker normally kills such a guard, and all commands with it. A leased command must survive
+//! a slow guard, so the worker then kills only the commands that have to end, and accepts no jobs.
+
+use std::time::Duration;
+
+use crate::jobs::lease::LEASE_MS_MIN;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::Fence;
+use crate::worker::clock::Moment;
+use crate::worker::guard_protocol::{Order, Prolong};
+use crate::worker::supervisor::guard_watchdog::Due;
+use crate::worker::supervisor::{Action, Attempt, LAPSE_TIMEOUT, NO_LEASE, Stage, Supervisor};
+
+impl Attempt {
+    fn is_ending(&self) -> bool {
+        matches!(self.stage, Stage::Ending)
+    }
+
+    /// Returns whether the command must end with the worker's lease.
+    fn is_lapsing(&self) -> bool {
+        self.is_ending() && self.overtime().is_none()
+    }
+}
+
+impl Supervisor {
+    /// Sends lease changes to the guard.
+    pub(super) fn pass_lease(&mut self, now: Moment) {
+        let before = std::mem::replace(&mut self.lease, self.protocol.lease());
+        match (before, self.lease) {
+            (Some(end), None) if !self.attempts.is_empty() => {
+                self.order(Order::KillAll);
+                self.order_lease();
+                self.lapse_deadline = Some(end.max(now).after(LAPSE_TIMEOUT));
+            }
+            (_, Some(_)) if before != self.lease => {
+                self.order_lease();
+                if self.attempts.is_empty() {
+                    self.guard.renewed(now);
+                }
+                if self.stop.is_none() && std::mem::take(&mut self.has_inherited) {
+                    self.actions.push(Action::Keep(None));
+                }
+            }
+            (_, Some(_) | None) => {}
+        }
+    }
+
+    /// Sends the lease. The order also serves as a ping, because the guard acknowledges even an
+    /// unchanged lease. A stalled guard gets no more of these, so that its pipe does not fill up.
+    fn order_lease(&mut self) {
+        let until = match is_planted(Bug::CommandWithoutLease) {
+            true => Moment::NEVER,
+            false => self.lease.unwrap_or(NO_LEASE),
+        };
+        if !self.guard.is_stalled() {
+            self.order(Order::Lease { until });
+        }
+    }
+
+    pub(super) fn prolong(&mut self, fence: Fence, lease_ms: u64) {
+        let Some(attempt) = self.attempts.get_mut(&fence) else { return };
+        attempt.lease_ms = Some(lease_ms);
+        if self.guard.is_up() && !self.pending.contains(&fence) {
+            self.actions.push(Action::Prolong(Prolong { fence, lease_ms }));
+        }
+    }
+
+    pub(super) fn watch_guard(&mut self, now: Moment) {
+        self.kill_commands(|it| it.is_ending() && it.overdue_at.is_some_and(|at| at <= now));
+        let is_lapsing = || self.attempts.values().any(Attempt::is_lapsing);
+        self.lapse_deadline = self.lapse_deadline.filter(|_| is_lapsing());
+        if self.lapse_deadline.take_if(|end| *end <= now).is_some() {
+            self.enforce(Attempt::is_lapsing, now);
+        }
+        let is_ending = || self.attempts.values().any(Attempt::is_ending);
+        match self.guard.due(self.attempts.is_empty(), is_ending, now) {
+            Some(Due::Ask) => self.order_lease(),
+            // A stalled guard's lease has expired, so it would kill the ordinary commands anyway.
+            Some(Due::Kill) if self.guard.is_stalled() => self.enforce(
+                |it| {
+                    it.is_ending() || matches!(it.stage, Stage::Running) && it.overtime().is_none()
+                },
+                now,
+            ),
+            Some(Due::Kill) => self.enforce(Attempt::is_ending, now),
+            Some(Due::Start) if self.stop.is_none() => self.actions.push(Action::StartGuard),
+            Some(Due::Start) | None => {}
+        }
+    }
+
+    /// Returns whether the guard has a leased command that it would keep running if it resumed now.
+    pub(super) fn must_spare_guard(&self, now: Moment) -> bool {
+        let running = self.attempts.values().filter(|it| matches!(it.stage, Stage::Running));
+        running.filter_map(Attempt::overtime).any(|it| now < self.guard_lease.after(it.stop))
+    }
+
+    /// Kills an unresponsive guard, or only the commands that `must_end`.
+    fn enforce(&mut self, must_end: fn(&Attempt) -> bool, now: Moment) {
+        if self.must_spare_guard(now) { self.kill_commands(must_end) } else { self.kill_guard() }
+    }
+
+    fn kill_commands(&mut self, must_end: impl Fn(&Attempt) -> bool) {
+        if !self.guard.is_up() {
+            return;
+        }
+        let mut commands = Vec::new();
+        for (fence, attempt) in self.attempts.iter_mut().filter(|(_, it)| must_end(it)) {
+            attempt.stage = Stage::Killed { is_gone: false };
+            commands.push((*fence, attempt.pid));
+        }
+        // The guard may not have started a command yet.
+        for (fence, _) in &commands {
+            self.order(Order::Kill { fence: *fence, grace: Duration::ZERO });
+        }
+        if !commands.is_empty() {
+            log::error!("killing {} commands that the guard did not stop in time", commands.len());
+            self.actions.push(Action::KillCommands(commands));
+        }
+    }
+
+    pub(super) fn commands_killed(&mut self, fences: &[Fence]) {
+        for fence in fences {
+            if let Some(Attempt { stage: Stage::Killed { is_gone }, .. }) =
+                self.attempts.get_mut(fence)
+            {
+                *is_gone = true;
+            }
+        }
+    }
+
+    /// Returns the jobs of killed commands without their output, if the guard has stalled. Such a
+    /// guard refuses the start orders that it has not read, once their lease has expired.
+    pub(super) fn return_killed(&mut self, now: Moment) {
+        let starts_expire_at = self.last_start.after(Duration::from_millis(LEASE_MS_MIN));
+        if self.guard.is_stalled() && starts_expire_at <= now {
+            let is_gone = |it: &Attempt| matches!(it.stage, Stage::Killed { is_gone: true });
+            let gone = self.attempts.iter().filter(|(_, it)| is_gone(it)).map(|(fence, _)| *fence);
+            gone.collect::<Vec<_>>().into_iter().for_each(|it| self.return_interrupted(it, None));
+        }
+    }
+
+    pub(super) fn kill_guard(&mut self) {
+        if self.guard.is_up() {
+            log::error!("killing the guard, which did not respond in time");
+            self.guard.killed();
+            self.actions.push(Action::KillGuard);
+        }
+    }
+}
