@@ -28,6 +28,7 @@ class CardDeclined(Exception):
     queue="payments",
     retries=5,
     timeout="30s",
+    kill_after="5m",  # A thread cannot be killed, so the customer's next charge waits for it.
     final_on=CardDeclined,
     group=lambda customer: customer,
     limit_per_group=1,

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from ._core import Client, Map, RaftqError
+from ._core import Client, Map, RaftqError, checked_options
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY
 
 if TYPE_CHECKING:
@@ -121,7 +121,9 @@ def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
 def _is_installed(cron: Cron, installed: Map) -> bool:
     job = {**installed.get("options", {}), **installed["body"], "queue": installed["queue"]}
     schedule = installed["spec"], installed["tz"], installed["missed"]
-    return schedule == cron[:3] and _normalized(job) == _normalized(cron.job)
+    options = dict(cron.job)
+    declared = {name: options.pop(name) for name in ("payload", "queue")} | checked_options(options)
+    return schedule == cron[:3] and _normalized(job) == _normalized(declared)
 
 
 def _normalized(job: Map) -> Map:

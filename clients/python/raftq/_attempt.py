@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 # The delay before a job that this worker's code cannot run is offered again.
 UNKNOWN_TASK_DELAY_MS = 5000
 
+_WAITING = ": waiting for another version"
+
 
 class Outcome(NamedTuple):
     """How an attempt ended. It has completed if `error` is None."""
@@ -40,7 +42,7 @@ def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
     return app.tasks.get(context.task) or Outcome(
-        error=f"this worker does not know the task {context.task!r}: waiting for another version",
+        error=f"this worker does not know the task {context.task!r}{_WAITING}",
         retry_after_ms=UNKNOWN_TASK_DELAY_MS,
     )
 
@@ -84,7 +86,7 @@ def run_attempt(
                     arguments.update(signature.decode_input(value))
                 args, kwargs = signature.to_call(arguments)
             except UnknownField as error:
-                raise _Outdated(f"{error}: waiting for another version") from None
+                raise _Outdated(f"{error}{_WAITING}") from None
             except Mismatch as error:
                 raise Final(f"invalid argument of {task.name}: {error}") from error.__cause__
             value = task.function(*args, **kwargs)
@@ -137,6 +139,14 @@ def failure(error: BaseException, final_on: tuple[type[BaseException], ...] = ()
         final=isinstance(error, (Final, *final_on)),
         traceback=_traceback(error),
     )
+
+
+def without_retry(outcome: Outcome) -> Outcome:
+    """Returns the outcome for a job with `at_most_once`, which cannot be postponed."""
+    if outcome.error is None or outcome.retry_after_ms is None:
+        return outcome
+    error = outcome.error.removesuffix(_WAITING)
+    return Outcome(error=f"{error}; not retried, because the job has at_most_once", final=True)
 
 
 def _traceback(error: BaseException) -> str:

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict, Union
 from uuid import UUID
 
-from ._core import Map, parse_job_id
+from ._core import Map, _checked_kill_after, _checked_lease, _milliseconds, parse_job_id
 
 Duration = Union[float, str, timedelta]
 """Seconds, a `timedelta`, or text such as "500ms", "10m" or "1h 30m"."""
@@ -20,20 +20,6 @@ Label = Union[str, int, UUID]
 
 # The server's defaults.
 PRIORITY, BACKOFF_MS, BACKOFF_MAX_MS = 5, 1000, 600_000
-
-_UNITS_MS = {
-    name: ms
-    for names, ms in {
-        "ms": 1,
-        "s sec secs second seconds": 1000,
-        "m min mins minute minutes": 60_000,
-        "h hr hrs hour hours": 3_600_000,
-        "d day days": 86_400_000,
-        "w week weeks": 604_800_000,
-    }.items()
-    for name in names.split()
-}
-_DURATION_PART = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)\s*")
 
 
 class SharedOptions(TypedDict, total=False):
@@ -45,6 +31,9 @@ class SharedOptions(TypedDict, total=False):
     backoff: Duration
     backoff_max: Duration
     timeout: Duration | None
+    kill_after: Duration | None
+    lease: Duration | Literal["auto"] | None
+    at_most_once: bool
     ttl: Duration | None
     tags: Sequence[str]
     group: Label | Callable[..., Label | None] | None
@@ -82,17 +71,13 @@ def _invalid(option: str, value: object, expected: str) -> ValueError:
 
 def milliseconds(option: str, value: object) -> int:
     """Converts a `Duration`, rounding up."""
-    ms = math.nan
-    if isinstance(value, timedelta):
-        ms = value.total_seconds() * 1000
-    elif isinstance(value, (int, float)) and not isinstance(value, bool):
-        ms = value * 1000
-    elif isinstance(value, str) and value and not _DURATION_PART.sub("", value):
-        parts = _DURATION_PART.findall(value)
-        ms = sum(float(count) * _UNITS_MS.get(unit, math.nan) for count, unit in parts)
-    if not 0 <= ms < 2**63:
-        raise _invalid(option, value, 'a number of seconds, a timedelta, or text such as "10m"')
-    return math.ceil(round(ms, 6))
+    return _milliseconds(option, value)
+
+
+def _lease(option: str, value: object) -> str:
+    """Returns text, because `Client` would read a number as seconds."""
+    lease = _checked_lease(option, value)
+    return lease if isinstance(lease, str) else f"{lease}ms"
 
 
 def _positive_ms(option: str, value: object) -> int:
@@ -202,6 +187,9 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "backoff": ("backoff_ms", milliseconds),
     "backoff_max": ("backoff_max_ms", milliseconds),
     "timeout": ("timeout_ms", _positive_ms),
+    "kill_after": ("kill_after_ms", _checked_kill_after),
+    "lease": ("lease", _lease),
+    "at_most_once": ("at_most_once", _flag),
     "ttl": ("ttl_ms", _positive_ms),
     "tags": ("tags", _tags),
     "group": ("group", _label_or_function),
@@ -223,6 +211,7 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "ordered": ("ordered", _flag),
 }
 _OPTIONAL = {"timeout", "ttl", "group", "unique", "unique_for", "delay", "at", "job_id"}
+_OPTIONAL |= {"kill_after", "lease"}
 
 
 def convert_options(options: Mapping[str, object], known: Iterable[str]) -> Map:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast
 from uuid import UUID
 
 from ._context import Context, activated, active
-from ._core import JOB_BYTES_MAX, Map, new_job_id
+from ._core import JOB_BYTES_MAX, Map, _check_at_most_once, new_job_id
 from ._handles import JobHandle
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, JobOptions, binary_id, convert_options, label
 from ._signature import Signature
@@ -128,6 +128,7 @@ class BaseTask(Generic[P, R]):
             raise ValueError("unique_for and unique_until cannot be combined: specify one of them")
         if options.get("backoff_ms", BACKOFF_MS) > options.get("backoff_max_ms", BACKOFF_MAX_MS):
             raise ValueError("backoff (default 1s) must not exceed backoff_max (default 10m)")
+        _check_at_most_once(options.get("at_most_once", False), options.get("retries"))
         self._options = options
 
     def _step(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._attempt import Outcome, failure, find_task, previous_results, run_attempt
+from ._attempt import Outcome, failure, find_task, previous_results, run_attempt, without_retry
 from ._backend import check_same_task
 from ._context import Context
 from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, Final, Map, Refused
@@ -76,7 +76,7 @@ class MemoryQueue:
     """Runs jobs one at a time in the calling thread. `App.testing` creates it.
 
     It applies priorities, delays, retries, unique keys, cancellation and workflows. It does not
-    apply timeouts, tags or queue rules, and it runs process tasks in this process.
+    apply timeouts, leases, tags or queue rules, and it runs process tasks in this process.
     """
 
     def __init__(self, app: App) -> None:
@@ -210,6 +210,8 @@ class MemoryQueue:
 
     def _record(self, job: _Job, outcome: Outcome) -> None:
         request = job.request
+        if request.get("at_most_once"):
+            outcome = without_retry(outcome)
         if outcome.error is None:
             return self._finish(job, "completed", None)
         if outcome.retry_after_ms is not None and job.postponements < POSTPONEMENTS_MAX:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from ._attempt import Outcome, failure, find_task, previous_results, run_attempt
+from ._attempt import Outcome, failure, find_task, previous_results, run_attempt, without_retry
 from ._context import Context
 from ._core import (
     FAILED_PRECONDITION,
@@ -65,6 +66,7 @@ class TaskWorker:
 
     def _handle(self, job: Job) -> Report:
         progress, job_log = ProgressReporter(self._client, job), JobLog()
+        job._log = job_log.contents
         context = Context(
             id=job.id.hex(),
             task=job.meta.get("task", ""),
@@ -81,6 +83,8 @@ class TaskWorker:
             outcome = self._attempt(job, context, job_log)
         finally:
             progress.close()
+        if job.at_most_once:
+            outcome = without_retry(outcome)
         if len(outcome.result) > job.keep_output:
             outcome = Outcome(
                 error=f"the result has {len(outcome.result)} bytes, and this job keeps "
@@ -118,9 +122,13 @@ class TaskWorker:
     def _previous_results(self, job: Job) -> list[object]:
         if "task_input" not in job.meta:
             return []
-        try:
-            return previous_results(job.meta["task_input"], self._client.inputs(job.id, job.fence))
-        except RaftqError as error:
-            if error.code == FAILED_PRECONDITION:
-                raise Final(f"cannot read the results of the previous step: {error}") from None
-            raise RetryAfter(INPUTS_DELAY_S) from error
+        while True:
+            try:
+                inputs = self._client.inputs(job.id, job.fence)
+                return previous_results(job.meta["task_input"], inputs)
+            except RaftqError as error:
+                if error.code == FAILED_PRECONDITION:
+                    raise Final(f"cannot read the results of the previous step: {error}") from None
+                if not job.at_most_once or error.is_final() or job.cancelled():
+                    raise RetryAfter(INPUTS_DELAY_S) from error
+            time.sleep(INPUTS_DELAY_S)  # The job gets no other attempt.

@@ -49,6 +49,11 @@ class Declarations(Case):
             (lambda: add.submit(1, b="2"), "argument of add: b: expected int, got str"),
             (lambda: add.submit(1, c=2), "'c'"),
             (lambda: add.options(at=datetime(2030, 1, 1)), "time zone"),
+            (lambda: task(lease="2s"), 'invalid lease .* "auto", or a duration from 3 s to 24 h'),
+            (lambda: add.options(kill_after="2h"), "invalid kill_after"),
+            (lambda: add.options(at_most_once="yes"), "invalid at_most_once"),
+            (lambda: task(other, name="once", at_most_once=True, retries=1), "set retries=0"),
+            (lambda: add.options(retries=1).options(at_most_once=True), "set retries=0"),
             (lambda: add.options(meta={"task": "x"}), "reserved"),
             (lambda: add.options(replace=True).submit(1), "needs the option unique"),
             (lambda: add.options(job_id="0" * 32).map([1, 2]).submit(), "same id"),
@@ -115,6 +120,15 @@ class Running(Case):
         self.assertEqual((errors, self.jobs.elapsed), ([None], 63))
         self.assertIn("raise errors.pop(0)", job.info().logs)
         self.assertEqual(pickle.loads(pickle.dumps(caught.exception)).error, "OSError: last")
+
+    def test_an_at_most_once_job_is_not_postponed(self):
+        @self.app.task(at_most_once=True, lease="1h", kill_after="1m")
+        def once() -> None:
+            raise raftq.RetryAfter(60)
+
+        job = once.submit()
+        self.assertRaisesRegex(raftq.JobFailed, "retry after 60 s; not retried", job.result)
+        self.assertEqual(job.info().attempt, 1)
 
     def test_final_errors_and_unusable_results_are_not_retried(self):
         @self.app.task(retries=5, final_on=(KeyError,))
