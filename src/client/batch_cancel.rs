@@ -22,7 +22,8 @@ impl Client {
         self.cancel_members(callback, None, false).await
     }
 
-    /// Like [`Client::cancel_batch`], optionally for one queue and including the callback.
+    /// Like [`Client::cancel_batch`], optionally for one queue and including the callback. The
+    /// callback and the members are one operation, because cancelling either can release the other.
     pub(crate) async fn cancel_members(
         &self,
         callback: JobId,
@@ -30,18 +31,19 @@ impl Client {
         with_callback: bool,
     ) -> Result<u64, Error> {
         let job = self.get(callback).await?;
-        if job.members.is_none() {
+        let Some(members) = job.members else {
             return Err(Error::Invalid(format!("job {callback} is not the callback of a batch")));
+        };
+        let mut callback_to_cancel = (with_callback && !job.status.is_final()).then_some(callback);
+        if callback_to_cancel.is_some() && members.closed {
+            // If the token may not cancel the callback, cancelling the members would release it.
+            // Closing a batch needs the same right, and closing it again changes nothing.
+            self.close_batch(callback).await?;
         }
         let mut total = 0;
-        if with_callback && !job.status.is_final() {
-            // Cancel nothing if the caller may not list the members.
-            let (batch, queue) = (Some(callback), queue.clone());
-            self.page(Filter { batch, queue, limit: 1, ..Filter::default() }).await?;
-            total += self.cancel_counting(&[callback]).await?;
-        }
         for _ in 0..PASSES_MAX {
-            let ids = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
+            let open = self.member_ids(callback, queue.clone(), |it| !it.is_final()).await?;
+            let ids: Vec<JobId> = callback_to_cancel.take().into_iter().chain(open).collect();
             if ids.is_empty() {
                 return Ok(total);
             }

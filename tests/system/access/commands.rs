@@ -49,3 +49,17 @@ fn changing_a_command_needs_the_commands_right() {
     }
     check(&trusted, &[200, 201]);
 }
+
+#[test]
+fn denied_cancel_of_a_callback_does_not_release_it() {
+    let cluster = Cluster::start("denied callback", 1, &["--slots", "0"]);
+    let token = add_token(&cluster, "plain", &[]);
+    let batch = cluster.ok(&["batch", "open", "--", "true"]).trim().to_owned();
+    let member = cluster.ok(&["submit", "--in-batch", &batch, "--payload", "x"]);
+    cluster.ok(&["batch", "close", &batch]);
+    let headers = [&format!("Authorization: Bearer {token}"), "Content-Type: application/json"];
+    let path = format!("/api/v1/batches/{batch}:cancel");
+    let answer = http::request(cluster.addr(1), "POST", &path, &headers, r#"{"callback":true}"#);
+    assert_eq!(answer.status, 403, "{}", answer.text());
+    assert_eq!(cluster.json(&["get", member.trim()])["status"], "pending");
+}

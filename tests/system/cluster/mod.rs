@@ -3,6 +3,7 @@
 mod addresses;
 mod backup;
 mod basics;
+mod bulk_operations;
 mod commands;
 mod crons;
 mod disk_space;
