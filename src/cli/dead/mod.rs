@@ -3,7 +3,7 @@
 mod dependents;
 mod purged_inputs;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -372,23 +372,14 @@ struct CountShape {
 fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut dead = all_dead(args, session)?;
     let total = dead.len() as u64;
-    let skipped = match deed {
-        Operation::Retry => {
-            session.blocked_retries(&dead.iter().map(|it| it.job.clone()).collect::<Vec<_>>())?
-        }
-        Operation::RetryIgnoringAfter | Operation::Purge => BTreeMap::new(),
-    };
-    dead.retain(|it| !skipped.contains_key(&it.job.id));
+    let is_purge = deed == Operation::Purge;
+    let skipped = if is_purge { BTreeMap::new() } else { prepare_retry(deed, &mut dead, session)? };
     let mut progress = Progress::default();
     for (id, why) in &skipped {
         progress.remark(&format!("job {id}: not retried: {why}"));
     }
     let (mut done, mut left) = (0u64, skipped.len() as u64);
     let mut exit = if skipped.is_empty() { Exit::Ok } else { Exit::Failure };
-    let is_purge = deed == Operation::Purge;
-    if !is_purge {
-        purged_inputs::warn(dead.iter().map(|it| &it.job), session);
-    }
     let mut after = args.after;
     for chunk in dead.chunks(deed.part_len()) {
         let listed = || Ok(chunk.iter().map(|it| it.job.id).collect());
@@ -440,6 +431,37 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
     Ok(exit)
 }
 
+/// Removes the jobs that must not be retried. Returns those that would block an ordered group, each
+/// with an explanation.
+fn prepare_retry(
+    deed: Operation,
+    dead: &mut Vec<FailedJob>,
+    session: &Session,
+) -> Result<BTreeMap<JobId, String>, Failure> {
+    let remove_blocked = |dead: &mut Vec<FailedJob>| -> Result<_, Failure> {
+        if deed == Operation::RetryIgnoringAfter {
+            return Ok(BTreeMap::new());
+        }
+        let jobs: Vec<_> = dead.iter().map(|it| it.job.clone()).collect();
+        let blocked = session.blocked_retries(&jobs)?;
+        dead.retain(|it| !blocked.contains_key(&it.job.id));
+        Ok(blocked)
+    };
+    let mut blocked = remove_blocked(dead)?;
+    purged_inputs::warn(dead.iter().map(|it| &it.job), session);
+    // This check follows the slow steps, so that little time passes between it and the retry.
+    let mut unchanged = BTreeSet::new();
+    for part in dead.chunks(ASKED_AT_ONCE_MAX) {
+        unchanged.extend(still_dead(part, session)?);
+    }
+    if unchanged.len() < dead.len() {
+        dead.retain(|it| unchanged.contains(&it.job.id));
+        // A job that is now left out may be a prerequisite of the others.
+        blocked.extend(remove_blocked(dead)?);
+    }
+    Ok(blocked)
+}
+
 /// A failed job and its finish time. The time changes if the job fails again.
 struct FailedJob {
     job: Outline,
@@ -463,7 +485,7 @@ fn all_dead(args: &PickArgs, session: &Session) -> Result<Vec<FailedJob>, Failur
 }
 
 /// Skips jobs that were retried or purged after they were listed. Otherwise the nodes could purge a
-/// job that has since completed.
+/// job that has since completed, or retry one that has since been cancelled.
 fn still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failure> {
     let ids: Vec<JobId> = dead.iter().map(|it| it.job.id).collect();
     let looks = session.get_all(&ids)?;

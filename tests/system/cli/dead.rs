@@ -196,6 +196,27 @@ fn dead_with_all_leaves_what_is_not_dead_any_more() {
 }
 
 #[test]
+fn retry_of_all_skips_jobs_that_were_cancelled_meanwhile() {
+    let is_cancelled = |id: &JobId| [nth(0), nth(299)].contains(id);
+    let node = FakeNode::new(move |request| match request {
+        Request::ListJobs(_) => {
+            let jobs = (0..300).map(|n| job(nth(n), Status::Failed)).collect();
+            Some(Reply::Jobs { jobs, more: false, after: None })
+        }
+        Request::WaitJobs { ids, .. } => {
+            let status = |id| if is_cancelled(id) { Status::Cancelled } else { Status::Failed };
+            Some(Reply::Waited(ids.iter().map(|id| Ok(job(*id, status(id)))).collect()))
+        }
+        Request::RetryJobs { ids } => Some(Reply::Retried(vec![Ok(()); ids.len()])),
+        _ => None,
+    });
+    let output = node.raftq(&["dead", "retry", "--all"]);
+    assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), "298\n"));
+    let retry = Request::RetryJobs { ids: (1..299).map(nth).collect() };
+    assert_eq!(node.asked().last(), Some(&retry), "the other jobs are retried in one request");
+}
+
+#[test]
 fn interrupted_dead_all_reports_progress_and_a_hint() {
     let node = many(300, |ids| match ids.contains(&nth(0)) {
         true => {
