@@ -18,6 +18,9 @@ const AFTER_MAX = 64;
 const REQUEST_JOBS_MAX = 1024;
 const REQUEST_BYTES_MAX = 1536 << 10;
 
+/** Maximum ids in an HTTP request. The cluster cancels them as one operation. */
+const CANCEL_IDS_MAX = 10_000;
+
 /** A job without its id and prerequisites, so that a flow can be submitted more than once. */
 export interface Step {
   task: string;
@@ -100,6 +103,15 @@ class Plan {
     return job.id;
   }
 
+  /** Returns all ids, each before the jobs that it waits for, so that no cancel releases a job. */
+  cancelOrder(): string[] {
+    return this.requests.flatMap((request) => {
+      // A callback is older than its members, but waits for them.
+      if (request.kind === 'open') return [];
+      return request.kind === 'close' ? [request.id] : request.jobs.map((job) => job.id);
+    }).reverse();
+  }
+
   #append(job: NewJob): void {
     const bytes = Buffer.byteLength(JSON.stringify(job));
     const last = this.requests.at(-1);
@@ -129,8 +141,8 @@ async function send(backend: Backend, request: Request): Promise<Accepted[]> {
 async function rollBack(backend: Backend, ids: string[], error: RaftqError): Promise<RaftqError> {
   let outcome = 'the submitted jobs are cancelled, unless they had finished or were given an `id`';
   try {
-    for (let start = 0; start < ids.length; start += REQUEST_JOBS_MAX) {
-      await backend.act('cancel', ids.slice(start, start + REQUEST_JOBS_MAX));
+    for (let start = 0; start < ids.length; start += CANCEL_IDS_MAX) {
+      await backend.act('cancel', ids.slice(start, start + CANCEL_IDS_MAX));
     }
   } catch {
     outcome = 'some jobs were submitted and could not be cancelled: see `jobIds`';
@@ -200,8 +212,8 @@ async function execute(backend: Backend, plan: Plan): Promise<Map<string, Accept
     return accepted;
   } catch (error) {
     if (!(error instanceof RaftqError)) throw error;
-    // Newest first, so that cancelling a job cannot release one that depends on it.
-    const ours = sent.filter((id) => plan.generated.has(id)).reverse();
+    const sentIds = new Set(sent);
+    const ours = plan.cancelOrder().filter((id) => sentIds.has(id) && plan.generated.has(id));
     const isPartial = accepted.size > 0 && (sent.length > 1 || ours.length > 0);
     const failure = isPartial ? await rollBack(backend, ours, error) : error;
     failure.jobIds = sent;

@@ -28,7 +28,7 @@ async function setUp(t: TestContext, behaviours: Behaviour[], options: AppOption
   })));
   for (const node of nodes) t.after(node.close);
   const app = new App({ addrs: nodes.map((node) => node.address), ...options });
-  return { requests, task: app.task('echo', (value: number) => value) };
+  return { app, requests, task: app.task('echo', (value: number) => value) };
 }
 
 test('a submit repeats the same job on the next node', async (t) => {
@@ -72,6 +72,23 @@ test('a large submit that fails midway cancels its earlier jobs', async (t) => {
     .flatMap(({ body }) => (JSON.parse(body) as { ids: string[] }).ids);
   assert.equal(cancelled.length, 1025);
   assert.deepEqual(cancelled.reverse(), error.jobIds);
+});
+
+test('a rollback cancels 10,000 jobs at once, each before the jobs that it waits for', async (t) => {
+  const { app, requests, task } = await setUp(t, [(response, url, body) => {
+    if (url.endsWith(':cancel')) return response.end('{"jobs":[]}');
+    if (url.endsWith(':close')) return reject(409, 'FAILED_PRECONDITION')(response, url, body);
+    return url.includes('/batches/') ? exists(response, url, body) : response.end(body);
+  }]);
+  const count = app.task('count', (values: number[]) => values.length);
+  const flow = task.map(new Array<number>(10_000).keys()).pipe(count);
+  const error = await flow.submit().catch((it: unknown) => it);
+  assert.ok(error instanceof RaftqError);
+  const parts = requests.filter(({ url }) => url.endsWith(':cancel'))
+    .map(({ body }) => (JSON.parse(body) as { ids: string[] }).ids);
+  assert.deepEqual(parts.map((ids) => ids.length), [10_000, 1]);
+  const [callback, ...members] = error.jobIds;
+  assert.deepEqual(parts.flat(), [callback, ...members.reverse()]);
 });
 
 test('result() honours its timeout and its signal while a node is silent', async (t) => {
