@@ -3,7 +3,7 @@
 use crate::exclusive;
 use crate::support::harness::{Cluster, until};
 use crate::support::repeat::repeat;
-use crate::support::watchdog::Watchdog;
+use crate::support::watchdog::{STALL, Watchdog};
 
 #[test]
 fn a_node_far_behind_catches_up_by_a_streamed_snapshot_without_a_new_term() {
@@ -42,7 +42,7 @@ fn catches_up_in_one_term() -> Result<(), String> {
     }
     cluster.wait_digests(0);
     let is_same_term = until("a leader", || cluster.status())["term"] == status["term"];
-    watchdog.assert(is_same_term, "there was an election")?;
+    watchdog.assert(is_same_term, STALL, "there was an election")?;
     assert!(cluster.log(behind).contains("snapshot"), "{}", cluster.log(behind));
     assert!(metric(&cluster, leader, "raftq_snapshots_sent_total") >= 1);
     assert!(metric(&cluster, behind, "raftq_snapshots_received_total") >= 1);

@@ -1,7 +1,15 @@
 //! Repeats a scenario that a stall or an election can spoil, and reports each repetition.
 
+use std::env;
 use std::fmt::Display;
 use std::io::Write;
+
+/// If this variable is not empty, [`repeat`] allows only one try.
+pub const SINGLE_TRY: &str = "RAFTQ_TEST_SINGLE_TRY";
+
+pub fn is_single_try() -> bool {
+    env::var_os(SINGLE_TRY).is_some_and(|value| !value.is_empty())
+}
 
 /// Runs `scenario` until it returns `Ok`, and panics if all `tries_max` tries return `Err`.
 ///
@@ -13,13 +21,15 @@ pub fn repeat<T, E: Display>(
     tries_max: u32,
     scenario: impl FnMut() -> Result<T, E>,
 ) -> T {
+    let tries_max = if is_single_try() { 1 } else { tries_max };
     match try_repeat(description, tries_max, scenario) {
         Ok(value) => value,
         Err(reason) => panic!("{description}: all {tries_max} tries failed; last try: {reason}"),
     }
 }
 
-/// Like [`repeat`], but returns the result of the last try.
+/// Like [`repeat`], but returns the result of the last try, and ignores [`SINGLE_TRY`]. It is for
+/// scenarios that use their first tries to calibrate a load.
 pub fn try_repeat<T, E: Display>(
     description: &str,
     tries_max: u32,

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use super::harness::Cluster;
 use super::net_node::now;
 
-/// A heartbeat that is 100 ms late can cause an election, and both of its ends can delay it.
-const STALL: Duration = Duration::from_millis(50);
+/// The shortest delay that counts as a stall. It is enough to cause an election: that takes a
+/// heartbeat that is 100 ms late, and both of its ends can delay it.
+pub const STALL: Duration = Duration::from_millis(50);
 
 /// The pause between two probes of the disk or the run queue.
 const WINDOW: Duration = Duration::from_millis(100);
@@ -18,6 +19,7 @@ const WINDOW: Duration = Duration::from_millis(100);
 const NAP: Duration = Duration::from_millis(10);
 
 /// Measures how long the host delays a timer, a disk sync and the runnable threads of the nodes.
+/// Each probe adds up its own stalls.
 pub struct Watchdog {
     /// The probes run until this is dropped.
     alive: Arc<()>,
@@ -46,30 +48,34 @@ impl Watchdog {
         watchdog
     }
 
-    /// Asserts `condition`. Only if the host has stalled, a failure returns a reason for
-    /// [`repeat`](super::repeat::repeat) instead.
+    /// Asserts `condition`. `stall_min` is how long the host must stall to cause the failure. Only
+    /// after such a stall, a failure returns a reason for [`repeat`](super::repeat::repeat) instead.
     #[track_caller]
-    pub fn assert(self, condition: bool, failure: &str) -> Result<(), String> {
+    pub fn assert(self, condition: bool, stall_min: Duration, failure: &str) -> Result<(), String> {
         drop(self.alive);
-        let (delay, what) = self.probes.into_iter().map(|it| it.join().unwrap()).max().unwrap();
-        if condition {
-            return Ok(());
-        }
-        assert!(delay >= STALL, "{failure}, although the host's longest delay was {delay:?}");
-        Err(format!("the host delayed {what} by {delay:?}, and {failure}"))
+        let stall = self.probes.into_iter().map(|it| it.join().unwrap()).max().unwrap();
+        if condition { Ok(()) } else { Err(excuse(stall, stall_min.max(STALL), failure)) }
     }
 
     fn probe(&mut self, what: &'static str, mut delay: impl FnMut() -> Duration + Send + 'static) {
         let alive = Arc::downgrade(&self.alive);
         let run = move || {
-            let mut longest = delay();
+            let mut stall = || Some(delay()).filter(|it| *it >= STALL).unwrap_or_default();
+            let mut total = stall();
             while alive.strong_count() > 0 {
-                longest = longest.max(delay());
+                total += stall();
             }
-            (longest, what)
+            (total, what)
         };
         self.probes.push(thread::Builder::new().name("watchdog".into()).spawn(run).unwrap());
     }
+}
+
+/// Describes a failure that a stall explains, and panics if the stall is too short for that.
+#[track_caller]
+pub fn excuse((delay, what): (Duration, &str), stall_min: Duration, failure: &str) -> String {
+    assert!(delay >= stall_min, "{failure}; the host stalled for {delay:?}, not {stall_min:?}");
+    format!("the host delayed {what} by {delay:?}, and {failure}")
 }
 
 /// Sleeps, and returns when the sleep started.

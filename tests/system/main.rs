@@ -25,4 +25,5 @@ mod cluster;
 mod job_workers;
 mod limits;
 mod net;
+mod repeats;
 mod web;

@@ -15,7 +15,7 @@ use raftq::client::worker::Worker;
 use crate::support::gate::Gate;
 use crate::support::harness::{self, Cluster, until};
 use crate::support::repeat::repeat;
-use crate::support::watchdog::Watchdog;
+use crate::support::watchdog::{STALL, Watchdog};
 
 /// Returns the lines of a file, or no lines if the file is missing.
 fn lines(path: &std::path::Path) -> Vec<String> {
@@ -103,9 +103,10 @@ fn spread_sixty_jobs() -> Result<(), String> {
     );
     let share = |node: usize| done.matches(&format!("\"worker\":\"node-{node}\"")).count();
     let shares = [1, 2, 3].map(share);
-    // A node that stalls correctly gets fewer jobs.
+    // A node that stalls correctly gets fewer jobs: four fewer for each 200 ms, the length of a job.
+    let stall_min = Duration::from_millis(200);
     let is_even = shares.iter().all(|share| (15..=25).contains(share));
-    watchdog.assert(is_even, &format!("the nodes ran {shares:?} jobs"))
+    watchdog.assert(is_even, stall_min, &format!("the nodes ran {shares:?} jobs"))
 }
 
 #[test]
@@ -364,7 +365,7 @@ fn keeps_its_term_under_noise(cluster: &Cluster) -> Result<(), String> {
     greedy.write_all(b"\xc1RJQ\r\n\x1a\n\xff\xff\xff\xff\x01\x00\x00\x00").unwrap();
     cluster.ok(&["submit", "--wait", "--", "echo", "fine"]);
     drop(silent);
-    watchdog.assert(term() == before, "there was an election")
+    watchdog.assert(term() == before, STALL, "there was an election")
 }
 
 #[test]

@@ -18,7 +18,7 @@ use raftq::types::WorkerId;
 
 use crate::support::harness::{self, Cluster, until, write_executable};
 use crate::support::repeat::repeat;
-use crate::support::watchdog::Watchdog;
+use crate::support::watchdog::{STALL, Watchdog};
 
 /// A `raftq worker` process, killed on drop.
 struct Program {
@@ -319,12 +319,22 @@ fn reassign_fifty_jobs() -> Result<(), String> {
     let _second = Program::start(&cluster, "second.log", &args("second"));
     until_live(&cluster, "second");
     let watchdog = Watchdog::start(&cluster);
+    let term = || until("a status", || cluster.status())["term"].clone();
+    let term_before = term();
     first.signal("-KILL");
     let killed = Instant::now();
     first.ended();
     until("fifty run elsewhere", || (count("-2") == 50).then_some(()));
     let took = killed.elapsed();
-    watchdog.assert(took < Duration::from_secs(5), &format!("reassignment took {took:?}"))?;
+    // The lease takes 3 s, and fifty commands start within another second. A new leader starts the
+    // lease again.
+    let stall_min =
+        if term() == term_before { took.saturating_sub(Duration::from_secs(4)) } else { STALL };
+    watchdog.assert(
+        took < Duration::from_secs(5),
+        stall_min,
+        &format!("reassignment took {took:?}"),
+    )?;
     // The guard has killed the first worker's commands.
     for entry in fs::read_dir(&pids).unwrap() {
         let path = entry.unwrap().path();

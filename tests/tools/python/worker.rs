@@ -203,7 +203,8 @@ fn kill_leader() -> Result<(), String> {
     }
     world.cluster.wait_whole();
     let has_kept_lease = !worker.told().contains("no heartbeat response for");
-    watchdog.assert(has_kept_lease, "the worker lost its lease")?;
+    // The lease of 2.5 s has to cover 1 s between heartbeats, and up to 1 s for the election.
+    watchdog.assert(has_kept_lease, Duration::from_millis(500), "the worker lost its lease")?;
     worker.signal("TERM");
     assert_eq!(worker.end(), "finished 300 abandoned 0");
     Ok(())
@@ -356,18 +357,12 @@ fn python_worker_reregisters_after_lease_expiry() {
 }
 
 fn python_worker_outage_costs_no_attempt() {
-    // The lease lasts 2.5 s from the last heartbeat, which a busy machine can delay.
-    let expected = Duration::from_millis(1400)..Duration::from_millis(3000);
-    let mut times = Vec::new();
-    while !times.last().is_some_and(|time| expected.contains(time)) {
-        assert!(times.len() < 3, "{times:?}");
-        times.push(time_to_give_up_jobs());
-    }
+    repeat("kill all nodes of a Python worker", 3, kill_all_nodes);
 }
 
-/// Kills and restarts all nodes. Returns how long the worker kept its jobs after the kill.
-fn time_to_give_up_jobs() -> Duration {
+fn kill_all_nodes() -> Result<(), String> {
     let mut world = World::new("python alone");
+    let watchdog = Watchdog::start(&world.cluster);
     let first = world.worker("first");
     let before = world.held_by_first(&first);
     let killed = Instant::now();
@@ -375,7 +370,13 @@ fn time_to_give_up_jobs() -> Duration {
         world.cluster.kill(id);
     }
     until("its handlers see it", || (first.count("cancelled") == 4).then_some(()));
-    let after = killed.elapsed();
+    let kept = killed.elapsed();
+    // The lease lasts 2.5 s from the last heartbeat, which was sent at most 1 s before the kill.
+    // `until` adds up to 100 ms.
+    let expected = kept.clamp(Duration::from_millis(1500), Duration::from_millis(2600));
+    let is_timely = (Duration::from_millis(1400)..Duration::from_millis(3000)).contains(&kept);
+    let failure = format!("the worker kept its jobs for {kept:?}");
+    let timing = watchdog.assert(is_timely, kept.abs_diff(expected), &failure);
     for id in world.cluster.ids() {
         world.cluster.spawn(id);
     }
@@ -387,7 +388,7 @@ fn time_to_give_up_jobs() -> Duration {
     }
     first.signal("TERM");
     assert_eq!(first.end(), "finished 4 abandoned 4");
-    after
+    timing
 }
 
 fn python_worker_reports_how_handlers_end() {

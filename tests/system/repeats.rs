@@ -1,0 +1,29 @@
+//! The rules by which `support::repeat` and `support::watchdog` let a test try again.
+
+use std::env;
+use std::process::Command;
+use std::time::Duration;
+
+use crate::support::repeat::{SINGLE_TRY, is_single_try, repeat};
+use crate::support::watchdog::excuse;
+
+#[test]
+fn only_a_long_enough_stall_excuses_a_failure() {
+    let second = Duration::from_secs(1);
+    assert!(excuse((second, "a timer"), second, "it was slow").contains("a timer"));
+    let short = (Duration::from_millis(999), "a timer");
+    assert!(std::panic::catch_unwind(|| excuse(short, second, "it was slow")).is_err());
+}
+
+#[test]
+fn single_try_forbids_a_repeat() {
+    if !is_single_try() {
+        let mut child = Command::new(env::current_exe().unwrap());
+        child.args(["--exact", "repeats::single_try_forbids_a_repeat"]).env(SINGLE_TRY, "1");
+        let report = String::from_utf8(child.output().unwrap().stdout).unwrap();
+        return assert!(report.contains("ok. 1 passed"), "{report}");
+    }
+    let mut results = [Err("spoiled"), Ok(())].into_iter();
+    let run = move || repeat("succeed at the second try", 3, || results.next().unwrap());
+    assert!(std::panic::catch_unwind(run).is_err());
+}
