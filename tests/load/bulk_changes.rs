@@ -1,18 +1,27 @@
 //! Cancelling and retrying many jobs, on real nodes.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use async_std::task;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use raftq::blocking::Client;
-use raftq::{Code, JobId, Status, Worker};
+use raftq::types::Index;
+use raftq::wire::message::{Reply, Request};
+use raftq::wire::reads::Consistency;
+use raftq::{CallOptions, Code, JobId, Status, Worker};
 use serde_json::{Value, json};
 
 use crate::exclusive;
-use crate::support::harness::{Cluster, until};
+use crate::support::harness::{Cluster, PATIENCE, until};
+use crate::support::repeat::repeat;
+
+/// The size of the backlog that is changed through leader kills.
+const GROUPS: u64 = 200;
+const JOBS: u64 = GROUPS + 10_000;
 
 fn start(name: &str, nodes: usize) -> (Cluster, Client) {
     let cluster = Cluster::start(name, nodes, &["--slots", "0"]);
@@ -39,29 +48,64 @@ fn submit(cluster: &Cluster, count: u64, options: impl Fn(u64) -> Value) {
     cluster.ok(&["submit", "--queue", "o", "--batch", &file.to_string_lossy()]);
 }
 
-/// Runs a subcommand, and kills the leader as soon as `has_begun` returns true.
+/// Runs a subcommand that changes all jobs from `GROUPS` to `JOBS`, and kills the leader as soon as
+/// the first of them has changed. Returns `Err` if the operation was not running at that point.
 fn through_leader_kill(
     cluster: &mut Cluster,
+    client: &Client,
     args: &[&str],
-    has_begun: impl Fn() -> bool,
-) -> Output {
-    let leader = cluster.leader();
+) -> Result<(), String> {
+    let is_cancelled = |number, consistency| {
+        let request = Request::GetJob { id: id(number) };
+        match client.read(request, consistency, CallOptions::timeout(PATIENCE)).unwrap() {
+            (Reply::Job(job), index) => (job.status == Status::Cancelled, index),
+            other => panic!("{other:?}"),
+        }
+    };
+    let status = until("a leader", || cluster.status());
+    let leader = usize::try_from(status["leader"].as_u64().unwrap()).unwrap();
+    let (was_cancelled, start) = is_cancelled(GROUPS, Consistency::Linearizable);
+    let has_changed = |number, consistency| is_cancelled(number, consistency).0 != was_cancelled;
+
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
     command.args(["--addrs", &cluster.addrs(), "--timeout", "60s"]).args(args);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("raftq");
-    until("the operation has begun", || has_begun().then_some(()));
+    // The whole operation could fit in one pause of `until`.
+    let spawned = Instant::now();
+    while !has_changed(GROUPS, Consistency::Linearizable) && spawned.elapsed() < PATIENCE {}
     cluster.kill(leader);
     let output = child.wait_with_output().expect("the output");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let end = end_of_term(cluster, status["term"].as_u64().unwrap(), start);
+    let changed = [GROUPS, JOBS - 1].map(|number| has_changed(number, Consistency::AtIndex(end)));
     cluster.spawn(leader);
     cluster.wait_whole();
-    output
+    match changed {
+        [true, false] => Ok(()),
+        [false, _] => Err(format!("`{}` had not started when the leader's term ended", args[0])),
+        [true, true] => Err(format!("`{}` had finished when the leader's term ended", args[0])),
+    }
+}
+
+/// Returns the index before the first entry after `start` whose term is later than `term`.
+fn end_of_term(cluster: &Cluster, term: u64, start: Index) -> Index {
+    until("an entry of a later term", || {
+        let from = start.to_string();
+        let log = cluster.ok(&["log", "list", "--json", "--from", &from, "--limit", "1000"]);
+        let mut entries = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let next = entries.find(|entry| entry["term"].as_u64().unwrap() > term)?;
+        Some(Index(next["index"].as_u64().unwrap() - 1))
+    })
 }
 
 #[test]
 fn cancel_and_retry_keep_order_through_leader_kills() {
-    const GROUPS: u64 = 200;
-    const JOBS: u64 = GROUPS + 10_000;
     let _machine = exclusive::machine();
+    repeat("kill the leader during bulk operations", 3, cancel_and_retry);
+}
+
+fn cancel_and_retry() -> Result<(), String> {
     let prerequisite = |number: u64| {
         (number > 3 * GROUPS && number.is_multiple_of(3)).then(|| number - GROUPS - 1)
     };
@@ -92,15 +136,12 @@ fn cancel_and_retry_keep_order_through_leader_kills() {
         std::fs::write(&file, ids.join("\n")).unwrap();
         format!("@{}", file.display())
     };
-    let is_cancelled = || client.get(id(GROUPS)).unwrap().status == Status::Cancelled;
 
-    let output = through_leader_kill(&mut cluster, &["cancel", &list(0)], is_cancelled);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let cancel_kill = through_leader_kill(&mut cluster, &client, &["cancel", &list(0)]);
     assert_eq!(*started.lock().unwrap(), [0; 0]);
 
     let retry = ["dead", "retry", "--cancelled", &list(GROUPS)];
-    let output = through_leader_kill(&mut cluster, &retry, || !is_cancelled());
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let retry_kill = through_leader_kill(&mut cluster, &client, &retry);
     cluster.ok(&["wait", "--timeout", "5m", &list(JOBS - GROUPS)]);
     drop(stop);
     worker.join().unwrap().unwrap();
@@ -119,6 +160,7 @@ fn cancel_and_retry_keep_order_through_leader_kills() {
             assert!(order[&earlier] < order[&number], "job {number} started before job {earlier}");
         }
     }
+    cancel_kill.and(retry_kill)
 }
 
 #[test]
