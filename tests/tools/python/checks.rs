@@ -13,6 +13,7 @@ pub(crate) fn tests() -> Vec<Test> {
             an_interrupted_or_closed_connection_is_not_reused,
             wait_keeps_the_results_of_purged_jobs,
             a_retry_can_ignore_prerequisites,
+            a_costly_retry_becomes_a_bulk_operation,
             a_long_batch_keeps_the_order_of_its_groups,
             ignored_input_is_rejected_and_truncated_output_is_reported,
             handlers_can_use_multiprocessing_fork_and_a_shared_client,
@@ -104,6 +105,10 @@ fn a_long_batch_keeps_the_order_of_its_groups() {
 
 fn a_retry_can_ignore_prerequisites() {
     check(&Cluster::start("python retry", 1, &["--slots", "1"]), "client_checks ignore_after");
+}
+
+fn a_costly_retry_becomes_a_bulk_operation() {
+    check(&single_node(), "client_checks costly_retry");
 }
 
 fn a_timed_out_handler_keeps_its_place_in_the_limit() {

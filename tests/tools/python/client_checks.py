@@ -319,5 +319,18 @@ def ignore_after():
         assert client.wait([second], PATIENCE)[second]["status"] == "completed"
 
 
+def costly_retry():
+    """A few jobs are retried although their searches for cycles do not fit in one log entry."""
+    with raftq.Client(ADDRS) as client:
+        job = {"payload": b"", "queue": "nobody"}
+        first = client.submit(**job)
+        batches = [client.submit(**job, hold=True) for _ in range(4)]
+        members = [client.submit(**job, batch=batch, after=[first]) for batch in batches]
+        client.submit_batch([{**job, "after": batches}] * 3000)
+        client.cancel(members)
+        assert client.retry(members) == {member: {} for member in members}
+        assert all(client.get(member)["status"] == "pending" for member in members)
+
+
 if __name__ == "__main__":
     globals()[sys.argv[1]](*sys.argv[2:])
