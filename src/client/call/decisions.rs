@@ -31,6 +31,9 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// short. The limit does not apply when a queue is full or a node requests a longer backoff.
 pub const PAUSE_SOON_MAX: Duration = Duration::from_millis(200);
 
+/// Maximum backoff of a worker's registration, because the leases of its attempts are running out.
+const PAUSE_REGISTRATION_MAX: Duration = Duration::from_secs(1);
+
 /// How long a call expects to wait for an election.
 pub const SOON: Duration = Duration::from_secs(3);
 
@@ -400,6 +403,10 @@ impl Call {
         let is_soon = now.since(self.began) < SOON && !is_full;
         let longest = if is_soon { PAUSE_SOON_MAX } else { PAUSE_MAX };
         let bound = if cluster.may_repeat(now) { self.pause.min(longest) } else { PAUSE_MAX };
+        let bound = match self.request.registration() {
+            Some(_) => bound.min(PAUSE_REGISTRATION_MAX),
+            None => bound,
+        };
         self.pause = self.pause.saturating_mul(2).min(longest);
         self.hops = 0;
         let left = self.deadline.since(now);
