@@ -1,4 +1,5 @@
-//! Serves a job's output from this node's worker, or redirects to the node that runs the job.
+//! Serves a job's output from this node's worker or, through the leader, from an external worker.
+//! Redirects to the node that runs the job otherwise.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::jobs::change::Position;
 use crate::jobs::job::{Body, JobView, Status};
 use crate::net::output_source::Printed;
 use crate::net::replica_queries;
-use crate::net::session::admission;
+use crate::net::session::{admission, forward};
 use crate::net::shared::Ctx;
 use crate::types::{Fence, Index, TICK_MS, WorkerId};
 use crate::wire::message::{Refusal, Reply, Request, Watch};
@@ -23,6 +24,12 @@ use crate::wire::rights;
 /// Longest pause between checks whether an assigned command has started on this node. The pause
 /// starts at one tick and doubles.
 const BEGIN_STEP_MAX: Duration = Duration::from_millis(100);
+
+/// How long the leader waits for a command worker to start polling, as it does after an election.
+const WORKER_ARRIVAL: Duration = Duration::from_millis(500);
+
+/// A waiting reader checks this often whether an external worker has started to serve output.
+const WORKER_RECHECK: Duration = Duration::from_secs(1);
 
 /// Approximate maximum size of one response. The built-in worker returns at most this many bytes
 /// per read.
@@ -38,6 +45,15 @@ enum Place {
     There(String),
     /// The job is running on an external worker.
     Own,
+}
+
+/// The result of reading from an external worker.
+enum Relayed {
+    Output(Output),
+    /// The worker's command is about to start, or has ended.
+    NotRunning,
+    /// The worker serves no live output, or cannot be reached.
+    Unavailable,
 }
 
 /// Responds to a request for a job's output.
@@ -100,12 +116,25 @@ impl<'a> Reading<'a> {
             let is_asked = job.fence.is_some() && job.fence == self.asked.fence;
             let is_read = is_asked && self.asked.over;
             let place = self.place(&job);
+            let relayed = match self.relay(&job, &place).await? {
+                Relayed::Output(output) => return Ok(output),
+                relayed @ (Relayed::NotRunning | Relayed::Unavailable) => relayed,
+            };
+            // A reader that has seen live output must not be told that there is none.
+            let is_live = matches!(relayed, Relayed::NotRunning)
+                || is_asked && (self.asked.from > 0 || self.asked.over);
             let mut pause = self.left();
             match &place {
                 Place::Ended => return Ok(self.kept(&job)),
                 Place::There(_) if is_read => {}
                 Place::There(_) => return Ok(Self::shown(&job, &place)),
+                Place::Own if is_read => {}
+                Place::Own if matches!(relayed, Relayed::NotRunning) => {
+                    pause = pause.min(step);
+                    step = (step * 2).min(WORKER_RECHECK);
+                }
                 Place::Own if !is_asked => return Ok(Self::shown(&job, &place)),
+                Place::Own => pause = pause.min(WORKER_RECHECK),
                 Place::Here(fence) if !is_read => {
                     let from = if is_asked { self.asked.from } else { 0 };
                     if let Some(output) = self.look(*fence, from).await? {
@@ -115,7 +144,7 @@ impl<'a> Reading<'a> {
                     pause = pause.min(step);
                     step = (step * 2).min(BEGIN_STEP_MAX);
                 }
-                Place::Here(_) | Place::Waits | Place::Own => {}
+                Place::Here(_) | Place::Waits => {}
             }
             if matches!(place, Place::Waits)
                 && self.asked.fence.is_none()
@@ -129,7 +158,11 @@ impl<'a> Reading<'a> {
                 // There is no new output, so the reader keeps its position.
                 let (from, over) =
                     if is_asked { (self.asked.from, self.asked.over) } else { (0, false) };
-                return Ok(Output { from, over, ..Self::shown(&job, &place) });
+                let mut output = Output { from, over, ..Self::shown(&job, &place) };
+                if is_live && output.source == Source::Later {
+                    output.source = Source::Live;
+                }
+                return Ok(output);
             }
             self.change(index, pause).await?;
         }
@@ -143,18 +176,56 @@ impl<'a> Reading<'a> {
         if printed == Printed::Nothing {
             printed = look(Duration::ZERO).await;
         }
+        Self::live(printed, fence, WorkerId::built_in(self.ctx.config.node))
+    }
+
+    /// Reads from the external worker of the job's latest attempt. After the attempt has ended, the
+    /// worker still has the end of the output for an existing reader.
+    async fn relay(&self, job: &JobView, place: &Place) -> Result<Relayed, Refusal> {
+        let worker = job.worker.as_ref().filter(|worker| !worker.is_built_in());
+        let (Some(worker), Some(fence)) = (worker, job.fence) else {
+            return Ok(Relayed::Unavailable);
+        };
+        let (is_running, is_asked) = (matches!(place, Place::Own), self.asked.fence == Some(fence));
+        if is_asked && self.asked.over || !is_asked && !is_running {
+            return Ok(Relayed::Unavailable);
+        }
+        if !self.ctx.shared.view.load().leads {
+            return Ok(self.ask_leader().await);
+        }
+        let relay = self.ctx.lanes.output_relay();
+        if is_running && matches!(job.body, Some(Body::Command(_))) {
+            relay.wait_for(worker, WORKER_ARRIVAL).await;
+        }
+        let from = if is_asked { self.asked.from } else { 0 };
+        let Some(printed) = relay.read(worker, (job.id, fence), from, self.left()).await else {
+            return Ok(Relayed::Unavailable);
+        };
+        Ok(Self::live(printed, fence, worker.clone())?.map_or(Relayed::NotRunning, Relayed::Output))
+    }
+
+    /// Passes the request to the leader. This node has already checked the caller's access.
+    async fn ask_leader(&self) -> Relayed {
+        let wait_ms = u64::try_from(self.left().as_millis()).unwrap_or(u64::MAX);
+        let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.asked });
+        let reply = forward::to_leader(self.ctx, &Arc::new(Pass::full("")), request).await;
+        if let Reply::Output(output) = reply { Relayed::Output(*output) } else { Relayed::Unavailable }
+    }
+
+    /// Converts what a worker has read. Returns `None` if the worker is not running the attempt.
+    fn live(printed: Printed, fence: Fence, worker: WorkerId) -> Result<Option<Output>, Refusal> {
         let (attempt, from, bytes, over) = match printed {
             Printed::Bytes { attempt, from, bytes, over } => (attempt, from, bytes, over),
             Printed::Nothing | Printed::Unknown => return Ok(None),
             Printed::Busy => {
-                return Err(admission::full("too many concurrent output requests on this node"));
+                return Err(admission::full("too many concurrent output requests"));
             }
         };
         Ok(Some(Output {
             status: Status::Running,
             attempt,
             fence: Some(fence),
-            worker: Some(WorkerId::built_in(self.ctx.config.node)),
+            worker: Some(worker),
             source: Source::Live,
             addr: None,
             from,

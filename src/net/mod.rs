@@ -20,6 +20,7 @@ pub mod job_output;
 pub mod listener;
 pub mod local_socket;
 pub mod metrics;
+mod output_relay;
 pub mod output_source;
 pub mod peer;
 pub mod permits;

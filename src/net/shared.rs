@@ -17,6 +17,7 @@ use crate::net::http::messages::{Request, Response};
 use crate::net::inbox::Inbox;
 use crate::net::metrics::Metrics;
 use crate::net::metrics::storage_status::StorageStatus;
+use crate::net::output_relay::OutputRelay;
 use crate::net::output_source::Outputs;
 use crate::net::peer::duplicate_nodes::Copies;
 use crate::net::permits::Readers;
@@ -563,10 +564,16 @@ pub enum Lane {
 /// The connection that holds each lane. A node that redials has lost its previous connection, even
 /// if the kernel has not noticed. The old connection must not deliver messages after the new
 /// connection starts.
+///
+/// Each worker's poll for reads of its output is such a role too.
 #[derive(Debug, Default)]
-pub struct Lanes(Mutex<BTreeMap<Lane, channel::Sender<()>>>);
+pub struct Lanes(Mutex<BTreeMap<Lane, channel::Sender<()>>>, OutputRelay);
 
 impl Lanes {
+    pub(super) fn output_relay(&self) -> &OutputRelay {
+        &self.1
+    }
+
     fn held(&self) -> MutexGuard<'_, BTreeMap<Lane, channel::Sender<()>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -127,8 +127,11 @@ impl<W> Replica<W> {
             Request::ChangeKeys(change) => self.change_keys(change, waiter, arrived),
             Request::By { .. } => self.authorized_request(request, waiter, arrived),
             Request::Watch(asked) => self.begin_watch(asked, waiter, arrived),
-            // The session handles this request itself.
-            Request::ReadOutput(_) => {
+            // The session handles these requests itself.
+            Request::ReadOutput(_)
+            | Request::ReadOutputAtLeader(_)
+            | Request::ServeOutput { .. }
+            | Request::ReadAsAttempt { .. } => {
                 self.refuse(waiter, Refusal::internal("a replica cannot serve command output"));
             }
         }

@@ -129,6 +129,10 @@ impl Request {
             Self::By { by, request } => rights::append(by, request, out),
             Self::Watch(watch) => named::append(watch, out),
             Self::ReadOutput(asked) => named::append(asked, out),
+            Self::ReadOutputAtLeader(asked) => {
+                let key = named::encode(&AtLeader { at_leader: Some(true) });
+                reads::add_pair(&named::encode(asked), &key, out);
+            }
             Self::ReadInputs(asked) => named::append(asked, out),
             derived_request!() => self.write_derived(out),
         }
@@ -575,11 +579,21 @@ fn list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(Request::ListCrons(CronFilter { limit, ..filter }))
 }
 
+/// The key of `READ_OUTPUT` that is not a field of [`ReadOutput`].
+#[derive(Serialize, Deserialize)]
+struct AtLeader {
+    at_leader: Option<bool>,
+}
+
 fn read_output(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let asked: ReadOutput = named::decode(name, body)?;
     if asked.fence.is_none() && (asked.over || asked.from > 0) {
         let reason = "the `from` and `over` fields require the `fence` field".into();
         return Err(WireError::Invalid { name, reason });
     }
-    Ok(Request::ReadOutput(ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked }))
+    let asked = ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked };
+    Ok(match named::decode(name, body)? {
+        AtLeader { at_leader: Some(true) } => Request::ReadOutputAtLeader(asked),
+        AtLeader { .. } => Request::ReadOutput(asked),
+    })
 }

@@ -123,6 +123,8 @@ kinds! {
     CHANGE_GROUP_RULES = 0x3d,
     /// Reads the rules for groups and the busiest groups of some queues.
     LIST_GROUPS = 0x3e,
+    /// Polls for reads of a worker's live output, or answers one.
+    SERVE_OUTPUT = 0x3f in crate,
 
     /// Raft: pre-vote.
     PRE_VOTE = 0x40,
@@ -165,6 +167,9 @@ kinds! {
     DAMAGE = 0x58,
     /// Repair: a request for the large output of a job.
     FETCH_OUTPUT = 0x59,
+
+    /// Makes a read with the rights of a job token.
+    READ_AS_ATTEMPT = 0x60 in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -246,6 +251,10 @@ kinds! {
     LIMITS = 0xbb,
     /// The response to [`LIST_GROUPS`].
     GROUPS = 0xbe,
+    /// The response to [`SERVE_OUTPUT`].
+    OUTPUT_WANTED = 0xbf in crate,
+    /// The response to [`READ_AS_ATTEMPT`].
+    ATTEMPT_READ = 0xe0 in crate,
 }
 
 /// Set in the kind of every response.
@@ -271,7 +280,7 @@ const fn names() -> [Option<&'static str>; 256] {
 /// Returns whether this is a client's or worker's request, which gets exactly one response.
 #[must_use]
 pub fn is_request(kind: u8) -> bool {
-    (PING..PRE_VOTE).contains(&kind) && name(kind).is_some()
+    matches!(kind, PING..PRE_VOTE | READ_AS_ATTEMPT..REPLY_BIT) && name(kind).is_some()
 }
 
 /// Returns whether this is a Raft message.
@@ -324,7 +333,7 @@ mod tests {
             ];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
-        assert!(!is_request(0x2e) && !is_request(0x3f) && !is_peer(0x4a) && !is_bulk(0x56));
+        assert!(!is_request(0x2e) && !is_request(0x7f) && !is_peer(0x4a) && !is_bulk(0x56));
     }
 
     #[test]

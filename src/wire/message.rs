@@ -1,5 +1,6 @@
 //! Typed responses (`wire-spec.md` §11, §12). The requests are re-exported from `request`.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::TokenView;
@@ -24,6 +25,7 @@ use crate::wire::bulk_state::BulkState;
 use crate::wire::crons::{CronAdded, CronChanged};
 use crate::wire::members::MembersChanged;
 use crate::wire::output::Output;
+use crate::wire::output_relay::OutputWanted;
 
 pub use crate::wire::refusal::{Code, LeaderHint, Refusal};
 pub use crate::wire::request::{
@@ -145,6 +147,13 @@ pub enum Reply {
         more: bool,
     },
     Output(Box<Output>),
+    /// The reads of live output that a worker should answer.
+    OutputWanted(OutputWanted),
+    /// The frame of the response to the read in [`Request::ReadAsAttempt`].
+    AttemptRead {
+        kind: u8,
+        body: Bytes,
+    },
     Inputs(Box<InputPage>),
     Explained(Box<Explanation>),
     /// The same frame as `Explained`, with keys that [`Explanation`] cannot hold. Public functions

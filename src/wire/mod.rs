@@ -22,6 +22,7 @@ pub mod members;
 pub mod message;
 pub mod named;
 pub mod output;
+pub(crate) mod output_relay;
 pub mod peer;
 pub mod positional;
 pub mod reads;

@@ -83,6 +83,8 @@ impl Reply {
             Self::Crons { .. } => kind::CRONS,
             Self::Explained(_) | Self::ExplainedInDetail(_) => kind::EXPLAINED,
             Self::Output(_) => kind::OUTPUT,
+            Self::OutputWanted(_) => kind::OUTPUT_WANTED,
+            Self::AttemptRead { .. } => kind::ATTEMPT_READ,
             Self::Inputs(_) => kind::INPUTS,
             Self::ReadAt { reply, .. } => reply.kind(),
             Self::Refused(_) => kind::REFUSED,
@@ -178,6 +180,8 @@ impl Reply {
             Self::Explained(it) => it.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::ExplainedInDetail(it) => it.plain.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
+            Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
+            Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),
             Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.bytes_max(),
             Self::ReadAt { reply, .. } => reply.bytes_max(),
             _ => ITEM_OVERHEAD_BYTES,
@@ -296,6 +300,10 @@ impl Reply {
                 .map(|RunningBody { running }| Self::WorkerChanged { running }),
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
+            kind::OUTPUT_WANTED => named::decode(name, body).map(Self::OutputWanted),
+            kind::ATTEMPT_READ => {
+                named::decode(name, body).map(|FrameBody { kind, body }| Self::AttemptRead { kind, body })
+            }
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
             kind::EXPLAINED => reasons::read(name, body).map(Self::explained),
             kind::REFUSED => named::decode(name, body).map(Self::Refused),
@@ -391,6 +399,10 @@ impl Reply {
             Self::Explained(why) => reasons::write(&(**why).clone().into()),
             Self::ExplainedInDetail(why) => reasons::write(why),
             Self::Output(output) => named::encode(&**output),
+            Self::OutputWanted(wanted) => named::encode(wanted),
+            Self::AttemptRead { kind, body } => {
+                named::encode(&FrameBody { kind: *kind, body: body.clone() })
+            }
             Self::Inputs(page) => named::encode(&**page),
             Self::ReadAt { index, reply } => reads::put_index(*index, &reply.body()),
         }
@@ -400,6 +412,7 @@ impl Reply {
         let is_read = matches!(
             self,
             Self::Pong
+                | Self::AttemptRead { .. }
                 | Self::Reserved(_)
                 | Self::Job(_)
                 | Self::Jobs { .. }
@@ -424,6 +437,12 @@ impl Reply {
         );
         Refusal { unknown: !is_read, ..Refusal::new(Code::ResourceExhausted, message) }
     }
+}
+
+#[derive(Serialize, Deserialize)]
+struct FrameBody {
+    kind: u8,
+    body: Bytes,
 }
 
 #[derive(Serialize, Deserialize)]

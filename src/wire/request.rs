@@ -1,6 +1,6 @@
 //! The requests of clients and workers, with their limits and properties (`wire-spec.md` §11, §12).
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange, Right};
@@ -29,6 +29,7 @@ use crate::wire::error::{WireError, check_count, check_fault, not};
 use crate::wire::frame::Frame;
 use crate::wire::members::MemberChange;
 use crate::wire::output::ReadOutput;
+use crate::wire::output_relay::{ANSWER_BYTES_MAX, OutputAnswer};
 use crate::wire::{kind, named};
 
 /// Maximum jobs in a `SubmitBatch`. The batch becomes one log entry, and applying an entry blocks
@@ -209,6 +210,9 @@ requests! {
         ListCrons(CronFilter),
         /// Reads a job's output from the node that runs the job: `Reply::Output`.
         ReadOutput(ReadOutput),
+        /// Like [`Request::ReadOutput`], but leader only. A follower sends it for a job on an
+        /// external worker, whose live output only the leader can read.
+        ReadOutputAtLeader(ReadOutput),
         /// Reads a page of a job's inputs: `Reply::Inputs`. Linearizable on any node.
         ReadInputs(ReadInputs),
         /// Changes the cluster's tokens: `Reply::KeysChanged`. Leader only.
@@ -371,6 +375,30 @@ requests! {
         ChangeCron { name: CronName, change: CronChange } = CHANGE_CRON,
         /// Explains a job's status: `Reply::Explained`. Linearizable on any node.
         WhyJob { id: JobId } = WHY_JOB,
+        /// Waits for reads of a worker's live output, or answers one: `Reply::OutputWanted`. Leader
+        /// only.
+        ServeOutput {
+            worker: WorkerId,
+            /// A request with an answer does not wait, and gets no reads.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            answer: Option<Box<OutputAnswer>>,
+            /// Capped at [`WAIT_MS_MAX`].
+            #[serde(default)]
+            wait_ms: u64,
+        } = SERVE_OUTPUT,
+        /// Makes a read for one of the caller's running commands, with the rights of that command's
+        /// job token: `Reply::AttemptRead`. Any node.
+        ReadAsAttempt {
+            job: JobId,
+            fence: Fence,
+            /// The frame kind of the read.
+            kind: u8,
+            /// The frame body of the read.
+            body: Bytes,
+            /// At least the read's own wait. Capped at [`WAIT_MS_MAX`].
+            #[serde(default)]
+            wait_ms: u64,
+        } = READ_AS_ATTEMPT,
     }
 }
 
@@ -433,6 +461,7 @@ impl Request {
             Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
             Self::Watch(_) => const { &row((k::WATCH, k::WATCHED), Anybody, Reads, Read, BEGINS, "watch") },
             Self::ReadOutput(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, BEGINS, "read the output of") },
+            Self::ReadOutputAtLeader(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, BEGINS, "read the output of") },
             Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").since(Level::RESULTS) },
             Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").since(Level::RESULTS) },
             Self::ReadAt { read, .. } => read.call(),
@@ -448,6 +477,8 @@ impl Request {
             Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "report the progress of") },
             Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of").since(Level::ORDERING) },
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "release the jobs of") },
+            Self::ServeOutput { .. } => const { &row((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, BEGINS, "serve live output").since(Level::RESILIENCE) },
+            Self::ReadAsAttempt { .. } => const { &row((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, BEGINS, "read with the token of").since(Level::RESILIENCE) },
             // Tokens.
             Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the tokens") },
             Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").since(Level::KEYS) },
@@ -487,6 +518,12 @@ impl Request {
                 check_count(name, "queues", queues.len(), LIST_QUEUES_MAX)?;
                 *limit = cap(*limit, LIST_GROUPS_MAX / queues.len().max(1));
             }
+            Self::ServeOutput { answer, wait_ms, .. } => {
+                let bytes = answer.as_ref().map_or(0, |answer| answer.bytes.len());
+                check_count(name, "bytes of output", bytes, ANSWER_BYTES_MAX)?;
+                *wait_ms = WAIT_MS_MAX.min(*wait_ms);
+            }
+            Self::ReadAsAttempt { wait_ms, .. } => *wait_ms = WAIT_MS_MAX.min(*wait_ms),
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
             Self::ChangeQueue { change, .. } => check_fault(name, change.fault())?,
             Self::ChangeGroupRules { change, .. } => check_fault(name, change.fault())?,
@@ -534,6 +571,7 @@ impl Request {
             | Self::AddCron(..)
             | Self::ListCrons(_)
             | Self::ReadOutput(_)
+            | Self::ReadOutputAtLeader(_)
             | Self::ReadInputs(_)
             | Self::ChangeKeys(_)
             | Self::ListTokens
@@ -631,6 +669,9 @@ impl Request {
         match self.plain() {
             Self::WaitJobs { wait_ms, .. }
             | Self::Reserve { wait_ms, .. }
+            | Self::ServeOutput { wait_ms, .. }
+            | Self::ReadAsAttempt { wait_ms, .. }
+            | Self::ReadOutputAtLeader(ReadOutput { wait_ms, .. })
             | Self::ReadOutput(ReadOutput { wait_ms, .. }) => Some(*wait_ms),
             Self::Watch(watch) => Some(watch.wait_ms),
             _ => None,
@@ -650,6 +691,8 @@ impl Request {
             | Self::WhyJob { id }
             | Self::CloseBatch { id }
             | Self::ReadOutput(ReadOutput { id, .. })
+            | Self::ReadOutputAtLeader(ReadOutput { id, .. })
+            | Self::ReadAsAttempt { job: id, .. }
             | Self::ReadInputs(ReadInputs { id, .. })
             | Self::ChangeCron { change: CronChange::Trigger(id), .. } => vec![*id],
             Self::WaitJobs { ids, .. }
@@ -675,6 +718,7 @@ impl Request {
             | Self::ForgetWorker { .. }
             | Self::Heartbeat { .. }
             | Self::Reserve { .. }
+            | Self::ServeOutput { .. }
             | Self::ListJobs(_)
             | Self::ListWorkers
             | Self::GetClusterStatus { .. }

@@ -20,10 +20,18 @@ pub(super) fn hold(ctx: &Ctx, request: &Request, bytes: usize) -> Option<Hold> {
             bytes.max(jobs.iter().map(NewJob::memory).sum())
         }
         // The client may not read, so reserve the memory until the response is sent.
-        Request::ReadOutput(_) => return ctx.bytes_listed.hold(job_output::PIECE_BYTES),
+        read if reads_output(read) => return ctx.bytes_listed.hold(job_output::PIECE_BYTES),
         _ => 0,
     };
     ctx.bytes_in_flight.hold(counted)
+}
+
+/// Returns whether the response to a request is a job's output.
+pub(super) fn reads_output(request: &Request) -> bool {
+    matches!(
+        request.plain(),
+        Request::ReadOutput(_) | Request::ReadOutputAtLeader(_) | Request::ReadAsAttempt { .. }
+    )
 }
 
 pub(super) fn jobs_in(request: &Request) -> u64 {

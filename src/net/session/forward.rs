@@ -8,20 +8,36 @@ use futures::{FutureExt, StreamExt};
 
 use crate::jobs::access::Pass;
 use crate::net::inbox::ReplyTo;
+use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::shared::Ctx;
 use crate::tasks;
 use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::output::ReadOutput;
 
 /// Sends a request to the leader on behalf of `pass`.
-pub(super) fn to_leader(
+pub(in crate::net) fn to_leader(
     ctx: &Ctx,
     pass: &Arc<Pass>,
-    request: Request,
+    mut request: Request,
 ) -> BoxFuture<'static, Reply> {
+    shorten_wait(&mut request);
     let forwarded = ctx.shared.site.as_ref().and_then(|site| site.forward(pass, request));
     forwarded.unwrap_or_else(|| {
         ready(Reply::Refused(Refusal::unavailable("this node does not forward requests"))).boxed()
     })
+}
+
+/// Makes a long poll end before the relay times out.
+fn shorten_wait(request: &mut Request) {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other long poll needs the leader")]
+    match request {
+        Request::By { request, .. } => shorten_wait(request),
+        Request::ServeOutput { wait_ms, .. }
+        | Request::ReadOutputAtLeader(ReadOutput { wait_ms, .. }) => {
+            *wait_ms = WAIT_MS_MAX.min(*wait_ms);
+        }
+        _ => {}
+    }
 }
 
 /// Relays the requests of one session. A single task starts the requests in arrival order. The

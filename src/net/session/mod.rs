@@ -4,11 +4,12 @@ mod access;
 pub mod admission;
 mod cost;
 pub mod direct_responses;
-mod forward;
+pub(super) mod forward;
 pub mod in_flight;
 mod job;
 mod membership_updates;
 mod old_clients;
+mod worker_requests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -496,7 +497,7 @@ impl Session {
     /// Counts a request against the in-flight limits, and returns its internal number.
     fn track(&self, request: &Request, frame: &Frame, arrived: Ticks) -> Result<u32, Refusal> {
         let hold = cost::hold(&self.ctx, request, frame.body.len()).ok_or_else(|| {
-            admission::full(if matches!(request, Request::ReadOutput(_)) {
+            admission::full(if cost::reads_output(request) {
                 "this node is already sending too much job output"
             } else {
                 "the pending submits on this node have reached their size limit"
@@ -519,9 +520,13 @@ impl Session {
         if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
             self.share(job, reply, bytes, arrived);
-        } else if let Request::ReadOutput(asked) = request {
+        } else if let Request::ReadOutput(asked) | Request::ReadOutputAtLeader(asked) = request {
             let reading = job_output::read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
             tasks::spawn(async move { reply.answer(reading.await.into()) });
+        } else if worker_requests::is_served(&request) {
+            let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
+            let serving = worker_requests::serve(ctx, pass, request);
+            tasks::spawn(async move { reply.answer(serving.await.into()) });
         } else {
             // Keep the submits of one connection in arrival order.
             self.share_submits(arrived);

@@ -1,6 +1,7 @@
 //! One sample message of each kind, for the wire protocol tests.
 
 mod bulk;
+mod command_workers;
 mod groups;
 mod inputs;
 mod inspection;
@@ -206,6 +207,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(inputs::samples());
     samples.extend(views());
     samples.extend(workers());
+    samples.extend(command_workers::samples());
     samples.extend(sayings());
     samples.extend(keys());
     samples.extend(peers());

@@ -277,12 +277,12 @@ fn client_that_has_only_closed_its_sending_side_gets_every_answer() {
 fn unknown_frames_are_rejected_or_skipped() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
-    let unknown = Frame::new(0x3F, 9, bytes::Bytes::new());
+    let unknown = Frame::new(0x7F, 9, bytes::Bytes::new());
     client.send_frame(&Frame { flags: IGNORABLE, ..unknown.clone() });
     client.send_frame(&unknown);
     let (corr, refusal) = client.refusal();
     assert_eq!((corr, refusal.code), (9, Code::InvalidArgument));
-    assert!(refusal.message.contains("0x3f"), "{}", refusal.message);
+    assert!(refusal.message.contains("0x7f"), "{}", refusal.message);
     // A peer frame from a client is also rejected, because the role determines the valid frames.
     client.send_frame(&Frame::new(raftq::wire::kind::VOTE, 10, bytes::Bytes::new()));
     assert_eq!(client.refusal().1.code, Code::InvalidArgument);

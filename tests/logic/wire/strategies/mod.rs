@@ -957,6 +957,10 @@ fn next_step() -> impl Strategy<Value = NextStep> {
 fn level_7_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::GetLimits),
+        job_id().prop_map(|id| Request::ReadOutputAtLeader(raftq::wire::output::ReadOutput {
+            id,
+            ..Default::default()
+        })),
         any::<Option<u64>>().prop_map(|at| Request::PreviewPurge {
             limits: Box::default(),
             queue: None,

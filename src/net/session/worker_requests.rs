@@ -1,0 +1,122 @@
+//! The requests of external command workers that a session serves without the Raft thread: live
+//! output, and reads on behalf of a command.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+
+use crate::jobs::access::{Pass, Role, TokenId};
+use crate::jobs::job::Status;
+use crate::net::auth::job_token::Attempt;
+use crate::net::auth::login;
+use crate::net::replica_queries;
+use crate::net::session::{admission, job};
+use crate::net::shared::Ctx;
+use crate::queue::job::Kind;
+use crate::queue::machine::Machine;
+use crate::types::WorkerId;
+use crate::wire::frame::Frame;
+use crate::wire::message::{Code, Refusal, Reply, Request};
+use crate::wire::output_relay::OutputWanted;
+use crate::wire::reads::Consistency;
+
+/// The sender of a request.
+#[derive(Clone, Copy, Debug)]
+struct Caller {
+    credential: Option<TokenId>,
+    is_admin: bool,
+}
+
+impl Caller {
+    /// Returns whether the caller may act as `worker`.
+    fn owns(self, machine: &Machine, worker: &WorkerId) -> bool {
+        let token = self.credential.and_then(|id| machine.keys().get(&id));
+        let is_owner = || machine.worker(worker).is_some_and(|it| it.owner == self.credential);
+        self.is_admin || token.is_some_and(|token| token.new.role == Role::Admin || is_owner())
+    }
+}
+
+/// Returns whether [`serve`] handles this request.
+pub(super) fn is_served(request: &Request) -> bool {
+    matches!(request.plain(), Request::ServeOutput { .. } | Request::ReadAsAttempt { .. })
+}
+
+/// Responds to a request that the role of `pass` allows.
+pub(super) async fn serve(ctx: Arc<Ctx>, pass: Arc<Pass>, request: Request) -> Reply {
+    let (caller, request) = if let Request::By { by, request } = request {
+        (Caller { credential: by.token, is_admin: false }, *request)
+    } else {
+        (Caller { credential: pass.token, is_admin: pass.role == Role::Admin }, request)
+    };
+    let draining = ctx.stop.draining();
+    match select(Box::pin(respond(&ctx, caller, request)), Box::pin(draining.recv())).await {
+        Either::Left((reply, _)) => reply.unwrap_or_else(Reply::Refused),
+        Either::Right(_) => Reply::Refused(admission::stopping()),
+    }
+}
+
+async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Reply, Refusal> {
+    let relay = ctx.lanes.output_relay();
+    #[expect(clippy::wildcard_enum_match_arm, reason = "see `is_served`")]
+    match request {
+        Request::ServeOutput { worker, answer: Some(answer), .. } => {
+            relay.answer(&worker, caller.credential, *answer);
+            Ok(Reply::OutputWanted(OutputWanted::default()))
+        }
+        Request::ServeOutput { worker, answer: None, wait_ms } => {
+            check_worker(ctx, caller, worker.clone()).await?;
+            let mut reads = Vec::new();
+            if relay.poll(&worker, Duration::from_millis(wait_ms)).await {
+                // Another token may have taken the name during the wait.
+                check_worker(ctx, caller, worker.clone()).await?;
+                reads = relay.take(&worker, caller.credential);
+            }
+            Ok(Reply::OutputWanted(OutputWanted { reads }))
+        }
+        Request::ReadAsAttempt { job, fence, kind, body, wait_ms } => {
+            let read = Request::from_frame(&Frame::new(kind, 0, body))?;
+            // A worker sends writes itself, so that the leader checks its token again.
+            if read.is_change() {
+                return Err(login::beyond_job_token());
+            }
+            if read.wait_ms().is_some_and(|inner| inner > wait_ms) {
+                return Err(Refusal::invalid("`wait_ms` is below that of the enclosed request"));
+            }
+            let attempt = Attempt { job, fence };
+            check_attempt(ctx, caller, attempt).await?;
+            let Frame { kind, body, .. } = job::respond(ctx, attempt, read).await?.to_frame(0);
+            Ok(Reply::AttemptRead { kind, body })
+        }
+        _ => Err(Refusal::internal("the request is not for a command worker")),
+    }
+}
+
+async fn check_worker(ctx: &Ctx, caller: Caller, worker: WorkerId) -> Result<(), Refusal> {
+    let check = move |machine: &Machine| match machine.worker(&worker) {
+        None => Err(Refusal::not_found(format!("no worker {worker}: register it first"))),
+        Some(_) if caller.owns(machine, &worker) => Ok(()),
+        Some(_) => {
+            let text = format!("worker {worker} registered with another token");
+            Err(Refusal::new(Code::PermissionDenied, text))
+        }
+    };
+    replica_queries::queue(ctx, Consistency::Stale, check).await?
+}
+
+/// Checks that one of the caller's workers is running this attempt of a command. The read is
+/// linearizable, because the worker may have received the attempt from another node.
+async fn check_attempt(ctx: &Ctx, caller: Caller, attempt: Attempt) -> Result<(), Refusal> {
+    let is_own = replica_queries::queue(ctx, Consistency::Linearizable, move |machine| {
+        let job = machine.job(attempt.job);
+        let job = job.filter(|job| job.status == Status::Running && job.kind == Kind::Command);
+        let worker = job.and_then(|job| job.worker_under(attempt.fence));
+        worker.is_some_and(|worker| caller.owns(machine, worker))
+    });
+    if is_own.await? {
+        return Ok(());
+    }
+    let Attempt { job, fence } = attempt;
+    let text = format!("job {job} is not running as a command of this worker with fence {fence}");
+    Err(Refusal::new(Code::StaleFence, text))
+}
