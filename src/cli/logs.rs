@@ -119,7 +119,7 @@ fn remark(heard: &Heard, before: u32) -> Option<String> {
             (!is_first).then(|| format!("attempt {attempt} began{at}"))
         }
         Heard::Later => {
-            Some("a custom worker runs this job: its output appears when it finishes".into())
+            Some("the worker sends no live output: this job's output appears when it finishes".into())
         }
         Heard::Dropped(count) => Some(format!("... {} bytes dropped", grouped(*count))),
         Heard::End => Some("only a part is kept (see submit --keep-output):".into()),

@@ -620,6 +620,12 @@ impl Client {
         self.addrs().iter().filter_map(|addr| self.pool.up(addr)).any(|it| it.level() >= level)
     }
 
+    /// Returns the address at which the leader was last found.
+    #[cfg(feature = "server")]
+    pub(crate) fn known_leader(&self) -> Option<Addr> {
+        self.pool.cluster().leader().cloned()
+    }
+
     /// Returns a client for the same cluster with its own connections.
     pub(crate) fn sibling(&self) -> Self {
         let cluster = self.pool.cluster().sibling();

@@ -56,7 +56,7 @@ const COMMAND_FILES: usize = 3;
 static FOUND: OnceLock<u64> = OnceLock::new();
 
 /// Returns the original soft limit, if it was raised. Commands get this limit.
-pub(super) fn limit_found() -> Option<u64> {
+pub(crate) fn limit_found() -> Option<u64> {
     FOUND.get().copied()
 }
 
@@ -72,7 +72,7 @@ pub(super) fn nodes_max(files: usize, founders: usize) -> usize {
 
 /// Raises the soft limit towards [`FILES_MAX`], as far as the hard limit allows. Returns the new
 /// soft limit.
-pub(super) fn raise_limit() -> usize {
+pub(crate) fn raise_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let files = |limit: Option<u64>| {
         limit.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))

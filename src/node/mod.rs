@@ -5,7 +5,7 @@ mod certificates;
 mod command_credentials;
 pub mod config;
 pub mod fatal_errors;
-mod file_limit;
+pub(crate) mod file_limit;
 mod job_output;
 pub mod membership;
 pub mod memory;

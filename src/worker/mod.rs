@@ -1,4 +1,4 @@
-//! The worker that runs commands, in a node and in `raftq worker --exec`.
+//! The worker that runs commands, in a node and in `raftq worker`.
 //!
 //! The worker consists of two processes. In the main process, the `supervisor` decides what runs.
 //! The [`guard`] is a child process and the parent of every command. The guard kills the commands
@@ -15,9 +15,11 @@ pub mod guard;
 pub mod guard_link;
 pub mod guard_protocol;
 pub mod huge_pages;
+pub(crate) mod job_endpoint;
 mod job_variables;
 pub mod live_output;
 pub mod orphans;
+pub(crate) mod output_server;
 pub(crate) mod proc;
 mod process_secret;
 pub mod runner;

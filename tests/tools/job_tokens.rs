@@ -10,12 +10,14 @@ use crate::needs::{PYTHON, ROOT, Test, python, tests};
 use crate::support::certificates::{assert_contains, command, exits};
 use crate::support::harness::{Cluster, until};
 use crate::support::probe::{Caller, Outcome, Probe, add_token};
+use crate::support::service::Running;
 
 pub(crate) fn tests() -> Vec<Test> {
     tests! {
         [ROOT] => {
             a_command_reports_progress_and_reads_its_prerequisites_and_nothing_else,
             a_callback_reads_its_members,
+            a_command_of_a_command_worker_needs_no_credential_but_its_job_token,
             a_failure_handler_reads_the_failed_job,
             a_job_token_needs_no_certificate_in_an_encrypted_cluster,
         }
@@ -151,6 +153,27 @@ fn check_reads(cluster: &Cluster, job: &str, input: &str, other: &str, has_faile
         assert_eq!(status(format!("{input}{route}")), expected, "{route}");
         assert_eq!(status(format!("{other}{route}")), 403, "{route}");
     }
+}
+
+fn a_command_of_a_command_worker_needs_no_credential_but_its_job_token() {
+    let cluster = Cluster::start_encrypted("job token worker", 1, &["--slots", "0"]);
+    fs::set_permissions(cluster.dir(), fs::Permissions::from_mode(0o755)).unwrap();
+    let program = cluster.dir().join("raftq").display().to_string();
+    let copied = Command::new("cp").args([env!("CARGO_BIN_EXE_raftq"), &program]).status();
+    assert!(copied.unwrap().success());
+    let _worker = Running::start(
+        Command::new(&program)
+            .args(["worker", "--commands", "--run-as", "nobody", "--addrs", &cluster.addrs()])
+            .env("RAFTQ_CA", cluster.tls().join("ca.crt"))
+            .env("RAFTQ_TOKEN", add_token(&cluster, "w", &["--role", "worker", "--commands"])),
+    );
+    let before = cluster.ok(&["submit", "--", "echo", "first"]).trim().to_owned();
+    let script = format!(
+        "id -un; raftq progress 40 && raftq inputs && raftq result {before}
+         raftq list 2>/dev/null || echo $?"
+    );
+    let printed = cluster.ok(&["submit", "--wait", "--after", &before, "--", "sh", "-c", &script]);
+    assert_eq!(printed, "nobody\nfirst\nfirst\n7\n");
 }
 
 fn a_callback_reads_its_members() {

@@ -71,7 +71,7 @@ pub struct FileArgs {
     pub config: Option<PathBuf>,
 
     /// Treat the file as a config for `raftq worker`. This is the default if the file has the key
-    /// `exec` or `queue`.
+    /// `commands`, `exec` or `queue`.
     #[arg(long)]
     pub worker: bool,
 
@@ -96,8 +96,8 @@ pub fn run(args: &ConfigArgs, grammar: Command, json: bool, out: &mut Out) -> Ou
     let packaged = if named.worker { "/etc/raftq/worker.toml" } else { "/etc/raftq/raftq.toml" };
     let path = named.file.as_deref().or(named.config.as_deref()).unwrap_or(Path::new(packaged));
     let file = ConfigFile::read(path)?;
-    let name =
-        if named.worker || file.has("exec") || file.has("queue") { "worker" } else { "node" };
+    let is_worker = named.worker || ["commands", "exec", "queue"].iter().any(|key| file.has(key));
+    let name = if is_worker { "worker" } else { "node" };
     let line = [vec!["raftq".into(), name.into()], named.flags.clone()].concat();
     let (verb, given) = parse_leniently(&line, grammar.clone())
         .ok_or_else(|| Failure::usage(format!("for the flags, see raftq {name} --help")))?;
@@ -156,7 +156,7 @@ fn in_short(error: clap::Error) -> String {
 fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
     if name == "worker" {
         let args = WorkerArgs::from_arg_matches(found).map_err(in_short)?;
-        return worker::check(&args).map_err(|failure| failure.message);
+        return worker::check_with(&args, found).map_err(|failure| failure.message);
     }
     let args = NodeArgs::from_arg_matches(found).map_err(in_short)?;
     node::check_access(&args)?;

@@ -79,6 +79,12 @@ impl ExecHost {
     pub(crate) fn new(client: Client, is_verbose: bool) -> Self {
         Self { client, is_verbose, running: BTreeMap::new() }
     }
+
+    pub(super) fn note_start(&mut self, start: &Start) {
+        if self.is_verbose {
+            self.running.insert(start.fence, (start.job, start.attempt, Moment::now()));
+        }
+    }
 }
 
 impl Host for ExecHost {
@@ -99,9 +105,7 @@ impl Host for ExecHost {
             let failed = Verdict::failed(format!("not begun: {why}"));
             return Some(Verdict { exit_code: Some(EXIT_TRY_LATER), ..failed });
         }
-        if self.is_verbose {
-            self.running.insert(start.fence, (start.job, start.attempt, Moment::now()));
-        }
+        self.note_start(start);
         None
     }
 

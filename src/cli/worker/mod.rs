@@ -1,5 +1,7 @@
-//! The `worker` subcommand: runs a command for each payload, and manages running workers.
+//! The `worker` subcommand: runs command jobs or a command for each payload, and manages running
+//! workers.
 
+mod commands;
 pub mod exec;
 mod forget;
 
@@ -20,6 +22,7 @@ use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::progress_line::Progress;
 use crate::cli::support::session::{Session, failure_of};
+use crate::cli::worker::commands::CommandFlags;
 use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
 use crate::cli::workers::{self, WorkersArgs};
 use crate::client::worker_protocol::{StopReason, StopReport};
@@ -27,12 +30,13 @@ use crate::clock;
 use crate::format::display::counted_jobs;
 use crate::format::values;
 use crate::jobs::intake::Intake;
-use crate::jobs::job::{Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
+use crate::jobs::job::{WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::options::Tags;
 use crate::node::memory::warn_of_group_oom_kill;
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
-use crate::wire::message::WorkerView;
+use crate::wire::message::{Code, WorkerView};
 use crate::worker::live_output::Live;
+use crate::worker::output_server::OutputServer;
 use crate::worker::runner::{Config, Jobs, Runner};
 use crate::worker::stop_signals::without_echoes;
 
@@ -40,9 +44,12 @@ use crate::worker::stop_signals::without_echoes;
 #[derive(Clone, Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    // This is not a variant of `WorkerVerb`, because existing programs may match that exhaustively.
+    // These are not fields or variants, because existing programs may build this struct with a
+    // literal, and match `WorkerVerb` exhaustively.
+    args = CommandFlags::args(),
     subcommands = [forget::command()],
     after_help = "Examples:\n  \
+        raftq worker --commands --slots 8 --data /var/lib/builder\n  \
         raftq worker --queue mail --slots 8 --exec ./send-mail\n  \
         raftq worker --queue thumbs --tag gpu --name thumbs-1 --exec ./thumb 64\n  \
         raftq worker list\n  \
@@ -51,6 +58,9 @@ use crate::worker::stop_signals::without_echoes;
         raftq worker drain thumbs-1         finish its jobs and exit with code 0\n  \
         raftq worker drain thumbs-1 --wait  also wait for that, showing progress\n  \
         raftq worker forget thumbs-1        its host is dead: restart its jobs now\n\n\
+        With --commands, the worker runs command jobs as a node does, but is not a member of the \
+        cluster, and keeps running when nodes restart. Create its token with: raftq token add NAME \
+        --role worker --commands\n\n\
         The --exec option must come last: every word after it belongs to the command. The command \
         runs once per job, with the payload on stdin and with RAFTQ_JOB_ID, RAFTQ_QUEUE, \
         RAFTQ_ATTEMPT, RAFTQ_FENCE and RAFTQ_ADDRS set. By default the job keeps 16 KiB of output, \
@@ -65,7 +75,7 @@ use crate::worker::stop_signals::without_echoes;
         the signal kills a command, that job is requeued immediately. A second signal stops the \
         worker and its commands immediately.\n\n\
         If the worker dies or stalls, a guard process kills its commands, and the jobs are \
-        reassigned within about 3 s. The worker exits with code 1 if another worker starts with \
+        reassigned within about 3 s, or after their --lease. The worker exits with code 1 if another worker starts with \
         the same name."
 )]
 pub struct WorkerArgs {
@@ -82,15 +92,17 @@ pub struct WorkerArgs {
     #[arg(long = "queue", value_name = "Q")]
     pub queues: Vec<QueueName>,
 
-    /// Maximum number of concurrent jobs.
+    /// Maximum number of concurrent jobs; 4 by default with --commands.
     #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
+    #[arg(default_value_if(commands::FLAG, "true", "4"))]
     pub slots: u32,
 
     /// A tag that jobs can require with submit --tag, such as gpu or zone=a (repeatable, up to 16).
     #[arg(long = "tag", value_name = "TAG")]
     pub tags: Vec<Tag>,
 
-    /// The worker's name, unique among running workers [default: random].
+    /// The worker's name, unique among running workers [default: random; with --commands, the host
+    /// name, and a random suffix unless --data is set].
     #[arg(long, value_name = "NAME")]
     pub name: Option<WorkerId>,
 
@@ -98,7 +110,7 @@ pub struct WorkerArgs {
     ///
     /// If this is set, a restarted worker resends any results that did not reach a leader. It also
     /// kills processes that its commands left running.
-    #[arg(long, value_name = "DIR", requires = "name")]
+    #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
 
     /// How long running jobs may continue after SIGTERM before they are requeued.
@@ -170,7 +182,7 @@ impl WorkerArgs {
 
 pub fn run(args: &WorkerArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
-        None => work(args, session),
+        None => work(args, &CommandFlags::default(), session),
         Some(WorkerVerb::List(args)) => workers::run(args, session, out),
         Some(WorkerVerb::Drain(args)) => drain(args, session, out),
         Some(WorkerVerb::Quiet(name)) => decide(&name.worker, Intake::Quiet, session, out),
@@ -188,6 +200,7 @@ pub(super) fn run_with(
     let matches = matches.subcommand_matches("worker").expect("the subcommand is `worker`");
     match forget::worker_in(matches) {
         Some(worker) => forget::run(worker, session, out),
+        None if args.verb.is_none() => work(args, &CommandFlags::parse(matches)?, session),
         None => run(args, session, out),
     }
 }
@@ -294,34 +307,24 @@ fn left(worker: &WorkerId, workers: &[WorkerView]) -> Left {
         "lost" => Left::Nothing("is lost: its jobs were requeued"),
         _ if view.intake != Intake::Drain => Left::Reopened,
         // A built-in worker exits only with its node.
-        _ if view.serves == Serves::Commands && view.running == 0 => {
+        _ if view.id.is_built_in() && view.running == 0 => {
             Left::Nothing("is idle, and gets no jobs until you run: raftq worker resume")
         }
         _ => Left::Jobs(view.running),
     }
 }
 
-/// Performs the checks that clap cannot express.
-pub(super) fn check(args: &WorkerArgs) -> Result<(), Failure> {
-    let bytes: usize = args.exec.iter().map(|word| word.len() + 8).sum();
-    let fault = if args.queues.is_empty() {
-        "a worker needs a queue: --queue Q".into()
-    } else if args.queues.len() > WORKER_QUEUES_MAX {
-        format!(
-            "too many queues ({}): a worker can serve at most \
-            {WORKER_QUEUES_MAX}",
-            args.queues.len()
-        )
-    } else if args.queues.iter().collect::<BTreeSet<_>>().len() < args.queues.len() {
-        "the same queue is specified twice".into()
+/// Performs the checks that clap cannot express. `matches` are the arguments of `worker`.
+pub(super) fn check_with(args: &WorkerArgs, matches: &ArgMatches) -> Result<(), Failure> {
+    check(args, &CommandFlags::parse(matches)?)
+}
+
+fn check(args: &WorkerArgs, flags: &CommandFlags) -> Result<(), Failure> {
+    let of_kind = if flags.commands { commands_fault(args, flags) } else { payloads_fault(args) };
+    let fault = if let Some(fault) = of_kind {
+        fault
     } else if let Some(fault) = Tags::new(args.tags.iter().cloned()).fault() {
         fault
-    } else if args.exec.first().is_none_or(String::is_empty) {
-        "a worker needs a command for its jobs: end the command line with --exec CMD ARG...".into()
-    } else if args.exec.iter().any(|word| word.contains('\0')) {
-        "a command cannot contain a zero byte".into()
-    } else if bytes > WORDS_BYTES_MAX {
-        format!("the command has {bytes} bytes; at most {WORDS_BYTES_MAX} are allowed")
     } else if !(1..=WORKER_SLOTS_MAX).contains(&args.slots) {
         format!("cannot use {} slots: expected 1 to {WORKER_SLOTS_MAX}", args.slots)
     } else if let Some(Err(why)) = args.exec.first().map(|program| look_up(program)) {
@@ -332,59 +335,111 @@ pub(super) fn check(args: &WorkerArgs) -> Result<(), Failure> {
     Err(Failure::usage(fault).hint("For the options and examples: raftq worker --help"))
 }
 
-/// Runs a worker until it is stopped.
-fn work(args: &WorkerArgs, session: &Session) -> Outcome {
-    check(args)?;
-    warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
+fn commands_fault(args: &WorkerArgs, flags: &CommandFlags) -> Option<String> {
+    Some(if !args.exec.is_empty() {
+        "--commands cannot be combined with --exec, which runs payloads: start a separate worker \
+         for each"
+            .into()
+    } else if !args.queues.is_empty() {
+        "--commands cannot be combined with --queue, because it serves all queues: to choose its \
+         jobs, use --tag here and in submit"
+            .into()
+    } else if let Some(name) = args.name.as_ref().filter(|name| name.node().is_some()) {
+        format!("the name {name} is reserved for a node's built-in worker: choose another --name")
+    } else {
+        return flags.fault();
+    })
+}
+
+fn payloads_fault(args: &WorkerArgs) -> Option<String> {
+    let bytes: usize = args.exec.iter().map(|word| word.len() + 8).sum();
+    Some(if args.queues.is_empty() && args.exec.is_empty() {
+        "a worker needs a queue and a program (--queue Q --exec CMD), or --commands to run command \
+         jobs"
+            .into()
+    } else if args.queues.is_empty() {
+        "a worker needs a queue: --queue Q".into()
+    } else if args.queues.len() > WORKER_QUEUES_MAX {
+        format!(
+            "too many queues ({}): a worker can serve at most \
+            {WORKER_QUEUES_MAX}",
+            args.queues.len()
+        )
+    } else if args.queues.iter().collect::<BTreeSet<_>>().len() < args.queues.len() {
+        "the same queue is specified twice".into()
+    } else if args.exec.first().is_none_or(String::is_empty) {
+        "a worker needs a command for its jobs: end the command line with --exec CMD ARG...".into()
+    } else if args.exec.iter().any(|word| word.contains('\0')) {
+        "a command cannot contain a zero byte".into()
+    } else if bytes > WORDS_BYTES_MAX {
+        format!("the command has {bytes} bytes; at most {WORDS_BYTES_MAX} are allowed")
+    } else if args.data.is_some() && args.name.is_none() {
+        "--data needs a name that stays the same after a restart: add --name NAME".into()
+    } else {
+        return None;
+    })
+}
+
+/// Starts a worker for payloads.
+fn start_exec(args: &WorkerArgs, mut config: Config, host: ExecHost) -> Result<Runner, String> {
     if std::env::var_os("RAFTQ_TOKEN").is_some_and(|token| !token.is_empty()) {
         narrate(
             "raftq: commands do not inherit RAFTQ_TOKEN. If they run raftq inputs, retry-after or \
              progress, give the worker its token with RAFTQ_TOKEN_FILE instead",
         );
     }
+    // Pass the worker's token to its commands, because `raftq progress` needs it. This is safe,
+    // because every command runs the worker's own program.
+    config.guard_args.push("--command-env=RAFTQ_TOKEN_FILE".into());
+    let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
+    Runner::start(config, jobs, host).map_err(|error| format!("its guard process failed: {error}"))
+}
+
+/// Runs a worker until it is stopped.
+fn work(args: &WorkerArgs, flags: &CommandFlags, session: &Session) -> Outcome {
+    check(args, flags)?;
+    warn_of_group_oom_kill("Use --slots 1, or limit the command's memory");
     let cannot = |why: String| Failure::other(format!("the worker cannot start: {why}"));
     let _lock = args.data.as_deref().map(claim).transpose().map_err(cannot)?;
     let (first, second) = signals().map_err(cannot)?;
-    let name = args.name.clone().unwrap_or_else(|| {
-        WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("letters and digits")
+    let name = args.name.clone().unwrap_or_else(|| match flags.commands {
+        true => commands::default_name(args.data.is_some()),
+        false => WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("a valid name"),
     });
+    let (client, live) = (session.async_client(), Live::default());
     let config = Config {
         worker: name.clone(),
         slots: args.slots,
         tags: Tags::new(args.tags.iter().cloned()),
         guard: std::env::current_exe().map_err(|error| cannot(error.to_string()))?,
-        guard_args: vec![
-            "guard".into(),
-            "--addrs".into(),
-            session.target().addrs.join(","),
-            // Pass the worker's token to its commands, because `raftq progress` needs it. This is
-            // safe, because every command runs the worker's own program.
-            "--command-env=RAFTQ_TOKEN_FILE".into(),
-        ],
+        guard_args: vec!["guard".into(), "--addrs".into(), session.target().addrs.join(",")],
         adopts: true,
         grace: args.grace,
         first: Incarnation::first(clock::wall(), fastrand::u64(..)),
         seed: fastrand::u64(..),
-        live: Live::default(),
+        live: live.clone(),
         notes: args.data.clone(),
     };
-    let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
-    let runner =
-        Runner::start(config, jobs, ExecHost::new(session.async_client().clone(), args.verbose))
-            .map_err(|error| cannot(format!("its guard process failed: {error}")))?;
-    let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
+    let host = ExecHost::new(client.clone(), args.verbose);
+    let (runner, serves) = if flags.commands {
+        (commands::start(flags, config, host, client), "commands".into())
+    } else {
+        let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
+        (start_exec(args, config, host), queues.join(", "))
+    };
+    let runner = runner.map_err(cannot)?;
+    let _output = OutputServer::start(client.clone(), name.clone(), live);
+    let slots = args.slots;
     narrate(&format!(
-        "raftq: worker {name} serves {} (slots: {}); SIGTERM stops it gracefully",
-        queues.join(", "),
-        args.slots
+        "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"
     ));
     match runner.wait(first, second) {
-        Ok(report) => ended(name.as_str(), &report, session),
+        Ok(report) => ended(name.as_str(), &report, flags, session),
         // Exit without notifying the cluster, as if killed. The guard kills the commands.
         Err(signal) => {
             narrate(
                 "raftq: received a second signal, exiting now; running jobs will be reassigned in \
-                 about 3 s",
+                 about 3 s, or after their leases",
             );
             Ok(if signal == Ok(SIGINT) { Exit::Interrupted } else { Exit::Terminated })
         }
@@ -392,7 +447,7 @@ fn work(args: &WorkerArgs, session: &Session) -> Outcome {
 }
 
 /// Reports why the worker stopped.
-fn ended(name: &str, report: &StopReport, session: &Session) -> Outcome {
+fn ended(name: &str, report: &StopReport, flags: &CommandFlags, session: &Session) -> Outcome {
     let StopReport { reason, finished, abandoned, .. } = report;
     let count = format!("{finished} jobs done, {abandoned} requeued or revoked");
     match reason {
@@ -402,10 +457,18 @@ fn ended(name: &str, report: &StopReport, session: &Session) -> Outcome {
             return Err(Failure::other(format!(
                 "another worker named {name} has started and replaces this one ({count})"
             ))
-            .hint("Give each worker its own --name, or omit --name."));
+            .hint("Give each worker its own --name, or omit both --name and --data."));
         }
         StopReason::Refused(error) => {
-            return Err(failure_of(error, Effect::Reads, session.target()));
+            let failure = failure_of(error, Effect::Reads, session.target());
+            let is_denied = error.refusal().is_some_and(|no| no.code == Code::PermissionDenied);
+            return Err(match flags.commands && is_denied {
+                true => failure.hint(
+                    "A command worker needs its own name, and a token without --queue: raftq token \
+                     add NAME --role worker --commands",
+                ),
+                false => failure,
+            });
         }
     }
     Ok(Exit::Ok)
@@ -431,7 +494,8 @@ fn signals() -> Result<(oneshot::Receiver<i32>, oneshot::Receiver<i32>), String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Millis;
+    use crate::jobs::job::Serves;
+    use crate::types::{Millis, NodeId};
 
     #[test]
     fn drained_worker_has_nothing_left_once_it_has_ended() {
@@ -452,13 +516,14 @@ mod tests {
         assert_eq!(seen(view("live", 2, Intake::Drain, payloads())), Left::Jobs(2));
         assert_eq!(seen(view("live", 0, Intake::Drain, payloads())), Left::Jobs(0), "it ends soon");
         assert_eq!(seen(view("live", 2, Intake::Open, payloads())), Left::Reopened);
-        for (state, running, serves) in
-            [("left", 0, payloads()), ("lost", 0, payloads()), ("live", 0, Serves::Commands)]
-        {
-            let is_over =
-                matches!(seen(view(state, running, Intake::Drain, serves)), Left::Nothing(_));
-            assert!(is_over, "{state}");
+        for state in ["left", "lost"] {
+            let left = seen(view(state, 0, Intake::Drain, payloads()));
+            assert!(matches!(left, Left::Nothing(_)), "{state}");
         }
+        let idle = view("live", 0, Intake::Drain, Serves::Commands);
+        assert_eq!(seen(idle.clone()), Left::Jobs(0), "a command worker exits too");
+        let id = WorkerId::built_in(NodeId(1));
+        assert!(matches!(left(&id, &[WorkerView { id: id.clone(), ..idle }]), Left::Nothing(_)));
         assert!(matches!(left(&worker, &[]), Left::Nothing(_)));
         assert_eq!(seen(view("live", 1, Intake::Drain, Serves::Commands)), Left::Jobs(1));
     }

@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use futures::FutureExt;
+
 use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{Cluster, until};
 
@@ -225,18 +227,18 @@ fn output_flood_is_bounded_and_gaps_are_reported() {
 }
 
 #[test]
-fn external_worker_output_appears_on_completion() {
+fn library_worker_output_appears_on_completion() {
     let cluster = Cluster::start("logs own", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
     let id = cluster.ok(&["submit", "--queue", "own", "--payload", "x"]).trim().to_owned();
-    let script = format!("echo hidden; {}; echo done", gate.shell());
-    let mut worker = Command::new(env!("CARGO_BIN_EXE_raftq"))
-        .args(["--addrs", &cluster.addrs(), "worker", "--queue", "own", "--exec", "sh", "-c"])
-        .arg(&script)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let client = raftq::Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
+    let wait = gate.shell();
+    // A library worker serves no live output.
+    let worker = raftq::Worker::new(&client).queue_blocking("own", move |_, _| {
+        Command::new("sh").args(["-c", &wait]).status().map(|_| "hidden\ndone\n")
+    });
+    let (stop, stopped) = futures::channel::oneshot::channel::<()>();
+    let worker = async_std::task::spawn(worker.run_until(stopped.map(drop)));
     until("it runs", || (cluster.json(&["get", &id])["status"] == "running").then_some(()));
     let now = cluster.raftq(&["logs", &id]);
     assert!(now.stdout.is_empty() && now.status.success());
@@ -246,6 +248,6 @@ fn external_worker_output_appears_on_completion() {
     gate.open();
     let (text, told, code) = following.end();
     assert_eq!((text.as_slice(), code), (&b"hidden\ndone\n"[..], Some(0)), "{told}");
-    Command::new("kill").arg(worker.id().to_string()).status().unwrap();
-    worker.wait().unwrap();
+    drop(stop);
+    async_std::task::block_on(worker).unwrap();
 }

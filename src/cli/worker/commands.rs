@@ -1,0 +1,233 @@
+//! `worker --commands`: runs command jobs on a host that is not a node.
+
+use std::env;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use futures::future::BoxFuture;
+use rustix::process::geteuid;
+
+use crate::cli::support::credentials;
+use crate::cli::support::exit::Failure;
+use crate::cli::worker::exec::ExecHost;
+use crate::client::client::Client;
+use crate::client::error::Error;
+use crate::jobs::job::Verdict;
+use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, JobTokens, TOKEN_VARIABLE};
+use crate::node::file_limit;
+use crate::types::WorkerId;
+use crate::wire::message::{Reply, Request};
+use crate::worker::guard::check_run_as;
+use crate::worker::guard::environment::CommandDefaults;
+use crate::worker::guard_link::FromGuard;
+use crate::worker::guard_protocol::{Event, Start};
+use crate::worker::job_endpoint::{JobEndpoint, Tokens};
+use crate::worker::runner::{Config, Host, Runner};
+use crate::worker::user::User;
+
+/// The id and the long name of `--commands`.
+pub(super) const FLAG: &str = "commands";
+
+const ENV_CA: &str = "RAFTQ_CA";
+const ENV_CERT: &str = "RAFTQ_CERT";
+const ENV_TOKEN: &str = "RAFTQ_TOKEN";
+
+/// Maximum length of the host name in a default name. The rest is for a suffix.
+const HOST_NAME_CHARS_MAX: usize = 50;
+
+/// The options of `worker` that only a command worker has.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct CommandFlags {
+    /// Run command jobs from all queues, as a node does.
+    #[arg(long)]
+    pub(super) commands: bool,
+
+    /// Run commands as this user, so that they cannot read the worker's token. The worker must run
+    /// as root, with CAP_CHOWN, CAP_KILL, CAP_SETGID and CAP_SETUID.
+    #[arg(long, value_name = "USER")]
+    run_as: Option<User>,
+
+    #[command(flatten)]
+    defaults: CommandDefaults,
+}
+
+impl CommandFlags {
+    /// Returns the flags, with a node's help texts reworded for a worker.
+    pub(super) fn args() -> Vec<Arg> {
+        let all = Self::augment_args(Command::new("worker"));
+        let reword = |arg: &Arg| {
+            let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+            let arg = arg.clone().help(help.replace("node's", "worker's"));
+            arg.help_heading("Command jobs")
+        };
+        all.get_arguments().map(reword).collect()
+    }
+
+    /// Reads the flags from the arguments of `worker`.
+    pub(super) fn parse(matches: &ArgMatches) -> Result<Self, Failure> {
+        let flags = Self::from_arg_matches(matches).map_err(|it| Failure::usage(it.to_string()))?;
+        // A variable such as `RAFTQ_COMMAND_DIR` may be meant for a node, so it is not an error.
+        let is_given = |arg: &&Arg| {
+            matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
+        };
+        match Self::args().iter().find(is_given).and_then(Arg::get_long) {
+            Some(flag) if !flags.commands => Err(Failure::usage(format!(
+                "--{flag} applies only to command jobs: add --commands, or remove --{flag}"
+            ))),
+            Some(_) | None => Ok(flags),
+        }
+    }
+
+    /// Returns an error message if commands cannot run with these options.
+    pub(super) fn fault(&self) -> Option<String> {
+        let is_credential = |name: &str| name == ENV_CERT || name.starts_with(ENV_TOKEN);
+        let mut copied = self.defaults.command_env.iter().filter(|it| it.value.is_none());
+        if let Some(name) = copied.find(|it| is_credential(&it.name)).map(|it| &it.name) {
+            return Some(format!(
+                "--command-env {name} would give commands the worker's own credential: create \
+                 another for them, and use --command-env {name}=VALUE"
+            ));
+        }
+        let run_as = self.other_user().and_then(|user| {
+            let why = match geteuid().is_root() {
+                true => check_run_as(user).err()?.replace("the node", "the worker"),
+                false => "only root can run commands as another user. Start the worker as root, \
+                          or as that user"
+                    .into(),
+            };
+            Some(format!("--run-as {user}: {why}"))
+        });
+        run_as.or_else(|| self.defaults.fault())
+    }
+
+    /// Returns the user that runs commands, unless the worker runs as the same user.
+    fn other_user(&self) -> Option<&User> {
+        self.run_as.as_ref().filter(|user| user.uid() != geteuid().as_raw())
+    }
+
+    /// Returns the guard's arguments, apart from the nodes' addresses.
+    fn guard_args(&self) -> Vec<String> {
+        let mut args = Vec::new();
+        match (self.other_user(), ca_file()) {
+            (Some(user), _) => args.extend(["--run-as".into(), user.uid().to_string()]),
+            // A command that has a token of its own also needs the CA, which is not secret.
+            (None, Some(ca)) => args.push(format!("--command-env={ENV_CA}={}", ca.display())),
+            (None, None) => {}
+        }
+        // The guard hides the worker's token from an inherited environment, but not this variable.
+        if env::var_os(ENV_CERT).is_some() {
+            args.push(format!("--command-env={ENV_CERT}="));
+        }
+        args.extend(self.defaults.flags());
+        file_limit::raise_limit();
+        if let Some(files) = file_limit::limit_found() {
+            args.extend(["--open-files".into(), files.to_string()]);
+        }
+        args
+    }
+}
+
+/// Returns the file of the CA that this process trusts, if any.
+fn ca_file() -> Option<PathBuf> {
+    let named = env::var_os(ENV_CA).map(PathBuf::from);
+    let file = named.or_else(|| credentials::setting(credentials::KNOWN))?;
+    std::path::absolute(file).ok().filter(|file| file.is_file())
+}
+
+/// Returns the name of a worker without `--name`. A worker with a data directory needs the same
+/// name after a restart. Other workers get a random suffix, so that several can share a host.
+pub(super) fn default_name(is_stable: bool) -> WorkerId {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    name_for(&host, (!is_stable).then(|| fastrand::u32(..)))
+}
+
+fn name_for(host: &str, suffix: Option<u32>) -> WorkerId {
+    let is_allowed = |mark: &char| mark.is_ascii_alphanumeric() || "._-".contains(*mark);
+    let host: String = host.chars().filter(is_allowed).take(HOST_NAME_CHARS_MAX).collect();
+    let host = if host.is_empty() { "worker".into() } else { host };
+    let valid = |name: &str| WorkerId::new(name).expect("a short name of allowed characters");
+    let name = valid(&suffix.map_or_else(|| host.clone(), |it| format!("{host}-{it:08x}")));
+    if name.node().is_some() { valid(&format!("{name}-worker")) } else { name }
+}
+
+/// Starts the worker. `host` makes its calls and logs its jobs.
+pub(super) fn start(
+    flags: &CommandFlags,
+    mut config: Config,
+    host: ExecHost,
+    client: &Client,
+) -> Result<Runner, String> {
+    let failed = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
+    let issuer = JobTokens::new().map_err(failed("cannot read /dev/urandom"))?;
+    // Large inputs must not delay heartbeats, so commands use other connections.
+    let endpoint = JobEndpoint::open(client.sibling());
+    let endpoint = endpoint.map_err(failed("cannot listen on 127.0.0.1 for its commands"))?;
+    let host = CommandHost { inner: host, tokens: endpoint.tokens().clone() };
+    let prepare = move |start: &mut Start| {
+        let token = issuer.issue(Attempt { job: start.job, fence: start.fence });
+        endpoint.tokens().grant(start.job, start.fence, &token);
+        let addr = endpoint.addr().to_string();
+        for (name, value) in [(TOKEN_VARIABLE, token.expose()), (ADDR_VARIABLE, addr.as_str())] {
+            start.setup.env.remove(name);
+            start.variables.insert(name.into(), value.into());
+        }
+    };
+    config.guard_args.extend(flags.guard_args());
+    Runner::start_commands(config, Box::new(prepare), host)
+        .map_err(failed("its guard process failed"))
+}
+
+/// Revokes each command's job token when the command ends.
+struct CommandHost {
+    inner: ExecHost,
+    tokens: Tokens,
+}
+
+impl Host for CommandHost {
+    fn call(
+        &self,
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Reply, Error>> {
+        self.inner.call(request, timeout)
+    }
+
+    fn starting(&mut self, start: &Start) -> Option<Verdict> {
+        self.inner.note_start(start);
+        None
+    }
+
+    fn observe(&mut self, from: &FromGuard) {
+        match from {
+            FromGuard::Event(Event::Ended { fence, .. } | Event::Unfit { fence, .. }) => {
+                self.tokens.revoke(*fence);
+            }
+            FromGuard::Event(_) => {}
+            FromGuard::Gone { .. } => self.tokens.revoke_all(),
+        }
+        self.inner.observe(from);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_name_is_valid_and_never_that_of_a_built_in_worker() {
+        for (host, suffix, name) in [
+            ("build-1.example.org\n", None, "build-1.example.org"),
+            ("build-1\n", Some(0xbeef), "build-1-0000beef"),
+            ("node-3\n", None, "node-3-worker"),
+            ("node\n", Some(0x1234_5678), "node-12345678-worker"),
+            ("(none)\n", None, "none"),
+            ("", None, "worker"),
+        ] {
+            assert_eq!(name_for(host, suffix).as_str(), name);
+        }
+        assert_eq!(name_for(&"x".repeat(64), Some(1)).as_str().len(), 59);
+    }
+}

@@ -1,0 +1,139 @@
+//! Serves the live output of an external worker's commands to the leader (`wire-spec.md` §12,
+//! `SERVE_OUTPUT`).
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::RemoteHandle;
+
+use crate::client::call::known_nodes::Addr;
+use crate::client::client::{CallOptions, Client};
+use crate::client::clock;
+use crate::client::error::Error;
+use crate::tasks;
+use crate::types::WorkerId;
+use crate::wire::message::{Code, Reply, Request, WAIT_MS_MAX};
+use crate::wire::output_relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
+use crate::worker::guard::output_buffers::PIECE_BYTES_MAX;
+use crate::worker::guard_protocol::Piece;
+use crate::worker::live_output::{Live, Seen};
+
+const _: () = assert!(PIECE_BYTES_MAX <= ANSWER_BYTES_MAX);
+
+/// Maximum reads in progress. The leader times out on further reads.
+const READS_MAX: usize = 1024;
+
+/// Timeout of a request, in addition to its wait.
+const CALL_TIME: Duration = Duration::from_secs(6);
+
+/// Timeout of an answer. The reader has given up by then.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
+
+/// The pause after a failed poll doubles from the first of these values to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The pause after a poll that the leader is too old for.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
+
+/// The interval between checks for a new leader. These checks send nothing.
+const LEADER_CHECK: Duration = Duration::from_millis(250);
+
+/// Serves output until it is dropped.
+#[derive(Debug)]
+pub(crate) struct OutputServer {
+    _task: RemoteHandle<Infallible>,
+}
+
+impl OutputServer {
+    /// `client` must be the one that sends the worker's heartbeats, because it finds a new leader
+    /// first.
+    pub(crate) fn start(client: Client, worker: WorkerId, live: Live) -> Self {
+        let (run, task) = run(client, worker, live).remote_handle();
+        tasks::spawn(run);
+        Self { _task: task }
+    }
+}
+
+async fn run(client: Client, worker: WorkerId, live: Live) -> Infallible {
+    loop {
+        let leader = client.known_leader();
+        // Answers have their own connection, so that they never delay a heartbeat. It is opened
+        // for the first answer.
+        let (answers, worker, live) = (client.sibling(), worker.clone(), live.clone());
+        let reader = Arc::new(Reader { answers, worker, live });
+        // A deposed or frozen leader would hold the poll until it times out.
+        futures::select_biased! {
+            never = poll(&client, &reader).fuse() => return never,
+            () = new_leader(&client, leader).fuse() => {}
+        }
+    }
+}
+
+async fn new_leader(client: &Client, old: Option<Addr>) {
+    while client.known_leader() == old {
+        tasks::sleep(LEADER_CHECK).await;
+    }
+}
+
+async fn poll(client: &Client, reader: &Arc<Reader>) -> Infallible {
+    let mut pause = PAUSE_MIN;
+    loop {
+        let (worker, wait_ms) = (reader.worker.clone(), WAIT_MS_MAX);
+        let request = Request::ServeOutput { worker, answer: None, wait_ms };
+        let options = CallOptions::timeout(Duration::from_millis(wait_ms) + CALL_TIME);
+        match client.call(request, options).await {
+            Ok(Reply::OutputWanted(wanted)) if !wanted.reads.is_empty() => {
+                pause = PAUSE_MIN;
+                let room = READS_MAX.saturating_sub(Arc::strong_count(reader) - 1);
+                for read in wanted.reads.into_iter().take(room) {
+                    tasks::spawn(Arc::clone(reader).answer(read));
+                }
+            }
+            // The pause keeps two processes with one name from ending each other's polls in a loop.
+            Ok(_) => tasks::sleep(PAUSE_MIN).await,
+            Err(error) => {
+                log::debug!("cannot serve live output: {error}");
+                tasks::sleep(if is_unsupported(&error) { UPGRADE_PAUSE } else { pause }).await;
+                pause = PAUSE_MAX.min(pause * 2);
+            }
+        }
+    }
+}
+
+fn is_unsupported(error: &Error) -> bool {
+    error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
+}
+
+/// The state that the reads in progress share.
+struct Reader {
+    answers: Client,
+    worker: WorkerId,
+    live: Live,
+}
+
+impl Reader {
+    async fn answer(self: Arc<Self>, read: OutputRead) {
+        let OutputRead { ticket, job, fence, from, wait_ms } = read;
+        let look = |wait| self.live.look(job, fence, from, wait);
+        let mut seen = look(Duration::from_millis(wait_ms.min(WAIT_MS_MAX))).await;
+        if seen == Seen::Nothing {
+            seen = look(Duration::ZERO).await;
+        }
+        let empty = Piece { attempt: 0, from: 0, bytes: Bytes::new(), over: false };
+        let (found, Piece { attempt, from, bytes, over }) = match seen {
+            Seen::Piece(piece) => (Found::Output, piece),
+            Seen::Nothing | Seen::Unknown => (Found::Nothing, empty),
+            Seen::Busy => (Found::Busy, empty),
+        };
+        let answer = Some(Box::new(OutputAnswer { ticket, found, attempt, from, bytes, over }));
+        let request = Request::ServeOutput { worker: self.worker.clone(), answer, wait_ms: 0 };
+        let until = clock::now().after(ANSWER_TIME);
+        if let Err(error) = self.answers.call_until(request, None, until).await {
+            log::debug!("cannot send the output of job {job}: {error}");
+        }
+    }
+}
