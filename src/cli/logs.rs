@@ -118,9 +118,9 @@ fn remark(heard: &Heard, before: u32) -> Option<String> {
             let is_first = before == 0 && *attempt <= 1;
             (!is_first).then(|| format!("attempt {attempt} began{at}"))
         }
-        Heard::Later => {
-            Some("the worker sends no live output: this job's output appears when it finishes".into())
-        }
+        Heard::Later => Some(
+            "the worker sends no live output: this job's output appears when it finishes".into(),
+        ),
         Heard::Dropped(count) => Some(format!("... {} bytes dropped", grouped(*count))),
         Heard::End => Some("only a part is kept (see submit --keep-output):".into()),
         Heard::Lost { addr, why } => {

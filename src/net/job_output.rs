@@ -209,7 +209,11 @@ impl<'a> Reading<'a> {
         let wait_ms = u64::try_from(self.left().as_millis()).unwrap_or(u64::MAX);
         let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.asked });
         let reply = forward::to_leader(self.ctx, &Arc::new(Pass::full("")), request).await;
-        if let Reply::Output(output) = reply { Relayed::Output(*output) } else { Relayed::Unavailable }
+        if let Reply::Output(output) = reply {
+            Relayed::Output(*output)
+        } else {
+            Relayed::Unavailable
+        }
     }
 
     /// Converts what a worker has read. Returns `None` if the worker is not running the attempt.

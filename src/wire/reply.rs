@@ -301,9 +301,8 @@ impl Reply {
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
             kind::OUTPUT_WANTED => named::decode(name, body).map(Self::OutputWanted),
-            kind::ATTEMPT_READ => {
-                named::decode(name, body).map(|FrameBody { kind, body }| Self::AttemptRead { kind, body })
-            }
+            kind::ATTEMPT_READ => named::decode(name, body)
+                .map(|FrameBody { kind, body }| Self::AttemptRead { kind, body }),
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
             kind::EXPLAINED => reasons::read(name, body).map(Self::explained),
             kind::REFUSED => named::decode(name, body).map(Self::Refused),

@@ -26,7 +26,9 @@ use crate::jobs::next_step::AttemptNote;
 use crate::jobs::token_format;
 use crate::tasks;
 use crate::types::{ClusterId, DirId, Fence, JobId, Level, NodeId};
-use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HELLO_BYTES_MAX, PREAMBLE};
+use crate::wire::frame::{
+    BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HELLO_BYTES_MAX, PREAMBLE,
+};
 use crate::wire::hello::{Hello, IN_FLIGHT_MAX, Reject, VERSION, Welcome};
 use crate::wire::message::{Code, Refusal, Reply, Request};
 

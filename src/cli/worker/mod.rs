@@ -404,7 +404,9 @@ fn work(args: &WorkerArgs, flags: &CommandFlags, session: &Session) -> Outcome {
     let (first, second) = signals().map_err(cannot)?;
     let name = args.name.clone().unwrap_or_else(|| match flags.commands {
         true => commands::default_name(args.data.is_some()),
-        false => WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("a valid name"),
+        false => {
+            WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("a valid name")
+        }
     });
     let (client, live) = (session.async_client(), Live::default());
     let config = Config {

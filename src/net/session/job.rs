@@ -43,7 +43,11 @@ pub(super) async fn serve(ctx: &Arc<Ctx>, mut frames: Frames, attempt: Attempt) 
     }
 }
 
-pub(super) async fn respond(ctx: &Arc<Ctx>, attempt: Attempt, request: Request) -> Result<Reply, Refusal> {
+pub(super) async fn respond(
+    ctx: &Arc<Ctx>,
+    attempt: Attempt,
+    request: Request,
+) -> Result<Reply, Refusal> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
     let ids = match &request {
         Request::Ping => return Ok(Reply::Pong),

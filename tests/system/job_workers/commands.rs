@@ -224,7 +224,8 @@ fn another_token_cannot_act_for_a_worker() {
 
     for (queue, exit_code) in [("default", 0), ("mail", 3)] {
         let token = add_token(&cluster, queue, &["--role", "reader", "--queue", queue]);
-        let mut logs = Process::start(&cluster, "l.log", &["logs", &job], &[("RAFTQ_TOKEN", &token)]);
+        let mut logs =
+            Process::start(&cluster, "l.log", &["logs", &job], &[("RAFTQ_TOKEN", &token)]);
         assert_eq!(logs.exit_code(), Some(exit_code));
         assert_eq!(logs.text().contains("secret"), exit_code == 0);
     }
