@@ -53,8 +53,9 @@ impl Machine {
         let run = job.run.as_ref().filter(|run| !self.supports_leases(&run.worker))?;
         let own = job.options().setup.as_ref().and_then(|setup| setup.lease);
         let wanted = own.unwrap_or_else(|| self.default_lease());
+        let age_ms = self.now.since(run.started_ms);
         // If `auto` is only the default, a short job has lost nothing.
-        let wants_more = own == Some(Lease::Auto) || self.longer_lease_ms(job, self.now).is_some();
+        let wants_more = own == Some(Lease::Auto) || self.longer_lease_ms(job, age_ms).is_some();
         wants_more.then(|| {
             let text = format!(
                 "Its lease is {} instead of {wanted}, because worker {} is too old to support \
