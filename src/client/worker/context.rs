@@ -12,7 +12,7 @@ use crate::client::inputs::{InputReader, InputSource};
 use crate::client::moment::Moment;
 use crate::client::worker::job_log::JobLog;
 use crate::client::worker_protocol::Overtime;
-use crate::jobs::command_setup::JobDetails;
+use crate::jobs::command_setup::{JobDetails, KILL_AFTER_MS_DEFAULT};
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
 use crate::jobs::job::{Assignment, Status, Verdict};
@@ -20,6 +20,10 @@ use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::output_limit;
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::wire::refusal::cut;
+
+/// Clones of an abandoned handler's context may belong to tasks that it spawned, or may have been
+/// leaked. They count as running for the job's `kill_after` and this much longer.
+const CLONE_TIME: Duration = Duration::from_secs(5);
 
 /// Why a worker abandoned an attempt before it finished.
 #[non_exhaustive]
@@ -104,6 +108,8 @@ struct SharedState {
     said: Mutex<(PendingUpdates, mpsc::Sender<()>)>,
     /// Shared with the [`WeakHandle`], because the log outlives an abandoned handler.
     log: Arc<Mutex<JobLog>>,
+    /// Each [`Execution`] holds a clone.
+    executions: Arc<()>,
 }
 
 impl SharedState {
@@ -150,18 +156,28 @@ pub(crate) struct ContextHandle {
     _over: oneshot::Sender<()>,
 }
 
+/// Marks the handler itself as running, until this value is dropped.
+#[derive(Debug)]
+pub(super) struct Execution {
+    _count: Arc<()>,
+    _context: Context,
+}
+
 /// Shows whether an abandoned handler is still running, and what it has logged.
 #[derive(Debug)]
 pub(crate) struct WeakHandle {
     state: Weak<SharedState>,
     log: Arc<Mutex<JobLog>>,
     output_max: usize,
+    /// Clones of the context count as running until this time.
+    clones_until: Moment,
 }
 
 impl WeakHandle {
-    /// Returns whether the [`ContextHandle`] and every [`Context`] have been dropped.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.state.strong_count() == 0
+    /// Returns whether the handler has stopped, and every [`Context`] was dropped or seems leaked.
+    pub(crate) fn is_gone(&self, now: Moment) -> bool {
+        let has_returned = |state: Arc<SharedState>| Arc::strong_count(&state.executions) == 1;
+        self.state.upgrade().is_none_or(|state| self.clones_until <= now && has_returned(state))
     }
 
     /// Returns the log so far, in an otherwise empty verdict.
@@ -175,7 +191,9 @@ impl WeakHandle {
 
 impl ContextHandle {
     pub(crate) fn remnant(&self) -> WeakHandle {
+        let kill_after_ms = self.state.kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT);
         WeakHandle {
+            clones_until: clock::now().after(Duration::from_millis(kill_after_ms) + CLONE_TIME),
             state: Arc::downgrade(&self.state),
             log: Arc::clone(&self.state.log),
             output_max: output_limit(self.state.details.keep_output),
@@ -226,9 +244,14 @@ impl Context {
             kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
             said: Mutex::new((PendingUpdates::default(), wake)),
             log: Arc::default(),
+            executions: Arc::default(),
         });
         state.prolong(state.details.lease_ms);
         (Self { state: Arc::clone(&state) }, ContextHandle { state, _over: sender })
+    }
+
+    pub(super) fn execution(&self) -> Execution {
+        Execution { _count: Arc::clone(&self.state.executions), _context: self.clone() }
     }
 
     /// Returns the job's id.
@@ -441,8 +464,18 @@ mod tests {
         drop(hold);
         context.log("saved a checkpoint");
         drop(context);
-        assert!(remnant.is_gone());
+        assert!(remnant.is_gone(clock::now()));
         assert_eq!(remnant.log().output, "saved a checkpoint\n");
+    }
+
+    #[test]
+    fn leaked_context_does_not_count_as_running_forever() {
+        let (leaked, hold, _woken) = context();
+        let (execution, remnant) = (leaked.execution(), hold.remnant());
+        drop(hold);
+        assert!(!remnant.is_gone(Moment::NEVER));
+        drop(execution);
+        assert!(!remnant.is_gone(clock::now()) && remnant.is_gone(Moment::NEVER));
     }
 
     #[test]

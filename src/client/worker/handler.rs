@@ -66,8 +66,10 @@ where
     Arc::new(move |context: Context, payload| {
         let limit = context.result_bytes_max();
         let handler = Arc::clone(&handler);
+        let execution = context.execution();
         tasks::spawn_blocking(move || {
-            // The attempt counts as running until the last clone of its context is dropped.
+            // The thread continues if the attempt is abandoned.
+            let _execution = execution;
             let running = context.clone();
             match catch_unwind(AssertUnwindSafe(|| handler(context, payload))) {
                 Ok(Ok(output)) => verdict(fitting(H::to_bytes(output), limit)),

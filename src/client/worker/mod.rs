@@ -354,11 +354,12 @@ impl WorkerLoop {
         let (mut timer, mut timer_at) = (Fuse::terminated(), Moment::NEVER);
         loop {
             self.lease.set(protocol.lease_end());
-            for (fence, remnant) in self.abandoned.extract_if(.., |_, remnant| remnant.is_gone()) {
+            let now = clock::now();
+            for (fence, remnant) in self.abandoned.extract_if(.., |_, it| it.is_gone(now)) {
                 protocol.logged(fence, remnant.log());
                 protocol.stopped(fence);
             }
-            for order in protocol.step(clock::now()) {
+            for order in protocol.step(now) {
                 match order {
                     Order::Call { ask, request, timeout } => {
                         let client = self.client.clone();
@@ -448,12 +449,13 @@ impl WorkerLoop {
             self.lease.clone(),
             self.wake.clone(),
         );
-        let (handling, abort) = abortable(run(&self.handlers, context.clone(), assignment));
+        let execution = context.execution();
+        let (handling, abort) = abortable(run(&self.handlers, context, assignment));
         let (ended, mut wake) = (self.ended.clone(), self.wake.clone());
         self.running.insert(fence, Running { abort, hold });
         let attempt = async move {
             let handled = handling.await;
-            drop(context);
+            drop(execution);
             let _nobody_asks = match handled {
                 Ok(verdict) => ended.unbounded_send((fence, verdict)).is_err(),
                 // The worker waits for an abandoned handler to stop.

@@ -99,6 +99,8 @@ impl TestAttempt {
             meta: options.meta,
             keep_output: options.keep_output,
             cron: None,
+            lease_ms: None,
+            at_most_once: options.setup.as_ref().is_some_and(|setup| setup.at_most_once),
         };
         let assignment = Assignment {
             id: job.id,
