@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::Out;
 use crate::clock;
+use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::faults::Groups;
 use crate::sim::runner::{self, Setup};
 use crate::sim::world::{NODES_MAX, Report};
@@ -172,16 +173,16 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
         let setup = args.setup(seed);
         let mut progress = Progress::new(seed, args.minutes);
         let again = args.again(seed);
-        let result = setup.run(&mut |world, sum| {
+        let result = setup.run_counting_leases(&mut |world, sum| {
             AGAIN.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&again);
             progress.tell(world, sum);
         });
         match result {
-            Ok(report) => {
-                progress.end(&report);
-                tell(seed, &report, json, out)?;
+            Ok((report, leases)) => {
+                progress.end(&report, leases);
+                tell(seed, &report, leases, json, out)?;
                 if let Some(path) = &args.state {
-                    add(&mut sums, seed, &report);
+                    add(&mut sums, seed, &report, leases);
                     write_state(path, &sums)?;
                 }
             }
@@ -191,7 +192,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report) -> [(&'static str, u64); 21] {
+fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 27] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -214,10 +215,22 @@ fn figures(report: &Report) -> [(&'static str, u64); 21] {
         ("changes_watched", report.watched),
         ("commands_reported", report.commands),
         ("past_reads_repeated", report.reread),
+        ("leases_grown", leases.grown),
+        ("attempts_detached", leases.detached),
+        ("attempts_adopted", leases.adopted),
+        ("leases_expired", leases.expired),
+        ("leases_forgotten", leases.forgotten),
+        ("at_most_once_starts", leases.started_at_most_once),
     ]
 }
 
-fn tell(seed: u64, report: &Report, json: bool, out: &mut Out) -> Result<(), Failure> {
+fn tell(
+    seed: u64,
+    report: &Report,
+    leases: LeaseCounts,
+    json: bool,
+    out: &mut Out,
+) -> Result<(), Failure> {
     let hash = format!("{:016x}", report.trace);
     if !json {
         return out.line(&format!("seed={seed} hash={hash}"));
@@ -225,7 +238,7 @@ fn tell(seed: u64, report: &Report, json: bool, out: &mut Out) -> Result<(), Fai
     let mut object = serde_json::Map::new();
     object.insert("seed".into(), json!(seed));
     object.insert("hash".into(), json!(hash));
-    for (name, value) in figures(report) {
+    for (name, value) in figures(report, leases) {
         object.insert(name.into(), json!(value));
     }
     out.line(&Value::Object(object).to_string())
@@ -305,8 +318,14 @@ impl Progress {
         }
     }
 
-    fn end(&self, sum: &Report) {
-        narrate(&format!("seed {}: {}", self.seed, self.text(sum)));
+    fn end(&self, sum: &Report, leases: LeaseCounts) {
+        let LeaseCounts { grown, detached, adopted, expired, forgotten, .. } = leases;
+        narrate(&format!(
+            "seed {}: {}; {grown} leases grown, {detached} attempts detached, {adopted} adopted, \
+             {expired} expired, {forgotten} forgotten",
+            self.seed,
+            self.text(sum)
+        ));
     }
 
     fn text(&self, sum: &Report) -> String {
@@ -330,10 +349,10 @@ impl Progress {
     }
 }
 
-fn add(sums: &mut BTreeMap<String, u64>, seed: u64, report: &Report) {
+fn add(sums: &mut BTreeMap<String, u64>, seed: u64, report: &Report, leases: LeaseCounts) {
     sums.insert("next_seed".into(), seed + 1);
     *sums.entry("seeds_done".into()).or_default() += 1;
-    for (name, value) in figures(report) {
+    for (name, value) in figures(report, leases) {
         *sums.entry(name.into()).or_default() += value;
     }
 }

@@ -175,6 +175,9 @@ impl World {
                 let mut rng = Rng::with_seed(seed);
                 self.actors.trouble_a_worker(now, &mut rng, &mut self.checks);
             }
+            What::Disconnect { seed, for_ms } => {
+                self.actors.disconnect_a_worker(now + for_ms, &mut Rng::with_seed(seed));
+            }
             What::Guard { seed } => self.actors.trouble_a_guard(now, &mut Rng::with_seed(seed)),
             What::Stop { who, signals_all } => {
                 for id in self.victims(who) {
@@ -245,6 +248,8 @@ impl World {
         self.cron_patience = CronPatience::new(hung_until.unwrap_or_default());
         self.network.heal();
         self.actors.keep_nodes();
+        self.actors.reconnect_workers();
+        self.actors.allow_long_attempts(false);
         self.return_old_disks();
         for id in (1..=self.plan.nodes).map(NodeId) {
             let Some(node) = self.node(id) else { continue };

@@ -106,6 +106,8 @@ pub(super) enum What {
     Program { node: NodeId, is_older: bool },
     /// A worker dies or pauses, and returns later.
     Worker { seed: u64 },
+    /// A worker loses contact with all nodes.
+    Disconnect { seed: u64, for_ms: u64 },
     /// A worker's guard dies or pauses.
     Guard { seed: u64 },
     /// Nodes stop gracefully and restart. If `signals_all` is set, guards and commands also get the
@@ -234,6 +236,9 @@ impl fmt::Display for What {
                 OperatorTask::BringBack => "a disk that was lost comes back",
             }),
             Self::Worker { .. } => f.write_str("a worker dies or stands still"),
+            Self::Disconnect { for_ms, .. } => {
+                write!(f, "a worker is disconnected for {for_ms} ms")
+            }
             Self::Guard { .. } => f.write_str("a guard dies or stands still"),
             Self::Stop { who, signals_all: false } => write!(f, "{who} is stopped gently"),
             Self::Stop { who, .. } => write!(f, "all processes of {who} get SIGTERM"),
@@ -320,6 +325,9 @@ const PROGRAM_EVERY_MS_MAX: u64 = 10_000;
 /// Maximum interval between `Asleep` faults.
 const ASLEEP_EVERY_MS_MAX: u64 = 20_000;
 
+/// Maximum interval between `Disconnect` faults.
+const DISCONNECT_EVERY_MS_MAX: u64 = 10_000;
+
 /// Generates a world's faults. `rounds` holds the length of each fault phase in ms. `Asleep` faults
 /// use the separate generator `sleep`.
 pub(super) fn draw(
@@ -396,6 +404,20 @@ pub(super) fn with_chores(mut faults: Vec<Fault>, rounds: &[u64], rng: &mut Rng)
             faults.push(Fault { id: 0, round, at_ms: rng.u64(0..*faulty_ms), what });
         }
     }
+    numbered(faults)
+}
+
+/// Adds outages of single workers. Some outlast each lease except the longest automatic one.
+pub(super) fn with_disconnects(
+    mut faults: Vec<Fault>,
+    rounds: &[u64],
+    rng: &mut Rng,
+) -> Vec<Fault> {
+    faults.extend(recurring(rounds, DISCONNECT_EVERY_MS_MAX, rng, |rng| {
+        let max = rng.choice([4000, 8000, 20_000, 45_000]).unwrap_or(4000);
+        let what = What::Disconnect { seed: rng.u64(..), for_ms: rng.u64(1000..max) };
+        (what, rng.u64(0..DISCONNECT_EVERY_MS_MAX))
+    }));
     numbered(faults)
 }
 

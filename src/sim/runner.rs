@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::cluster::restores::Restores;
 use crate::sim::faults::{Fault, Groups};
 use crate::sim::shrink::shrink;
@@ -52,15 +53,26 @@ impl Setup {
     /// Runs the worlds until the first violation. Before each world, calls `each` with the world's
     /// number and the running totals.
     pub fn run(&self, each: &mut dyn FnMut(u64, &Report)) -> Result<Report, Failure> {
+        self.run_counting_leases(each).map(|(report, _)| report)
+    }
+
+    /// Like [`Setup::run`], but also returns what happened to leases.
+    pub(crate) fn run_counting_leases(
+        &self,
+        each: &mut dyn FnMut(u64, &Report),
+    ) -> Result<(Report, LeaseCounts), Failure> {
+        let mut leases = LeaseCounts::default();
         let mut sum = Report { trace: mix(1, self.seed), ..Report::default() };
         let mut world = self.world.unwrap_or(0);
         loop {
             each(world, &sum);
-            let report = run(self.plan(world)).map_err(|broken| Failure { world, broken })?;
+            let (report, counts) =
+                run_world(self.plan(world)).map_err(|broken| Failure { world, broken })?;
             sum.add(&report);
+            leases.add(counts);
             world += 1;
             if self.world.is_some() || sum.simulated_ms >= self.minutes * 60_000 {
-                return Ok(sum);
+                return Ok((sum, leases));
             }
         }
     }
@@ -93,6 +105,10 @@ impl Setup {
 
 /// Runs one world to its end or first violation. A panic counts as a violation.
 pub fn run(plan: Plan) -> Result<Report, Broken> {
+    run_world(plan).map(|(report, _)| report)
+}
+
+fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
     let mut world = World::new(plan);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut restores = Restores::new(&world);
@@ -102,7 +118,7 @@ pub fn run(plan: Plan) -> Result<Report, Broken> {
         restores.follow(&mut world)
     }));
     match outcome {
-        Ok(Ok(())) => Ok(world.report()),
+        Ok(Ok(())) => Ok((world.report(), world.lease_counts())),
         Ok(Err(what)) => Err(world.broken(what)),
         Err(panic) => {
             let what = said(panic.as_ref());

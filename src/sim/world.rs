@@ -14,7 +14,9 @@ use crate::sim::actors::Actors;
 use crate::sim::actors::access::Access;
 use crate::sim::actors::crons::CronPatience;
 use crate::sim::checks::Checks;
+use crate::sim::checks::expiries::ExpiryWatch;
 use crate::sim::checks::healing::Questions;
+use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::oracle::Oracle;
 use crate::sim::cluster::network::Network;
 use crate::sim::cluster::node::Node;
@@ -22,7 +24,7 @@ use crate::sim::cluster::operator::{Operator, SPARES};
 use crate::sim::cluster::snapshot_transfers::Transfers;
 use crate::sim::cluster::storage::{Durable, Store};
 use crate::sim::event::{Asker, Caller, EventKind, Queue};
-use crate::sim::faults::{Fault, Groups, draw, with_chores};
+use crate::sim::faults::{Fault, Groups, draw, with_chores, with_disconnects};
 use crate::sim::settings::limits;
 use crate::sim::violation::Violation;
 use crate::types::{Level, NodeId};
@@ -40,8 +42,13 @@ const SETTLE_MS: u64 = 200;
 const LEADER_MS_MAX: u64 = 15_000;
 
 /// How long a world without faults may take to finish all jobs. The world may have only one slot,
-/// and each handler that ignores its timeout occupies that slot for 5 s.
-const WHOLE_MS_MAX: u64 = 300_000;
+/// and each handler that ignores its timeout occupies that slot for 5 s. The time starts again
+/// while a lease is expiring, which may take 5 min.
+const WHOLE_MS_MAX: u64 = 400_000;
+
+/// In a world with long attempts, the first round has faults for this much longer. Automatic leases
+/// have then grown before many of the faults.
+const LONG_ROUND_MS: u64 = 40_000;
 
 /// A world's parameters. The same plan gives the same world.
 #[derive(Clone, Debug)]
@@ -179,6 +186,11 @@ pub struct World {
     actors_at: u64,
     pub(super) checks: Checks,
     pub(super) cron_patience: CronPatience,
+    pub(super) expiries: ExpiryWatch,
+    /// A third of the worlds have long attempts, and disconnect their workers.
+    has_long_attempts: bool,
+    /// The last time at which the healed world's leader had a detached attempt.
+    detached_at: u64,
     pub(super) report: Report,
     pub(super) sampled: u64,
     /// The highest level that any node has seen.
@@ -205,10 +217,18 @@ impl World {
         let mut own = Rng::with_seed(mix(0x6e65_7763_6f6d_6572, plan.seed));
         // Storage takes ids from the thread's random generator.
         fastrand::seed(rng.u64(..));
-        let rounds: Vec<u64> = (0..rng.usize(1..=4)).map(|_| rng.u64(3_000..60_000)).collect();
+        let mut rounds: Vec<u64> = (0..rng.usize(1..=4)).map(|_| rng.u64(3_000..60_000)).collect();
+        let mut outages = Rng::with_seed(mix(0x6c65_6173_6573, plan.seed));
+        let has_long_attempts = outages.u32(0..3) == 0;
+        if let Some(first) = rounds.first_mut().filter(|_| has_long_attempts) {
+            *first += LONG_ROUND_MS;
+        }
         let mut faults = draw(plan.groups, nodes, &rounds, &mut rng.fork(), &mut own.fork());
         if changes {
             faults = with_chores(faults, &rounds, &mut chores);
+        }
+        if has_long_attempts && plan.groups.net {
+            faults = with_disconnects(faults, &rounds, &mut outages);
         }
         if let Some(only) = &plan.only {
             faults.retain(|fault| only.contains(&fault.id));
@@ -236,6 +256,9 @@ impl World {
             actors_at: 0,
             checks: Checks::default(),
             cron_patience: CronPatience::default(),
+            expiries: ExpiryWatch::default(),
+            has_long_attempts,
+            detached_at: 0,
             report: Report::default(),
             sampled: 0,
             level: Level::FIRST,
@@ -266,6 +289,10 @@ impl World {
         report.committed = self.oracle.commit_index().0;
         report.slots = self.checks.crons_fired();
         report
+    }
+
+    pub(super) fn lease_counts(&self) -> LeaseCounts {
+        self.checks.lease_counts()
     }
 
     /// Adds the current time to a violation.
@@ -332,6 +359,7 @@ impl World {
         self.round_began = self.now;
         self.healed_at = None;
         self.operator = Operator::default();
+        self.actors.allow_long_attempts(self.has_long_attempts);
         for (number, fault) in self.faults.iter().enumerate() {
             if fault.round == self.round {
                 self.queue.at(self.now + fault.at_ms, EventKind::Fault(number));
@@ -527,9 +555,15 @@ impl World {
         let leader = replica.map(|replica| (replica.raft().id(), replica.raft().term()));
         let crons = replica.into_iter().flat_map(|it| it.machine().crons().after(None));
         self.cron_patience.look(self.now, leader, crons)?;
-        let since = self.now - self.healed_at.unwrap_or(self.now);
+        let healed_at = self.healed_at.unwrap_or(self.now);
+        if replica.is_some_and(|it| it.machine().leases().detached_count() > 0) {
+            self.detached_at = self.now;
+            let check = |id| self.expiries.check(id, healed_at + LEADER_MS_MAX, self.now);
+            self.leader().map_or(Ok(()), check)?;
+        }
+        let since = self.now - healed_at;
         if let Some(why) = self.unsettled() {
-            if since > WHOLE_MS_MAX {
+            if self.now - healed_at.max(self.detached_at) > WHOLE_MS_MAX {
                 let (state, jobs) = (self.describe(), self.describe_unfinished());
                 return Err(format!("healed for {since} ms, and {why}\n{state}{jobs}"));
             }
@@ -650,6 +684,23 @@ pub(super) fn place(id: NodeId) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lease_workload_reaches_every_case() {
+        let plan = |seed| Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
+        let mut counts = LeaseCounts::default();
+        let worlds = (0..200).map(|seed| World::new(plan(seed)));
+        for mut world in worlds.filter(|world| world.has_long_attempts) {
+            while world.round == 0 && world.step().unwrap() {}
+            counts.add(world.lease_counts());
+            let LeaseCounts { grown, detached, adopted, expired, forgotten, started_at_most_once } =
+                counts;
+            if ![grown, detached, adopted, expired, forgotten, started_at_most_once].contains(&0) {
+                return;
+            }
+        }
+        panic!("some cases were never reached: {counts:?}");
+    }
 
     #[test]
     fn the_token_workload_reaches_every_case() {

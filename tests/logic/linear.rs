@@ -114,7 +114,10 @@ fn impossible(first: &Record, second: &Record) -> Vec<Op> {
             for status in Status::ALL.into_iter().filter(|status| *status != before.status) {
                 ops.push(look(Seen { status, ..now }));
             }
-            ops.push(look(Seen { result: before.result ^ 2, ..now }));
+            // A late report may add a result to a job that has none.
+            if before.result != 0 {
+                ops.push(look(Seen { result: before.result ^ 2, ..now }));
+            }
             ops.push(look(Seen { attempt: before.attempt + 1, ..now }));
             ops.push(look(Seen { fence: before.fence + 4096, ..now }));
         }

@@ -7,6 +7,7 @@ use crate::jobs::options::DURATION_MS_MAX;
 use crate::jobs::queue_rules::{QueueChange, Rate, Retain};
 use crate::sim::actors::crons;
 use crate::sim::actors::groups;
+use crate::sim::actors::leases;
 use crate::sim::actors::worker;
 use crate::sim::actors::workflows;
 use crate::types::QueueName;
@@ -32,6 +33,9 @@ pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Re
         let worker = worker::name(rng.u64(0..WORKERS_MAX));
         return Some(Request::ChangeWorker { worker, intake });
     }
+    if rng.u32(0..200) == 0 {
+        return Some(leases::change_default(rng));
+    }
     (rng.u32(0..40) == 0).then(|| {
         let queue = queue(if rng.bool() { "a" } else { "b" });
         Request::ChangeQueue { queue, change: change(rng) }
@@ -45,6 +49,7 @@ pub(super) fn is_decision(request: &Request) -> bool {
         Request::ChangeQueue { .. }
             | Request::ChangeGroupRules { .. }
             | Request::ChangeWorker { .. }
+            | Request::ChangeLimits(_)
             | Request::AddCron(..)
             | Request::ChangeCron { .. }
             | Request::RunStaged { .. }

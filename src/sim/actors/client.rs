@@ -14,6 +14,7 @@ use crate::sim::actors::admin_requests;
 use crate::sim::actors::bulk::BulkCaller;
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::crons;
+use crate::sim::actors::leases::with_lease_options;
 use crate::sim::history::generate::{seen, tagged};
 use crate::sim::history::job_model::{Asks, Cancelled, Op, Submitted};
 use crate::sim::history::recorder::{Recorder, new_id};
@@ -566,8 +567,13 @@ pub fn new_job(id: JobId, content: u64) -> NewJob {
     NewJob { id, queue: queue_of(id), body, options: Options::shared(options_of(id)) }
 }
 
-/// Derives a job's options from its id. Half of the jobs have none.
+/// Derives a job's options from its id.
 fn options_of(id: JobId) -> Options {
+    let [.., draw, _, _, _] = id.0;
+    with_lease_options(scheduling_options_of(id), draw)
+}
+
+fn scheduling_options_of(id: JobId) -> Options {
     let none = Options::default();
     let [.., draw, _, _] = id.0;
     match draw % 20 {
@@ -653,7 +659,9 @@ pub fn asks_of(id: JobId) -> Asks {
     Asks {
         retries: options.retries,
         expires: options.ttl_ms.is_some() || is_bound,
-        is_limited: options.interruptions.is_some() || options.timeout_ms.is_some(),
+        is_limited: options.interruptions.is_some()
+            || options.timeout_ms.is_some()
+            || options.is_at_most_once(),
     }
 }
 

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 use fastrand::Rng;
 
 use crate::client::clock::whole_ms;
+use crate::client::worker_protocol::Overtime;
 use crate::jobs::job::{OUTPUT_BYTES_MAX, Verdict};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::types::{Fence, JobId};
 use crate::worker::guard::TIMEOUT_GRACE;
-use crate::worker::guard_protocol::{Event, Order, Start};
+use crate::worker::guard_protocol::{Event, Order, Prolong, Start};
 use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT};
 
 /// One in this many commands leaves a child process. The child outlives the shell and writes the
@@ -31,16 +32,25 @@ const UNFIT_ONE_IN: u32 = 500;
 #[derive(Debug)]
 pub(in crate::sim) struct Guard {
     rng: Rng,
-    habits: JobBehaviour,
+    pub(super) habits: JobBehaviour,
     /// Orders that the guard has not read yet.
-    pub(super) orders: VecDeque<Order>,
+    pub(super) orders: VecDeque<Message>,
     /// Events that the worker has not read yet.
     pub(in crate::sim) events: Vec<Event>,
     commands: BTreeMap<Fence, Command>,
     lease: Option<u64>,
+    /// The latest end of any lease so far. Long leases are counted from this time.
+    base: u64,
     /// The guard is frozen until this time, while its commands keep running.
     pub(super) frozen_until: u64,
     pub(super) is_dead: bool,
+}
+
+/// What a worker writes to its guard.
+#[derive(Debug)]
+pub(super) enum Message {
+    Order(Order),
+    Prolong(Prolong),
 }
 
 #[derive(Debug)]
@@ -54,9 +64,20 @@ struct Command {
     is_poison: bool,
     verdict: Verdict,
     is_taken: bool,
+    /// Set if the command has a long lease.
+    lease_ms: Option<u64>,
+    has_expired: bool,
 }
 
 impl Command {
+    /// Returns when the command gets `SIGTERM` and `SIGKILL` for its long lease, unless that has
+    /// expired. No simulated job sets its own grace period.
+    fn expiry(&self, base: u64) -> Option<(u64, u64)> {
+        let overtime = Overtime::of(self.lease_ms.filter(|_| !self.has_expired), None)?;
+        let at = |overtime| base.saturating_add(whole_ms(overtime));
+        Some((at(overtime.stop), at(overtime.kill)))
+    }
+
     /// Makes the command exit no later than `at`, with half its output. A shell that has already
     /// exited keeps its exit code.
     fn cut(&mut self, at: u64, signal: u8) {
@@ -88,6 +109,7 @@ impl Guard {
             events: Vec::new(),
             commands: BTreeMap::new(),
             lease: None,
+            base: 0,
             frozen_until: 0,
             is_dead: false,
         }
@@ -107,6 +129,12 @@ impl Guard {
         self.commands.clear();
     }
 
+    /// Kills commands without the guard's help or knowledge.
+    pub(super) fn kill_directly(&mut self, fences: &[Fence], now: u64) {
+        let commands = self.commands.iter_mut().filter(|(fence, _)| fences.contains(fence));
+        commands.for_each(|(_, command)| command.cut(now, 9));
+    }
+
     /// Sends `SIGTERM` to the guard and to each command's shell, as a service manager would.
     pub(super) fn signal_all(&mut self, now: u64) {
         self.events.push(Event::Signalled);
@@ -123,9 +151,18 @@ impl Guard {
         if self.lease.take_if(|until| *until <= now).is_some() {
             self.kill_all(now);
         }
-        while let Some(order) = self.orders.pop_front() {
-            self.obey(order, now);
+        self.expire_long_leases(now);
+        while let Some(message) = self.orders.pop_front() {
+            match message {
+                Message::Order(order) => self.obey(order, now),
+                Message::Prolong(Prolong { fence, lease_ms }) => {
+                    if let Some(command) = self.commands.get_mut(&fence) {
+                        command.lease_ms = command.lease_ms.max(Some(lease_ms));
+                    }
+                }
+            }
         }
+        self.expire_long_leases(now);
         for command in self.commands.values_mut() {
             if command.times_out.take_if(|at| *at <= now).is_some() && now < command.ends {
                 command.terminate(whole_ms(TIMEOUT_GRACE), now, &mut self.rng);
@@ -143,7 +180,9 @@ impl Guard {
 
     /// Returns the first time after `now` at which the guard or a command has an event.
     pub(in crate::sim) fn wake_at(&self, now: u64) -> u64 {
-        let commands = self.commands.values().flat_map(|it| [Some(it.ends), it.times_out]);
+        let stop = |command: &Command| command.expiry(self.base).map(|(stop, _)| stop);
+        let commands =
+            self.commands.values().flat_map(|it| [Some(it.ends), it.times_out, stop(it)]);
         let all = commands.chain([self.lease, Some(self.frozen_until)]).flatten();
         all.filter(|at| *at > now).min().unwrap_or(u64::MAX)
     }
@@ -159,6 +198,7 @@ impl Guard {
             }
             Order::KillAll => self.kill_all(now),
             Order::Lease { until } => {
+                self.base = self.base.max(until.0);
                 self.lease = self.lease.max(Some(until.0).filter(|until| *until > now));
                 self.events.push(Event::Leased { until });
             }
@@ -176,7 +216,7 @@ impl Guard {
         if self.rng.u32(0..UNFIT_ONE_IN) == 0 {
             return self.events.push(Event::Unfit { fence, why: "no process is left".into() });
         }
-        let ends = now + self.habits.takes(&mut self.rng);
+        let ends = now + self.habits.takes(start.lease_ms.is_some(), now, &mut self.rng);
         let lingers = self.rng.u32(0..LINGERS_ONE_IN) == 0;
         let command = Command {
             job,
@@ -187,13 +227,27 @@ impl Guard {
             is_poison: crc32fast::hash(&job.0).is_multiple_of(256),
             verdict: enlarged(self.habits.verdict(fence, &mut self.rng), start),
             is_taken: false,
+            lease_ms: start.lease_ms,
+            has_expired: false,
         };
         self.commands.insert(fence, command);
         self.events.push(Event::Started { fence, pid: 0 });
     }
 
-    fn kill_all(&mut self, now: u64) {
+    fn expire_long_leases(&mut self, now: u64) {
         for command in self.commands.values_mut().filter(|it| now < it.ends) {
+            if let Some((_, kill)) = command.expiry(self.base).filter(|(stop, _)| *stop <= now) {
+                (command.is_taken, command.has_expired) = (true, true);
+                command.terminate(kill.saturating_sub(now), now, &mut self.rng);
+            }
+        }
+    }
+
+    /// Kills the commands that have no long lease.
+    fn kill_all(&mut self, now: u64) {
+        for command in
+            self.commands.values_mut().filter(|it| now < it.ends && it.lease_ms.is_none())
+        {
             command.is_taken = true;
             command.cut(now, 9);
         }

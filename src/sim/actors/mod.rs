@@ -9,10 +9,12 @@ pub mod crons;
 mod groups;
 mod guard;
 mod job_behaviour;
+mod leases;
 pub mod newcomer;
 pub(super) mod tokens;
 pub mod watcher;
 pub mod worker;
+mod worker_clock;
 mod worker_process;
 pub(super) mod workflows;
 
@@ -94,6 +96,8 @@ impl Actors {
         for (worker, begun) in begins {
             worker.hold(&begun, holders)?;
         }
+        self.pass_observations(checks)?;
+        let (recorder, _) = checks.outside();
         let mut all = Vec::new();
         let mut sendings = Vec::new();
         for (at, worker) in self.workers.iter_mut().enumerate() {
@@ -119,6 +123,17 @@ impl Actors {
             }
         }
         Ok(all)
+    }
+
+    /// Tells the checks what has happened to the workers' attempts.
+    pub(super) fn pass_observations(&mut self, checks: &mut Checks) -> Result<(), Violation> {
+        let mut observations = self.workers.iter_mut().flat_map(Worker::take_observations);
+        observations.try_for_each(|observation| checks.observe(observation))
+    }
+
+    /// Sets whether new attempts may run for many seconds.
+    pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
+        self.workers.iter_mut().for_each(|worker| worker.allow_long_attempts(are_allowed));
     }
 
     /// Returns the time of the next actor step after `now`.
@@ -227,7 +242,7 @@ impl Actors {
         }
     }
 
-    /// Kills or pauses a random worker. The pause may outlast its lease.
+    /// Kills or pauses a random worker. The pause may outlast its lease. Some hosts are replaced.
     pub fn trouble_a_worker(&mut self, now: u64, rng: &mut Rng, checks: &mut Checks) {
         let (recorder, holders) = checks.outside();
         let Some(worker) = rng.choice(self.workers.iter_mut()) else { return };
@@ -237,9 +252,23 @@ impl Actors {
         let until = now + rng.u64(0..6000);
         if rng.bool() {
             worker.die(now, until, recorder, holders);
+            if rng.u32(0..3) == 0 {
+                worker.replace_host(now);
+            }
         } else {
             worker.pause(until);
         }
+    }
+
+    /// Disconnects a random worker from all nodes.
+    pub(super) fn disconnect_a_worker(&mut self, until: u64, rng: &mut Rng) {
+        if let Some(worker) = rng.choice(self.workers.iter_mut()) {
+            worker.disconnect(until);
+        }
+    }
+
+    pub(super) fn reconnect_workers(&mut self) {
+        self.workers.iter_mut().for_each(|worker| worker.disconnect(0));
     }
 
     /// Kills or freezes a random guard. Some freezes are brief, and some outlast the lease. The

@@ -10,13 +10,17 @@ use crate::client::worker_protocol::{Ask, Profile, Runs, Source, Timing};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::{Assignment, Serves};
+use crate::jobs::lease::ProcessSecret;
+use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
 use crate::node::worker_host::{needs_ready, not_ready};
 use crate::replica::view::{Notice, View};
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::job_behaviour::JobBehaviour;
+use crate::sim::actors::worker_clock::WorkerClock;
 use crate::sim::actors::worker_process::{Call, Legacy, Process};
 use crate::sim::checks::holders::Holders;
+use crate::sim::checks::worker_leases::{Observation, WorkerLeases};
 use crate::sim::history::generate::{result_of, tagged};
 use crate::sim::history::job_model::{Op, Reported};
 use crate::sim::history::recorder::Recorder;
@@ -44,6 +48,16 @@ const LEAVES_ONE_IN: u32 = 20_000;
 /// A busy worker reports progress on one in this many steps.
 const SAYS_ONE_IN: u32 = 30;
 
+/// One in this many workers does not support long leases, like those of earlier releases.
+const RELEASED_ONE_IN: u32 = 5;
+
+/// One in this many restarts of a built-in worker has lost the previous process's secret.
+const SECRET_LOST_ONE_IN: u32 = 8;
+
+/// How long after a host's death the operator runs `worker forget`. The shortest delays are too
+/// early, because the worker is not lost yet.
+const FORGET_AFTER_MS: std::ops::Range<u64> = 2500..7000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// A request of the worker protocol.
@@ -52,6 +66,8 @@ enum Purpose {
     /// A duplicate report, a late report, or a report with the wrong fence. Networks and faulty
     /// programs produce such reports.
     Late,
+    /// The operator's `worker forget` for the host that this one has replaced.
+    Forget,
 }
 
 /// The node that a worker is built into.
@@ -99,6 +115,12 @@ pub struct Worker {
     leaves: bool,
     reports: u64,
     home: Option<Home>,
+    clock: WorkerClock,
+    leases: WorkerLeases,
+    /// All requests and responses are lost until this time.
+    disconnected_until: u64,
+    /// The name of the host that this one has replaced, and when to run `worker forget` for it.
+    replaced: Option<(u64, WorkerId)>,
 }
 
 impl Worker {
@@ -125,11 +147,13 @@ impl Worker {
             },
             serves,
             timing: Timing::default(),
+            process: (rng.u32(0..RELEASED_ONE_IN) > 0).then(|| new_secret(&mut rng)),
         };
         Self {
             number,
             habits: JobBehaviour::draw(&mut rng),
             calling: Calling::new(nodes, rng.u64(..)),
+            clock: WorkerClock::draw(&mut rng),
             rng,
             profile,
             process: None,
@@ -144,6 +168,9 @@ impl Worker {
             leaves: false,
             reports: 0,
             home: None,
+            leases: WorkerLeases::default(),
+            disconnected_until: 0,
+            replaced: None,
         }
     }
 
@@ -203,6 +230,7 @@ impl Worker {
             self.legacy = process.into_legacy(self.leaves);
         }
         self.keep_node();
+        self.leases.reset();
         self.running.clear();
         self.late.clear();
         self.waiting.clear();
@@ -210,6 +238,33 @@ impl Worker {
         self.start = None;
         self.leaves = false;
         self.wake(until);
+    }
+
+    /// Gives a dead worker a new name, unless it is built into a node. The old name never returns,
+    /// so a delayed `worker forget` cannot end the attempts of a live process.
+    pub(super) fn replace_host(&mut self, now: u64) {
+        if self.home.is_none() {
+            let name = WorkerId::new(&format!("sim-{}-{now}", self.number)).expect("a plain name");
+            let former = std::mem::replace(&mut self.profile.worker, name);
+            self.replaced = Some((now + self.rng.u64(FORGET_AFTER_MS), former));
+        }
+    }
+
+    /// Drops all of the worker's requests and responses until the given time.
+    pub(super) fn disconnect(&mut self, until: u64) {
+        self.disconnected_until = until;
+    }
+
+    pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
+        self.habits.allows_long_attempts = are_allowed;
+        if let Some(process) = &mut self.process {
+            process.allow_long_attempts(are_allowed);
+        }
+    }
+
+    /// Returns what the checks of leases must learn before the cluster's next step.
+    pub(super) fn take_observations(&mut self) -> Vec<Observation> {
+        self.leases.take_observations()
     }
 
     pub fn die_with_node(&mut self, now: u64, recorder: &mut Recorder, holders: &mut Holders) {
@@ -228,7 +283,7 @@ impl Worker {
     pub fn trouble_guard(&mut self, frozen_until: Option<u64>) {
         let Some(guard) = self.process.as_mut().and_then(Process::guard) else { return };
         match frozen_until {
-            Some(until) => guard.frozen_until = until,
+            Some(until) => guard.frozen_until = self.clock.local(until),
             None => guard.die(),
         }
         self.due = 0;
@@ -239,7 +294,7 @@ impl Worker {
     pub fn stop_with_node(&mut self, signals_all: bool, now: u64) -> bool {
         let (Some(process), Some(home)) = (&mut self.process, &mut self.home) else { return false };
         if let Some(guard) = process.guard().filter(|_| signals_all) {
-            guard.signal_all(now);
+            guard.signal_all(self.clock.local(now));
         }
         home.is_stopping = true;
         self.leave();
@@ -266,6 +321,9 @@ impl Worker {
 
     /// Handles a response, or buffers it during a pause.
     pub fn answered(&mut self, corr: u64, reply: Reply, now: u64) {
+        if now < self.disconnected_until {
+            return;
+        }
         if self.sleeps(now) {
             self.waiting.push((corr, reply));
         } else {
@@ -287,7 +345,9 @@ impl Worker {
         recorder: &mut Recorder,
         holders: &mut Holders,
     ) -> Result<Vec<Fence>, Violation> {
-        let is_awake = !self.sleeps(now);
+        let (is_awake, clock) = (!self.sleeps(now), self.clock);
+        let local = clock.local(now);
+        self.expose_attempts(now);
         if is_awake {
             self.prepare(now, recorder)?;
         }
@@ -297,20 +357,26 @@ impl Worker {
         };
         let named = |what| format!("{} {what}", self.profile.worker);
         let mut attended = self.running.iter().filter(|(.., is_attended)| *is_attended);
-        attended.try_for_each(|(_, fence, _)| process.check_lease(*fence, now)).map_err(named)?;
+        let lease_ms = |fence| clock.local(self.leases.lease_ms(fence));
+        attended
+            .try_for_each(|(_, fence, _)| process.check_lease(*fence, lease_ms(*fence), local))
+            .map_err(named)?;
         let calls = if is_awake {
-            let calls = process.step(now).map_err(named)?;
-            self.due = process.wake_at(now);
+            let calls = process.step(local).map_err(named)?;
+            self.due = clock.simulated(process.wake_at(local));
             calls
         } else {
-            process.sleep(now);
-            let guard = process.guard().map_or(u64::MAX, |guard| guard.wake_at(now));
-            self.due = guard.min(self.asleep_until);
+            process.sleep(local);
+            let guard = process.guard().map_or(u64::MAX, |guard| guard.wake_at(local));
+            self.due = clock.simulated(guard).min(self.asleep_until);
             Vec::new()
         };
-        let (running, has_ended) = (process.running(is_awake, now), process.has_ended());
+        let (running, has_ended) = (process.running(is_awake, local), process.has_ended());
         calls.into_iter().for_each(|call| self.call(call, now, recorder));
         let begun = self.follow(running, now, holders);
+        begun.iter().for_each(|fence| self.leases.started(*fence));
+        self.expose_attempts(now);
+        self.running.iter().for_each(|(job, fence, _)| self.leases.protect(*job, *fence));
         if has_ended {
             let with_node = self.home.as_ref().is_some_and(|home| home.is_stopping);
             let until = if with_node { u64::MAX } else { now + self.rng.u64(0..4000) };
@@ -318,6 +384,17 @@ impl Worker {
             self.home.iter_mut().for_each(|home| home.has_stopped = with_node);
         }
         Ok(begun)
+    }
+
+    /// Records which attempts may be lost before the worker's next step.
+    fn expose_attempts(&mut self, now: u64) {
+        let local = self.clock.local(now);
+        let has_trouble = self.process.as_mut().is_some_and(|it| it.take_guard_trouble(local));
+        let until = match has_trouble || self.leaves {
+            true => u64::MAX,
+            false => self.clock.local(now.max(self.asleep_until)),
+        };
+        self.leases.expose(self.running.iter().map(|(_, fence, _)| *fence), until);
     }
 
     /// Checks its running attempts. The attempts in `begun` have just started.
@@ -335,7 +412,12 @@ impl Worker {
     /// Collects the requests to send.
     pub fn send(&mut self, now: u64, up: Up<'_>, sendings: &mut Vec<Sending>) {
         if !self.sleeps(now) {
-            self.calling.step(now, up, sendings);
+            let mut lost = Vec::new();
+            self.calling.step(
+                now,
+                up,
+                if now < self.disconnected_until { &mut lost } else { sendings },
+            );
         }
     }
 
@@ -354,9 +436,13 @@ impl Worker {
                 _ => 0,
             };
             let first = Incarnation::first(Millis(now.saturating_sub(set_back)), self.rng.u64(..));
+            if self.home.is_none() || self.rng.u32(0..SECRET_LOST_ONE_IN) == 0 {
+                self.profile.process = self.profile.process.map(|_| new_secret(&mut self.rng));
+            }
+            let local = self.clock.local(now);
             let (profile, legacy) = (self.profile.clone(), std::mem::take(&mut self.legacy));
             self.process =
-                Some(Process::new(profile, first, self.habits, legacy, now, self.rng.fork()));
+                Some(Process::new(profile, first, self.habits, legacy, local, self.rng.fork()));
         }
         for (corr, reply) in std::mem::take(&mut self.waiting) {
             self.calling.answered(corr, reply, now);
@@ -371,6 +457,10 @@ impl Worker {
             };
             self.write_assignments(assignments, recorder.moment(now), now, recorder);
             self.tell(Input::Notice(notice));
+        }
+        if let Some((_, worker)) = self.replaced.take_if(|(at, _)| *at <= now) {
+            let (request, began) = (Request::ForgetWorker { worker }, recorder.moment(now));
+            self.calling.begin(Purpose::Forget, request, now, Duration::from_secs(6), began);
         }
         self.speak_late(now, recorder);
         self.report_progress(now, recorder);
@@ -419,6 +509,7 @@ impl Worker {
                 holders.leave(self.number, job);
             }
             if still.is_none() {
+                self.leases.stopped(fence);
                 self.come_late(job, fence, now);
                 if self.rng.u32(0..1000) < self.habits.leave_permille {
                     self.leave();
@@ -480,10 +571,40 @@ impl Worker {
             }
             if let Purpose::Duty(ask) = done.tag {
                 self.judge(ask, &done.result, now)?;
+                if let Ok(reply) = &done.result {
+                    self.follow_leases(ask, &done.request, reply, now);
+                }
                 self.tell(Input::Answer(ask, done.result));
             }
         }
         Ok(())
+    }
+
+    fn follow_leases(&mut self, ask: Ask, request: &Request, reply: &Reply, now: u64) {
+        let own = self.process.as_ref().map(Process::incarnation);
+        if let Ask::Heartbeat { incarnation, sent, .. } | Ask::Register { incarnation, sent } = ask
+            && own == Some(incarnation)
+        {
+            // A worker ignores the time of a registration that is answered late.
+            let is_late = sent.after(Timing::default().heartbeat) <= Moment(self.clock.local(now));
+            if matches!(ask, Ask::Heartbeat { .. }) || !is_late {
+                self.leases.acknowledged(sent.0);
+            }
+            if let Reply::LeasesRenewed { leases, .. } = reply {
+                leases.iter().for_each(|lease| self.leases.told(lease.fence, lease.lease_ms));
+            }
+        }
+        if let Reply::Updated(results) = reply {
+            for ((update, _), result) in reports(request).into_iter().zip(results) {
+                if result
+                    .as_ref()
+                    .err()
+                    .is_none_or(|no| matches!(no.code, Code::StaleFence | Code::NotFound))
+                {
+                    self.leases.reported(update.fence);
+                }
+            }
+        }
     }
 
     /// An acknowledged request grants a 3 s lease from its send time, even if the leader changes.
@@ -503,7 +624,8 @@ impl Worker {
         let before = self.acknowledged.filter(|(start, _)| *start == incarnation);
         match result {
             Ok(_) => {
-                let newest = before.map_or(sent.0, |(_, at)| at.max(sent.0));
+                let sent = self.clock.simulated(sent.0);
+                let newest = before.map_or(sent, |(_, at)| at.max(sent));
                 self.acknowledged = Some((incarnation, newest));
             }
             Err(error) if error.refusal().is_some_and(|no| no.code == Code::FailedPrecondition) => {
@@ -525,13 +647,14 @@ impl Worker {
     }
 
     fn write_assignments(
-        &self,
+        &mut self,
         assignments: &[Assignment],
         began: u64,
         now: u64,
         recorder: &mut Recorder,
     ) {
-        for Assignment { id, attempt, fence, .. } in assignments {
+        for assignment @ Assignment { id, attempt, fence, .. } in assignments {
+            self.leases.told(*fence, assignment.details().lease_ms.unwrap_or_default());
             let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
             recorder.write(self.client(), *id, began, Some(now), op);
         }
@@ -541,7 +664,7 @@ impl Worker {
     /// have accepted these reports.
     pub fn end_round(&self, recorder: &mut Recorder) {
         for (request, began) in self.calling.under_way() {
-            for update in reports(request) {
+            for (update, _) in reports(request) {
                 recorder.write(self.client(), update.job, began, None, report_op(update, None));
             }
         }
@@ -549,9 +672,11 @@ impl Worker {
 
     fn write_reports(&mut self, done: &Done<Purpose>, now: u64, recorder: &mut Recorder) {
         let updates = reports(&done.request);
-        for (at, update) in updates.iter().enumerate() {
+        for (at, (update, next)) in updates.iter().enumerate() {
             let outcome = match &done.result {
                 Ok(Reply::Updated(results)) => match results.get(at) {
+                    // For the job, this is a lost attempt whose output is kept.
+                    Some(Ok(())) if next.is_release() => Outcome::Known(Reported::StaleFence),
                     Some(Ok(())) => Outcome::Known(Reported::Applied),
                     Some(Err(no)) => outcome(no, done.sent > 1),
                     None => Outcome::Unknown,
@@ -612,13 +737,21 @@ pub fn name(number: u64) -> WorkerId {
     WorkerId::new(&format!("sim-{number}")).expect("a plain name")
 }
 
+fn new_secret(rng: &mut Rng) -> ProcessSecret {
+    ProcessSecret(rng.u128(..).to_be_bytes())
+}
+
 /// Returns the reports in a request.
-fn reports(request: &Request) -> Vec<&StatusUpdate> {
+fn reports(request: &Request) -> Vec<(&StatusUpdate, NextStep)> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else reports")]
     match request {
-        Request::BatchUpdateJobStatus(updates) => updates.iter().collect(),
-        Request::ReportAttempts(reports) => reports.iter().map(|it| &it.update).collect(),
-        Request::UpdateJobStatus(update) => vec![update],
+        Request::BatchUpdateJobStatus(updates) => {
+            updates.iter().map(|it| (it, NextStep::Usual)).collect()
+        }
+        Request::ReportAttempts(reports) => {
+            reports.iter().map(|it| (&it.update, it.next)).collect()
+        }
+        Request::UpdateJobStatus(update) => vec![(update, NextStep::Usual)],
         _ => Vec::new(),
     }
 }

@@ -1,5 +1,5 @@
 //! A simulated worker process. A handler worker runs the worker protocol directly. A command worker
-//! runs the supervisor and a guard.
+//! runs the supervisor and a guard. All times are on the worker's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::client::moment::Moment;
 use crate::client::worker_protocol::{Ask, Order, Profile, Runs, WorkerProtocol};
 use crate::jobs::job::Serves;
 use crate::sim::actors::groups::next_step;
-use crate::sim::actors::guard::Guard;
+use crate::sim::actors::guard::{Guard, Message};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::sim::actors::workflows::hangs;
 use crate::sim::checks::worker_conduct::ConductChecker;
@@ -20,6 +20,10 @@ use crate::wire::message::Reply;
 use crate::wire::message::Request;
 use crate::worker::supervisor::saved_reports::SavedReports;
 use crate::worker::supervisor::{Action, Input, Supervisor};
+
+/// One in this many abandoned handlers keeps running, for longer than any grace period at most.
+const LINGERS_ONE_IN: u32 = 4;
+const LINGER_MS_MAX: u64 = 12_000;
 
 /// A call to make, with its timeout.
 pub(in crate::sim) type Call = (Ask, Request, Duration);
@@ -37,6 +41,8 @@ pub(in crate::sim) struct Process {
     rng: Rng,
     habits: JobBehaviour,
     form: Form,
+    /// Abandoned handlers that have not stopped, each with its job and the time at which it stops.
+    lingering: BTreeMap<Fence, (JobId, u64)>,
     /// Inputs that are not processed yet.
     pub(super) inputs: Vec<Input>,
 }
@@ -56,6 +62,8 @@ struct Commands {
     /// Commands that ran while the worker and the guard were both paused. Neither could stop these
     /// commands in time.
     unattended: BTreeSet<Fence>,
+    /// Set if a guard has exited since the last [`Process::take_guard_trouble`].
+    has_lost_guard: bool,
     legacy: Legacy,
 }
 
@@ -80,16 +88,38 @@ impl Process {
                     supervisor: Supervisor::new(profile, exec, first, left, seed, Moment(now)),
                     guard: Some(Guard::new(habits, rng.fork())),
                     unattended: BTreeSet::new(),
+                    has_lost_guard: false,
                     legacy,
                 }))
             }
         };
-        Self { rng, habits, form, inputs: Vec::new() }
+        Self { rng, habits, form, lingering: BTreeMap::new(), inputs: Vec::new() }
+    }
+
+    pub(super) fn allow_long_attempts(&mut self, are_allowed: bool) {
+        self.habits.allows_long_attempts = are_allowed;
+        if let Some(guard) = self.guard() {
+            guard.habits.allows_long_attempts = are_allowed;
+        }
+    }
+
+    pub(super) fn incarnation(&self) -> Incarnation {
+        match &self.form {
+            Form::Handlers(protocol, _) => protocol.incarnation(),
+            Form::Commands(commands) => commands.supervisor.incarnation(),
+        }
+    }
+
+    /// Returns whether the guard is frozen or dead, or has exited since the last call.
+    pub(super) fn take_guard_trouble(&mut self, now: u64) -> bool {
+        let Form::Commands(commands) = &mut self.form else { return false };
+        std::mem::take(&mut commands.has_lost_guard)
+            || commands.guard.as_ref().is_none_or(|it| it.is_dead || now < it.frozen_until)
     }
 
     /// Processes its inputs and timers.
     pub(in crate::sim) fn step(&mut self, now: u64) -> Result<Vec<Call>, Violation> {
-        let Self { rng, habits, form, inputs } = self;
+        let Self { rng, habits, form, lingering, inputs } = self;
         let (protocol, handlers) = match form {
             Form::Commands(commands) => return commands.step(inputs, *habits, rng, now),
             Form::Handlers(protocol, handlers) => (protocol, handlers),
@@ -112,18 +142,33 @@ impl Process {
             protocol.ended_then(fence, verdict, next, Moment(now));
         }
         let mut calls = Vec::new();
-        for order in protocol.step(Moment(now)) {
-            match order {
-                Order::Call { ask, request, timeout } => calls.push((ask, request, timeout)),
-                Order::Start(job) => {
-                    let ends = if hangs(job.id) { u64::MAX } else { now + habits.takes(rng) };
-                    handlers.insert(job.fence, (job.id, ends));
+        loop {
+            for (fence, _) in lingering.extract_if(.., |_, (_, stops)| *stops <= now) {
+                protocol.stopped(fence);
+            }
+            for order in protocol.step(Moment(now)) {
+                match order {
+                    Order::Call { ask, request, timeout } => calls.push((ask, request, timeout)),
+                    Order::Start(job) => {
+                        if lingering.values().any(|(other, _)| *other == job.id) {
+                            return Err(format!("starts job {} beside its own handler", job.id));
+                        }
+                        let takes = habits.takes(job.details().lease_ms.is_some(), now, rng);
+                        let ends = if hangs(job.id) { u64::MAX } else { now + takes };
+                        handlers.insert(job.fence, (job.id, ends));
+                    }
+                    Order::Abandon(fence, _) => {
+                        let lingers = rng.u32(0..LINGERS_ONE_IN) == 0;
+                        let stops = now + if lingers { rng.u64(0..LINGER_MS_MAX) } else { 0 };
+                        lingering.extend(handlers.remove(&fence).map(|it| (fence, (it.0, stops))));
+                    }
+                    Order::Prolong(..) => {}
                 }
-                // Like older workers, this worker never confirms that a handler has stopped.
-                Order::Abandon(fence, _) => drop(handlers.remove(&fence)),
+            }
+            if lingering.values().all(|(_, stops)| now < *stops) {
+                return Ok(calls);
             }
         }
-        Ok(calls)
     }
 
     /// Advances time during a pause. The guard is a separate process and keeps running.
@@ -153,10 +198,15 @@ impl Process {
     }
 
     /// Checks that an attempt has had a valid lease until now.
-    pub(super) fn check_lease(&self, fence: Fence, now: u64) -> Result<(), Violation> {
+    pub(super) fn check_lease(
+        &self,
+        fence: Fence,
+        lease_ms: u64,
+        now: u64,
+    ) -> Result<(), Violation> {
         match &self.form {
             Form::Handlers(..) => Ok(()),
-            Form::Commands(commands) => commands.legacy.conduct.runs(fence, now),
+            Form::Commands(commands) => commands.legacy.conduct.runs(fence, lease_ms, now),
         }
     }
 
@@ -171,7 +221,8 @@ impl Process {
     pub(in crate::sim) fn wake_at(&self, now: u64) -> u64 {
         match &self.form {
             Form::Handlers(protocol, handlers) => {
-                handlers.values().map(|(_, ends)| *ends).fold(protocol.wake_at().0, u64::min)
+                let all = handlers.values().chain(self.lingering.values());
+                all.map(|(_, ends)| *ends).fold(protocol.wake_at().0, u64::min)
             }
             Form::Commands(commands) => {
                 let guard = commands.guard.iter().map(|guard| guard.wake_at(now));
@@ -224,7 +275,17 @@ impl Commands {
                         calls.push((ask, request, timeout))
                     }
                     (Action::Keep(parting), _) => self.legacy.kept = parting,
-                    (Action::Order(order), Some(guard)) => guard.orders.push_back(order),
+                    (Action::Order(order), Some(guard)) => {
+                        guard.orders.push_back(Message::Order(order))
+                    }
+                    (Action::Prolong(prolong), Some(guard)) => {
+                        guard.orders.push_back(Message::Prolong(prolong))
+                    }
+                    (Action::KillCommands(commands), Some(guard)) => {
+                        let fences: Vec<_> = commands.into_iter().map(|(fence, _)| fence).collect();
+                        guard.kill_directly(&fences, now);
+                        inputs.push(Input::CommandsKilled(fences));
+                    }
                     (Action::KillGuard, Some(guard)) => guard.die(),
                     (Action::StartGuard, None) => {
                         self.guard = Some(Guard::new(habits, rng.fork()));
@@ -245,6 +306,7 @@ impl Commands {
         guard.step(now);
         inputs.extend(guard.events.drain(..).map(Input::Guard));
         if self.guard.take_if(|guard| guard.is_dead).is_some() {
+            self.has_lost_guard = true;
             inputs.push(Input::GuardGone("killed".into()));
         }
     }

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use fastrand::Rng;
 use std::sync::Arc;
 
+use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
+use crate::jobs::lease::Lease;
 use crate::jobs::options::Options;
 use crate::types::{JobId, Millis, QueueName, UniqueKey};
 use crate::wire::message::Request;
@@ -18,6 +20,8 @@ use crate::wire::message::Request;
 pub(super) const PERIOD_MS: u64 = 6000;
 
 const TTL_MS: u64 = 3000;
+
+const LEASE_MS: u64 = 12_000;
 
 /// These bits replace the random part of every workflow id. The job's number follows them.
 const MARK: u128 = 0x776f_726b_666c_6f77;
@@ -102,11 +106,16 @@ fn job(now: u64, number: u8) -> NewJob {
     NewJob { id: id(now, number), queue, body, options: Options::shared(options) }
 }
 
-/// Gives a job metadata and a retry, and lets it keep large output.
+/// Gives a job metadata and a retry, and lets it keep large output. Some jobs get a long lease,
+/// and some run at most once instead of being retried.
 fn with_results(mut job: NewJob) -> NewJob {
     let options = Arc::make_mut(job.options.get_or_insert_default());
     options.meta.insert("task", "workflow");
     options.keep_output = u32::try_from(2 * OUTPUT_BYTES_MAX).ok();
-    (options.retries, options.backoff_ms) = (u32::from(!hangs(job.id)), 100);
+    let [.., number] = job.id.0;
+    let lease = number.is_multiple_of(3).then_some(Lease::Fixed(LEASE_MS));
+    let at_most_once = matches!(number, 6 | 7);
+    options.setup = Setup { lease, at_most_once, ..Setup::default() }.shared();
+    (options.retries, options.backoff_ms) = (u32::from(!hangs(job.id) && !at_most_once), 100);
     job
 }

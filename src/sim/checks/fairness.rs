@@ -62,13 +62,17 @@ impl FairnessWatch {
         let is_same_group = waiting.queue == started.queue && waiting.group() == started.group();
         let is_same_priority = waiting.priority() == started.priority();
         if !has_turns || !is_same_priority || is_same_group {
-            // A group has a separate line for each class.
+            // A group has a separate line for each class, and for suspects.
             let is_other_line =
-                is_same_priority && waiting.group().is_some() && waiting.class() != started.class();
+                is_same_priority && waiting.group().is_some() && waiting.lane() != started.lane();
             return match waiting.place() < started.place() && !is_other_line {
                 true => Err(format!("job {} waited longer", waiting.id)),
                 false => Ok(()),
             };
+        }
+        if started.is_suspect() {
+            // Suspects have turns of their own.
+            return Ok(());
         }
         let rival = match waiting.queue == started.queue {
             true => Rival::Group(started.group().cloned(), started.class()),

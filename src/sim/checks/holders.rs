@@ -8,7 +8,7 @@ use crate::types::{Fence, JobId};
 
 /// The running handlers of workers that are not paused.
 ///
-/// A correct worker stops a job before the cluster reassigns it (`wire-spec.md` §12, the 3 s rule).
+/// A correct worker stops a job before the cluster reassigns it (`wire-spec.md` §12).
 /// A paused worker stops the job as soon as it wakes.
 #[derive(Debug, Default)]
 pub struct Holders {
@@ -50,6 +50,11 @@ impl Holders {
     /// Also forbids overlapping attempts of a retried job, starting at the fence `from`.
     pub(super) fn require_exclusion(&mut self, from: Fence) {
         self.exclusive_from.get_or_insert(from);
+    }
+
+    /// Returns the worker that is running an attempt.
+    pub(super) fn holder_of(&self, job: JobId, fence: Fence) -> Option<u64> {
+        self.held.get(&job).filter(|(_, held)| *held == fence).map(|(worker, _)| *worker)
     }
 
     /// Records that a worker has stopped running a job.

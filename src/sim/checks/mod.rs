@@ -2,11 +2,13 @@
 
 mod bounded;
 mod bulk;
+pub(super) mod expiries;
 mod fairness;
 mod groups;
 pub(super) mod healing;
 pub mod holders;
 mod inputs;
+pub(crate) mod leases;
 pub(super) mod oracle;
 mod ordering;
 mod quorums;
@@ -14,6 +16,7 @@ pub mod reference;
 pub mod rereads;
 pub(super) mod revocations;
 pub(super) mod worker_conduct;
+pub(super) mod worker_leases;
 
 pub use crate::compat::sim_checks::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +31,9 @@ use crate::sim::actors::tokens::is_token_queue;
 use crate::sim::actors::watcher::Told;
 use crate::sim::actors::workflows::is_workflow;
 use crate::sim::checks::holders::Holders;
+use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::reference::Reference;
+use crate::sim::checks::worker_leases::Observation;
 use crate::sim::history::check_jobs;
 use crate::sim::history::generate::seen;
 use crate::sim::history::job_model::{JobModel, Op, Seen};
@@ -60,7 +65,24 @@ impl Checks {
         if machine.level() >= Level::ORDERING {
             self.holders.require_exclusion(Fence::new(machine.applied_index(), 0));
         }
-        self.reference.follow(node, replica)
+        self.reference.follow(node, replica)?;
+        for (job, fence) in self.reference.take_ended_leases() {
+            if let Some(worker) = self.holders.holder_of(job, fence) {
+                return Err(format!(
+                    "a lease ends while its attempt runs: job {job}, fence {fence}, worker {worker}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks what a worker has observed about one of its attempts.
+    pub(super) fn observe(&mut self, observation: Observation) -> Result<(), Violation> {
+        self.reference.observe(observation)
+    }
+
+    pub(super) fn lease_counts(&self) -> LeaseCounts {
+        self.reference.lease_counts()
     }
 
     /// Returns the expected events, for checking watchers.

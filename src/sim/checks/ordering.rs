@@ -118,8 +118,10 @@ impl OrderWatch {
             }
             _ => {}
         }
-        self.stopping.retain(|_, (job, withdrawn_ms)| {
-            now.since(*withdrawn_ms) < GRACE_MS && has_live_worker(machine, job)
+        self.stopping.retain(|fence, (job, withdrawn_ms)| {
+            // `leases.rs` checks that a long lease does not end too early.
+            machine.leases().get(job.id).is_some_and(|lease| lease.fence == *fence)
+                || now.since(*withdrawn_ms) < GRACE_MS && has_live_worker(machine, job)
         });
         Ok(())
     }

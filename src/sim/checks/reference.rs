@@ -24,7 +24,9 @@ use crate::sim::checks::bulk::BulkStep;
 use crate::sim::checks::fairness::FairnessWatch;
 use crate::sim::checks::groups::{Failures, GroupWatch};
 use crate::sim::checks::inputs::InputWatch;
+use crate::sim::checks::leases::{LeaseCounts, LeaseWatch};
 use crate::sim::checks::ordering::{Before, OrderWatch};
+use crate::sim::checks::worker_leases::Observation;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, GroupName, Index, JobId, Level, NodeId, QueueName, Term, WorkerId};
 
@@ -123,6 +125,7 @@ pub struct Reference {
     inputs: InputWatch,
     groups: GroupWatch,
     fairness: FairnessWatch,
+    leases: LeaseWatch,
 }
 
 impl Reference {
@@ -158,6 +161,19 @@ impl Reference {
     #[must_use]
     pub fn crons_fired(&self) -> u64 {
         self.crons.fired()
+    }
+
+    pub(super) fn observe(&mut self, observation: Observation) -> Result<(), Violation> {
+        self.leases.observe(&self.machine, observation)
+    }
+
+    /// Returns the attempts whose long leases have ended since the last call.
+    pub(super) fn take_ended_leases(&mut self) -> Vec<(JobId, Fence)> {
+        self.leases.take_ended()
+    }
+
+    pub(super) fn lease_counts(&self) -> LeaseCounts {
+        self.leases.counts()
     }
 
     fn note_proposals<W>(&mut self, node: NodeId, replica: &Replica<W>) {
@@ -206,6 +222,7 @@ impl Reference {
                     let bulk = BulkStep::before(&self.machine, command)?;
                     let applied = self.machine.apply(entry.index, &stamped);
                     bulk.check_starts(&self.machine, &applied.events)?;
+                    self.leases.applied(&self.machine, command, &applied.events)?;
                     self.order.applied(&self.machine, command, before)?;
                     self.inputs.applied(&self.machine, command)?;
                     self.order.assigned(&self.machine, &applied.events, &self.members)?;
@@ -343,6 +360,7 @@ impl Reference {
         self.held.clear();
         self.members.clear();
         self.order.jump();
+        self.leases.jump(machine);
         self.inputs = InputWatch::default();
         self.groups.jump(machine);
         self.fairness = FairnessWatch::default();
@@ -438,6 +456,13 @@ impl Reference {
                     "worker {worker} is quiet, and the entry {index} gives it job {job}"
                 ));
             }
+            let running =
+                self.machine.worker(worker).into_iter().flat_map(|it| it.running.values());
+            if running.filter_map(|id| self.machine.job(*id)).filter(|it| it.is_suspect()).count()
+                > 1
+            {
+                return Err(format!("worker {worker} runs two suspects after the entry {index}"));
+            }
             if let Some(knew) = knew {
                 self.check_choice(*job, worker, index, knew).map_err(|why| {
                     format!(
@@ -450,7 +475,8 @@ impl Reference {
     }
 
     /// Checks a started job against the other jobs that its worker could have run. A job counts
-    /// only if the leader knew that the job was ready.
+    /// only if the leader knew that the job was ready. A suspect does not count, because the worker
+    /// may have had another one then.
     fn check_choice(
         &mut self,
         started: JobId,
@@ -474,6 +500,7 @@ impl Reference {
                 && !is_named
                 && let Some(job) = self.machine.job(waiting.job)
                 && !self.may_be_blocked(job, knew)
+                && !job.is_suspect()
                 && worker.takes(&job.class())
             {
                 self.fairness.passed(job, started, index, has_turns)?;

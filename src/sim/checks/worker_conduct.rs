@@ -11,11 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::Ask;
-use crate::jobs::command::Registration;
-use crate::replica::leader::worker_liveness::LOST_TICKS;
+use crate::jobs::command::{Registration, StatusUpdate};
 use crate::replica::view::Notice;
 use crate::sim::violation::Violation;
-use crate::types::{Fence, Incarnation, TICK_MS};
+use crate::types::{Fence, Incarnation};
 use crate::wire::message::{Code, Reply, Request};
 use crate::worker::guard_protocol::{Event, Order};
 use crate::worker::supervisor::probation::{APART_MIN, DEATHS_MIN};
@@ -28,8 +27,10 @@ pub(in crate::sim) struct ConductChecker {
     acknowledged: Moment,
     /// The registered incarnation. Any event that may cost a job an attempt clears this field.
     blameless: Option<Incarnation>,
-    /// Whether a report is still unacknowledged.
-    is_report_open: bool,
+    /// The attempts in the report that is still unacknowledged.
+    open_report: Vec<Fence>,
+    /// The commands in `ordered` that have long leases.
+    leased: BTreeSet<Fence>,
     /// The start time of each command that should still be running.
     ordered: BTreeMap<Fence, Moment>,
     /// Jobs that arrived with a history of worker deaths.
@@ -57,6 +58,7 @@ impl ConductChecker {
             | Input::NotStarted(fence, _) => {
                 self.ordered.remove(fence);
                 self.notorious.remove(fence);
+                self.leased.remove(fence);
             }
             Input::GuardGone(_) => {
                 let is_on_probation = |fence: &Fence, at: &mut Moment| {
@@ -68,7 +70,11 @@ impl ConductChecker {
                     self.bystanders.extend(died.keys());
                 }
             }
-            Input::Notice(_) | Input::Guard(_) | Input::GuardStarted | Input::Stop(_) => {}
+            Input::Notice(_)
+            | Input::Guard(_)
+            | Input::CommandsKilled(_)
+            | Input::GuardStarted
+            | Input::Stop(_) => {}
         }
     }
 
@@ -80,12 +86,15 @@ impl ConductChecker {
             self.bystanders.clear();
         }
         match (ask, answer) {
-            (Ask::Register { incarnation, sent }, Ok(_)) if incarnation == own => {
+            (Ask::Register { incarnation, sent }, Ok(reply)) if incarnation == own => {
                 (self.blameless, self.acknowledged) = (Some(own), sent);
+                if let Reply::ProcessRegistered { withdrawn } = reply {
+                    self.ordered.retain(|fence, _| withdrawn.iter().all(|it| it.fence != *fence));
+                }
             }
             (
                 Ask::Heartbeat { incarnation, sent, .. },
-                Ok(Reply::HeartbeatAck { withdrawn, .. }),
+                Ok(Reply::HeartbeatAck { withdrawn, .. } | Reply::LeasesRenewed { withdrawn, .. }),
             ) if incarnation == own => {
                 self.acknowledged = self.acknowledged.max(sent);
                 self.ordered.retain(|fence, _| withdrawn.iter().all(|it| it.fence != *fence));
@@ -93,7 +102,7 @@ impl ConductChecker {
             (Ask::Leave { incarnation }, Ok(_)) => {
                 self.blameless = self.blameless.filter(|it| *it != incarnation);
             }
-            (Ask::Report, _) => self.is_report_open = answer.is_err() && refusal.is_none(),
+            (Ask::Report, _) if answer.is_ok() || refusal.is_some() => self.open_report.clear(),
             (_, Ok(_) | Err(_)) => {}
         }
     }
@@ -102,9 +111,16 @@ impl ConductChecker {
     pub(in crate::sim) fn does(&mut self, action: &Action, now: Moment) -> Result<(), Violation> {
         match action {
             Action::Call { request, .. } => return self.says(request),
-            Action::Order(Order::Start(start)) => drop(self.ordered.insert(start.fence, now)),
+            Action::Order(Order::Start(start)) => {
+                self.ordered.insert(start.fence, now);
+                self.leased.extend(start.lease_ms.map(|_| start.fence));
+            }
+            Action::Prolong(prolong) => drop(self.leased.insert(prolong.fence)),
+            Action::KillCommands(commands) => {
+                self.ordered.retain(|fence, _| commands.iter().all(|(it, _)| it != fence));
+            }
             Action::Order(Order::Kill { fence, .. }) => drop(self.ordered.remove(fence)),
-            Action::Order(Order::KillAll) => self.ordered.clear(),
+            Action::Order(Order::KillAll) => self.ordered.retain(|it, _| self.leased.contains(it)),
             // No job is charged an attempt for the first unresponsive guard.
             Action::KillGuard if !self.has_killed_a_guard => {
                 self.has_killed_a_guard = true;
@@ -118,25 +134,46 @@ impl ConductChecker {
     fn says(&mut self, request: &Request) -> Result<(), Violation> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else decides about jobs")]
         match request {
-            Request::BatchUpdateJobStatus(updates) => {
-                self.is_report_open = true;
-                let mut completed = updates.iter().filter(|it| it.verdict.completed);
-                match completed.find(|it| !it.verdict.output.ends_with(b"\n")) {
-                    Some(cut) => {
-                        Err(format!("calls a command completed that was cut off: job {}", cut.job))
-                    }
-                    None => Ok(()),
-                }
+            Request::BatchUpdateJobStatus(updates) => self.reports(updates.iter()),
+            Request::ReportAttempts(reports) => {
+                self.bystanders.retain(|fence| reports.iter().all(|it| it.update.fence != *fence));
+                self.reports(reports.iter().map(|it| &it.update))
             }
             Request::ReleaseJobs(release) if !release.leaving => {
                 self.bystanders.retain(|fence| release.jobs.iter().all(|(_, it)| it != fence));
                 Ok(())
             }
-            Request::ReleaseJobs(_) | Request::RegisterWorker(_) if self.is_report_open => {
+            // A registration does not invalidate the reports of the attempts that it keeps.
+            Request::RegisterProcess(registration, process)
+                if self
+                    .open_report
+                    .iter()
+                    .all(|it| process.kept.iter().any(|(_, kept)| kept == it)) =>
+            {
+                self.bystanders.retain(|fence| process.kept.iter().all(|(_, it)| it != fence));
+                self.registers(registration)
+            }
+            Request::ReleaseJobs(_) | Request::RegisterWorker(_) | Request::RegisterProcess(..)
+                if !self.open_report.is_empty() =>
+            {
                 Err(format!("sends {} before a leader has answered its reports", request.name()))
             }
             Request::RegisterWorker(registration) => self.registers(registration),
             _ => Ok(()),
+        }
+    }
+
+    fn reports<'a>(
+        &mut self,
+        updates: impl Iterator<Item = &'a StatusUpdate> + Clone,
+    ) -> Result<(), Violation> {
+        self.open_report = updates.clone().map(|it| it.fence).collect();
+        let mut completed = updates.filter(|it| it.verdict.completed);
+        match completed.find(|it| !it.verdict.output.ends_with(b"\n")) {
+            Some(cut) => {
+                Err(format!("calls a command completed that was cut off: job {}", cut.job))
+            }
+            None => Ok(()),
         }
     }
 
@@ -155,9 +192,14 @@ impl ConductChecker {
     }
 
     /// Checks that a running command still has a lease.
-    pub(in crate::sim) fn runs(&self, fence: Fence, now: u64) -> Result<(), Violation> {
+    pub(in crate::sim) fn runs(
+        &self,
+        fence: Fence,
+        lease_ms: u64,
+        now: u64,
+    ) -> Result<(), Violation> {
         match now.saturating_sub(self.acknowledged.0) {
-            unheard if unheard < LOST_TICKS * TICK_MS => Ok(()),
+            unheard if unheard < lease_ms => Ok(()),
             unheard => Err(format!(
                 "runs a command without a lease: fence {fence}, unheard for {unheard} ms"
             )),
@@ -167,7 +209,7 @@ impl ConductChecker {
     /// Returns the state that the next process inherits when a node is shut down. `has_ended` means
     /// that the process exited and was not killed.
     pub(in crate::sim) fn handed_on(&self, has_ended: bool) -> Self {
-        let is_report_open = self.is_report_open && has_ended;
-        Self { blameless: self.blameless, is_report_open, ..Self::default() }
+        let open_report = if has_ended { self.open_report.clone() } else { Vec::new() };
+        Self { blameless: self.blameless, open_report, ..Self::default() }
     }
 }

@@ -9,6 +9,7 @@ use std::error::Error;
 
 use fastrand::Rng;
 
+use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
 use crate::queue::snapshot::rebase::Rebase;
@@ -138,6 +139,11 @@ impl Restores {
         world.now = now.max(machine.now().0) + self.rng.u64(1_000..60_000);
         let (machine, _) =
             machine.rebase(Rebase { now: Millis(world.now), ..Rebase::default() })?;
+        let pending = Filter { status: Some(Status::Pending), limit: PAGE, ..Filter::default() };
+        let runs_once = |id| machine.job(id).is_some_and(|job| job.options().is_at_most_once());
+        if let Some(job) = machine.list(&pending).0.iter().find(|job| runs_once(job.id)) {
+            return Err(format!("the at-most-once job {} would run again", job.id).into());
+        }
         let meta = new_cluster::stage(&disk, &head, machine, NODE, &format!("sim:{NODE}"))?;
         new_cluster::commit(&disk)?;
         disk.cut(&mut self.rng, true);

@@ -93,7 +93,10 @@ impl World {
             if node.state != state {
                 node.state = state;
                 if has_old_disk {
+                    // A fault may have ended a worker since the workers' last step.
+                    self.actors.pass_observations(&mut self.checks)?;
                     self.checks.after_turn(id, replica)?;
+                    self.expiries.follow(id, life, replica.machine(), self.now);
                 }
                 for value in state.into_iter().chain(u64::try_from(digest)) {
                     self.report.trace = mix(self.report.trace, value);

@@ -138,7 +138,7 @@ pub struct Asks {
     /// The job fails if it does not start in time, or if a prerequisite does not complete.
     pub expires: bool,
     /// The job can fail on any attempt, because it has an interruption limit or a timeout that the
-    /// leader enforces.
+    /// leader enforces, or because it runs at most once.
     pub is_limited: bool,
 }
 
@@ -369,8 +369,7 @@ impl JobModel {
                         let fits = |from: Last| from.admits(attempt, fence, self);
                         let expired = self.may_expire(at) && (attempt, fence) == (1, 0);
                         if status == Status::Failed
-                            && result == 0
-                            && (expired || fits(self.taken_from(at)))
+                            && (expired && result == 0 || fits(self.taken_from(at)))
                         {
                             next.push(State::Ended { content, ending: ends(false) });
                         }
@@ -386,8 +385,10 @@ impl JobModel {
                 }
             }
             State::Ended { content, ending } => {
+                // A late report adds its result once. `rules.rs` checks that there was such a report.
+                let is_late = !ending.reported && ending.result == Some(0) && fence != 0;
                 let fits = ending.status == status
-                    && ending.result.is_none_or(|known| known == result)
+                    && (is_late || ending.result.is_none_or(|known| known == result))
                     && ending.last.admits(attempt, fence, self);
                 if fits {
                     let ending = Ending { result: Some(result), last, ..ending };

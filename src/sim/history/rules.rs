@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::jobs::job::Status;
 use crate::sim::history::Record;
 use crate::sim::history::job_model::{Op, Reported, Seen, Submitted};
 use crate::types::JobId;
@@ -29,6 +30,7 @@ pub struct End<'a> {
 /// - A job's fences increase with its attempts.
 /// - A job ends with its newest observed fence.
 /// - Every accepted report has an assigned fence.
+/// - The result of a failed or cancelled job was reported for its last attempt.
 pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
     let mut submitted: BTreeMap<JobId, bool> = BTreeMap::new();
     let mut tokens: BTreeMap<u64, (JobId, u32)> = BTreeMap::new();
@@ -69,6 +71,7 @@ pub fn check(records: &[Record], end: End<'_>) -> Result<(), String> {
         }
     }
     if end.tells_assignments {
+        results_were_reported(records, end)?;
         return accepted(records, &by_job);
     }
     Ok(())
@@ -92,6 +95,22 @@ fn rising(job: JobId, fences: &BTreeMap<u64, u32>, end: End<'_>) -> Result<(), S
     Ok(())
 }
 
+/// A stale report may add its result to a job, so the job model accepts any result there.
+fn results_were_reported(records: &[Record], end: End<'_>) -> Result<(), String> {
+    let mut unexplained = end.jobs.clone();
+    unexplained.retain(|_, seen| seen.status != Status::Completed && seen.result != 0);
+    for Record { job, op, .. } in records {
+        if let Op::Report { fence, result, .. } = *op
+            && unexplained.get(job).is_some_and(|it| (it.fence, it.result) == (fence, result))
+        {
+            unexplained.remove(job);
+        }
+    }
+    unexplained.first_key_value().map_or(Ok(()), |(job, seen)| {
+        Err(format!("job {job} has a result that nobody reported: {seen:?}"))
+    })
+}
+
 /// Checks that reports were accepted only under assigned fences.
 fn accepted(
     records: &[Record],
@@ -112,7 +131,6 @@ fn accepted(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::job::Status;
 
     const ONE: JobId = JobId([1; 16]);
     const TWO: JobId = JobId([2; 16]);
@@ -167,6 +185,8 @@ mod tests {
         let pending = Seen { status: Status::Pending, ..ENDED };
         assert_red(&good(), &[(ONE, pending)], "has not ended");
         assert_red(&good(), &[(ONE, Seen { fence: 10, ..ENDED })], "ended as");
+        let cancelled = Seen { status: Status::Cancelled, result: 7, ..ENDED };
+        assert_red(&good(), &[(ONE, cancelled)], "nobody reported");
         let with = |record| good().into_iter().chain([record]).collect::<Vec<_>>();
         assert_red(&with(assigned(TWO, 1, 20)), &[(ONE, ENDED)], "fence 20 is of");
     }
