@@ -89,6 +89,8 @@ impl Constraints {
             NextStep::Final => fold.u8(1),
             NextStep::RetryAfter(ms) => fold.u8(2).u64(ms),
             NextStep::HoldGroup(ms) => fold.u8(3).u64(ms),
+            NextStep::Interrupted => fold.u8(4),
+            NextStep::Unstarted => fold.u8(5),
         };
         if is_suspect {
             fold.u8(b's');
