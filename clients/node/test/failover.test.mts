@@ -74,7 +74,7 @@ test('a large submit that fails midway cancels its earlier jobs', async (t) => {
   assert.deepEqual(cancelled.reverse(), error.jobIds);
 });
 
-test('a rollback cancels 10,000 jobs at once, each before the jobs that it waits for', async (t) => {
+test('a rollback cancels 10,000 jobs at once, each before its prerequisites', async (t) => {
   const { app, requests, task } = await setUp(t, [(response, url, body) => {
     if (url.endsWith(':cancel')) return response.end('{"jobs":[]}');
     if (url.endsWith(':close')) return reject(409, 'FAILED_PRECONDITION')(response, url, body);
