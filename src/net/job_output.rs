@@ -16,7 +16,7 @@ use crate::net::replica_queries;
 use crate::net::session::{admission, forward};
 use crate::net::shared::Ctx;
 use crate::types::{Fence, Index, TICK_MS, WorkerId};
-use crate::wire::message::{Refusal, Reply, Request, Watch};
+use crate::wire::message::{Code, Refusal, Reply, Request, Watch};
 use crate::wire::output::{FOLLOWERS_MAX, Output, ReadOutput, Source};
 use crate::wire::reads::{Consistency, told_index};
 use crate::wire::rights;
@@ -191,7 +191,7 @@ impl<'a> Reading<'a> {
             return Ok(Relayed::Unavailable);
         }
         if !self.ctx.shared.view.load().leads {
-            return Ok(self.ask_leader().await);
+            return self.ask_leader().await;
         }
         let relay = self.ctx.lanes.output_relay();
         if is_running && matches!(job.body, Some(Body::Command(_))) {
@@ -205,14 +205,14 @@ impl<'a> Reading<'a> {
     }
 
     /// Passes the request to the leader. This node has already checked the caller's access.
-    async fn ask_leader(&self) -> Relayed {
+    async fn ask_leader(&self) -> Result<Relayed, Refusal> {
         let wait_ms = u64::try_from(self.left().as_millis()).unwrap_or(u64::MAX);
         let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.asked });
-        let reply = forward::to_leader(self.ctx, &Arc::new(Pass::full("")), request).await;
-        if let Reply::Output(output) = reply {
-            Relayed::Output(*output)
-        } else {
-            Relayed::Unavailable
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the leader may be changing")]
+        match forward::to_leader(self.ctx, &Arc::new(Pass::full("")), request).await {
+            Reply::Output(output) => Ok(Relayed::Output(*output)),
+            Reply::Refused(refusal) if refusal.code == Code::ResourceExhausted => Err(refusal),
+            _ => Ok(Relayed::Unavailable),
         }
     }
 
