@@ -63,6 +63,14 @@ pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     }
 }
 
+/// Writes a child's input and closes the pipe. A child that rejects its arguments may exit without
+/// reading, so a broken pipe is no error.
+pub fn write_stdin(child: &mut Child, input: &[u8]) {
+    if let Err(error) = child.stdin.take().expect("a pipe").write_all(input) {
+        assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe, "{error}");
+    }
+}
+
 /// Kills a child after [`PATIENCE`], unless the result is dropped first. After SIGTERM, a hung
 /// command might exit with 0.
 fn kill_after_patience(child: &Child) -> Sender<()> {
@@ -329,7 +337,7 @@ impl Cluster {
             .expect("raftq starts");
         // A wait without an end would hide what it waits for.
         let _watchdog = kill_after_patience(&child);
-        child.stdin.take().expect("a pipe").write_all(input).expect("raftq reads");
+        write_stdin(&mut child, input);
         child.wait_with_output().expect("raftq ends")
     }
 

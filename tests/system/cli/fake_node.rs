@@ -1,6 +1,5 @@
 //! A fake node with scripted responses, and helpers that run the CLI against it.
 
-use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use raftq::jobs::output_layout::Layout;
 use raftq::types::{Fence, Index, JobId, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
 
+use crate::support::harness::write_stdin;
 use crate::support::scripted_node::{Node, Seen};
 
 pub(crate) const ID: JobId = JobId([0xab; 16]);
@@ -38,7 +38,7 @@ impl FakeNode {
 
     pub(crate) fn raftq_in(&self, args: &[&str], input: &[u8]) -> Output {
         let mut child = self.command(args).stdin(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input).unwrap();
+        write_stdin(&mut child, input);
         child.wait_with_output().unwrap()
     }
 

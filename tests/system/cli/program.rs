@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::support::harness::until;
+use crate::support::harness::{until, write_stdin};
 use crate::support::ports::free_addr;
 
 const ID: &str = "0192f3a07c6e4b1d8f00a1b2c3d4e5f6";
@@ -26,8 +26,7 @@ fn raftq_in(args: &[&str], input: &[u8]) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // A usage error exits without reading stdin, so ignore a broken pipe.
-    child.stdin.take().unwrap().write_all(input).ok();
+    write_stdin(&mut child, input);
     child.wait_with_output().unwrap()
 }
 
