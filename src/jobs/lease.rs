@@ -122,7 +122,7 @@ pub(crate) fn stop_times(lease_ms: u64, kill_after_ms: u64) -> (u64, u64) {
 /// The random secret with which a worker process proves that it received an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct ProcessSecret(#[serde(with = "serde_bytes")] pub(crate) [u8; 16]);
+pub(crate) struct ProcessSecret(#[serde(with = "serde_bytes")] pub(crate) [u8; 16]);
 
 impl fmt::Debug for ProcessSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -133,7 +133,7 @@ impl fmt::Debug for ProcessSecret {
 /// The hash of a [`ProcessSecret`], which is all that the cluster stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct ProcessId(#[serde(with = "serde_bytes")] pub(crate) [u8; 16]);
+pub(crate) struct ProcessId(#[serde(with = "serde_bytes")] pub(crate) [u8; 16]);
 
 /// The part of a registration that declares support for leases.
 #[derive(Clone, Debug, PartialEq, Eq)]
