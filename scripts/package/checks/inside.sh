@@ -42,7 +42,7 @@ same "$(cat /proc/1/comm)" systemd
 package --install new.deb
 same "$(unit ActiveState) $(unit UnitFileState)" "inactive disabled"
 same "$(stat -c '%U:%G %a' /var/lib/raftq /etc/raftq/raftq.toml | xargs)" "raftq:raftq 750 root:raftq 640"
-same "$(systemd-analyze verify --man=no raftq.service raftq-worker.service 2>&1)" ""
+same "$(systemd-analyze verify --man=no raftq.service raftq-commands.service raftq-worker.service 2>&1)" ""
 raftq config check
 
 step "start, and reload"
@@ -61,6 +61,24 @@ printf '%s\n' 'queue = ["mail"]' 'exec = ["sh", "-ec", "raftq progress 50; cat; 
 systemctl start raftq-worker
 same "$(raftq --timeout 60s submit --wait --queue mail --payload 'sent by ' 2>/dev/null)" "sent by raftq-worker"
 systemctl stop raftq-worker
+
+step "a command worker under its own user, whose command outlives a restart of the node"
+raftq token add commands --role worker --commands | install -o raftq-commands -m 600 /dev/stdin /etc/raftq/commands.token
+printf '%s\n' 'name = "commands"' 'tag = ["separate"]' >>/etc/raftq/commands.toml
+raftq config check /etc/raftq/commands.toml
+systemctl start raftq-commands
+gate=$(mktemp -d)
+chmod 777 "$gate"
+job=$(raftq submit --tag separate --lease 2m -- sh -ec "echo >>$gate/ran; until [ -e $gate/open ]; do sleep 0.1; done
+    raftq progress 50; echo \$(id -un) \$PWD")
+eventually test -s "$gate/ran"
+systemctl restart raftq
+raftq cluster ready --wait
+release_commands
+raftq --timeout 60s worker drain commands --wait
+raftq --timeout 60s wait "$job" >/dev/null
+same "$(raftq result "$job"), $(wc -l <"$gate/ran") run" "raftq-commands /var/lib/raftq-commands/work, 1 run"
+eventually fails systemctl --quiet is-active raftq-commands
 
 step "P5: the package is installed again while commands run"
 hold_commands
@@ -119,8 +137,9 @@ systemctl start raftq raftq-worker
 hello
 
 step "remove, and purge"
+systemctl start raftq-commands
 package --remove raftq
-fails pgrep -u raftq,raftq-worker
+fails pgrep -u raftq,raftq-commands,raftq-worker
 test ! -e /usr/bin/raftq -a -e /etc/raftq/raftq.toml
 package --purge raftq
 same "$(find /etc /usr -name '*raftq*')" ""

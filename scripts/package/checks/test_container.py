@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 import time
+import tomllib
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -19,13 +20,11 @@ from common import PACKAGE, RAFTQ, Case, run, stop_seconds
 MANIFESTS = PACKAGE / "container/kubernetes.yaml"
 DOCUMENTS = list(yaml.safe_load_all(MANIFESTS.read_text()))
 OBJECTS = {each["kind"]: each for each in DOCUMENTS if each["metadata"]["name"] == "raftq"}
-RUNNERS = {each["kind"]: each for each in DOCUMENTS if each["metadata"]["name"] == "raftq-runner"}
+[WORKERS] = [each for each in DOCUMENTS if each["metadata"]["name"] == "raftq-worker"]
 SETTINGS = OBJECTS["ConfigMap"]["data"]
 POD = OBJECTS["StatefulSet"]["spec"]["template"]["spec"]
-RUNNER_POD = RUNNERS["StatefulSet"]["spec"]["template"]["spec"]
-RUNNER = RUNNERS["StatefulSet"]["spec"]["ordinals"]["start"]
+WORKER_POD = WORKERS["spec"]["template"]["spec"]
 NAMES = [f"raftq-{id}.{OBJECTS['Service']['metadata']['name']}:7101" for id in (1, 2, 3, 4)]
-RUNNER_NAME = f"raftq-runner-{RUNNER}.{RUNNERS['Service']['metadata']['name']}:7101"
 IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(\S+)$", (PACKAGE / "Containerfile").read_text(), re.MULTILINE))
 
 
@@ -52,7 +51,7 @@ class Container(Case):
 
     def certify(self) -> None:
         """Issues certificates and publishes them as the kubelet does: by replacing the link `..data`."""
-        run(RAFTQ, "cert", "init", "--all", "--peers", f"{SETTINGS['PEERS']},4={NAMES[3]},{RUNNER}={RUNNER_NAME}",
+        run(RAFTQ, "cert", "init", "--all", "--peers", f"{SETTINGS['PEERS']},4={NAMES[3]}",
             self.root / "ca", env={"XDG_CONFIG_HOME": str(self.root / "operator")})
         secret = self.root / "secret"
         version = secret / f"..{time.monotonic_ns()}"
@@ -83,8 +82,8 @@ class Container(Case):
             script = script.replace(old, new)
         (home / "etc/raftq/start.sh").write_text(script)
         (home / "etc/raftq/raftq.toml").write_text(moved(SETTINGS["raftq.toml"]))
-        [container] = (RUNNER_POD if id >= RUNNER else POD)["containers"]
-        fields = {"metadata.name": f"raftq-runner-{id}" if id >= RUNNER else f"raftq-{id}", "metadata.namespace": "jobs"}
+        [container] = POD["containers"]
+        fields = {"metadata.name": f"raftq-{id}", "metadata.namespace": "jobs"}
 
         def value(variable: Any) -> str:
             match variable.get("valueFrom"):
@@ -162,36 +161,53 @@ class Container(Case):
         run(*check)
         self.assertIn("--tls", run(*check, "--listen", "0.0.0.0:7101", code=2))
 
-    def test_runners_are_observers_with_their_own_service_and_secret(self) -> None:
-        flags = self.flags(RUNNER)
-        self.assertEqual(flags, ["--id", str(RUNNER), "--join", ",".join(NAMES[:3]), "--advertise", RUNNER_NAME,
-                                 "--observer", "--slots", "4"])
-        self.assert_valid(flags)
-        for objects, secret in [(OBJECTS, "raftq-tls"), (RUNNERS, "raftq-runner-tls")]:
-            spec, name = objects["StatefulSet"]["spec"], objects["Service"]["metadata"]["name"]
-            self.assertEqual(spec["serviceName"], name)
-            self.assertEqual(spec["template"]["metadata"]["labels"], {"app.kubernetes.io/name": name})
-            self.assertEqual(objects["Service"]["spec"]["selector"], {"app.kubernetes.io/name": name})
-            self.assertIs(objects["Service"]["spec"]["publishNotReadyAddresses"], True)
-            self.assertIn({"name": "secret", "secret": {"secretName": secret, "defaultMode": 0o440}},
-                          spec["template"]["spec"]["volumes"])
-        for key in ["image", "env", "startupProbe", "livenessProbe", "readinessProbe", "securityContext", "volumeMounts"]:
-            self.assertEqual(RUNNER_POD["containers"][0][key], POD["containers"][0][key])
-        for key in ["securityContext", "terminationGracePeriodSeconds", "automountServiceAccountToken"]:
-            self.assertEqual(RUNNER_POD[key], POD[key])
+    def start_worker(self, voter: str, token: str) -> subprocess.Popen[bytes]:
+        """Starts the container of a worker pod, which is stopped after the test."""
+        home = self.root / "worker"
 
-    def test_commands_run_on_a_runner_and_its_death_stops_no_submit(self) -> None:
-        voter, address = free_address(), free_address()
+        def moved(text: str) -> str:
+            return re.sub(r'(?<![^ "])(?=/(secret|work|data|etc)\b)', str(home), text)
+
+        for name in ["secret", "work", "data", "etc/raftq"]:
+            (home / name).mkdir(parents=True, exist_ok=True)
+        (home / "etc/raftq/worker.toml").write_text(moved(SETTINGS["worker.toml"]))
+        (home / "secret/ca.crt").write_bytes((self.root / "ca/ca.crt").read_bytes())
+        (home / "secret/token").touch(0o600)
+        (home / "secret/token").write_text(token)
+        [container] = WORKER_POD["containers"]
+        env = IMAGE_ENV | {each["name"]: moved(each["value"]) for each in container["env"]} | {"RAFTQ_ADDRS": voter}
+        with (home / "log").open("a") as log:
+            worker = subprocess.Popen([RAFTQ, *map(moved, container["command"][1:])], env=os.environ | env,
+                                      stdin=subprocess.DEVNULL, stderr=log)
+        self.addCleanup(worker.wait)
+        self.addCleanup(worker.terminate)
+        return worker
+
+    def test_workers_know_the_voters_and_get_no_key_of_a_node(self) -> None:
+        self.assertEqual(tomllib.loads(SETTINGS["worker.toml"])["addrs"], NAMES[:3])
+        secrets = [volume["secret"] for volume in WORKER_POD["volumes"] if "secret" in volume]
+        self.assertEqual(secrets, [{"secretName": "raftq-worker", "defaultMode": 0o440}])
+        self.assertNotEqual(WORKERS["spec"]["template"]["metadata"]["labels"], OBJECTS["Service"]["spec"]["selector"])
+        self.assertGreater(WORKER_POD["terminationGracePeriodSeconds"], stop_seconds(SETTINGS["worker.toml"]))
+        for key in ["image", "securityContext"]:
+            self.assertEqual(WORKER_POD["containers"][0][key], POD["containers"][0][key])
+        for key in ["securityContext", "automountServiceAccountToken"]:
+            self.assertEqual(WORKER_POD[key], POD[key])
+
+    def test_commands_run_on_a_worker_and_its_death_stops_no_submit(self) -> None:
+        voter = free_address()
         _, env = self.start_pod(1, voter, voter)
-        runner, _ = self.start_pod(RUNNER, address, voter)
+        token = re.search(r"^\S+$", run(RAFTQ, "token", "add", "pods", "--role", "worker", "--commands", env=env), re.MULTILINE)
+        assert token
+        worker = self.start_worker(voter, token[0])
         printed = run(RAFTQ, "--timeout", "60s", "submit", "--wait", "--", "sh", "-ec", '"$0" progress 50; pwd', RAFTQ, env=env)
-        self.assertIn(str(self.root / str(RUNNER) / "work"), printed)
-        workers = [json.loads(line)["id"] for line in run(RAFTQ, "workers", "--json", env=env).splitlines()]
-        self.assertEqual(workers, [f"node-{RUNNER}"])
-        runner.kill()
-        runner.wait()
+        self.assertIn(str(self.root / "worker/work"), printed)
+        [name] = [json.loads(line)["id"] for line in run(RAFTQ, "workers", "--json", env=env).splitlines()]
+        self.assertTrue(name.startswith(socket.gethostname()[:50]), name)
+        worker.kill()
+        worker.wait()
         job = run(RAFTQ, "submit", "--", "true", env=env).split()[0]
-        self.start_pod(RUNNER, address, voter)
+        self.start_worker(voter, token[0])
         run(RAFTQ, "--timeout", "60s", "wait", job, env=env)
 
     def test_a_pod_requires_a_token_and_knows_the_names_of_its_service(self) -> None:

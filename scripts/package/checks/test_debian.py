@@ -27,12 +27,14 @@ class Debian(Case):
                      "zsh/vendor-completions/_raftq", "fish/vendor_completions.d/raftq.fish", "raftq/alerts.yml",
                      "raftq/dashboard.json", "doc/raftq/copyright", "doc/raftq/docs/service.md"]:
             self.assertGreater((self.root / "usr/share" / name).stat().st_size, 100, name)
-        self.assertEqual((self.root / "DEBIAN/conffiles").read_text(), "/etc/raftq/raftq.toml\n/etc/raftq/worker.toml\n")
+        self.assertEqual((self.root / "DEBIAN/conffiles").read_text().split(),
+                         [f"/etc/raftq/{name}.toml" for name in ("commands", "raftq", "worker")])
         self.assertIn("libc6", (self.root / "DEBIAN/control").read_text())
 
     def test_config_files_are_valid(self) -> None:
         check = [str(self.root / "usr/bin/raftq"), "config", "check"]
         run(*check, self.root / "etc/raftq/raftq.toml", "--", "--command-dir", self.dir)
+        self.assertIn("raftq worker", run(*check, self.root / "etc/raftq/commands.toml", "--", "--command-dir", self.dir))
         run(*check, "--worker", self.root / "etc/raftq/worker.toml", "--", "--queue", "q", "--exec", "cat")
 
     def test_systemd_has_nothing_to_say_about_the_units(self) -> None:
@@ -43,11 +45,17 @@ class Debian(Case):
             self.assertNotIn("raftq", run("systemd-analyze", "verify", "--man=no", copy))
 
     def test_p1_a_stop_spares_the_commands(self) -> None:
-        for name, config in [("raftq", "raftq.toml"), ("raftq-worker", "worker.toml")]:
+        for name, config in [("raftq", "raftq.toml"), ("raftq-commands", "commands.toml"), ("raftq-worker", "worker.toml")]:
             service = self.unit(name)["Service"]
             self.assertEqual((service["KillMode"], service["OOMPolicy"]), ("mixed", "continue"))
             needed = stop_seconds((self.root / "etc/raftq" / config).read_text())
             self.assertGreater(int(service["TimeoutStopSec"]), needed)
+
+    def test_a_restart_of_the_node_does_not_stop_the_command_worker(self) -> None:
+        unit = self.unit("raftq-commands")
+        for key in ["Requires", "Requisite", "BindsTo", "PartOf"]:
+            self.assertNotIn(key, unit["Unit"])
+        self.assertNotEqual(unit["Service"]["User"], self.unit("raftq")["Service"]["User"])
 
     def test_p3_the_watchdog_is_patient(self) -> None:
         self.assertGreaterEqual(int(self.unit("raftq")["Service"]["WatchdogSec"]), 30)
@@ -66,7 +74,7 @@ class Debian(Case):
         self.assertNotIn("1", unit["Service"]["RestartPreventExitStatus"].split())
         loop_seconds = int(unit["Unit"]["StartLimitBurst"]) * int(wait[1])
         self.assertGreater(loop_seconds, 60 * int(unit["Unit"]["StartLimitIntervalSec"].removesuffix("min")))
-        for name in ["raftq", "raftq-worker"]:
+        for name in ["raftq", "raftq-commands", "raftq-worker"]:
             self.assertLessEqual({"nss-lookup.target", "remote-fs.target"}, set(self.unit(name)["Unit"]["After"].split()))
 
     def test_p5_only_a_removal_touches_the_services(self) -> None:
@@ -84,4 +92,5 @@ class Debian(Case):
         upgrade = calls("prerm", "upgrade", "2") + calls("postrm", "upgrade", "2") + calls("postinst", "configure", "1")
         self.assertIn("called systemctl daemon-reload", upgrade)
         self.assertNotRegex(upgrade + calls("postinst", "configure", ""), r"called .*(start|stop|enable|kill)")
-        self.assertRegex(calls("prerm", "remove"), r"called .* stop .*raftq\.service")
+        self.assertRegex(upgrade, r"(?s)worker drain .* systemctl restart raftq")
+        self.assertRegex(calls("prerm", "remove"), r"called .* stop raftq-commands\.service .*raftq\.service")

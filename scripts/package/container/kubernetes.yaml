@@ -1,5 +1,5 @@
-# Three voters that store the queue and two runners that run commands, for Kubernetes 1.31 or later.
-# Needs your image (in two places) and the secrets raftq-tls and raftq-runner-tls: see docs/service.md.
+# Three voters that store the queue and two workers that run commands, for Kubernetes 1.31 or later.
+# Needs your image (in two places) and the secrets raftq-tls and raftq-worker: see docs/service.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -14,6 +14,15 @@ data:
     data = "/data/node"
     tls = "/tls"
     command-dir = "/work"
+    grace = "30s"
+  worker.toml: |
+    commands = true
+    addrs = ["raftq-1.raftq:7101", "raftq-2.raftq:7101", "raftq-3.raftq:7101"]
+    # With a data directory, a worker is named after its pod.
+    data = "/data/worker"
+    command-dir = "/work"
+    slots = 4
+    # A command that outlasts this when its pod is deleted restarts on another worker.
     grace = "30s"
   # Starts the node of the pod $POD. The arguments are further flags.
   start.sh: |
@@ -155,39 +164,22 @@ spec:
         resources:
           requests: {storage: 10Gi}
 ---
-apiVersion: v1
-kind: Service
-metadata:
-  name: raftq-runner
-  labels: {app.kubernetes.io/name: raftq-runner}
-spec:
-  clusterIP: None
-  # A runner is ready once it has caught up, and for that the leader must reach it.
-  publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: raftq-runner}
-  ports:
-    - {name: raftq, port: 7101}
----
-# Runners are observers: nodes that do not vote. A command that runs out of memory kills one runner
-# and the other commands on it, but neither the quorum nor submits depend on runners.
+# Workers are not members of the cluster, so they can be added and removed freely. A command that runs out of
+# memory kills one worker and the other commands on it, but neither the quorum nor submits depend on workers.
 apiVersion: apps/v1
-kind: StatefulSet
+kind: Deployment
 metadata:
-  name: raftq-runner
+  name: raftq-worker
 spec:
-  serviceName: raftq-runner
-  # At most 4. Before lowering it: raftq cluster remove ID.
   replicas: 2
-  # Pod raftq-runner-N is node N.
-  ordinals: {start: 101}
-  podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
-    matchLabels: {app.kubernetes.io/name: raftq-runner}
+    matchLabels: {app.kubernetes.io/name: raftq-worker}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: raftq-runner}
+      labels: {app.kubernetes.io/name: raftq-worker}
     spec:
+      # Above `grace`.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -199,35 +191,17 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       containers:
+        # No probes: a worker accepts no connections from the network, and must outlast an outage of the voters.
         - name: raftq
           image: raftq:0.2.0
-          command: [sh, -e, /etc/raftq/start.sh, --observer, --slots, "4"]
+          command: [raftq, worker, --config, /etc/raftq/worker.toml]
           env:
-            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-            - {name: PEERS, valueFrom: {configMapKeyRef: {name: raftq, key: PEERS}}}
-            - {name: REPLACE, valueFrom: {configMapKeyRef: {name: raftq, key: REPLACE}}}
-            - {name: RAFTQ_CA, value: /tls/ca.crt}
-            - {name: RAFTQ_CERT, value: /tls/node.crt}
-            - {name: RAFTQ_LOCAL_AUTH, value: "1"}
-          ports:
-            - {name: raftq, containerPort: 7101}
-          startupProbe:
-            httpGet: {path: /healthz, port: raftq}
-            periodSeconds: 2
-            failureThreshold: 900
-          livenessProbe:
-            httpGet: {path: /healthz, port: raftq}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 4
-          readinessProbe:
-            httpGet: {path: /readyz, port: raftq}
-            periodSeconds: 2
+            - {name: RAFTQ_CA, value: /secret/ca.crt}
+            - {name: RAFTQ_TOKEN_FILE, value: /secret/token}
           resources:
-            # As much as a voter, plus what the commands need.
-            requests: {cpu: 500m, memory: 2Gi}
-            limits: {memory: 2Gi}
+            # What the commands need.
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
@@ -236,15 +210,8 @@ spec:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /etc/raftq, readOnly: true}
             - {name: secret, mountPath: /secret, readOnly: true}
-            - {name: tls, mountPath: /tls}
       volumes:
         - {name: config, configMap: {name: raftq}}
-        - {name: secret, secret: {secretName: raftq-runner-tls, defaultMode: 0440}}
-        - {name: tls, emptyDir: {medium: Memory}}
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        resources:
-          requests: {storage: 10Gi}
+        - {name: secret, secret: {secretName: raftq-worker, defaultMode: 0440}}
+        # It outlives a killed container, whose jobs then restart without waiting for their leases.
+        - {name: data, emptyDir: {}}
