@@ -131,11 +131,12 @@ class Leases(Case):
     def test_leased_jobs_survive_a_token_change(self):
         file = self.cluster.folder / "worker-token"
         file.touch(0o600)
-        file.write_text(self.cluster.cli("token", "add", "old", "--role", "worker"))
+        old = self.cluster.token("worker")
+        file.write_text(old)
         self.start_worker(RAFTQ_TOKEN_FILE=str(file))
         early, *jobs = self.start(tasks.in_thread, *KINDS, lease="2m")
         file.write_text(self.cluster.cli("token", "add", "new", "--role", "worker"))
-        self.cluster.cli("token", "revoke", "old")
+        self.cluster.cli("token", "revoke", old[3:11])
         self.assert_ran_once([early])  # Its report precedes the new registration.
         self.until_logged("running jobs continue")
         self.assert_ran_once(jobs)
