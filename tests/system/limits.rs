@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use raftq::Lease;
 use raftq::client::job::new_id;
 use raftq::jobs::command::{Registration, StatusUpdate};
 use raftq::jobs::command_setup::Setup;
@@ -282,6 +283,11 @@ fn check_options(cluster: &Cluster) -> Vec<String> {
         ("kill-after", 3_600_000, &|n| {
             duration("kill-after", n, |it, ms| {
                 it.setup = Setup { kill_after_ms: Some(ms), ..Setup::default() }.shared();
+            })
+        }),
+        ("lease", 86_400_000, &|n| {
+            duration("lease", n, |it, ms| {
+                it.setup = Setup { lease: Some(Lease::Fixed(ms)), ..Setup::default() }.shared();
             })
         }),
         ("unique key bytes", 256, &|n| {

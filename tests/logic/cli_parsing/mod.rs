@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{CommandFactory, Parser};
+use raftq::Lease;
 use raftq::cli::node;
 use raftq::cli::submit::batch_lines::{Defaults, Items, parse_line};
 use raftq::cli::support::addresses::{Origin, Target};
@@ -22,6 +23,7 @@ use raftq::format::new_job::{WORD_BYTES_MAX, fault};
 use raftq::format::number::{EXACT_MAX, Number};
 use raftq::format::values::{self, Addresses, Peers};
 use raftq::jobs::command::Limits;
+use raftq::jobs::command_setup::Setup;
 use raftq::jobs::dependencies::{AfterFailed, JobIds};
 use raftq::jobs::job::{AttemptView, BODY_BYTES_MAX, Body, JobView, Status};
 use raftq::jobs::options::{Options, Tags};
@@ -168,11 +170,11 @@ fn batch_line_asks_for_what_flags_ask_for() {
         "retries":3,"interruptions":2,"backoff":"1s","backoff-max":"1m","tag":["gpu","zone=a"],
         "group":"a","unique":"k","unique-for":"2m","after":["0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a",
         "0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b"],"after-failed":"cancel",
-        "in-batch":"0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"}"#;
+        "lease":"auto","in-batch":"0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c"}"#;
     let words = "raftq submit --priority 9 --in 10m --ttl 1h --job-timeout 30s --retries 3 --interruptions 2 \
         --backoff 1s --backoff-max 1m --tag zone=a --tag gpu --group a --unique k \
         --unique-for 2m --after 0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a,0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b0b \
-        --after-failed cancel --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c -- true";
+        --lease auto --after-failed cancel --in-batch 0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c0c -- true";
     let Verb::Submit(args) = Cli::try_parse_from(words.split_whitespace()).unwrap().verb else {
         panic!("not a submit")
     };
@@ -197,6 +199,7 @@ fn batch_line_asks_for_what_flags_ask_for() {
         hold: false,
         interruptions: Some(2),
         group: "a".parse().ok(),
+        setup: Setup { lease: Some(Lease::Auto), ..Setup::default() }.shared(),
         ..Options::default()
     };
     assert_eq!(asked.as_deref(), Some(&expected));

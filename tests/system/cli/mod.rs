@@ -7,6 +7,7 @@ mod cron;
 mod dead;
 mod doctor;
 mod fake_node;
+mod leases;
 mod node;
 mod outcomes;
 mod placeholders;

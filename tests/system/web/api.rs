@@ -24,6 +24,7 @@ fn job_with_options(after: &str) -> Value {
         "tag": ["gpu"], "unique": "key", "replace": true, "after": [after], "after-failed": "run",
         "chdir": "/", "env": {"A": "b"}, "kill-after": "1s", "ok-codes": [0, 1], "stdin": "text",
         "group": "g", "unique-until": "started", "final-codes": [2], "keep-output": 2048,
+        "lease": "10m",
     })
 }
 
@@ -60,6 +61,11 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("POST", "jobs".into(), job_with_options(held)),
         ("GET", format!("jobs/{OPTIONS_JOB}"), NONE),
         ("GET", format!("jobs/{OPTIONS_JOB}/why"), NONE),
+        (
+            "POST",
+            "jobs?wait=20s".into(),
+            json!({"command": ["true"], "lease": "auto", "at-most-once": true}),
+        ),
         ("POST", "jobs?wait=20s".into(), json!({"command": ["printf", "\\377"]})),
         ("POST", "jobs:cancel".into(), json!({"ids": [held, "0".repeat(32)]})),
         ("POST", "jobs:retry".into(), json!({"ids": [failed]})),
@@ -76,6 +82,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("PUT", "crons/beat".into(), json!({"spec": "@hourly", "command": ["true"], "retries": 2})),
         ("PUT", "crons/beat".into(), json!({"spec": "5pm", "command": ["true"], "replace": true})),
         ("PUT", "crons/env".into(), json!({"spec": "@daily", "command": ["env"], "env": ["A=b"]})),
+        ("PUT", "crons/long".into(), json!({"spec": "@daily", "payload": "x", "lease": "1h"})),
         ("GET", "crons".into(), NONE),
         ("GET", "crons/beat".into(), NONE),
         ("POST", "crons/beat:trigger".into(), NONE),
@@ -207,6 +214,7 @@ fn every_route_answers_as_it_is_described() {
     assert_eq!(reported["jobs"][0]["taken"], true);
     check("POST", "workers/tourist:release", &json!({"incarnation": start, "leaving": true}));
     drop(heartbeats);
+    check("POST", "workers/tourist:forget", &NONE);
     check("GET", "events?after=oldest", &NONE);
     let leader = cluster.leader();
     let other = cluster.ids().into_iter().find(|id| *id != leader).unwrap();

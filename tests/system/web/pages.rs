@@ -384,7 +384,7 @@ fn duplicating_a_job_and_editing_a_cron_keep_what_was_not_edited() {
     let addr = cluster.addr(1);
     let options = "--chdir / --meta task=007 --keep-output 1MiB --final-codes 2,65 --retries 2";
     let mut args: Vec<&str> = options.split(' ').collect();
-    args.extend(["--group", " 42", "--", "echo", "a b"]);
+    args.extend(["--lease", "10m", "--group", " 42", "--", "echo", "a b"]);
     let unique = ["--unique", "k", "--unique-until", "started"];
 
     let id = cluster.ok(&[&["submit"], &unique[..], &args].concat());
@@ -393,7 +393,9 @@ fn duplicating_a_job_and_editing_a_cron_keep_what_was_not_edited() {
     let copy = post(addr, &format!("do=submit&like={}{fields}", id.trim()));
     let copy = copy.header("location").unwrap().strip_prefix("jobs/").unwrap();
     let (original, copy) = (cluster.json(&["get", id.trim()]), cluster.json(&["get", copy]));
-    for key in ["command", "group", "meta", "keep_output", "final_codes", "unique_until"] {
+    for key in
+        ["command", "group", "meta", "keep_output", "final_codes", "unique_until", "lease_ms"]
+    {
         assert!(!original[key].is_null() && copy[key] == original[key], "{key}: {copy}");
     }
 
