@@ -128,18 +128,26 @@ class Leases(Case):
         self.until_logged("1 running jobs continue")
         self.assert_ran_once(jobs)
 
-    def test_leased_jobs_survive_a_token_change(self):
+    def change_token(self):
+        """Starts jobs, and then replaces the worker's token. Returns the old token and the jobs."""
         file = self.cluster.folder / "worker-token"
         file.touch(0o600)
         old = self.cluster.token("worker")
         file.write_text(old)
         self.start_worker(RAFTQ_TOKEN_FILE=str(file))
-        early, *jobs = self.start(tasks.in_thread, *KINDS, lease="2m")
+        jobs = self.start(tasks.in_thread, *KINDS, lease="2m")
         file.write_text(self.cluster.cli("token", "add", "new", "--role", "worker"))
+        return old, jobs
+
+    def test_leased_jobs_survive_a_token_change(self):
+        old, (early, *jobs) = self.change_token()
         self.cluster.cli("token", "revoke", old[3:11])
         self.assert_ran_once([early])  # Its report precedes the new registration.
         self.until_logged("running jobs continue")
         self.assert_ran_once(jobs)
+
+    def test_a_new_token_works_before_the_old_one_is_revoked(self):
+        self.assert_ran_once(self.change_token()[1])
 
     def test_a_stopping_worker_keeps_its_leases_during_the_grace_period(self):
         worker = self.start_worker("--grace", "2m")
