@@ -425,6 +425,7 @@ impl Node {
         self.send_control(Control::Quit);
         match self.ended.recv_timeout(CLOSE_TIMEOUT) {
             Ok(Ok(())) | Err(RecvTimeoutError::Timeout) => {
+                self.repairs.record_end();
                 log::info!("node {} has stopped", self.config.id);
                 i32::from(!is_intact)
             }

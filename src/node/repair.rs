@@ -149,6 +149,13 @@ impl Repairs {
         true
     }
 
+    /// Records the end of a stopped node's log. A failure loses no data.
+    pub(super) fn record_end(&self) {
+        if let Err(error) = self.storage.record_end(STEP_TIMEOUT) {
+            log::warn!("cannot record the end of the log in the identity file: {error}");
+        }
+    }
+
     /// Synchronizes the repair state with the replica. It does not block.
     pub(super) fn synchronize<W>(&self, replica: &mut Replica<W>) {
         let mut damaged = self.status.damaged_peers(clock::ticks());

@@ -80,6 +80,10 @@ pub struct Identity {
     /// so it stays true under versions that ignore or drop the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     newest_segment: Option<u64>,
+    /// The number of the log's last record at the last clean stop. Record numbers only grow, even
+    /// when Raft replaces entries, so this is a lower bound too, and a start need not clear it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_record: Option<u64>,
 }
 
 /// Every version writes these fields, so they are read first.
@@ -93,6 +97,10 @@ struct Head {
 impl Identity {
     pub(super) fn newest_segment(&self) -> u64 {
         self.newest_segment.unwrap_or(0)
+    }
+
+    pub(super) fn last_record(&self) -> Option<u64> {
+        self.last_record
     }
 
     /// Chooses the lowest format that keeps unsuitable versions from starting.
@@ -165,6 +173,11 @@ impl<D: Disk> Keeper<D> {
             Err(error) if is_out_of_space(&error) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    /// Durably records that the log has synced the record with this number.
+    pub(super) fn record_end(&self, seq: u64) -> io::Result<()> {
+        self.change(|identity| identity.last_record = Some(seq))
     }
 
     pub(super) fn disk(&self) -> &D {
@@ -282,6 +295,7 @@ pub fn make<D: Disk>(disk: &D, node: NodeId) -> Result<Identity, OpenError> {
         is_retired: false,
         never_founds: false,
         newest_segment: None,
+        last_record: None,
     };
     write(disk, &identity).map_err(OpenError::io(NAME))?;
     Ok(identity)
@@ -300,7 +314,14 @@ pub fn mark<D: Disk>(disk: &D, identity: Identity, mark: Mark) -> Result<Identit
         Mark::Whole | Mark::Healing => Identity { mark, ..identity },
         Mark::SettingAside(_) => {
             let salt = fastrand::u64(..);
-            Identity { mark, begun: false, newest_segment: None, salt, ..identity }
+            Identity {
+                mark,
+                begun: false,
+                newest_segment: None,
+                last_record: None,
+                salt,
+                ..identity
+            }
         }
     };
     let identity = identity.with_format();
@@ -352,6 +373,23 @@ pub fn load<D: Disk>(disk: &D) -> Result<Identity, OpenError> {
 mod tests {
     use super::*;
     use crate::storage::disk::memory::{Fault, Memory};
+
+    #[test]
+    fn interrupted_record_of_the_end_leaves_a_valid_identity() {
+        for step in 0.. {
+            let first = Memory::default();
+            Keeper::new(first.clone(), make(&first, NodeId(1)).unwrap()).record_end(3).unwrap();
+            let disk = first.after_power_cut();
+            let keeper = Keeper::new(disk.clone(), load(&disk).unwrap());
+            disk.fail_at(step, Fault::Io);
+            let is_recorded = keeper.record_end(7).is_ok();
+            let found = load(&disk.after_power_cut()).unwrap().last_record();
+            assert!(found == Some(7) || (found == Some(3) && !is_recorded), "{step}: {found:?}");
+            if is_recorded {
+                break;
+            }
+        }
+    }
 
     #[test]
     fn full_disk_postpones_recording_a_segment() {

@@ -176,19 +176,31 @@ impl<D: Disk> Survey<D> {
         self.story.blocks.first_index()
     }
 
-    /// Describes the loss if the log ends before the segment that the identity records.
+    /// Describes the loss if the log is shorter than it is known to have been.
     pub(super) fn missing_tail(&self, identity: Identity) -> Option<String> {
-        let Some((last, ..)) = self.story.last else {
+        let Some((last, at, length)) = self.story.last else {
             return identity.begun.then(|| "the whole log is missing".into());
         };
-        (last < identity.newest_segment()).then(|| {
-            format!(
-                "the end of the log is missing: it stops at entry {} in {}, but had reached {}",
-                self.story.blocks.last_index(),
-                segment_name(last),
-                segment_name(identity.newest_segment())
-            )
-        })
+        let proof = match self.missing_segment(identity) {
+            Some(number) => format!("had reached {}", segment_name(number)),
+            None if self.story.seq < identity.last_record() => format!(
+                "continued after byte {} when the node last stopped (`raftq recover` can use the \
+                 file as it is)",
+                at + length as u64
+            ),
+            None => return None,
+        };
+        Some(format!(
+            "the end of the log is missing: it stops at entry {} in {}, but {proof}",
+            self.story.blocks.last_index(),
+            segment_name(last)
+        ))
+    }
+
+    /// Returns a segment after the last record that is known to have had records.
+    pub(super) fn missing_segment(&self, identity: Identity) -> Option<u64> {
+        let (last, ..) = self.story.last?;
+        Some(identity.newest_segment()).filter(|newest| *newest > last)
     }
 
     /// Checks that a snapshot at `reach` covers the entries before the log.

@@ -155,6 +155,8 @@ enum LogTask<D: Disk> {
     Watch(Box<dyn Watch<D>>),
     /// Checks all files, and then responds.
     Check(Sender<()>),
+    /// Records the end of the log in the identity, and then responds.
+    RecordEnd(Sender<io::Result<()>>),
     SetInline(InlineHandler),
 }
 
@@ -510,6 +512,15 @@ impl Storage {
         }
         checked
     }
+
+    /// Records the end of the log, so that the next start cannot mistake lost records for a torn
+    /// write. Call this method after the last batch.
+    pub(crate) fn record_end(&self, timeout: Duration) -> io::Result<()> {
+        let (done, recorded) = bounded(1);
+        // A rejected task closes the channel.
+        let _is_rejected = self.log.try_send(LogTask::RecordEnd(done)).is_err();
+        recorded.recv_timeout(timeout).map_err(io::Error::other)?
+    }
 }
 
 struct LogThread<D: Disk> {
@@ -580,6 +591,10 @@ impl<D: Disk> LogThread<D> {
                 Some(LogTask::Check(done)) => {
                     self.check_files(true).map_err(check_failed)?;
                     let _caller_is_gone = done.try_send(()).is_err();
+                }
+                Some(LogTask::RecordEnd(done)) => {
+                    let recorded = self.keeper.record_end(self.log.seq);
+                    let _caller_is_gone = done.try_send(recorded).is_err();
                 }
                 None => {}
             }

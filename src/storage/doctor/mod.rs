@@ -235,8 +235,14 @@ impl Report {
         let first = survey.first_index();
         self.first_index = Some(first);
         if let Some(what) = survey.missing_tail(identity) {
-            let file = segment_name(identity.newest_segment());
-            self.findings.push(Finding::file(Kind::Missing, file, what));
+            self.findings.push(match survey.missing_segment(identity) {
+                Some(number) => Finding::file(Kind::Missing, segment_name(number), what),
+                None => Finding::file(Kind::Damage, "the log", what),
+            });
+            for segment in self.log.segments.iter_mut().filter(|it| it.state == SegmentState::Torn)
+            {
+                segment.state = SegmentState::Damaged;
+            }
             return false;
         }
         let reach = self.snapshots.iter().map(|snapshot| snapshot.index).max();

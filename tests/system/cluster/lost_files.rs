@@ -248,6 +248,17 @@ impl Fixture {
         self.cluster.signal(node, "CONT");
     }
 
+    /// Stops node 1, and zeroes its first segment from the payload of this job on.
+    fn stop_and_zero_from(&mut self, job: usize) {
+        self.settle(1);
+        assert_eq!(self.cluster.stop(1), Some(0));
+        let path = self.paths(1, Oldest).remove(0);
+        let (mut bytes, payload) = (fs::read(&path).unwrap(), self.jobs[job].1.as_bytes());
+        let at = bytes.windows(payload.len()).position(|it| it == payload).unwrap();
+        bytes[at..].fill(0);
+        fs::write(path, bytes).unwrap();
+    }
+
     /// Starts node 1, which must fail, and returns its log.
     fn refusal(&mut self) -> String {
         let before = self.cluster.log(1).len();
@@ -461,4 +472,48 @@ fn recover_keeps_the_jobs_before_a_missing_tail() {
         fixture.jobs.truncate(JOBS / 2);
         fixture.assert_restarts();
     }
+}
+
+#[test]
+fn zeroed_tail_after_a_clean_stop_is_refused_and_can_be_recovered() {
+    for kept in [1, 4] {
+        let mut fixture = Fixture::new(1, &[]);
+        fixture.submit(5, 20);
+        let status = until("the status", || fixture.cluster.status());
+        fixture.stop_and_zero_from(kept);
+        let (code, report) = fixture.doctor(1);
+        assert!(code == Some(5) && report.contains("the end of the log is missing"), "{report}");
+        let log = fixture.refusal();
+        assert!(log.contains("the end of the log is missing") && log.contains("--heal"), "{log}");
+        let data = fixture.cluster.data(1).display().to_string();
+        fixture.cluster.ok(&[
+            "recover",
+            &data,
+            "--confirm",
+            status["cluster_id"].as_str().unwrap(),
+        ]);
+        fixture.jobs.truncate(kept);
+        fixture.assert_restarts();
+    }
+}
+
+/// The healed log has fewer records than the lost one.
+#[test]
+fn zeroed_tail_after_a_clean_stop_is_healed() {
+    let mut fixture = Fixture::new(3, &[]);
+    fixture.submit(30, 20);
+    fixture.stop_and_zero_from(10);
+    assert!(fixture.refusal().contains("the end of the log is missing"));
+    fixture.cluster.spawn_with(1, &["--heal"]);
+    fixture.assert_complete(1);
+    fixture.assert_restarts();
+}
+
+#[test]
+fn log_may_grow_and_be_released_after_a_clean_stop() {
+    let mut fixture = Fixture::new(1, &SHORT_LOG);
+    assert_eq!(fixture.cluster.stop(1), Some(0));
+    fixture.start_all();
+    fixture.submit(JOBS, SMALL_BYTES);
+    fixture.assert_restarts();
 }
