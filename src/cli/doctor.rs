@@ -18,6 +18,7 @@ use crate::storage::error::advice_without_majority;
 use crate::storage::identity::{self, LOCK};
 use crate::storage::log::segment_name;
 use crate::storage::permissions::is_exposed;
+use crate::storage::recover::stray_warning;
 
 /// Maximum findings in text output. JSON has all of them.
 const SHOWN_MAX: usize = 20;
@@ -59,6 +60,9 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
         patient.write(out)?;
     }
     out.flush()?;
+    for file in report.others.iter().filter(|file| file.name.starts_with("log-")) {
+        narrate(&format!("raftq: warning: {}", plain(&stray_warning(&file.name))));
+    }
     if is_exposed(path) {
         narrate(
             "raftq: warning: other users can read the files in this directory. A node makes them \
@@ -257,7 +261,7 @@ impl InspectedDirectory<'_> {
             ),
             Advice::RestoreFiles => format!(
                 "files are missing, so the node refuses a normal start. If they were moved, move \
-                 them back. Otherwise, {heal}."
+                 them back; if they were renamed or compressed, undo that. Otherwise, {heal}."
             ),
             Advice::RestoreIdentity => "without its identity file the node knows neither its id \
                 nor its votes, cannot verify its log, and refuses to start. Restore this \

@@ -23,8 +23,8 @@ pub enum OpenError {
     InUse(PathBuf),
     /// Synced data cannot be read back.
     #[error(
-        "{file} is damaged at byte {offset}, and intact records follow: {what}. Synced data was \
-         lost (this is not a torn write), so this node must not vote. Nothing was changed"
+        "{file} is damaged at byte {offset}: {what}. Synced data was lost (this is not a torn \
+         write), so this node must not vote. Nothing was changed"
     )]
     Damaged {
         file: String,

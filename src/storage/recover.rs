@@ -132,6 +132,7 @@ pub struct Survey<D: Disk> {
     segments: Files<D::File>,
     ends: BTreeMap<u64, End>,
     unfinished: Vec<String>,
+    strays: Vec<String>,
 }
 
 impl<D: Disk> Survey<D> {
@@ -140,7 +141,7 @@ impl<D: Disk> Survey<D> {
         let mut story = ScanState::default();
         let mut segments: Files<D::File> = BTreeMap::new();
         let mut ends: BTreeMap<u64, End> = BTreeMap::new();
-        let (numbers, unfinished) = list(disk)?;
+        let Listing { numbers, unfinished, strays } = list(disk)?;
         for number in numbers {
             let name = segment_name(number);
             if let Some((last, _)) = segments.last_key_value()
@@ -161,7 +162,7 @@ impl<D: Disk> Survey<D> {
                 *old = None;
             }
         }
-        Ok(Self { story, segments, ends, unfinished })
+        Ok(Self { story, segments, ends, unfinished, strays })
     }
 
     /// Returns whether there are no records.
@@ -200,7 +201,13 @@ impl<D: Disk> Survey<D> {
     /// Returns a segment after the last record that is known to have had records.
     pub(super) fn missing_segment(&self, identity: Identity) -> Option<u64> {
         let (last, ..) = self.story.last?;
-        Some(identity.newest_segment()).filter(|newest| *newest > last)
+        // Earlier versions do not record the newest segment. A renamed file is evidence too,
+        // because a segment is created only after its predecessor has a record.
+        let renamed = self
+            .strays
+            .iter()
+            .filter_map(|name| segment_number(name.get(..segment_name(0).len())?)?.checked_sub(1));
+        renamed.chain([identity.newest_segment()]).max().filter(|newest| *newest > last)
     }
 
     /// Checks that a snapshot at `reach` covers the entries before the log.
@@ -222,6 +229,9 @@ impl<D: Disk> Survey<D> {
         salt: u64,
         options: &Options,
     ) -> Result<Recovery<D>, OpenError> {
+        for name in &self.strays {
+            log::warn!("{}", stray_warning(name));
+        }
         for name in &self.unfinished {
             disk.remove(name).map_err(OpenError::io(name.as_str()))?;
         }
@@ -327,23 +337,43 @@ fn catalogue<D: Disk>(
     })
 }
 
-/// Lists the segment numbers in order, and the temporary files.
-fn list<D: Disk>(disk: &D) -> Result<(Vec<u64>, Vec<String>), OpenError> {
-    let (mut numbers, mut unfinished) = (Vec::new(), Vec::new());
+/// The files whose names resemble the log's.
+#[derive(Default)]
+struct Listing {
+    /// The segment numbers, in order.
+    numbers: Vec<u64>,
+    /// Temporary files.
+    unfinished: Vec<String>,
+    /// Files that only start like a segment, such as a compressed copy.
+    strays: Vec<String>,
+}
+
+fn list<D: Disk>(disk: &D) -> Result<Listing, OpenError> {
+    let mut listing = Listing::default();
     for name in disk.list().map_err(OpenError::io("the data directory"))? {
         if name.starts_with("log.tmp-") {
-            unfinished.push(name);
-        } else if let Some(digits) = name.strip_prefix("log-") {
-            let number = u64::from_str_radix(digits, 16).map_err(|_no_number| {
-                OpenError::Contradiction(format!(
-                    "bad segment {name} (rename it back, or move it away if that name exists)"
-                ))
-            })?;
-            numbers.push(number);
+            listing.unfinished.push(name);
+        } else if let Some(number) = segment_number(&name) {
+            listing.numbers.push(number);
+        } else if name.starts_with("log-") {
+            listing.strays.push(name);
         }
     }
-    numbers.sort_unstable();
-    Ok((numbers, unfinished))
+    listing.numbers.sort_unstable();
+    Ok(listing)
+}
+
+/// The inverse of [`segment_name`].
+pub(super) fn segment_number(name: &str) -> Option<u64> {
+    let number = u64::from_str_radix(name.strip_prefix("log-")?, 16).ok()?;
+    (segment_name(number) == name).then_some(number)
+}
+
+pub(crate) fn stray_warning(name: &str) -> String {
+    format!(
+        "{name} is not a log segment, and is ignored. The log-* files hold the jobs: never rotate \
+         or compress them"
+    )
 }
 
 /// Checks the previous segment against two invariants. A segment is created only after its

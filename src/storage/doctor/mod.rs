@@ -15,7 +15,7 @@ use crate::storage::doctor::log_inspection::{LogView, SegmentState, read_log};
 use crate::storage::error::OpenError;
 use crate::storage::identity::{self, Identity};
 use crate::storage::log::segment_name;
-use crate::storage::recover::Survey;
+use crate::storage::recover::{Survey, segment_number};
 use crate::storage::snapshot::file::{read_head, scan};
 use crate::storage::snapshot::{SnapshotError, index_in, name_of};
 use crate::types::{Index, Term};
@@ -117,8 +117,6 @@ struct Names {
     transfers: Vec<String>,
     leftovers: Vec<String>,
     others: Vec<String>,
-    /// Names with the segment prefix but no valid number.
-    odd: Vec<String>,
 }
 
 impl Names {
@@ -135,13 +133,8 @@ impl Names {
                 sorted.transfers.push(name);
             } else if name.starts_with("snap-") {
                 sorted.snapshots.push(name);
-            } else if let Some(digits) = name.strip_prefix("log-") {
-                match u64::from_str_radix(digits, 16) {
-                    Ok(number) if segment_name(number) == name => {
-                        sorted.segments.insert(number);
-                    }
-                    Ok(_) | Err(_) => sorted.odd.push(name),
-                }
+            } else if let Some(number) = segment_number(&name) {
+                sorted.segments.insert(number);
             } else {
                 sorted.others.push(name);
             }
@@ -151,7 +144,7 @@ impl Names {
 
     fn foreign(&self) -> Option<Foreign> {
         let has_own = self.identity || !self.segments.is_empty() || !self.snapshots.is_empty();
-        match (has_own, self.others.is_empty() && self.odd.is_empty()) {
+        match (has_own, self.others.is_empty()) {
             (true, _) => None,
             (false, true) => Some(Foreign::Empty),
             (false, false) => Some(Foreign::Others),
@@ -170,9 +163,6 @@ pub fn examine<D: Disk>(disk: &D) -> std::io::Result<Result<Report, Foreign>> {
     let identity = read_identity(disk, names.identity, &mut findings);
     let mut log = read_log(disk, identity.map(|identity| identity.salt), &names.segments);
     findings.append(&mut log.findings);
-    for name in &names.odd {
-        findings.push(Finding::file(Kind::Damage, name, "it is not a valid segment name"));
-    }
     let mut report = Report {
         identity,
         log,

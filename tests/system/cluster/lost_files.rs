@@ -83,14 +83,13 @@ const STOPPED: &[(Target, &[Fault], Option<&str>)] = &[
     (Lock, &[Delete, Rename, Empty], None),
     (Previous, &[Delete, Move], Some("is missing")),
     (Previous, &[Shorten], Some("truncated")),
-    (Current, &[Delete], Some("is missing")),
-    (Current, &[Rename], Some("rename it back")),
+    (Current, &[Delete, Rename], Some("is missing")),
     (Current, &[Empty, Shorten], Some("truncated")),
-    (Spare, &[Delete, Move], None),
+    (Spare, &[Delete, Move, Rename], None),
     (Spare, &[Empty], Some("truncated")),
-    (Tail(2), &[Delete, Move], Some("the end of the log is missing")),
+    (Tail(2), &[Delete, Move, Rename], Some("the end of the log is missing")),
     (Tail(3), &[Delete], Some("the end of the log is missing")),
-    (AllSegments, &[Delete], Some("the log is gone")),
+    (AllSegments, &[Delete, Rename], Some("the log is gone")),
     (AllSnapshots, &[Delete], Some("no intact snapshot")),
     (AllSnapshots, &[Rename, Shorten], Some("is damaged")),
 ];
@@ -424,6 +423,7 @@ fn lost_payload_fails_the_stop_and_the_next_start() {
     assert_eq!(fixture.cluster.stop(1), Some(1));
     assert!(fixture.cluster.log(1).contains("stopping with damaged data"));
     assert!(fixture.refusal().contains("truncated"));
+    assert!(!fixture.cluster.log(1).contains("intact records follow"));
 }
 
 #[test]
@@ -516,4 +516,33 @@ fn log_may_grow_and_be_released_after_a_clean_stop() {
     fixture.start_all();
     fixture.submit(JOBS, SMALL_BYTES);
     fixture.assert_restarts();
+}
+
+#[test]
+fn renamed_segments_are_ignored_after_their_repair() {
+    let mut fixture = Fixture::new(1, &[]);
+    fixture.submit(3, LARGE_BYTES);
+    fixture.damage_running(1, AllSegments, Rename);
+    wait_repaired(&fixture.cluster, 1);
+    fixture.assert_restarts();
+    let warning = "log-0000000000000000.old is not a log segment";
+    assert!(fixture.cluster.log(1).contains(warning));
+    let data = fixture.cluster.data(1).display().to_string();
+    let output = fixture.cluster.raftq(&["doctor", "--data", &data]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains(warning));
+}
+
+/// An earlier version does not record the newest segment in the identity.
+#[test]
+fn renamed_tail_is_refused_despite_a_lagging_identity() {
+    let mut fixture = Fixture::new(1, &[]);
+    let path = fixture.cluster.data(1).join("identity");
+    let identity = fs::read(&path).unwrap();
+    fixture.submit(3, LARGE_BYTES);
+    fixture.settle(1);
+    fixture.kill_all();
+    fs::write(path, identity).unwrap();
+    fixture.damage(1, Tail(2), Rename);
+    assert_eq!(fixture.doctor(1).0, Some(5));
+    assert!(fixture.refusal().contains("the end of the log is missing"));
 }
