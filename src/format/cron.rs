@@ -37,6 +37,8 @@ pub struct CronShape<'a> {
     stalled_since_ms: Option<Number>,
     /// How the `on-failure` command last ended.
     on_failure_outcome: Option<OutcomeShape>,
+    /// Set while the `on-failure` command is waiting to start: when it was submitted.
+    on_failure_pending_since_ms: Option<Number>,
     fired: Number,
     skipped: Number,
     missed_count: Number,
@@ -146,6 +148,7 @@ impl<'a> From<&'a CronView> for CronShape<'a> {
             last_success_ms: number(cron.last_success_ms()),
             stalled_since_ms: number(cron.stalled_since_ms()),
             on_failure_outcome: cron.on_failure_outcome().map(OutcomeShape::from),
+            on_failure_pending_since_ms: number(cron.pending_on_failure().map(|(at, _)| at)),
             fired: Number(cron.fired),
             skipped: Number(cron.skipped),
             missed_count: Number(cron.missed_count()),

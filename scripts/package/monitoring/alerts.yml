@@ -220,8 +220,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The on-failure command of the cron {{ $labels.cron }} has failed."
-          description: See raftq cron show NAME. Correct the command, or retry its job.
+          summary: "The on-failure command of the cron {{ $labels.cron }} has failed or cannot start."
+          description: See raftq cron show NAME. Correct the command, retry its job, or free a slot.
 
       - alert: RaftqFailedJobsDropped
         expr: sum by (job) (increase(raftq_dead_dropped_total[1h])) > 0

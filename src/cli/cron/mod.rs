@@ -362,6 +362,7 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
     let time = |at: Option<Millis>| at.map(moment).unwrap_or_default();
     let outcome = |it: CronOutcome| format!("job {} {}", it.job, it.in_words());
     let stall = |at| format!("no job has finished since {}", moment(at));
+    let pending = |(at, job)| format!("pending since {}; see: raftq why {job}", moment(at));
     for (key, value) in [
         ("cron", cron.name.to_string()),
         ("spec", cron.spec.clone()),
@@ -382,6 +383,7 @@ fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {
         ("succeeded", time(cron.last_success_ms())),
         ("stalled", cron.stalled_since_ms().map(stall).unwrap_or_default()),
         ("on-failure", cron.on_failure_outcome().map(outcome).unwrap_or_default()),
+        ("on-failure", cron.pending_on_failure().map(pending).unwrap_or_default()),
         ("last error", cron.last_error.clone().unwrap_or_default()),
         ("fired", cron.fired.to_string()),
         ("skipped", cron.skipped.to_string()),

@@ -25,6 +25,9 @@ pub struct CronHealth {
     pub(crate) watched_command: Option<JobId>,
     /// How long the last successful job took, from its submit.
     pub(crate) usual_ms: u64,
+    /// When the watched command was submitted, if it is pending. Only a view has this field set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) command_pending_ms: Option<Millis>,
 }
 
 /// A slot after which none of the cron's jobs has finished.

@@ -276,6 +276,11 @@ impl CronView {
         self.lost.health.failure_command
     }
 
+    /// Returns since when the `on_failure` command has been waiting to start, and its job.
+    pub(crate) fn pending_on_failure(&self) -> Option<(Millis, JobId)> {
+        self.lost.health.command_pending_ms.zip(self.lost.health.watched_command)
+    }
+
     /// Returns the number of skipped slots. A result of [`LEFT_OUT_MAX`] or more is a lower bound.
     #[must_use]
     pub fn missed_count(&self) -> u64 {
@@ -300,6 +305,7 @@ impl CronView {
     /// Returns a short status note, or `-` if there is nothing to report.
     pub fn note(&self, time: impl Fn(Millis) -> String) -> String {
         let stall = self.stalled_since_ms().map(|at| format!("stalled since {}", time(at)));
+        let pending = self.pending_on_failure().map(|(at, _)| time(at));
         let mut notes: Vec<String> = stall.into_iter().chain(self.losses(time)).collect();
         notes.extend(match (self.paused_ms, self.next_ms) {
             (Some(_), _) => Some("paused".into()),
@@ -309,6 +315,7 @@ impl CronView {
         notes.extend(self.last_outcome().map(|it| format!("last job {}", it.in_words())));
         let command = self.lost.health.failed_command();
         notes.extend(command.map(|it| format!("on-failure command {}", it.in_words())));
+        notes.extend(pending.map(|at| format!("on-failure command pending since {at}")));
         if notes.is_empty() { "-".into() } else { notes.join("; ") }
     }
 }

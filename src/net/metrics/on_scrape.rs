@@ -122,7 +122,8 @@ fn queues(machine: &Machine, now: Millis, page: &mut Page) {
 }
 
 fn crons(machine: &Machine, page: &mut Page) {
-    let crons: Vec<CronView> = machine.crons().after(None).map(|it| it.view(false)).collect();
+    let crons: Vec<CronView> =
+        machine.crons().after(None).map(|it| machine.cron_view(it, false)).collect();
     let mut highest = |name, help, value: fn(&CronView) -> u64| {
         let mut rows: Vec<_> = crons.iter().map(|it| (&it.name, value(it))).collect();
         rows.sort_by_key(|(_, value)| Reverse(*value));
@@ -132,9 +133,11 @@ fn crons(machine: &Machine, page: &mut Page) {
     highest("cron_consecutive_failures", help, |cron| {
         cron.last_outcome().map_or(0, |it| it.failures)
     });
-    let help = "Consecutive failures of this cron's on-failure command.";
+    let help =
+        "Consecutive failures of this cron's on-failure command, plus 1 while it is pending.";
     highest("cron_on_failure_errors", help, |cron| {
-        cron.on_failure_outcome().map_or(0, |it| it.failures)
+        let failures = cron.on_failure_outcome().map_or(0, |it| it.failures);
+        failures.saturating_add(cron.pending_on_failure().is_some().into())
     });
     let help = "1 if this cron's jobs no longer finish or its slots are refused, otherwise 0.";
     highest("cron_stalled", help, |cron| cron.stalled_since_ms().is_some().into());

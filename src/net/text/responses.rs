@@ -538,7 +538,7 @@ fn crons(look: &Look, limit: usize) -> String {
     let ms = |at: Option<Millis>| option(at.map(|at| at.to_string()));
     let crons = look.machine.crons();
     for cron in crons.after(None).take(limit) {
-        let view = cron.view(false);
+        let view = look.machine.cron_view(cron, false);
         table.row(vec![
             view.name.to_string(),
             view.spec.replace(' ', "_"),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::jobs::command::{Event, Fired, SubmitOutcome};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::health::{AwaitedRun, ON_FAILURE_QUEUE};
-use crate::jobs::cron::{CronOrigin, CronOutcome, ON_TIME_MS};
+use crate::jobs::cron::{CronOrigin, CronOutcome, CronView, ON_TIME_MS};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX, Status};
 use crate::jobs::options::{Options, PRIORITY_MAX};
@@ -58,6 +58,19 @@ impl EndedCronJob {
 }
 
 impl Machine {
+    /// Like [`Cron::view`], but also shows a failure command that has not started.
+    pub(crate) fn cron_view(&self, cron: &Cron, with_body: bool) -> CronView {
+        let mut view = cron.view(with_body);
+        view.lost.health.command_pending_ms = self.command_pending_ms(cron);
+        view
+    }
+
+    /// Returns when the cron's watched failure command was submitted, if it is still pending.
+    fn command_pending_ms(&self, cron: &Cron) -> Option<Millis> {
+        let job = self.jobs.get(&cron.lost.health.watched_command?)?;
+        (job.status == Status::Pending).then_some(job.created_ms)
+    }
+
     /// Remembers the output of a report that has just finished a cron's job. Does nothing after any
     /// other report.
     pub(super) fn note_cron_output(&mut self, id: JobId, output: Bytes) {
@@ -197,10 +210,8 @@ impl Machine {
         let Some(command) = template.on_failure.as_deref() else { return };
         let Incident { id, origin, after, stdin } = incident();
         let has_health = self.level >= Level::RESILIENCE;
+        let waited_ms = self.command_pending_ms(cron).map(|at| self.now.since(at));
         let health = &mut cron.lost.health;
-        let watched = health.watched_command.and_then(|id| self.jobs.get(&id));
-        let pending = watched.filter(|job| job.status == Status::Pending);
-        let waited_ms = pending.map(|job| self.now.since(job.created_ms));
         let may_expire = !has_health || waited_ms.is_some_and(|ms| ms >= ON_FAILURE_WAIT_MS_MAX);
         let env = template.setup.as_ref().map(|setup| setup.env.clone()).unwrap_or_default();
         let options = Options {

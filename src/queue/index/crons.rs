@@ -183,6 +183,7 @@ fn fold_health(health: CronHealth, fold: &mut Fold) {
         failure_command,
         watched_command,
         usual_ms,
+        command_pending_ms: _,
     } = health;
     fold.u8(b'h').millis(last_success_ms.unwrap_or_default()).u64(lost_in_a_row);
     fold.id(&watched_command.unwrap_or_default().0).u64(usual_ms);

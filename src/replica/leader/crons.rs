@@ -184,13 +184,13 @@ pub(in crate::replica) fn list_crons(machine: &Machine, filter: &CronFilter) -> 
     let crons = machine.crons();
     if let Some(name) = &filter.name {
         return match crons.get(name) {
-            Some(cron) => Reply::Crons { crons: vec![cron.view(true)], more: false },
+            Some(cron) => Reply::Crons { crons: vec![machine.cron_view(cron, true)], more: false },
             None => Reply::Refused(no_such_cron()),
         };
     }
     let limit = usize::try_from(filter.limit).unwrap_or(LIST_CRONS_MAX).clamp(1, LIST_CRONS_MAX);
     let mut rest = crons.after(filter.after.as_ref());
-    let page = rest.by_ref().take(limit).map(|cron| cron.view(false)).collect();
+    let page = rest.by_ref().take(limit).map(|cron| machine.cron_view(cron, false)).collect();
     Reply::Crons { crons: page, more: rest.next().is_some() }
 }
 

@@ -39,7 +39,11 @@ pub(super) async fn list(mut call: Call) -> Result<Read<Crons>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, |machine| {
-        let crons = machine.crons().after(None).map(|cron| OwnedCron(cron.view(true))).collect();
+        let crons = machine
+            .crons()
+            .after(None)
+            .map(|cron| OwnedCron(machine.cron_view(cron, true)))
+            .collect();
         Ok(Crons { crons, index: Number(machine.applied_index().0) })
     })
     .await
@@ -50,7 +54,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<OwnedCron>, Refusal> {
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
     Read::new(&call.ctx, consistency, move |machine| {
-        let cron = machine.crons().get(&name).map(|cron| cron.view(true));
+        let cron = machine.crons().get(&name).map(|cron| machine.cron_view(cron, true));
         let cron = cron.filter(|cron| call.pass.is_for(&cron.queue)).map(OwnedCron);
         cron.ok_or_else(|| Refusal::not_found(format!("no cron {name}")))
     })

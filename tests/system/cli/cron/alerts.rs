@@ -37,3 +37,26 @@ fn stall_and_broken_failure_command_are_shown_everywhere() {
     cluster.ok(&[&add[..], &["true", "--replace", "--", "sleep", "600"]].concat());
     assert!(show()["on_failure_outcome"].is_null());
 }
+
+#[test]
+fn failure_command_without_a_free_slot_is_shown() {
+    let cluster = Cluster::start("cron slots", 1, &["--slots", "1"]);
+    let add = ["cron", "add", "bk", "@every 1s", "--unique", "bk", "--on-failure", "true"];
+    cluster.ok(&[&add[..], &["--", "sleep", "600"]].concat());
+    let show = || cluster.json(&["cron", "show", "bk"]);
+    let key = "on_failure_pending_since_ms";
+    let cron = until("a pending command", || Some(show()).filter(|it| it[key].is_u64()));
+    assert_eq!(get(cluster.addr(1), "/api/v1/crons/bk").json()[key], cron[key]);
+    assert!(cluster.ok(&["cron", "list"]).contains("on-failure command pending since"));
+    assert!(cluster.ok(&["cron", "show", "bk"]).contains("on-failure  pending since"));
+    let wait_errors = |count: u64| {
+        let line = format!("raftq_cron_on_failure_errors{{cron=\"bk\"}} {count}\n");
+        until(&line, || get(cluster.addr(1), "/metrics").text().find(&line));
+    };
+    wait_errors(1);
+
+    cluster.ok(&["cron", "pause", "bk"]);
+    cluster.ok(&["cancel", cron["last_job"].as_str().unwrap()]);
+    wait_errors(0);
+    assert!(show()[key].is_null());
+}
