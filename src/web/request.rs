@@ -60,9 +60,16 @@ const PARSERS_MAX: usize = 2;
 static PARSERS: LazyLock<(Sender<()>, Receiver<()>)> =
     LazyLock::new(|| channel::bounded(PARSERS_MAX));
 
-/// Limits the JSON values in all long lists of jobs that are in progress. A value takes at least
-/// two bytes of a body, so any one request fits.
-static PARSED_VALUES: LazyLock<Budget> = LazyLock::new(|| Budget::new(BODY_BYTES_MAX / 2));
+/// Maximum JSON values in all long lists of jobs that are in progress. A parsed value takes about
+/// 60 bytes.
+const PARSED_VALUES_MAX: usize = 1_000_000;
+
+static PARSED_VALUES: LazyLock<Budget> = LazyLock::new(|| Budget::new(PARSED_VALUES_MAX));
+
+/// Reserves a request's values. A single job always fits, and a list above the limit runs alone.
+fn hold_values(values: usize) -> Option<Hold> {
+    PARSED_VALUES.hold(values.saturating_sub(VALUES_MAX).min(PARSED_VALUES_MAX))
+}
 
 /// A permit to parse a large body.
 struct ParserPermit;
@@ -159,7 +166,7 @@ impl Call {
                 return Err(invalid("expected a JSON object, not a list".into()));
             }
             let values = input_limits::check(body).map_err(invalid)?.min(body.len() / 2);
-            let hold = PARSED_VALUES.hold(values.saturating_sub(VALUES_MAX)).ok_or_else(busy)?;
+            let hold = hold_values(values).ok_or_else(busy)?;
             let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
             Ok((parser(body).map_err(|error| invalid(error.to_string()))?, hold))
         });
@@ -215,4 +222,17 @@ pub fn wait_ms(wait: Option<Duration>) -> u64 {
 #[must_use]
 pub fn applied(ctx: &Ctx) -> Index {
     Index(ctx.metrics().applied_index.value())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dense_list_of_jobs_runs_alone() {
+        for values in [9000 * 153, BODY_BYTES_MAX / 2] {
+            let _first = hold_values(values).unwrap();
+            assert!(hold_values(values).is_none() && hold_values(VALUES_MAX).is_some());
+        }
+    }
 }
