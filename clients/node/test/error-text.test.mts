@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
+import { OutgoingMessage } from 'node:http';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { format, inspect } from 'node:util';
@@ -90,6 +91,21 @@ test('job.log shows no properties of an error, wherever it is', async () => {
   const data = ['%d items', 3, { token: 'next', at: new Date(0) }, new URL('https://a.test')];
   assert.equal((await run((job) => job.log(...data))).logs, `${format(...data)}\n`);
   await run((job) => job.progress(1, httpError as never));
+});
+
+test('a logged request or response shows no headers', async () => {
+  const headers = { 'x-custom': SECRET };
+  const sent = new OutgoingMessage().setHeader('x-custom', SECRET);
+  const config = { headers, url: `/?api_key=${SECRET}`, data: `{"password":"${SECRET}"}` };
+  const response = { status: 503, headers, config, request: sent, data: 'try later' };
+  for (const first of ['failed:', '%o', '%j']) {
+    assert.match((await run((job) => job.log(first, response))).logs, /503.*try later/s);
+  }
+  const fetched = [new Response('', { status: 503, headers }), new Headers(headers)];
+  assert.equal((await run((job) => job.log(...fetched))).logs, '[Response 503] [Headers]\n');
+  const table = { headers: ['id', 'name'] };
+  assert.equal((await run((job) => job.log(table))).logs, `${format(table)}\n`);
+  assert.equal(response.headers, headers);
 });
 
 test('credentials in a message are hidden', async () => {

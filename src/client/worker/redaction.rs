@@ -22,6 +22,19 @@ const NAMES: [&str; 9] = [
 /// Endings that indicate a secret only in a URL's query.
 const QUERY_NAMES: [&str; 2] = ["key", "sig"];
 
+/// The endings of the names of secret HTTP headers. Others also occur in prose, as in
+/// `password: missing`.
+const HEADER_NAMES: [&str; 8] = [
+    "authorization",
+    "cookie",
+    "apikey",
+    "api-key",
+    "-password",
+    "-secret",
+    "-token",
+    "-signature",
+];
+
 /// A shorter quoted value is kept, as in `unexpected token: '<'`.
 const QUOTED_CHARS_MIN: usize = 4;
 
@@ -39,8 +52,13 @@ pub(super) fn redact(text: &str) -> String {
             continue;
         }
         let (before, rest) = lowercase.split_at(at);
-        let mut rules = [user_info, query_value, quoted_value, bearer_token].into_iter();
-        match rules.find_map(|rule| rule(before, rest)).filter(|secret| !secret.is_empty()) {
+        let rules =
+            [user_info, query_value, assigned_value, header_value, quoted_value, bearer_token];
+        match rules
+            .into_iter()
+            .find_map(|rule| rule(before, rest))
+            .filter(|secret| !secret.is_empty())
+        {
             Some(secret) => {
                 redacted.push_str(HIDDEN);
                 hidden_until = at + secret.len();
@@ -64,14 +82,37 @@ fn query_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     NAMES.iter().chain(&QUERY_NAMES).find(|ending| name.ends_with(**ending))?;
     let is_in_name = |it: char| it.is_ascii_alphanumeric() || "_.-".contains(it);
     name.trim_end_matches(is_in_name).strip_suffix(['?', '&'])?;
-    rest.split(|it: char| it.is_whitespace() || "&\"'()".contains(it)).next()
+    first_word(rest)
 }
 
-/// Matches `password: "SECRET"`, `"password":"SECRET"` and `password='SECRET'`.
+/// Matches `password=SECRET`.
+fn assigned_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+    let name = before.strip_suffix('=')?;
+    NAMES.iter().find(|ending| name.ends_with(**ending))?;
+    first_word(rest).filter(|value| !value.starts_with(['[', '\\']))
+}
+
+fn first_word(text: &str) -> Option<&str> {
+    text.split(|it: char| it.is_whitespace() || "&\"'()".contains(it)).next()
+}
+
+/// Matches `X-Api-Key: SECRET`, up to a quote or the end of the line.
+fn header_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
+    if rest.starts_with([' ', '[']) {
+        return None;
+    }
+    let name = before.trim_end_matches(' ').strip_suffix(':')?;
+    HEADER_NAMES.iter().find(|ending| name.ends_with(**ending))?;
+    rest.split(['"', '\'', '\\', '\r', '\n']).next()
+}
+
+/// Matches `password: "SECRET"`, `"password":"SECRET"` and `password='SECRET'`. The quotes may be
+/// escaped, as in nested JSON, and the value may be the first item of a list.
 fn quoted_value<'a>(before: &str, rest: &'a str) -> Option<&'a str> {
     let quote = before.chars().next_back().filter(|it| QUOTES.contains(it))?;
-    let name = before.strip_suffix(quote)?.trim_end_matches(' ').strip_suffix([':', '='])?;
-    let name = name.strip_suffix(QUOTES).unwrap_or(name);
+    let name = before.strip_suffix(quote)?.trim_end_matches('\\').trim_end_matches([' ', '[']);
+    let name = name.strip_suffix([':', '='])?;
+    let name = name.strip_suffix(QUOTES).unwrap_or(name).trim_end_matches('\\');
     NAMES.iter().find(|ending| name.ends_with(**ending))?;
     rest.split([quote, '\n']).next().filter(|value| value.chars().count() >= QUOTED_CHARS_MIN)
 }
