@@ -160,7 +160,10 @@ impl<'a> Scan<'a> {
         scope.values += 1;
         scope.containers += usize::from(is_container);
         if scope.values > VALUES_MAX || scope.containers > CONTAINERS_MAX {
-            return Err(r#"too many values; put your own data in "payload""#.into());
+            return Err(format!(
+                "too many values: the limit is {VALUES_MAX}, of which {CONTAINERS_MAX} may be \
+                 lists or objects"
+            ));
         }
         Ok(())
     }
@@ -240,6 +243,7 @@ mod tests {
         ] {
             let error = check(text.replace("LIST", &list("1", VALUES_MAX)).as_bytes()).unwrap_err();
             assert!(error.starts_with(&format!("{place}: too many")), "{error}");
+            assert!(!error.contains("payload"), "most routes have no payload: {error}");
         }
     }
 

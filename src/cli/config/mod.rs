@@ -220,6 +220,7 @@ fn row<'a>(flag: &'a Arg, found: &ArgMatches, settings: &[Setting<'_>]) -> Shown
 fn without_secret(key: &str, value: String) -> String {
     match (key, value.split_once('=')) {
         ("command-env", Some((name, _))) => format!("{name}={HIDDEN}"),
+        ("backup-then", _) => HIDDEN.into(),
         ("join", _) if !value.starts_with('@') && is_ticket(&value) => HIDDEN.into(),
         _ => value,
     }

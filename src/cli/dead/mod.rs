@@ -30,6 +30,15 @@ use crate::wire::message::{Filter, LIST_JOBS_MAX};
 /// Maximum characters of an error in a list. `dead show` prints all of it.
 const ERROR_CHARS_MAX: usize = 64;
 
+/// The help that `dead retry` and `dead purge` share.
+const PICK_HELP: &str = "\
+With IDs, prints one line per job, in the order given. If a job is not changed, the reason goes to \
+stderr. Exit codes: 1 if a job had not failed, 3 if a job does not exist, 6 if the outcome is \
+unknown.
+
+With --all, the command applies once to each job that had failed before the command started. It \
+prints the number of jobs.";
+
 /// Options of `dead`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -59,13 +68,18 @@ pub enum DeadVerb {
     /// for its start time and for its dependencies (--after). If a dependency has failed, the job
     /// waits until that dependency is retried and completes.
     #[command(
-        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after]"
+        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after]",
+        after_help = format!(
+            "{PICK_HELP} A retry skips and reports a job that cannot run and would block an \
+             ordered group; the exit code is then 1."
+        )
     )]
     Retry(PickArgs),
     /// Delete failed jobs and their output.
     #[command(
         override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--after ID]",
-        mut_arg("ignore_after", |arg| arg.hide(true))
+        mut_arg("ignore_after", |arg| arg.hide(true)),
+        after_help = PICK_HELP
     )]
     Purge(PickArgs),
 }
@@ -105,14 +119,6 @@ pub struct DeadShowArgs {
 
 /// Options of `dead retry` and `dead purge`.
 #[derive(Clone, Debug, Args)]
-#[command(
-    after_help = "With IDs, prints one line per job, in the order given. If a job is not changed, \
-        the reason goes to stderr. Exit codes: 1 if a job had not failed, 3 if a job does not \
-        exist, 6 if the outcome is unknown.\n\n\
-        With --all, the command applies once to each job that had failed before the command \
-        started. It prints the number of jobs. A retry skips and reports a job that cannot run \
-        and would block an ordered group; the exit code is then 1."
-)]
 pub struct PickArgs {
     /// Job ids, or their last 8 digits. @FILE and - (stdin) read either one id per line or the
     /// output of `raftq list`.
@@ -523,5 +529,15 @@ mod tests {
         assert_eq!(cut(&"x".repeat(65)), format!("{}~", "x".repeat(64)));
         assert_eq!(cut(&"é".repeat(64)), "é".repeat(64));
         assert_eq!(cut(""), "");
+    }
+
+    #[test]
+    fn only_the_help_of_retry_mentions_skipped_jobs() {
+        let dead = DeadVerb::augment_subcommands(clap::Command::new("dead"));
+        for verb in ["retry", "purge"] {
+            let help = dead.find_subcommand(verb).unwrap().get_after_help().unwrap().to_string();
+            assert!(help.starts_with(PICK_HELP));
+            assert_eq!(help.contains("A retry skips"), verb == "retry");
+        }
     }
 }

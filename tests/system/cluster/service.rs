@@ -61,6 +61,13 @@ fn flag_wins_over_environment_over_file_over_default() {
 }
 
 #[test]
+fn config_show_hides_the_backup_command() {
+    let folder = Folder::with(format!("{NODE}backup-dir = '/b'\nbackup-then = 'KEY=secret up'"));
+    let shown = shown(&mut folder.raftq("config show --json f.toml"));
+    assert_eq!(shown["backup-then"], json!(["file", ["(hidden)"]]));
+}
+
+#[test]
 fn p11_config_errors_have_line_numbers() {
     for (line, told) in [
         ("slotz = 2", "the nearest is `slots`"),
