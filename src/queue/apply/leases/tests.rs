@@ -73,7 +73,7 @@ impl Rig {
 
     fn submit(&mut self, number: u8, options: Options) {
         let (queue, body) = (QueueName::default(), Body::Command(vec!["true".into()]));
-        let job = NewJob { id: id(number), queue, body, options: options.shared() };
+        let job = NewJob { id: id(number), queue, body, options: Options::shared(options) };
         self.apply(Command::SubmitJob(vec![job]));
     }
 
