@@ -262,7 +262,7 @@ fn key_in_use(user: JobId) -> DetailedReason {
 
 fn interrupted(job: &Job) -> Option<Reason> {
     let extra = job.extra.as_ref().filter(|extra| extra.interrupted > 0)?;
-    let given_back = extra.past.iter().rev().filter(|past| *past.error == *GIVEN_BACK);
+    let given_back = extra.past.iter().rev().filter(|past| past.error.starts_with(GIVEN_BACK));
     let lasted_ms = given_back
         .map(|past| past.ended_ms.since(past.started_ms))
         .find(|ms| *ms >= INTERRUPTION_MS_MIN);
