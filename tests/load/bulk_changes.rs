@@ -55,37 +55,51 @@ fn through_leader_kill(
     client: &Client,
     args: &[&str],
 ) -> Result<(), String> {
-    let is_cancelled = |number, consistency| {
-        let request = Request::GetJob { id: id(number) };
-        match client.read(request, consistency, CallOptions::timeout(PATIENCE)).unwrap() {
+    let status = until("a leader", || cluster.status());
+    let leader = usize::try_from(status["leader"].as_u64().unwrap()).unwrap();
+    let read = |number, consistency, addr: &str| {
+        let options = CallOptions::timeout(PATIENCE).node(addr);
+        match client.read(Request::GetJob { id: id(number) }, consistency, options).unwrap() {
             (Reply::Job(job), index) => (job.status == Status::Cancelled, index),
             other => panic!("{other:?}"),
         }
     };
-    let status = until("a leader", || cluster.status());
-    let leader = usize::try_from(status["leader"].as_u64().unwrap()).unwrap();
-    let (was_cancelled, start) = is_cancelled(GROUPS, Consistency::Linearizable);
-    let has_changed = |number, consistency| is_cancelled(number, consistency).0 != was_cancelled;
+    let [leader_addr, survivor_addr] =
+        [leader, leader % 3 + 1].map(|node| cluster.addr(node).to_owned());
+    let (was_cancelled, start) = read(GROUPS, Consistency::Linearizable, &leader_addr);
+    // Returns the last index at which a node showed the job unchanged, and the first at which it
+    // showed the change. It does not pause, because a whole operation fits in a pause of `until`.
+    let await_change = |number, addr: &str| {
+        let (since, mut unchanged) = (Instant::now(), start);
+        loop {
+            match read(number, Consistency::MinIndex(start), addr) {
+                (is_cancelled, index) if is_cancelled == was_cancelled => unchanged = index,
+                (_, changed) => return (unchanged, changed),
+            }
+            assert!(since.elapsed() < 2 * PATIENCE, "job {number} does not change");
+        }
+    };
 
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftq"));
     command.args(["--addrs", &cluster.addrs(), "--timeout", "60s"]).args(args);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("raftq");
-    // The whole operation could fit in one pause of `until`.
-    let spawned = Instant::now();
-    while !has_changed(GROUPS, Consistency::Linearizable) && spawned.elapsed() < PATIENCE {}
+    let (_, started) = await_change(GROUPS, &leader_addr);
     cluster.kill(leader);
+    let (unfinished, _) = await_change(JOBS - 1, &survivor_addr);
     let output = child.wait_with_output().expect("the output");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     let end = end_of_term(cluster, status["term"].as_u64().unwrap(), start);
-    let changed = [GROUPS, JOBS - 1].map(|number| has_changed(number, Consistency::AtIndex(end)));
     cluster.spawn(leader);
     cluster.wait_whole();
-    match changed {
-        [true, false] => Ok(()),
-        [false, _] => Err(format!("`{}` had not started when the leader's term ended", args[0])),
-        [true, true] => Err(format!("`{}` had finished when the leader's term ended", args[0])),
+    if (started..=unfinished).contains(&end) {
+        return Ok(());
     }
+    Err(format!(
+        "the leader's term ended at entry {end}, but `{}` was seen running from {started} to \
+         {unfinished}",
+        args[0]
+    ))
 }
 
 /// Returns the index before the first entry after `start` whose term is later than `term`.
