@@ -9,7 +9,6 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::client::worker_protocol::Overtime;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{Assignment, Body, Verdict};
 use crate::types::{Fence, GroupName, JobId, QueueName};
@@ -150,11 +149,6 @@ impl Start {
             variables,
             lease_ms,
         })
-    }
-
-    /// Returns `None` if the command has no lease of its own.
-    pub(crate) fn overtime(&self) -> Option<Overtime> {
-        Overtime::of(self.lease_ms, self.setup.kill_after_ms)
     }
 }
 

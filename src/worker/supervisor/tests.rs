@@ -2,44 +2,73 @@
 
 use super::*;
 use crate::client::worker_protocol::{Runs, Timing};
+use crate::jobs::command_setup::Setup;
+use crate::jobs::intake::Intake;
 use crate::jobs::job::{Body, Serves};
+use crate::jobs::lease::{AttemptLease, ProcessSecret};
+use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
-use crate::types::{QueueName, WorkerId};
+use crate::types::{QueueName, Term, WorkerId};
 
 /// A worker that registered at time 0 and has started a command.
 fn working(source: Source) -> Supervisor {
+    with_leases(source, &[None])
+}
+
+/// A worker that registered at time 0 and has started commands with these leases. Their fences
+/// count from 7.
+fn with_leases(source: Source, leases: &[Option<u64>]) -> Supervisor {
     let profile = Profile {
         worker: WorkerId::new("w").unwrap(),
         serves: Serves::Commands,
         tags: Tags::default(),
-        slots: 1,
+        slots: 2,
         source,
         runs: Runs::Commands,
         timing: Timing::default(),
+        process: Some(ProcessSecret([1; 16])),
     };
     let (incarnation, now) = (Incarnation(1), Moment(0));
     let mut worker = Supervisor::new(profile, None, incarnation, None, 1, now);
     worker.step(now);
-    worker.handle_input(
-        Input::Answer(Ask::Register { incarnation, sent: now }, Ok(Reply::Registered)),
-        now,
-    );
-    worker.protocol.receive(Assignment {
-        id: JobId([1; 16]),
-        queue: QueueName::default(),
-        attempt: 1,
-        fence: Fence(7),
-        timeout_ms: None,
-        setup: None,
-        clean: false,
-        body: Body::Command(vec!["true".into()]),
-    });
+    worker.handle_input(Input::Answer(Ask::Register { incarnation, sent: now }, adopted()), now);
+    for (number, lease_ms) in (7..).zip(leases) {
+        let mut setup = Setup::default();
+        setup.job.lease_ms = *lease_ms;
+        worker.protocol.receive(Assignment {
+            id: JobId([number; 16]),
+            queue: QueueName::default(),
+            attempt: 1,
+            fence: Fence(number.into()),
+            timeout_ms: None,
+            setup: setup.shared(),
+            clean: false,
+            body: Body::Command(vec!["true".into()]),
+        });
+    }
     let actions = worker.step(now);
     assert!(matches!(
         actions[..],
         [.., Action::Order(Order::Lease { .. }), Action::Order(Order::Start(_))]
+            | [.., Action::Order(Order::Start(_)), Action::Order(Order::Start(_))]
     ));
+    worker.handle_input(Input::Guard(Event::Leased { until: Moment(2500) }), now);
     worker
+}
+
+fn adopted() -> Result<Reply, Error> {
+    Ok(Reply::ProcessRegistered { withdrawn: Vec::new() })
+}
+
+/// Steps the worker, and returns its next registration with the fences that it keeps.
+fn registration(worker: &mut Supervisor, now: Moment) -> (Ask, Vec<Fence>) {
+    let found = worker.step(now).into_iter().find_map(|action| {
+        let Action::Call { ask, request: Request::RegisterProcess(_, process), .. } = action else {
+            return None;
+        };
+        Some((ask, process.kept.iter().map(|(_, fence)| *fence).collect()))
+    });
+    found.expect("the worker registers")
 }
 
 /// Simulates a minute without a leader, with a guard that responds until `freezes_at`. Returns the
@@ -70,9 +99,98 @@ fn frozen_guard_is_killed_before_its_jobs_go_to_others_and_one_that_answers_is_n
 #[test]
 fn stop_without_a_leader_does_not_wait_for_a_cleanup_that_is_over() {
     let mut worker = working(Source::LongPoll);
-    worker.attempts.values_mut().for_each(|it| it.kill_after = Some(Duration::from_secs(3600)));
+    worker.attempts.values_mut().for_each(|it| it.kill_after_ms = Some(3_600_000));
     worker.handle_input(Input::Stop(Duration::from_secs(10)), Moment(0));
     worker.ended(Fence(7), Verdict::failed("no".into()), Moment(0));
     let ends = |action: &Action| matches!(action, Action::Order(Order::Stop));
     assert_eq!(when(&mut worker, u64::MAX, ends), Some(16_000));
+}
+
+/// A command with this lease gets `SIGTERM` at 14.3 s and `SIGKILL` at 19.3 s.
+const LEASE: Option<u64> = Some(20_000);
+
+#[test]
+fn frozen_guard_is_killed_only_when_its_leased_command_must_stop() {
+    let mut worker = with_leases(Source::Replica, &[None, LEASE]);
+    let kills = |action: &Action| matches!(action, Action::KillGuard);
+    let kills_one =
+        |it: &Action| matches!(it, Action::KillCommands(all) if all == &[(Fence(7), None)]);
+    assert_eq!(when(&mut worker, 0, kills_one), Some(2700));
+    worker.handle_input(Input::CommandsKilled(vec![Fence(7)]), Moment(2700));
+    assert_eq!(when(&mut worker, 0, kills), Some(14_400));
+    assert_eq!(worker.running(), 1, "the ordinary job was returned without the guard");
+}
+
+#[test]
+fn worker_kills_an_expired_command_that_its_guard_does_not() {
+    let kills = |action: &Action| matches!(action, Action::KillCommands(_));
+    assert_eq!(when(&mut with_leases(Source::Replica, &[LEASE]), 19_000, kills), Some(19_500));
+}
+
+#[test]
+fn command_that_the_worker_killed_never_counts_as_completed() {
+    let mut worker = with_leases(Source::Replica, &[None, LEASE]);
+    when(&mut worker, 0, |action| matches!(action, Action::KillCommands(_)));
+    let verdict = Verdict { completed: true, error: None, ..Verdict::failed(String::new()) };
+    let ended = Event::Ended { fence: Fence(7), verdict, taken: false };
+    worker.handle_input(Input::Guard(ended), Moment(2800));
+    assert_eq!((worker.protocol.unreported().len(), worker.protocol.unreturned().len()), (0, 1));
+}
+
+#[test]
+fn guard_learns_of_a_longer_lease_before_the_worker_gives_up() {
+    let mut worker = working(Source::Replica);
+    let ask = Ask::Heartbeat { incarnation: Incarnation(1), sent: Moment(0), draining: false };
+    let leases = vec![AttemptLease { fence: Fence(7), lease_ms: 30_000 }];
+    let (term, intake, withdrawn) = (Term(1), Intake::Open, Vec::new());
+    let reply = Reply::LeasesRenewed { term, intake, withdrawn, leases };
+    worker.handle_input(Input::Answer(ask, Ok(reply)), Moment(2500));
+    let actions = worker.step(Moment(2500));
+    assert!(
+        matches!(
+            actions[..],
+            [Action::Prolong(_), Action::Call { .. }, Action::Order(Order::KillAll), ..]
+        ),
+        "{actions:?}"
+    );
+}
+
+#[test]
+fn adopted_command_ignores_the_list_of_assignments_and_obeys_a_withdrawal() {
+    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    let now = Moment(5000);
+    let (ask, _) = registration(&mut worker, now);
+    worker.handle_input(Input::Answer(ask, adopted()), now);
+    let mut kills_after = |notice| {
+        worker.handle_input(Input::Notice(notice), now);
+        worker.step(now).iter().any(|it| matches!(it, Action::Order(Order::Kill { .. })))
+    };
+    let Ask::Register { incarnation, .. } = ask else { panic!() };
+    assert!(!kills_after(Notice::Held { incarnation, assignments: Vec::new() }));
+    let (incarnation, job, fence) = (Incarnation(1), JobId([7; 16]), Fence(7));
+    assert!(kills_after(Notice::End { incarnation, job, fence, waits_again: false }));
+}
+
+#[test]
+fn commands_of_a_dead_guard_are_not_kept() {
+    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    let (ask, kept) = registration(&mut worker, Moment(5000));
+    assert_eq!(kept, [Fence(7)]);
+    worker.handle_input(Input::GuardGone("killed".into()), Moment(5001));
+    worker.handle_input(Input::Answer(ask, Err(Error::Unknown(Box::default()))), Moment(5001));
+    assert_eq!(registration(&mut worker, Moment(6000)).1, []);
+}
+
+#[test]
+fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
+    let mut worker = with_leases(Source::Replica, &[LEASE, LEASE]);
+    worker.handle_input(Input::Guard(Event::Started { fence: Fence(8), pid: 1 }), Moment(1));
+    for fence in [Fence(7), Fence(8)] {
+        let verdict = Verdict::failed("lease lost".into());
+        worker.handle_input(Input::Guard(Event::Ended { fence, verdict, taken: true }), Moment(1));
+    }
+    worker.handle_input(Input::Stop(Duration::ZERO), Moment(1));
+    let Some(Action::Keep(Some(saved))) = worker.actions.pop() else { panic!("nothing is saved") };
+    let steps: Vec<_> = saved.into_reports().iter().map(|report| report.next).collect();
+    assert_eq!(steps, [NextStep::Unstarted, NextStep::Interrupted]);
 }

@@ -93,7 +93,7 @@ impl World {
 
     fn answer(&self, line: &Line, corr: u32, request: Request) {
         let reply = match request {
-            Request::RegisterWorker(registration) => self.change(|known| {
+            Request::RegisterProcess(registration, _) => self.change(|known| {
                 known.registrations.push(registration);
                 known.assigned.clear();
                 Reply::Registered

@@ -3,6 +3,7 @@
 mod deaths;
 mod guard;
 mod guard_fixture;
+mod leases;
 mod leftover_processes;
 mod node;
 mod program;

@@ -95,7 +95,7 @@ impl State {
     fn hear(&mut self, request: Request) -> (Mood, Reply) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "a node's worker sends nothing else")]
         match request {
-            Request::RegisterWorker(registration) => {
+            Request::RegisterProcess(registration, _) => {
                 self.said.push(format!("register {}", registration.incarnation));
                 self.registrations.push(registration);
                 (self.register, Reply::Registered)

@@ -9,6 +9,10 @@ impl WorkerProtocol {
         self.profile.runs = Runs::Commands;
         self
     }
+
+    fn gave_back(&mut self, fence: Fence) {
+        self.interrupted(fence, Interruption::WorkerStopped, None);
+    }
 }
 
 /// A worker with two slots, two running jobs that are slow to stop, and one waiting job.
@@ -145,7 +149,7 @@ fn command_that_completed_before_it_was_given_up_is_reported() {
 fn saved_reports_are_sent_first() {
     let mut protocol = protocol(1);
     let update = StatusUpdate { job: assignment(7).id, fence: Fence(7), verdict: done() };
-    protocol.inherit(vec![Incarnation(0)], vec![update]);
+    protocol.inherit(vec![Incarnation(0)], vec![update.into()]);
     let mut expect = |name, answer, second: u64| {
         let orders = protocol.step(at(second * 1000));
         assert_eq!(names(&orders), [name], "after {second} s");

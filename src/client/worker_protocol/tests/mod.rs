@@ -1,6 +1,7 @@
 //! Tests of the worker protocol with a scripted clock and scripted responses.
 
 mod ends;
+mod leases;
 mod stops;
 
 use std::collections::BTreeSet;
@@ -34,13 +35,14 @@ fn protocol(seed: u64) -> WorkerProtocol {
         source: Source::LongPoll,
         runs: Runs::Handlers,
         timing: Timing::default(),
+        process: None,
     };
     WorkerProtocol::new(profile, Incarnation(1), seed)
 }
 
 fn assignment(fence: u64) -> Assignment {
     Assignment {
-        id: JobId([u8::try_from(fence % 251).unwrap(); 16]),
+        id: JobId(u128::from(fence).to_be_bytes()),
         queue: QueueName::new("mail").unwrap(),
         attempt: 1,
         fence: Fence(fence),
@@ -84,7 +86,7 @@ fn calls(orders: &[Order]) -> Vec<(Ask, Request)> {
         .iter()
         .filter_map(|order| match order {
             Order::Call { ask, request, .. } => Some((*ask, request.clone())),
-            Order::Start(_) | Order::Abandon(..) => None,
+            Order::Start(_) | Order::Prolong(..) | Order::Abandon(..) => None,
         })
         .collect()
 }
@@ -99,6 +101,7 @@ fn names(orders: &[Order]) -> Vec<&'static str> {
         .map(|order| match order {
             Order::Call { request, .. } => request.name(),
             Order::Start(_) => "start",
+            Order::Prolong(..) => "prolong",
             Order::Abandon(..) => "abandon",
         })
         .collect()
@@ -411,6 +414,7 @@ fn random_runs_preserve_invariants() {
                 match order {
                     Order::Call { ask, .. } => calls.push(ask),
                     Order::Start(job) => assert_eq!(running.insert(job.fence, ()), None),
+                    Order::Prolong(..) => {}
                     // Its handler may have ended just before.
                     Order::Abandon(fence, _) => drop(running.remove(&fence)),
                 }
