@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::job_ids;
+use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::session::Session;
 use crate::client::output::Heard;
@@ -13,6 +14,7 @@ use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
 use crate::format::number::Number;
 use crate::jobs::job::Status;
+use crate::types::JobId;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -59,7 +61,8 @@ struct PartShape {
 /// Runs `logs` until the job finishes or stdout is closed. After the first response, an outage is
 /// an error only if `--timeout` is set.
 pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
-    let mut reader = session.output(job_ids::to_see(&args.id, session)?, args.follow);
+    let id = job_ids::to_see(&args.id, session)?;
+    let mut reader = session.output(id, args.follow);
     let mut attempt = 0;
     let mut was_told = false;
     let mut unfinished = Vec::new();
@@ -81,7 +84,9 @@ pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
             Err(failure) => return Err(failure),
         };
         was_told = false;
-        if let Some(text) = remark(&heard, attempt) {
+        let is_unavailable = matches!(heard, Heard::Later | Heard::Lost { .. });
+        let outage = is_unavailable.then(|| out_of_contact(id, session)).flatten();
+        if let Some(text) = outage.or_else(|| remark(&heard, attempt)) {
             // Flush stdout first, to preserve the order.
             out.flush()?;
             narrate(&format!("raftq: {text}"));
@@ -106,6 +111,12 @@ pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
             return Ok(if args.follow { exit_of(status) } else { Exit::Ok });
         }
     }
+}
+
+/// Returns a notice if the job's output is unavailable because its attempt is detached.
+fn out_of_contact(id: JobId, session: &Session) -> Option<String> {
+    let (worker, program) = (leases::detached_from(id, session)?, session.program());
+    Some(format!("no live output while worker {worker} is out of contact; see {program} why {id}"))
 }
 
 /// Returns the notice for stderr, if any. `before` is the previous attempt, or 0.

@@ -91,7 +91,9 @@ fn warning(page: &Page, which: &str, remedy: &str) -> Vec<String> {
 
 fn row(job: &JobView) -> String {
     let worker = job.worker.as_ref().map(WorkerId::as_str).unwrap_or_default();
-    let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
-    let fate = if setup.is_some_and(|it| it.at_most_once) { "would fail" } else { "would restart" };
+    let fails = job.options.as_ref().is_some_and(|options| {
+        options.is_at_most_once() || options.interruptions.is_some_and(|max| job.interrupted >= max)
+    });
+    let fate = if fails { "would fail" } else { "would restart" };
     format!("  {}  {worker}  {fate}  {}", job.id, plain(job.preview.as_deref().unwrap_or_default()))
 }

@@ -1,14 +1,20 @@
 //! Reads leases for the subcommands that show jobs and workers.
 
+use std::time::Duration;
+
 use crate::cli::support::exit::Failure;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
+use crate::client::client::CallOptions;
 use crate::client::leases::Leases;
 use crate::format::lease::AttemptLeaseShape;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::lease::Lease;
 use crate::types::{JobId, Level, WorkerId};
 use crate::wire::message::{Reply, Request};
+
+/// Timeout for a lookup that only improves a notice.
+const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Returns whether the cluster can have leases. The session must have sent a request already.
 fn are_supported(session: &Session) -> bool {
@@ -27,6 +33,15 @@ pub(in crate::cli) fn of_job(
     }
     let reads = ReadArgs { show_index: false, ..reads };
     AttemptLeaseShape::of(job, &reads.why_in_detail(job.id, session).ok()?)
+}
+
+/// Returns the worker from which a job's attempt is detached, if that can be found out quickly.
+pub(in crate::cli) fn detached_from(job: JobId, session: &Session) -> Option<WorkerId> {
+    let read =
+        are_supported(session).then_some(Request::ListLeases { job: Some(job), worker: None })?;
+    let reply = session.client().call(read, CallOptions::timeout(LOOK_TIME)).ok()?;
+    let Reply::Leases { attempts, .. } = reply else { return None };
+    attempts.into_iter().find(|it| it.detached_ms.is_some()).map(|it| it.worker)
 }
 
 /// Returns the cluster's default lease.

@@ -183,7 +183,9 @@ fn detached_attempt_is_explained_until_its_worker_is_forgotten() {
     assert_has(&get(addr, "/").text(), &["is out of contact", ">0 of "]);
     assert_has(&get(addr, &format!("/jobs/{id}")).text(), &["Lease expires", "forget-worker"]);
     assert_has(&get(addr, "/metrics").text(), &["raftq_attempts_detached 1\n"]);
-    assert_eq!(raftq(&cluster, &format!("logs {id}")).status.code(), Some(0));
+    let logs = raftq(&cluster, &format!("logs {id}"));
+    assert_eq!(logs.status.code(), Some(0));
+    assert_has(&stderr(&logs), &["worker w is out of contact"]);
     assert_eq!(raftq(&cluster, &format!("wait {id} --timeout 1s")).status.code(), Some(6));
 
     assert_eq!(forget("w").json(), json!({"worker": "w", "attempts": 1}));

@@ -87,6 +87,7 @@ fn content(
     let body_url = frame.link(&format!("{path}/body"));
     let effective = job.effective_options();
     let effective = effective.as_deref().unwrap_or(Options::NONE);
+    let is_detached = seen.machine.leases().detachment(job.id).is_some();
     let page = html! {
         (breadcrumb(frame, "jobs", "Jobs", &short(job.id)))
         div .title {
@@ -105,7 +106,7 @@ fn content(
                     }
                 }
                 (wait_reasons::section(seen, frame, job))
-                (job_output::section(frame, job, live))
+                (job_output::section(frame, job, live, is_detached))
                 @match job.unpacked() {
                     Some(whole) => (body::section(&whole, Some(&body_url))),
                     None => p .notice { (sentence(&no_payload(seen.machine, job.id).message)) },

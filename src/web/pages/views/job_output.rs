@@ -62,7 +62,12 @@ impl LiveOutput {
     }
 }
 
-pub(super) fn section(frame: &Frame, job: &Job, live: Option<&LiveOutput>) -> Markup {
+pub(super) fn section(
+    frame: &Frame,
+    job: &Job,
+    live: Option<&LiveOutput>,
+    is_detached: bool,
+) -> Markup {
     let kept = job.kept_output().map(|kept| (kept.read(), kept.is_cut));
     let (bytes, is_cut, absence) = match (&kept, &job.ending, live) {
         (Some((Some(bytes), is_cut)), ..) => (&**bytes, *is_cut, NOT_KEPT),
@@ -77,6 +82,7 @@ pub(super) fn section(frame: &Frame, job: &Job, live: Option<&LiveOutput>) -> Ma
         (None, None, None) => (&[][..], false, "No output yet."),
         (None, None, Some(live)) => {
             let absence = match (live.is_deferred, live.is_current) {
+                _ if is_detached => "There is no live output while the worker is out of contact.",
                 (true, _) => "This worker reports its output when the job finishes.",
                 (false, true) => "No output yet.",
                 (false, false) => "The node that runs this job is not responding.",
