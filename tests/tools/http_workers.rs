@@ -19,6 +19,8 @@ pub(crate) fn tests() -> Vec<Test> {
             worker_in_node_js_gets_a_binary_payload,
             worker_in_node_js_obeys_timeouts_cancellation_and_sigterm,
             worker_in_node_js_exits_if_a_handler_ignores_its_timeout,
+            worker_in_node_js_keeps_a_leased_job_through_an_outage,
+            worker_in_node_js_stops_a_job_whose_lease_expires,
         }
         [CURL, JQ] => {
             worker_in_a_shell_does_its_jobs_though_its_first_node_is_dead,
@@ -310,4 +312,39 @@ fn worker_in_node_js_exits_if_a_handler_ignores_its_timeout() {
     let options = ["--job-timeout", "100ms", "--kill-after", "100ms"];
     assert_fails(&cluster, "new Promise(() => {})", &options, "timed out after 100 ms");
     assert_eq!(until("the worker exits", || worker.0.try_wait().unwrap()).code(), Some(1));
+}
+
+fn worker_in_node_js_keeps_a_leased_job_through_an_outage() {
+    let (mut cluster, worker) = NODE.start_scripted();
+    let id = submit_one(&cluster, "gate('end', signal)", &["--lease", "5m", "--at-most-once"]);
+    until("the job starts", || cluster.dir().join("end.started").exists().then_some(()));
+    let signal = |name: &str| {
+        let pid = worker.0.id().to_string();
+        assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
+    };
+    signal("-STOP");
+    until("the worker is lost", || cluster.ok(&["workers"]).contains("lost").then_some(()));
+    cluster.kill(1);
+    signal("-CONT");
+    cluster.spawn(1);
+    until("the worker registers with the attempt", || {
+        let requests = fs::read_to_string(cluster.dir().join("requests")).unwrap();
+        requests.lines().any(|it| it.contains(":register") && it.contains(&id)).then_some(())
+    });
+    fs::write(cluster.dir().join("end"), "").unwrap();
+    let job = finished(&cluster, &id);
+    assert!(job["status"] == "completed" && job["attempt"] == 1, "{job}");
+    assert_completes(&cluster, "'next'", "next");
+}
+
+fn worker_in_node_js_stops_a_job_whose_lease_expires() {
+    let (mut cluster, _worker) = NODE.start_scripted();
+    let payload = "gate('never', signal).finally(() => fs.writeFileSync('stopped', ''))";
+    let id = submit_one(&cluster, payload, &["--lease", "8s", "--at-most-once"]);
+    until("the job starts", || cluster.dir().join("never.started").exists().then_some(()));
+    cluster.kill(1);
+    until("the job stops", || cluster.dir().join("stopped").exists().then_some(()));
+    cluster.spawn(1);
+    let job = finished(&cluster, &id);
+    assert!(job["error"].to_string().contains("outcome unknown"), "{job}");
 }
