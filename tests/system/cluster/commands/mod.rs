@@ -360,6 +360,7 @@ fn interruptions_are_counted_reported_and_limited() {
     assert!(why.contains("interrupted 2 times") && why.contains("before it can finish"), "{why}");
     let [endless, once, never] = ids.map(|id| cluster.json(&["get", &id]));
     assert_eq!(endless["attempt"], 1);
-    assert_eq!(once["error"], "interrupted 2 times, but only 1 interruption is allowed");
-    assert_eq!(never["error"], "interrupted once, but no interruption is allowed");
+    let error = |it| format!("interrupted {it} interruption is allowed: its worker was stopped");
+    assert_eq!(once["error"], error("2 times, but only 1"));
+    assert_eq!(never["error"], error("once, but no"));
 }
