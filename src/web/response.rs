@@ -71,6 +71,9 @@ pub(super) struct RefusalShape<'a> {
     /// The position of the first invalid job in a list, from 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     item: Option<u32>,
+    /// The worker's current incarnation, if the request named an obsolete one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incarnation: Option<Number>,
 }
 
 #[must_use]
@@ -107,6 +110,7 @@ pub fn refused_with(status: StatusCode, refusal: &Refusal) -> Response {
         unknown: *unknown,
         retry_after_ms: retry_after_ms.map(Number),
         item: *item,
+        incarnation: refusal.incarnation.map(|current| Number(current.0)),
     };
     let mut answer = json(status, &shape);
     if let Some(ms) = retry_after_ms {

@@ -68,6 +68,10 @@ pub(super) struct RegisterBody {
     /// The incarnation whose jobs this process stopped after it lost contact with the cluster.
     #[serde(default)]
     gave_up: Option<Number>,
+    /// The incarnation to register; by default the node chooses a new one. Set it together with
+    /// `process`, so that a delayed request cannot replace a later registration.
+    #[serde(default)]
+    incarnation: Option<Number>,
     /// Declares that the worker obeys long leases. A secret of 32 random hexadecimal digits, which
     /// is the same in every registration of this process.
     #[serde(default)]
@@ -114,7 +118,7 @@ pub(super) struct Registered {
 pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Registered>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let RegisterBody { queues, slots, tags, gave_up, process, kept } = body;
+    let RegisterBody { queues, slots, tags, gave_up, incarnation: chosen, process, kept } = body;
     let process = process_of(process.as_deref(), &kept)?;
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return Err(Refusal::invalid(format!(
@@ -138,7 +142,8 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
     if let Some(fault) = tags.fault() {
         return Err(Refusal::invalid(fault));
     }
-    let mut incarnation = Incarnation::first(clock::wall(), fastrand::u64(..));
+    let drawn = || Incarnation::first(clock::wall(), fastrand::u64(..));
+    let mut incarnation = chosen.map_or_else(drawn, |number| Incarnation(number.0));
     for _ in 0..DRAWS_MAX {
         let registration = Registration {
             worker: worker.clone(),
@@ -158,7 +163,7 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
             Ok(_) => return Err(misplaced()),
             // The previous incarnation number came from a clock that was ahead. The rejection
             // contains the number to exceed.
-            Err(refusal) if refusal.incarnation.is_some() => {
+            Err(refusal) if chosen.is_none() && refusal.incarnation.is_some() => {
                 incarnation = incarnation.next(refusal.incarnation, fastrand::u64(..));
                 continue;
             }
