@@ -29,6 +29,11 @@ const HEARTBEAT_RETRY: Duration = Duration::from_millis(150);
 /// becomes free when the leader declares the old registration lost.
 const TAKEOVER_TIME: Duration = Duration::from_secs(15);
 
+/// A worker without long leases repeats its registration after this many busy heartbeats, and then
+/// once in `DECLARE_EVERY`.
+const DECLARE_AFTER: u32 = 3;
+const DECLARE_EVERY: u32 = 10;
+
 impl WorkerProtocol {
     /// Returns when the lease expires, or `None` without a lease.
     pub(crate) fn lease(&self) -> Option<Moment> {
@@ -65,14 +70,7 @@ impl WorkerProtocol {
             return;
         }
         let ask = Ask::Register { incarnation: self.incarnation, sent: now };
-        let registration = Registration {
-            worker: self.profile.worker.clone(),
-            incarnation: self.incarnation,
-            slots: self.profile.slots,
-            serves: self.profile.serves.clone(),
-            tags: self.profile.tags.clone(),
-            gave_up: self.gave_up,
-        };
+        let registration = self.registration();
         let request = match self.profile.process {
             Some(secret) => {
                 Request::RegisterProcess(registration, Process { secret, kept: self.kept() })
@@ -80,6 +78,32 @@ impl WorkerProtocol {
             None => Request::RegisterWorker(registration),
         };
         self.call(ask, request, CALL_TIME);
+    }
+
+    fn registration(&self) -> Registration {
+        Registration {
+            worker: self.profile.worker.clone(),
+            incarnation: self.incarnation,
+            slots: self.profile.slots,
+            serves: self.profile.serves.clone(),
+            tags: self.profile.tags.clone(),
+            gave_up: self.gave_up,
+        }
+    }
+
+    /// Repeats the registration while jobs run on a cluster without long leases, because the
+    /// cluster's level may have risen. An idle worker adds no log entries.
+    fn declare_process(&mut self) {
+        let is_busy = !self.supports_leases && !self.running.is_empty() && !self.refuses_jobs();
+        let count = &mut self.session.busy_heartbeats;
+        *count = if is_busy { count.wrapping_add(1) } else { 0 };
+        if let Some(secret) =
+            self.profile.process.filter(|_| *count % DECLARE_EVERY == DECLARE_AFTER)
+        {
+            let request =
+                Request::RegisterProcess(self.registration(), Process { secret, kept: Vec::new() });
+            self.call(Ask::DeclareProcess { incarnation: self.incarnation }, request, CALL_TIME);
+        }
     }
 
     pub(super) fn registered(&mut self, sent: Moment, answer: Result<Reply, Error>, now: Moment) {
@@ -208,6 +232,7 @@ impl WorkerProtocol {
             self.withdraw(fence, Abandoned::by(status), now);
         }
         leases.into_iter().for_each(|lease| self.prolong(lease));
+        self.declare_process();
     }
 
     /// Applies an operator's setting for whether this worker accepts jobs.

@@ -100,6 +100,7 @@ pub(crate) struct Profile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
     Register { incarnation: Incarnation, sent: Moment },
+    DeclareProcess { incarnation: Incarnation },
     Heartbeat { incarnation: Incarnation, sent: Moment, draining: bool },
     Reserve { incarnation: Incarnation },
     Report,
@@ -210,6 +211,8 @@ struct Session {
     acknowledged: Option<Moment>,
     heartbeat_due: Moment,
     heartbeats_in_flight: u32,
+    /// Counts the heartbeats in a row that were acknowledged while jobs ran without long leases.
+    busy_heartbeats: u32,
     /// The `draining` flag of the last heartbeat sent.
     said_draining: bool,
     /// The `draining` flag of the last heartbeat acknowledged.
@@ -401,11 +404,15 @@ impl WorkerProtocol {
         match ask {
             Ask::Register { incarnation, .. }
             | Ask::Heartbeat { incarnation, .. }
+            | Ask::DeclareProcess { incarnation }
             | Ask::Reserve { incarnation }
             | Ask::GiveBack { incarnation, .. }
                 if incarnation != self.incarnation => {}
             Ask::Register { sent, .. } => self.registered(sent, answer, now),
             Ask::Heartbeat { sent, draining, .. } => self.acknowledged(sent, draining, answer, now),
+            Ask::DeclareProcess { .. } => {
+                self.supports_leases |= matches!(answer, Ok(Reply::ProcessRegistered { .. }));
+            }
             Ask::Reserve { .. } => self.reserved(answer, now),
             Ask::GiveBack { count, .. } => self.took_back(count, answer, now),
             Ask::Report => self.updated(answer, now),

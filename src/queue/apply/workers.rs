@@ -51,7 +51,7 @@ impl Machine {
         events: &mut Vec<Event>,
     ) -> Outcome {
         let outcome = self.register(new, Some(claim), events);
-        // An earlier copy of the registration may have been applied without its claim.
+        // Another process may have registered this incarnation.
         let has_claim = self.leases.process_of(&new.worker) == Some(claim.id);
         match self.registry.get(&new.worker) {
             Some(worker) if outcome == RegisterOutcome::Registered && has_claim => {
@@ -88,7 +88,13 @@ impl Machine {
         };
         if former.incarnation == new.incarnation {
             return match former.state {
-                WorkerState::Live => RegisterOutcome::Registered,
+                WorkerState::Live => {
+                    // The worker may have registered before the cluster supported leases.
+                    if let Some(claim) = claim.filter(|_| !self.supports_leases(&new.worker)) {
+                        self.leases.set_process(&new.worker, Some(claim.id));
+                    }
+                    RegisterOutcome::Registered
+                }
                 // A departed incarnation has stopped its commands. A delayed registration must not
                 // revive that incarnation.
                 WorkerState::Lost | WorkerState::Left => RegisterOutcome::Superseded,

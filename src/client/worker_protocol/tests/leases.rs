@@ -101,6 +101,35 @@ fn expired_attempt_stays_lost_when_contact_returns() {
 }
 
 #[test]
+fn busy_worker_learns_that_the_level_has_risen() {
+    let mut protocol = protocol(1);
+    protocol.profile.process = Some(ProcessSecret([1; 16]));
+    let (ask, _) = registration(&protocol.step(at(0))).unwrap();
+    protocol.heard(ask, Ok(Reply::Registered), at(0));
+    let incarnation = protocol.incarnation;
+    let mut repeats = Vec::new();
+    for second in 1..=60 {
+        let now = at(second * 1000);
+        if second == 21 {
+            protocol.receive(assignment(7));
+        }
+        let (ask, _) = find(&protocol.step(now), "HEARTBEAT").unwrap();
+        protocol.heard(ask, Ok(ack()), now);
+        if let Some((ask, _)) = registration(&protocol.step(now)) {
+            repeats.push(second);
+            protocol.heard(
+                ask,
+                if second < 30 { Ok(Reply::Registered) } else { adopted(&[]) },
+                now,
+            );
+        }
+    }
+    assert_eq!(repeats, [23, 33]);
+    assert!(protocol.supports_leases && protocol.incarnation == incarnation);
+    assert_eq!(protocol.running.len(), 1);
+}
+
+#[test]
 fn lease_grows_and_never_shrinks() {
     let mut protocol = running(Runs::Handlers, vec![assignment(7)]);
     for lease_ms in [LEASE_MS, 4000] {

@@ -156,6 +156,17 @@ fn released_worker_gets_no_long_lease() {
 }
 
 #[test]
+fn repeated_registration_declares_the_process_in_place() {
+    let mut rig = Rig::running(None, [leased()]);
+    let (job, fence) = rig.attempt(1);
+    assert_eq!(rig.register(1, Some(1), &[]), Outcome::ProcessRegistered(vec![]));
+    assert!(matches!(rig.register(1, Some(2), &[]), Outcome::Registered(_)));
+    rig.apply(Command::GrowLeases(vec![(job, fence, MINUTE_MS)]));
+    rig.lose();
+    assert_eq!(rig.state(1), (Status::Running, 1));
+}
+
+#[test]
 fn lease_never_shrinks_and_does_not_grow_once_detached() {
     let mut rig = Rig::running(Some(1), [Options::default()]);
     let (job, fence) = rig.attempt(1);
