@@ -176,7 +176,7 @@ impl World {
                 self.actors.trouble_a_worker(now, &mut rng, &mut self.checks);
             }
             What::Disconnect { seed, for_ms } => {
-                self.actors.disconnect_a_worker(now + for_ms, &mut Rng::with_seed(seed));
+                self.actors.disconnect_a_worker(now, for_ms, &mut Rng::with_seed(seed));
             }
             What::Guard { seed } => self.actors.trouble_a_guard(now, &mut Rng::with_seed(seed)),
             What::Stop { who, signals_all } => {

@@ -326,7 +326,7 @@ const PROGRAM_EVERY_MS_MAX: u64 = 10_000;
 const ASLEEP_EVERY_MS_MAX: u64 = 20_000;
 
 /// Maximum interval between `Disconnect` faults.
-const DISCONNECT_EVERY_MS_MAX: u64 = 10_000;
+const DISCONNECT_EVERY_MS_MAX: u64 = 8000;
 
 /// Generates a world's faults. `rounds` holds the length of each fault phase in ms. `Asleep` faults
 /// use the separate generator `sleep`.
@@ -415,7 +415,10 @@ pub(super) fn with_disconnects(
 ) -> Vec<Fault> {
     faults.extend(recurring(rounds, DISCONNECT_EVERY_MS_MAX, rng, |rng| {
         let max = rng.choice([4000, 8000, 20_000, 45_000]).unwrap_or(4000);
-        let what = What::Disconnect { seed: rng.u64(..), for_ms: rng.u64(1000..max) };
+        let what = match rng.u32(0..4) {
+            0 => What::Worker { seed: rng.u64(..) },
+            _ => What::Disconnect { seed: rng.u64(..), for_ms: rng.u64(2000..max) },
+        };
         (what, rng.u64(0..DISCONNECT_EVERY_MS_MAX))
     }));
     numbered(faults)

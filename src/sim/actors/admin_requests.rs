@@ -33,7 +33,7 @@ pub(in crate::sim) fn draw(now: u64, may_hang: bool, rng: &mut Rng) -> Option<Re
         let worker = worker::name(rng.u64(0..WORKERS_MAX));
         return Some(Request::ChangeWorker { worker, intake });
     }
-    if rng.u32(0..200) == 0 {
+    if rng.u32(0..100) == 0 {
         return Some(leases::change_default(rng));
     }
     (rng.u32(0..40) == 0).then(|| {

@@ -216,7 +216,8 @@ impl Guard {
         if self.rng.u32(0..UNFIT_ONE_IN) == 0 {
             return self.events.push(Event::Unfit { fence, why: "no process is left".into() });
         }
-        let ends = now + self.habits.takes(start.lease_ms.is_some(), now, &mut self.rng);
+        let others = self.commands.values().map(|it| it.ends.saturating_sub(now));
+        let ends = now + self.habits.takes(start.lease_ms.is_some(), others, &mut self.rng);
         let lingers = self.rng.u32(0..LINGERS_ONE_IN) == 0;
         let command = Command {
             job,

@@ -16,8 +16,11 @@ const LONG_ONE_IN: u32 = 20;
 const LONG_MS: Range<u64> = 31_000..70_000;
 
 /// There, one in this many attempts that start with a long lease runs for about that lease.
-const LEASED_ONE_IN: u32 = 3;
+const LEASED_ONE_IN: u32 = 2;
 const LEASED_MS: Range<u64> = 2000..25_000;
+
+/// Maximum number of long attempts per worker, so that other jobs get slots too.
+const LONG_ATTEMPTS_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct JobBehaviour {
@@ -30,8 +33,6 @@ pub(in crate::sim) struct JobBehaviour {
     /// Probability, per thousand attempts, that the worker is asked to stop.
     pub(super) leave_permille: u32,
     pub(super) allows_long_attempts: bool,
-    /// The end of the last long attempt. Only one runs at a time, so that other jobs get slots.
-    long_until: u64,
 }
 
 impl JobBehaviour {
@@ -42,23 +43,28 @@ impl JobBehaviour {
             late_percent: rng.u32(0..25),
             leave_permille: rng.u32(0..15),
             allows_long_attempts: false,
-            long_until: 0,
         }
     }
 
-    /// Picks an attempt's duration in ms.
-    pub(in crate::sim) fn takes(&mut self, is_leased: bool, now: u64, rng: &mut Rng) -> u64 {
-        let may_be_long = self.allows_long_attempts && self.long_until <= now;
-        let long_ms = if may_be_long && rng.u32(0..LONG_ONE_IN) == 0 {
-            rng.u64(LONG_MS)
-        } else if may_be_long && is_leased && rng.u32(0..LEASED_ONE_IN) == 0 {
-            rng.u64(LEASED_MS)
-        } else {
-            let factor = if rng.u32(0..SLOW_ONE_IN) == 0 { 8 } else { 1 };
-            return rng.u64(1..=self.attempt_ms_max * factor);
-        };
-        self.long_until = now + long_ms;
-        long_ms
+    /// Picks an attempt's duration in ms. `others` has the remaining times of the worker's other
+    /// attempts.
+    pub(in crate::sim) fn takes(
+        self,
+        is_leased: bool,
+        others: impl Iterator<Item = u64>,
+        rng: &mut Rng,
+    ) -> u64 {
+        let long = others.filter(|remaining_ms| *remaining_ms >= LEASED_MS.start);
+        if self.allows_long_attempts && long.count() < LONG_ATTEMPTS_MAX {
+            if is_leased && rng.u32(0..LEASED_ONE_IN) == 0 {
+                return rng.u64(LEASED_MS);
+            }
+            if rng.u32(0..LONG_ONE_IN) == 0 {
+                return rng.u64(LONG_MS);
+            }
+        }
+        let factor = if rng.u32(0..SLOW_ONE_IN) == 0 { 8 } else { 1 };
+        rng.u64(1..=self.attempt_ms_max * factor)
     }
 
     /// Generates a unique result for an attempt. Its output is one complete line.

@@ -245,14 +245,14 @@ impl Actors {
     /// Kills or pauses a random worker. The pause may outlast its lease. Some hosts are replaced.
     pub fn trouble_a_worker(&mut self, now: u64, rng: &mut Rng, checks: &mut Checks) {
         let (recorder, holders) = checks.outside();
-        let Some(worker) = rng.choice(self.workers.iter_mut()) else { return };
+        let Some(worker) = self.victim(now, rng) else { return };
         if worker.sleeps(now) {
             return;
         }
         let until = now + rng.u64(0..6000);
         if rng.bool() {
             worker.die(now, until, recorder, holders);
-            if rng.u32(0..3) == 0 {
+            if rng.bool() {
                 worker.replace_host(now);
             }
         } else {
@@ -261,10 +261,18 @@ impl Actors {
     }
 
     /// Disconnects a random worker from all nodes.
-    pub(super) fn disconnect_a_worker(&mut self, until: u64, rng: &mut Rng) {
-        if let Some(worker) = rng.choice(self.workers.iter_mut()) {
-            worker.disconnect(until);
+    pub(super) fn disconnect_a_worker(&mut self, now: u64, for_ms: u64, rng: &mut Rng) {
+        if let Some(worker) = self.victim(now, rng) {
+            worker.disconnect(now + for_ms);
         }
+    }
+
+    /// Picks a worker for a fault. Few attempts have long leases, so their workers are preferred.
+    fn victim(&mut self, now: u64, rng: &mut Rng) -> Option<&mut Worker> {
+        let has_lease = |worker: &Worker| worker.has_leased_attempt(now);
+        let needs_lease = rng.u32(0..4) > 0 && self.workers.iter().any(has_lease);
+        let workers = self.workers.iter_mut().filter(|worker| !needs_lease || has_lease(worker));
+        rng.choice(workers.collect::<Vec<_>>())
     }
 
     pub(super) fn reconnect_workers(&mut self) {
@@ -274,7 +282,7 @@ impl Actors {
     /// Kills or freezes a random guard. Some freezes are brief, and some outlast the lease. The
     /// longest freezes end when the worker kills the guard.
     pub fn trouble_a_guard(&mut self, now: u64, rng: &mut Rng) {
-        if let Some(worker) = rng.choice(self.workers.iter_mut()) {
+        if let Some(worker) = self.victim(now, rng) {
             worker.trouble_guard((rng.u32(0..3) > 0).then(|| now + rng.u64(0..14_000)));
         }
     }

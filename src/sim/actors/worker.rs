@@ -250,6 +250,11 @@ impl Worker {
         }
     }
 
+    /// Returns whether the worker is in contact, and has an attempt with a long lease.
+    pub(super) fn has_leased_attempt(&self, now: u64) -> bool {
+        self.leases.has_protected() && self.disconnected_until <= now
+    }
+
     /// Drops all of the worker's requests and responses until the given time.
     pub(super) fn disconnect(&mut self, until: u64) {
         self.disconnected_until = until;

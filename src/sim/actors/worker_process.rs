@@ -153,7 +153,8 @@ impl Process {
                         if lingering.values().any(|(other, _)| *other == job.id) {
                             return Err(format!("starts job {} beside its own handler", job.id));
                         }
-                        let takes = habits.takes(job.details().lease_ms.is_some(), now, rng);
+                        let others = handlers.values().map(|(_, ends)| ends.saturating_sub(now));
+                        let takes = habits.takes(job.details().lease_ms.is_some(), others, rng);
                         let ends = if hangs(job.id) { u64::MAX } else { now + takes };
                         handlers.insert(job.fence, (job.id, ends));
                     }

@@ -44,6 +44,10 @@ impl WorkerLeases {
         self.leases.get(&fence).copied().unwrap_or(LEASE_MS_MIN)
     }
 
+    pub(in crate::sim) fn has_protected(&self) -> bool {
+        !self.protected.is_empty()
+    }
+
     pub(in crate::sim) fn acknowledged(&mut self, sent: u64) {
         self.acknowledged = self.acknowledged.max(sent);
     }
