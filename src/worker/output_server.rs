@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::RemoteHandle;
 
 use crate::client::call::known_nodes::Addr;
-use crate::client::client::{CallOptions, Client};
+use crate::client::client::{CallOptions, Client, misplaced};
 use crate::client::clock;
 use crate::client::error::Error;
 use crate::tasks;
@@ -67,7 +67,7 @@ async fn run(client: Client, worker: WorkerId, live: Live) -> Infallible {
         let reader = Arc::new(Reader { answers, worker, live });
         // A deposed or frozen leader would hold the poll until it times out.
         futures::select_biased! {
-            never = poll(&client, &reader).fuse() => return never,
+            never = keep_polling(&client, &reader).fuse() => return never,
             () = new_leader(&client, leader).fuse() => {}
         }
     }
@@ -79,22 +79,15 @@ async fn new_leader(client: &Client, old: Option<Addr>) {
     }
 }
 
-async fn poll(client: &Client, reader: &Arc<Reader>) -> Infallible {
+async fn keep_polling(client: &Client, reader: &Arc<Reader>) -> Infallible {
     let mut pause = PAUSE_MIN;
     loop {
-        let (worker, wait_ms) = (reader.worker.clone(), WAIT_MS_MAX);
-        let request = Request::ServeOutput { worker, answer: None, wait_ms };
-        let options = CallOptions::timeout(Duration::from_millis(wait_ms) + CALL_TIME);
-        match client.call(request, options).await {
-            Ok(Reply::OutputWanted(wanted)) if !wanted.reads.is_empty() => {
-                pause = PAUSE_MIN;
-                let room = READS_MAX.saturating_sub(Arc::strong_count(reader) - 1);
-                for read in wanted.reads.into_iter().take(room) {
-                    tasks::spawn(Arc::clone(reader).answer(read));
-                }
-            }
+        // The poll is a separate task, because it may still receive reads after a leader change
+        // has cancelled this loop.
+        match tasks::spawn(poll(client.clone(), Arc::clone(reader))).await {
             // The pause keeps two processes with one name from ending each other's polls in a loop.
-            Ok(_) => tasks::sleep(PAUSE_MIN).await,
+            Ok(0) => tasks::sleep(PAUSE_MIN).await,
+            Ok(_) => pause = PAUSE_MIN,
             Err(error) => {
                 log::debug!("cannot serve live output: {error}");
                 tasks::sleep(if is_unsupported(&error) { UPGRADE_PAUSE } else { pause }).await;
@@ -102,6 +95,21 @@ async fn poll(client: &Client, reader: &Arc<Reader>) -> Infallible {
             }
         }
     }
+}
+
+/// Waits for reads, and starts answering them. Returns their number.
+async fn poll(client: Client, reader: Arc<Reader>) -> Result<usize, Error> {
+    let (worker, wait_ms) = (reader.worker.clone(), WAIT_MS_MAX);
+    let request = Request::ServeOutput { worker, answer: None, wait_ms };
+    let options = CallOptions::timeout(Duration::from_millis(wait_ms) + CALL_TIME);
+    let Reply::OutputWanted(wanted) = client.call(request, options).await? else {
+        return Err(misplaced());
+    };
+    let (count, room) = (wanted.reads.len(), READS_MAX.saturating_sub(Arc::strong_count(&reader)));
+    for read in wanted.reads.into_iter().take(room) {
+        tasks::spawn(Arc::clone(&reader).answer(read));
+    }
+    Ok(count)
 }
 
 fn is_unsupported(error: &Error) -> bool {
