@@ -22,8 +22,6 @@ mod certificates;
 mod cli;
 mod client;
 mod cluster;
-#[path = "job_workers/commands.rs"]
-mod commands;
 mod job_workers;
 mod limits;
 mod net;

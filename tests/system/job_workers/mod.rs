@@ -1,5 +1,6 @@
 //! Workers and their guard process.
 
+mod commands;
 mod deaths;
 mod guard;
 mod guard_fixture;
