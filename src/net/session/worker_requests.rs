@@ -31,9 +31,14 @@ struct Caller {
 impl Caller {
     /// Returns whether the caller may act as `worker`.
     fn owns(self, machine: &Machine, worker: &WorkerId) -> bool {
+        self.acts_for(machine, machine.worker(worker).and_then(|it| it.owner))
+    }
+
+    /// Returns whether the caller is this token, or an admin.
+    fn acts_for(self, machine: &Machine, owner: Option<TokenId>) -> bool {
         let token = self.credential.and_then(|id| machine.keys().get(&id));
-        let is_owner = || machine.worker(worker).is_some_and(|it| it.owner == self.credential);
-        self.is_admin || token.is_some_and(|token| token.new.role == Role::Admin || is_owner())
+        let is_owner = owner == self.credential;
+        self.is_admin || token.is_some_and(|token| token.new.role == Role::Admin || is_owner)
     }
 }
 
@@ -111,7 +116,11 @@ async fn check_attempt(ctx: &Ctx, caller: Caller, attempt: Attempt) -> Result<()
         let job = machine.job(attempt.job);
         let job = job.filter(|job| job.status == Status::Running && job.kind == Kind::Command);
         let worker = job.and_then(|job| job.worker_under(attempt.fence));
-        worker.is_some_and(|worker| caller.owns(machine, worker))
+        worker.is_some_and(|worker| match machine.leases().detachment(attempt.job) {
+            // Another token may have registered the worker's name since.
+            Some(detachment) => caller.acts_for(machine, detachment.owner),
+            None => caller.owns(machine, worker),
+        })
     });
     if is_own.await? {
         return Ok(());

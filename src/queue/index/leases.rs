@@ -134,7 +134,7 @@ impl Leases {
     }
 
     /// Iterates over the jobs that are detached from one process of a worker, or from any.
-    pub(in crate::queue) fn detached_from(
+    pub(crate) fn detached_from(
         &self,
         worker: &WorkerId,
         process: Option<ProcessId>,

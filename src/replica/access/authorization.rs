@@ -58,6 +58,11 @@ fn retry(text: &str) -> Refusal {
     Refusal { retry_after_ms: Some(RETRY_AFTER_MS), ..Refusal::unavailable(text) }
 }
 
+fn name_taken(worker: &WorkerId) -> Refusal {
+    let text = format!("worker {worker} registered with another token: choose another name");
+    Refusal::new(Code::PermissionDenied, text)
+}
+
 /// Returns a new job's references to other jobs. Each reference comes with the error to report if
 /// the other job is missing.
 fn references(job: &NewJob) -> impl Iterator<Item = (JobId, Untied)> {
@@ -285,7 +290,11 @@ impl<W> Replica<W> {
             Request::RegisterWorker(ref new) | Request::RegisterProcess(ref new, _) => {
                 let known = self.machine.worker(&new.worker);
                 let is_free = known.is_none_or(|it| it.state != WorkerState::Live);
-                if is_free {
+                // While a name has detached attempts, it stays with the tokens that may run them.
+                let mut detached = self.machine.leases().detached_from(&new.worker, None);
+                if detached.next().is_some_and(|job| !self.may_run(owner, job)) {
+                    Err(name_taken(&new.worker))
+                } else if is_free {
                     Ok(request)
                 } else {
                     self.check_worker(owner, &new.worker).map(|()| request)
@@ -343,8 +352,15 @@ impl<W> Replica<W> {
         if self.machine.worker(worker).is_none() || self.owns(owner, worker) {
             return Ok(());
         }
-        let text = format!("worker {worker} registered with another token: choose another name");
-        Err(Refusal::new(Code::PermissionDenied, text))
+        Err(name_taken(worker))
+    }
+
+    /// Returns whether the owner's token allows a job's queue and kind.
+    fn may_run(&self, owner: Owner, job: JobId) -> bool {
+        let Owner::Token(id) = owner else { return true };
+        self.machine.keys().get(&id).is_some_and(|token| {
+            !self.is_hidden(token, job) && !self.machine.is_command_denied_to(token, job)
+        })
     }
 
     /// Clears a report's fence if the attempt belongs to another owner. The report is then rejected
@@ -369,14 +385,13 @@ impl<W> Replica<W> {
             (Owner::Token(id), Some(detachment)) => detachment.owner == Some(id),
             _ => worker.is_some_and(|worker| self.owns(owner, worker)),
         };
-        if is_own {
-            return Ok(fence);
+        match (self.may_run(owner, job), is_own) {
+            (true, true) => Ok(fence),
+            // After a token change, the result of a long job must not be dropped as stale.
+            (true, false) if lease.is_some() && matches!(owner, Owner::Token(_)) => {
+                Err(retry("another token received this attempt: register again to adopt it"))
+            }
+            _ => Ok(Fence(0)),
         }
-        // After a token change, the result of a long job must not be dropped as stale.
-        let token = if let Owner::Token(id) = owner { self.machine.keys().get(&id) } else { None };
-        if lease.is_some() && token.is_some_and(|token| !self.is_hidden(token, job)) {
-            return Err(retry("another token received this attempt: register again to adopt it"));
-        }
-        Ok(Fence(0))
     }
 }

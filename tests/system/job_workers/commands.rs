@@ -203,8 +203,8 @@ fn another_token_cannot_act_for_a_worker() {
     let cluster = cluster("commands other token", 1);
     let (own, other) = (worker_token(&cluster, "own"), worker_token(&cluster, "other"));
     let args = ["worker", "--commands", "--name", "w"];
-    let _worker = Process::start(&cluster, "w.log", &args, &[("RAFTQ_TOKEN", &own)]);
-    let job = submit(&cluster, &[], "echo secret; sleep 60");
+    let process = Process::start(&cluster, "w.log", &args, &[("RAFTQ_TOKEN", &own)]);
+    let job = submit(&cluster, &["--lease", "5m"], "echo secret; sleep 60");
     wait_for_output(&cluster, &job, "secret\n");
     let fence = Fence(cluster.json(&["get", &job])["fence"].as_u64().unwrap());
     let id = job.parse().unwrap();
@@ -229,6 +229,18 @@ fn another_token_cannot_act_for_a_worker() {
         assert_eq!(logs.exit_code(), Some(exit_code));
         assert_eq!(logs.text().contains("secret"), exit_code == 0);
     }
+
+    // Taking the name of a lost worker gives no access to its detached attempt.
+    drop(process);
+    let has_state = |state: &str| workers(&cluster).pop().filter(|it| it["state"] == state);
+    until("the worker is lost", || has_state("lost"));
+    let weak = add_token(&cluster, "weak", &["--role", "worker", "--queue", "mail"]);
+    let exec = ["worker", "--name", "w", "--queue", "mail", "--exec", "true"];
+    let mut denied = Process::start(&cluster, "x.log", &exec, &[("RAFTQ_TOKEN", &weak)]);
+    assert_eq!(denied.exit_code(), Some(7));
+    let _rival = Process::start(&cluster, "r.log", &args, &[("RAFTQ_TOKEN", &other)]);
+    until("the name is taken", || has_state("live"));
+    assert_eq!(code(&other, enclose(Request::GetJob { id })), Some(Code::StaleFence));
 }
 
 #[test]
@@ -299,7 +311,7 @@ fn drained_worker_exits_and_takes_jobs_after_its_restart() {
     for _ in 0..2 {
         let mut worker = Process::start(&cluster, "w.log", &args, &[]);
         let gate = Gate::new(&cluster, &format!("gate-{}", worker.child.id()));
-        let job = submit(&cluster, &[], &format!("echo started; {}", gate.shell()));
+        let job = submit(&cluster, &["--lease", "5m"], &format!("echo started; {}", gate.shell()));
         wait_for_output(&cluster, &job, "started\n");
         let mut drain = Process::start(&cluster, "d.log", &["worker", "drain", "w", "--wait"], &[]);
         drain.wait_for("(1 running)");
