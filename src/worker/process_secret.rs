@@ -12,12 +12,11 @@ use std::path::Path;
 use crate::jobs::lease::ProcessSecret;
 use crate::worker::orphans::kill_survivors;
 
-/// The file holds the secret, and then its own inode number. A copy of the directory has another
-/// number, and so cannot vouch for commands that still run on the original host. The file is not
-/// synced, because losing it only delays jobs.
+/// The file holds the secret, and then its [`origin`]. It is not synced, because losing it only
+/// delays jobs.
 const NAME: &str = "process";
 
-const FILE_BYTES: u64 = 24;
+const FILE_BYTES_MAX: u64 = 128;
 
 /// Returns this process's secret, or `None` if the system has no random source. Call this before
 /// the first guard starts, which replaces the record of the previous guard.
@@ -46,19 +45,27 @@ pub(super) fn forget(notes: &Path) {
     }
 }
 
+/// Returns a file's inode number and the kernel's boot id. A directory that was copied, or moved to
+/// another host, cannot vouch for commands that may still run where it came from. A reboot looks
+/// the same.
+fn origin(file: &File) -> io::Result<Vec<u8>> {
+    let boot_id = fs::read("/proc/sys/kernel/random/boot_id")?;
+    Ok([&file.metadata()?.ino().to_le_bytes()[..], &boot_id].concat())
+}
+
 fn read(notes: &Path) -> Option<ProcessSecret> {
     let (file, mut bytes) = (File::open(notes.join(NAME)).ok()?, Vec::new());
-    let inode = file.metadata().ok()?.ino();
-    file.take(FILE_BYTES + 1).read_to_end(&mut bytes).ok()?;
+    let origin = origin(&file).ok()?;
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let (secret, rest) = bytes.split_first_chunk()?;
-    (rest == inode.to_le_bytes()).then_some(ProcessSecret(*secret))
+    (rest == origin).then_some(ProcessSecret(*secret))
 }
 
 fn write(notes: &Path, secret: ProcessSecret) -> io::Result<()> {
     let path = notes.join(NAME);
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let inode = file.metadata()?.ino();
-    file.write_all(&[&secret.0[..], &inode.to_le_bytes()].concat())
+    let origin = origin(&file)?;
+    file.write_all(&[&secret.0[..], &origin].concat())
 }
 
 #[cfg(test)]
@@ -79,8 +86,13 @@ mod tests {
             fs::copy(dir.join(name), copy.join(name)).unwrap();
         }
         assert_ne!(obtain(Some(&copy)), Some(first), "the original may still be running");
+        let mut bytes = fs::read(dir.join(NAME)).unwrap();
+        bytes[24] ^= 1;
+        fs::write(dir.join(NAME), bytes).unwrap();
+        let second = obtain(Some(&dir)).unwrap();
+        assert_ne!(second, first, "the directory comes from another host");
         fs::write(dir.join(NOTE), "").unwrap();
-        assert_ne!(obtain(Some(&dir)), Some(first), "the previous guard is unknown");
+        assert_ne!(obtain(Some(&dir)), Some(second), "the previous guard is unknown");
         assert_ne!(obtain(None), obtain(None));
         fs::remove_dir_all(dir).unwrap();
     }
