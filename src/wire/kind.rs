@@ -333,7 +333,7 @@ mod tests {
             ];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }
-        assert!(!is_request(0x2e) && !is_request(0x7f) && !is_peer(0x4a) && !is_bulk(0x56));
+        assert!(!is_request(0x0f) && !is_request(0x7f) && !is_peer(0x4a) && !is_bulk(0x56));
     }
 
     #[test]

@@ -155,7 +155,7 @@ fn cancel_keeps_output() {
     let cluster = Cluster::start("lease cancel", 1, &["--slots", "1"]);
     let script = "trap 'echo cleaned up; exit 3' TERM; echo step 1; echo > began; \
                   while :; do sleep 0.1; done";
-    let id = submit(&cluster, &[], script);
+    let id = submit(&cluster, &["--lease", "5m"], script);
     lines(&cluster, "began", 1);
     cluster.ok(&["cancel", &id]);
     until("the exit code is stored", || {
