@@ -15,7 +15,7 @@ use crate::jobs::access::TokenId;
 use crate::net::output_source::Printed;
 use crate::tasks;
 use crate::types::{Fence, JobId, WorkerId};
-use crate::wire::output_relay::{Found, OutputAnswer, OutputRead};
+use crate::wire::output::relay::{Found, OutputAnswer, OutputRead};
 
 /// Maximum unanswered reads on a node. This exceeds the number of readers that may wait.
 const READS_MAX: usize = 1024;

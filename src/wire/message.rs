@@ -25,7 +25,7 @@ use crate::wire::bulk_state::BulkState;
 use crate::wire::crons::{CronAdded, CronChanged};
 use crate::wire::members::MembersChanged;
 use crate::wire::output::Output;
-use crate::wire::output_relay::OutputWanted;
+use crate::wire::output::relay::OutputWanted;
 
 pub use crate::wire::refusal::{Code, LeaderHint, Refusal};
 pub use crate::wire::request::{

@@ -22,7 +22,6 @@ pub mod members;
 pub mod message;
 pub mod named;
 pub mod output;
-pub(crate) mod output_relay;
 pub mod peer;
 pub mod positional;
 pub mod reads;

@@ -29,7 +29,7 @@ use crate::wire::error::{WireError, check_count, check_fault, not};
 use crate::wire::frame::Frame;
 use crate::wire::members::MemberChange;
 use crate::wire::output::ReadOutput;
-use crate::wire::output_relay::{ANSWER_BYTES_MAX, OutputAnswer};
+use crate::wire::output::relay::{ANSWER_BYTES_MAX, OutputAnswer};
 use crate::wire::{kind, named};
 
 /// Maximum jobs in a `SubmitBatch`. The batch becomes one log entry, and applying an entry blocks

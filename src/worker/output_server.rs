@@ -16,7 +16,7 @@ use crate::client::error::Error;
 use crate::tasks;
 use crate::types::WorkerId;
 use crate::wire::message::{Code, Reply, Request, WAIT_MS_MAX};
-use crate::wire::output_relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
+use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
 use crate::worker::guard::output_buffers::PIECE_BYTES_MAX;
 use crate::worker::guard_protocol::Piece;
 use crate::worker::live_output::{Live, Seen};

@@ -18,7 +18,7 @@ use crate::queue::machine::Machine;
 use crate::types::WorkerId;
 use crate::wire::frame::Frame;
 use crate::wire::message::{Code, Refusal, Reply, Request};
-use crate::wire::output_relay::OutputWanted;
+use crate::wire::output::relay::OutputWanted;
 use crate::wire::reads::Consistency;
 
 /// The sender of a request.

@@ -1,5 +1,7 @@
 //! Bodies of `READ_OUTPUT` and its response (`wire-spec.md` §11).
 
+pub(crate) mod relay;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
