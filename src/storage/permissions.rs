@@ -17,7 +17,7 @@ const SEARCH: u32 = 0o011;
 const SETGID: u32 = 0o2000;
 
 /// The files of a command worker, in a node's directory or in its own.
-const WORKER_FILES: [&str; 4] = ["lock", "guard", "worker", "worker.tmp"];
+const WORKER_FILES: [&str; 5] = ["lock", "guard", "process", "worker", "worker.tmp"];
 
 /// The prefixes of a node's other files.
 const NODE_FILES: [&str; 6] = ["identity", "log-", "log.tmp-", "snap-", "snap.", "staged."];

@@ -106,7 +106,8 @@ pub enum Foreign {
 }
 
 /// The built-in worker's record of its guard process (`worker/orphans.rs`). It holds no queue data.
-pub const GUARD: &str = "guard";
+pub /// The built-in worker's records of its processes.
+const WORKER_FILES: [&str; 2] = ["guard", "process"];
 
 /// The names in a directory, by kind.
 #[derive(Default)]
@@ -125,7 +126,7 @@ impl Names {
         for name in names {
             if name == identity::NAME {
                 sorted.identity = true;
-            } else if name == identity::LOCK || name == GUARD {
+            } else if name == identity::LOCK || WORKER_FILES.contains(&name.as_str()) {
             } else if name == identity::ASIDE || name == "snap.tmp" || name.starts_with("log.tmp-")
             {
                 sorted.leftovers.push(name);
