@@ -291,8 +291,8 @@ impl<W> Replica<W> {
                 let known = self.machine.worker(&new.worker);
                 let is_free = known.is_none_or(|it| it.state != WorkerState::Live);
                 // While a name has detached attempts, it stays with the tokens that may run them.
-                let mut detached = self.machine.leases().detached_from(&new.worker, None);
-                if detached.next().is_some_and(|job| !self.may_run(owner, job)) {
+                let detached = self.machine.leases().detached_from(&new.worker, None).next();
+                if detached.is_some_and(|job| !self.may_run(owner, job)) {
                     Err(name_taken(&new.worker))
                 } else if is_free {
                     Ok(request)

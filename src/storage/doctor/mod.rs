@@ -106,8 +106,10 @@ pub enum Foreign {
 }
 
 /// The built-in worker's record of its guard process (`worker/orphans.rs`). It holds no queue data.
-pub /// The built-in worker's records of its processes.
-const WORKER_FILES: [&str; 2] = ["guard", "process"];
+pub const GUARD: &str = "guard";
+
+/// The built-in worker's process secret (`worker/process_secret.rs`).
+const PROCESS: &str = "process";
 
 /// The names in a directory, by kind.
 #[derive(Default)]
@@ -126,7 +128,7 @@ impl Names {
         for name in names {
             if name == identity::NAME {
                 sorted.identity = true;
-            } else if name == identity::LOCK || WORKER_FILES.contains(&name.as_str()) {
+            } else if name == identity::LOCK || name == GUARD || name == PROCESS {
             } else if name == identity::ASIDE || name == "snap.tmp" || name.starts_with("log.tmp-")
             {
                 sorted.leftovers.push(name);
