@@ -680,8 +680,8 @@ impl Worker {
         for (at, (update, next)) in updates.iter().enumerate() {
             let outcome = match &done.result {
                 Ok(Reply::Updated(results)) => match results.get(at) {
-                    // For the job, this is a lost attempt whose output is kept.
-                    Some(Ok(())) if next.is_release() => Outcome::Known(Reported::StaleFence),
+                    // The job model has no releases. It needs only the output, which may be kept.
+                    Some(Ok(())) if next.is_release() => Outcome::Unknown,
                     Some(Ok(())) => Outcome::Known(Reported::Applied),
                     Some(Err(no)) => outcome(no, done.sent > 1),
                     None => Outcome::Unknown,

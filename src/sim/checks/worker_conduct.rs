@@ -27,6 +27,9 @@ pub(in crate::sim) struct ConductChecker {
     acknowledged: Moment,
     /// The registered incarnation. Any event that may cost a job an attempt clears this field.
     blameless: Option<Incarnation>,
+    /// The incarnation during which commands last died with a guard. Leased commands can die before
+    /// it has registered.
+    crashed: Option<Incarnation>,
     /// The attempts in the report that is still unacknowledged.
     open_report: Vec<Fence>,
     /// The commands in `ordered` that have long leases.
@@ -65,7 +68,9 @@ impl ConductChecker {
                     self.notorious.contains(fence) && now.since(*at) < APART_MIN
                 };
                 let mut died = std::mem::take(&mut self.ordered);
-                self.blameless = self.blameless.filter(|_| died.is_empty());
+                if !died.is_empty() {
+                    (self.blameless, self.crashed) = (None, Some(own));
+                }
                 if died.extract_if(.., is_on_probation).count() > 0 {
                     self.bystanders.extend(died.keys());
                 }
@@ -87,7 +92,8 @@ impl ConductChecker {
         }
         match (ask, answer) {
             (Ask::Register { incarnation, sent }, Ok(reply)) if incarnation == own => {
-                (self.blameless, self.acknowledged) = (Some(own), sent);
+                self.blameless = Some(own).filter(|_| self.crashed != Some(own));
+                self.acknowledged = sent;
                 if let Reply::ProcessRegistered { withdrawn } = reply {
                     self.ordered.retain(|fence, _| withdrawn.iter().all(|it| it.fence != *fence));
                 }
@@ -110,6 +116,8 @@ impl ConductChecker {
     /// Checks an action of the worker.
     pub(in crate::sim) fn does(&mut self, action: &Action, now: Moment) -> Result<(), Violation> {
         match action {
+            // Repeating a registration ends no incarnation.
+            Action::Call { ask: Ask::DeclareProcess { .. }, .. } => {}
             Action::Call { request, .. } => return self.says(request),
             Action::Order(Order::Start(start)) => {
                 self.ordered.insert(start.fence, now);
