@@ -325,8 +325,8 @@ const PROGRAM_EVERY_MS_MAX: u64 = 10_000;
 /// Maximum interval between `Asleep` faults.
 const ASLEEP_EVERY_MS_MAX: u64 = 20_000;
 
-/// Maximum interval between `Disconnect` faults.
-const DISCONNECT_EVERY_MS_MAX: u64 = 8000;
+/// Maximum interval between the faults of [`with_outages`].
+const OUTAGE_EVERY_MS_MAX: u64 = 8000;
 
 /// Generates a world's faults. `rounds` holds the length of each fault phase in ms. `Asleep` faults
 /// use the separate generator `sleep`.
@@ -407,19 +407,25 @@ pub(super) fn with_chores(mut faults: Vec<Fault>, rounds: &[u64], rng: &mut Rng)
     numbered(faults)
 }
 
-/// Adds outages of single workers. Some outlast each lease except the longest automatic one.
-pub(super) fn with_disconnects(
+/// Adds the faults that test leases. Some outages outlast each lease except the longest automatic
+/// one. The log's clock jumps only if most wall clocks do, so all of them jump together.
+pub(super) fn with_outages(
     mut faults: Vec<Fault>,
+    groups: Groups,
+    nodes: u64,
     rounds: &[u64],
     rng: &mut Rng,
 ) -> Vec<Fault> {
-    faults.extend(recurring(rounds, DISCONNECT_EVERY_MS_MAX, rng, |rng| {
-        let max = rng.choice([4000, 8000, 20_000, 45_000]).unwrap_or(4000);
-        let what = match rng.u32(0..4) {
+    faults.extend(recurring(rounds, OUTAGE_EVERY_MS_MAX, rng, |rng| {
+        let max = rng.choice([5000, 8000, 20_000, 45_000]).unwrap_or(5000);
+        let what = match rng.u32(0..6) {
             0 => What::Worker { seed: rng.u64(..) },
+            1 if groups.time => {
+                What::Jump { who: Victim::Of(Nodes::all(nodes)), by_ms: rng.i64(2000..30_000) }
+            }
             _ => What::Disconnect { seed: rng.u64(..), for_ms: rng.u64(2000..max) },
         };
-        (what, rng.u64(0..DISCONNECT_EVERY_MS_MAX))
+        (what, rng.u64(0..OUTAGE_EVERY_MS_MAX))
     }));
     numbered(faults)
 }

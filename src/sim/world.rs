@@ -24,7 +24,7 @@ use crate::sim::cluster::operator::{Operator, SPARES};
 use crate::sim::cluster::snapshot_transfers::Transfers;
 use crate::sim::cluster::storage::{Durable, Store};
 use crate::sim::event::{Asker, Caller, EventKind, Queue};
-use crate::sim::faults::{Fault, Groups, draw, with_chores, with_disconnects};
+use crate::sim::faults::{Fault, Groups, draw, with_chores, with_outages};
 use crate::sim::settings::limits;
 use crate::sim::violation::Violation;
 use crate::types::{Level, NodeId};
@@ -228,7 +228,7 @@ impl World {
             faults = with_chores(faults, &rounds, &mut chores);
         }
         if has_long_attempts && plan.groups.net {
-            faults = with_disconnects(faults, &rounds, &mut outages);
+            faults = with_outages(faults, plan.groups, nodes, &rounds, &mut outages);
         }
         if let Some(only) = &plan.only {
             faults.retain(|fault| only.contains(&fault.id));
