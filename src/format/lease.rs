@@ -34,7 +34,7 @@ pub(crate) fn detached_counts(leases: impl Iterator<Item = LeaseView>) -> BTreeM
 
 /// The lease of a running attempt.
 #[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
-#[schemars(rename = "AttemptLease")]
+#[schemars(rename = "JobLease")]
 pub(crate) struct AttemptLeaseShape {
     /// How long the attempt may run without contact with a leader.
     pub(crate) lease_ms: Number,
