@@ -66,6 +66,7 @@ pub(crate) enum Input {
 
 /// An action for the driver. Actions must be executed in order.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most actions are orders and calls")]
 pub(crate) enum Action {
     /// Make this call, and respond with [`Input::Answer`].
     Call { ask: Ask, request: Request, timeout: Duration },

@@ -433,7 +433,7 @@ fn random_runs_preserve_invariants() {
                 let answer = match ask {
                     _ if bad && dice.u8(..) < 40 => Err(over()),
                     _ if bad => Err(unreachable()),
-                    Ask::Register { .. } => Ok(Reply::Registered),
+                    Ask::Register { .. } | Ask::DeclareProcess { .. } => Ok(Reply::Registered),
                     Ask::Heartbeat { .. } => Ok(ack()),
                     Ask::Reserve { .. } => {
                         fence += 1;
