@@ -321,9 +321,9 @@ impl Command {
             Self::AssignJob(pairs) => {
                 describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
             }
-            Self::RegisterWorker(it) | Self::RegisterProcess(it, _) => {
-                format!("{} with {} slots", it.worker, it.slots)
-            }
+            Self::RegisterWorker(it) => format!("{} with {} slots", it.worker, it.slots),
+            // The specification has one name for all registrations.
+            Self::RegisterProcess(it, _) => return Self::RegisterWorker(it.clone()).summary(),
             Self::GrowLeases(leases) => {
                 describe_list(leases, |(job, _, ms)| format!("{job} to {}", in_words(*ms)))
             }

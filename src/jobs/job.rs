@@ -555,6 +555,8 @@ pub const WORKER_QUEUES_MAX: usize = 64;
 
 pub const WORKER_SLOTS_MAX: u32 = 4096;
 
+const _: () = assert!(WORKER_SLOTS_MAX as usize <= crate::jobs::lease::ATTEMPTS_MAX);
+
 #[cfg(test)]
 mod tests {
     use super::*;

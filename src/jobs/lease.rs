@@ -5,7 +5,6 @@ use std::fmt;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::jobs::queue_rules::in_words;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
@@ -26,7 +25,8 @@ const STOP_MARGIN_MS: u64 = 500;
 const DRIFT_PART: u64 = 100;
 
 /// Maximum attempts in a registration's `kept`, in a list of leases, and that one entry forgets.
-pub(crate) const ATTEMPTS_MAX: usize = WORKER_SLOTS_MAX as usize;
+/// A worker has at most as many slots.
+pub(crate) const ATTEMPTS_MAX: usize = 4096;
 
 /// How long an attempt may run while its worker has no contact with a leader. If the worker's host
 /// dies, the job also waits this long before it runs again.

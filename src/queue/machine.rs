@@ -243,7 +243,6 @@ impl Machine {
         result
     }
 
-    #[expect(clippy::too_many_lines, reason = "one short arm per command")]
     fn carry_out(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
         match command {
             Command::SubmitJob(jobs) => {

@@ -519,7 +519,7 @@ impl Storage {
         let (done, recorded) = bounded(1);
         // A rejected task closes the channel.
         let _is_rejected = self.log.try_send(LogTask::RecordEnd(done)).is_err();
-        recorded.recv_timeout(timeout).map_err(io::Error::other)?
+        recorded.recv_timeout(timeout).unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 

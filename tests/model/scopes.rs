@@ -291,6 +291,11 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::BulkStartsJobs
         | Bug::BulkInListOrder
         | Bug::BulkNotifiesEarly
+        | Bug::ExpiryByLogClock
+        | Bug::ExpiryIgnoresAdoption
+        | Bug::LeaseBeforeCommit
+        | Bug::LeaseIgnored
+        | Bug::AtMostOnceRequeued
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly

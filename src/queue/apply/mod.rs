@@ -13,7 +13,6 @@ mod groups;
 mod intake_and_progress;
 pub(super) mod job_changes;
 mod jobs;
-mod late_reports;
 mod leases;
 mod prediction;
 mod purge_preview;

@@ -5,6 +5,7 @@
 //! report, with its lease, or when its process registers without it. If the process still has the
 //! attempt, the new incarnation *adopts* it. The log orders these events, and only the first counts.
 
+mod late_reports;
 #[cfg(test)]
 mod tests;
 
