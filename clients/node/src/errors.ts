@@ -89,10 +89,10 @@ export class RetryAfter extends Error {
 }
 
 /**
- * Why an attempt must stop. After `lost`, another worker may be running the job. `uncaught` means
- * that code which the handler started has thrown an error that nothing caught.
+ * Why an attempt must stop. After `lost`, another worker may be running the job. `shutdown` also
+ * follows an uncaught error in code that the handler started.
  */
-export type AbortCause = 'timeout' | 'cancelled' | 'lost' | 'shutdown' | 'uncaught';
+export type AbortCause = 'timeout' | 'cancelled' | 'lost' | 'shutdown';
 
 /** The `reason` of an aborted `job.signal`. */
 export class Aborted extends Error {

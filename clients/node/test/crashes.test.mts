@@ -48,6 +48,7 @@ void describe('a crash', { concurrency: 3 }, () => {
       assert.equal(error, `unhandled rejection: Error: ${fault}`);
       assert.match(logs, /unhandled rejection: Error: \w+\n +at .*faulty-app/);
     }
+    await worker.printed('by shutdown: the attempt is stopped after an unhandled rejection: Error');
     const late = await faulty.submit('late');
     await worker.printed(`job ${late.id} (faulty) caused an unhandled rejection: Error: late`);
     await finish();

@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs';
 import { open } from 'node:fs/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { App } from 'raftq';
+import { type Aborted, App } from 'raftq';
 
 /** Throws from outside any job's context. */
 let onPoll: (() => void) | undefined;
@@ -19,6 +19,10 @@ export function declare(queue: string) {
   });
 
   const faulty = app.task('faulty', { queue }, async (fault: string, { signal }) => {
+    signal.addEventListener('abort', () => {
+      const { why, message } = signal.reason as Aborted;
+      console.log(`aborted by ${why}: ${message}`);
+    });
     const fail = () => {
       throw Object.assign(new Error(fault), { header: 'hunter2' });
     };

@@ -1,6 +1,18 @@
 // Only compiled. tsc fails if it accepts a line after `@ts-expect-error`.
 
-import { App, type Job } from 'raftq';
+import { type Aborted, App, type Job } from 'raftq';
+
+/** An exhaustive switch of a program that was written for 0.2.0. */
+export function mayRunElsewhere({ why }: Aborted): boolean {
+  switch (why) {
+    case 'lost':
+      return true;
+    case 'timeout':
+    case 'cancelled':
+    case 'shutdown':
+      return false;
+  }
+}
 
 export async function calls(app: App): Promise<unknown[]> {
   const length = app.task('length', (text: string) => Promise.resolve(text.length));

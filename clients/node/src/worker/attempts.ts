@@ -16,18 +16,22 @@ const HELD_MAX = 256;
 /** How long an attempt waits for the handler of its job's earlier attempt. */
 const PREDECESSOR_MS = 10_000;
 
+/** `uncaught` means that code which the handler started has thrown an error that nothing caught. */
+type Cause = AbortCause | 'uncaught';
+
 interface Attempt {
   key: string;
   job: Assignment;
   log: JobLog;
   leaseMs: number;
-  isStarted: boolean;
+  /** When the handler was called. */
+  startedAt?: number;
   /**
    * When the current stage ends: the wait for a predecessor, the timeout, the time to stop after an
    * abort, or the wait for rejections after the handler has returned.
    */
   deadline: number;
-  aborted?: { why: AbortCause; message: string };
+  aborted?: { why: Cause; message: string };
 }
 
 /** What the attempts need from the worker. */
@@ -42,6 +46,12 @@ export interface Owner {
 const isLeased = ({ leaseMs }: Attempt) => leaseMs > ORDINARY_LEASE_MS;
 const killAfterMs = ({ job }: Attempt) => job.kill_after_ms ?? KILL_AFTER_MS_DEFAULT;
 const idOf = ({ job: { id, fence } }: Attempt): AttemptId => ({ id, fence });
+
+/** Returns what the handler is told. Programs may switch exhaustively over `AbortCause`. */
+function abortReason(why: Cause, message: string): { why: AbortCause; message: string } {
+  if (why !== 'uncaught') return { why, message };
+  return { why: 'shutdown', message: `the attempt is stopped after an ${message}` };
+}
 
 export class Attempts {
   readonly #slots: number;
@@ -72,6 +82,13 @@ export class Attempts {
   /** The number of running attempts that can outlive the worker's incarnation. */
   get leased(): number {
     return [...this.#running.values()].filter(isLeased).length;
+  }
+
+  /** When the oldest running handler was called, or infinity. */
+  get runningSince(): number {
+    let since = Infinity;
+    for (const { startedAt = since } of this.#running.values()) since = Math.min(since, startedAt);
+    return since;
   }
 
   get stuck(): string[] {
@@ -110,7 +127,7 @@ export class Attempts {
     const predecessor = this.#handlers.get(job.id);
     if (predecessor) predecessor.blocksSince ??= performance.now();
     const deadline = performance.now() + PREDECESSOR_MS;
-    this.#waiting.set(key, { key, job, log: new JobLog(), leaseMs, isStarted: false, deadline });
+    this.#waiting.set(key, { key, job, log: new JobLog(), leaseMs, deadline });
   }
 
   /** Starts waiting attempts. A process that was frozen or suspended must not start any. */
@@ -130,7 +147,7 @@ export class Attempts {
   started(key: string): void {
     const attempt = this.#running.get(key);
     if (!attempt) return;
-    attempt.isStarted = true;
+    attempt.startedAt = performance.now();
     if (!attempt.aborted) {
       attempt.deadline = performance.now() + (attempt.job.timeout_ms ?? Infinity);
     }
@@ -157,7 +174,7 @@ export class Attempts {
     if (job) this.#handlers.delete(job.id);
     this.#stuck.delete(key);
     this.#running.delete(key);
-    if (attempt?.isStarted) {
+    if (attempt?.startedAt !== undefined) {
       const now = performance.now();
       if (!attempt.aborted && now >= attempt.deadline) {
         attempt.aborted = { why: 'timeout', message: timeoutMessage(attempt.job) };
@@ -184,13 +201,13 @@ export class Attempts {
     else if ('output' in returned.outcome) returned.aborted ??= { why: 'uncaught', message };
   }
 
-  abort(key: string, why: AbortCause, message: string): void {
+  abort(key: string, why: Cause, message: string): void {
     const attempt = this.#running.get(key) ?? this.#waiting.get(key);
     if (!attempt || attempt.aborted) return;
     attempt.aborted = { why, message };
     attempt.deadline = performance.now() + killAfterMs(attempt);
     if (this.#waiting.delete(key)) this.#skip(attempt, message);
-    else this.#owner.send({ type: 'abort', key, why, message });
+    else this.#owner.send({ type: 'abort', key, ...abortReason(why, message) });
   }
 
   abortAll(why: AbortCause, message: string): void {
