@@ -11,7 +11,7 @@ import { type Aborted, App, type Job, type JobOptions, type WorkOptions } from '
 
 import { failure } from './behaviour.mjs';
 import { declare } from './faulty-app.mjs';
-import { startRelay } from './relay.mjs';
+import { type Call, type Relay, startRelay } from './relay.mjs';
 import {
   Cluster, Process, directory, latch, path, quiet, stopAll, until, work,
 } from './support.mjs';
@@ -25,6 +25,22 @@ const logged = (job: Job, text: string) =>
   until(`the log of ${job.id}`, async () => (await job.info()).logs.includes(text));
 const spawnWorker = (name: string, env: NodeJS.ProcessEnv = {}) =>
   Process.node([path('faulty-app.mjs')], { QUEUE: name, WORKER: name, ...env });
+
+type Registration = Partial<Record<'incarnation' | 'process' | 'gave_up' | 'kept', unknown>>;
+const registrations = ({ calls }: Relay) => calls.filter(({ verb }) => verb === 'register')
+  .map(({ body }) => JSON.parse(body) as Registration);
+
+/** Sends a registration directly to the node. */
+async function register(name: string, body: object): Promise<number> {
+  const headers = { 'content-type': 'application/json' };
+  const request = { method: 'POST', headers, body: JSON.stringify(body) };
+  return (await fetch(`http://${node}/api/v1/workers/${name}:register`, request)).status;
+}
+
+/** A cluster below level 8 ignores `process` and `kept`. */
+function belowLevel8({ body }: Call): string {
+  return JSON.stringify({ ...JSON.parse(body) as object, process: undefined, kept: undefined });
+}
 
 /** Starts a worker behind a relay. Its task runs until `finish` opens or, unless deaf, an abort. */
 async function setUp(t: TestContext, name: string, workOptions: WorkOptions = {}) {
@@ -195,6 +211,91 @@ void describe('without contact', { concurrency: 4 }, () => {
     await job.result();
     await stop();
     assert.ok(relay.calls.every(({ verb, body }) => verb === 'register' || !isNew(body)));
+  });
+});
+
+void describe('a registration', { concurrency: 4 }, () => {
+  for (const isAnswered of [true, false]) {
+    const name = isAnswered ? 'upgrade' : 'upgrade-unanswered';
+    test(`is repeated to get leases after the level rises (${name})`, async (t) => {
+      const { relay, start, starts, aborts, finish } = await setUp(t, name);
+      relay.rewrite = belowLevel8;
+      const job = await start({ lease: '5m' });
+      delete relay.rewrite;
+      relay.isUnanswered = ({ verb }) => verb === 'register' && !isAnswered;
+      await until('the lease', () => relay.hasSeenLease);
+      const count = () => relay.calls.filter(({ verb }) => verb === 'heartbeat').length;
+      const before = count();
+      await until('the acknowledgement', () => count() > before + 1);
+      const [first, repeat] = registrations(relay);
+      assert.deepEqual({ ...repeat, kept: [] }, first);
+      assert.equal(repeat?.kept, undefined);
+
+      relay.isCut = true;
+      await cluster.lost(name);
+      delete relay.isUnanswered;
+      relay.isCut = false;
+      await until('the adoption', () => registrations(relay).some((it) => it.gave_up));
+      finish();
+      assert.equal(await job.result(), 1);
+      assert.deepEqual([starts.length, aborts.size], [1, 0]);
+    });
+  }
+
+  test('that an older node rejects is repeated every 10 s, and stops nothing', async (t) => {
+    const { relay, start, aborts, finish } = await setUp(t, 'rejected');
+    const times: number[] = [];
+    relay.rejection = ({ body }) => {
+      if (!body.includes('"process"')) return undefined;
+      if (!body.includes('"kept"')) times.push(performance.now());
+      return 'unknown field';
+    };
+    const submitted = performance.now();
+    const job = await start({});
+    await until('two repeats', () => times.length === 2);
+    const [first = 0, second = 0] = times;
+    assert.ok(first - submitted >= 2000 && second - submitted >= 12_000);
+    finish();
+    assert.equal(await job.result(), 1);
+    assert.equal(aborts.size, 0);
+  });
+
+  test('is retried with its incarnation, and has no effect if it arrives late', async (t) => {
+    const { relay, start, aborts, finish } = await setUp(t, 'late');
+    relay.isUnanswered = () => relay.calls.length === 1;
+    const job = await start({ lease: '5m', atMostOnce: true });
+    const [first = {}, retry] = registrations(relay);
+    assert.deepEqual(retry, first);
+    relay.isCut = true;
+    await cluster.lost('late');
+    relay.isCut = false;
+    await until('the adoption', async () => /^late .*\blive\b/m.test(await cluster.cli('workers')));
+    assert.equal(await register('late', first), 409);
+    finish();
+    assert.equal(await job.result(), 1);
+    assert.equal(aborts.size, 0);
+  });
+
+  test('exceeds the incarnation of an earlier process whose clock was ahead', async (t) => {
+    const incarnation = String(BigInt(Date.now() + 3_600_000) << 20n);
+    assert.equal(await register('behind', { queues: ['other'], incarnation }), 200);
+    const { start, finish } = await setUp(t, 'behind');
+    const job = await start({});
+    finish();
+    assert.equal(await job.result(), 1);
+  });
+
+  test('does not take the name back after an outage', async (t) => {
+    const relay = await startRelay(t, node);
+    const older = spawnWorker('displaced', { RAFTQ_ADDRS: relay.address });
+    await older.printed('is ready');
+    relay.isCut = true;
+    await older.printed('lost contact');
+    const newer = spawnWorker('displaced');
+    await newer.printed('is ready');
+    relay.isCut = false;
+    await older.printed('also named displaced');
+    assert.equal(await newer.stop(), 0);
   });
 });
 

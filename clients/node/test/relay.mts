@@ -19,8 +19,14 @@ export interface Relay {
   isCut: boolean;
   /** The requests that arrived while the relay was connected. */
   calls: Call[];
+  /** A heartbeat's response has granted a long lease. */
+  hasSeenLease: boolean;
   /** Returns the message of a 400 response, or nothing to forward the request. */
   rejection?: (call: Call) => string | undefined;
+  /** Returns the body to forward instead. */
+  rewrite?: (call: Call) => string;
+  /** Returns whether to forward the request, but drop its response. */
+  isUnanswered?: (call: Call) => boolean;
   close(): Promise<void>;
 }
 
@@ -35,14 +41,17 @@ export async function startRelay(t: TestContext, node: string): Promise<Relay> {
       response.writeHead(400).end(JSON.stringify({ code: 'INVALID_ARGUMENT', message }));
       return;
     }
-    const options = { method, headers: { ...request.headers, host: node } };
-    forward(`http://${node}${url}`, options, (answer) => {
-      answer.pipe(response.writeHead(answer.statusCode ?? 502));
-    }).on('error', () => response.destroy()).end(body);
+    const sent = relay.rewrite?.(call) ?? body;
+    const isUnanswered = relay.isUnanswered?.(call);
+    const headers = { ...request.headers, 'host': node, 'content-length': Buffer.byteLength(sent) };
+    forward(`http://${node}${url}`, { method, headers }, (answer) => {
+      answer.on('data', (chunk: Buffer) => (relay.hasSeenLease ||= chunk.includes('"leases":[{')));
+      if (!isUnanswered) answer.pipe(response.writeHead(answer.statusCode ?? 502));
+    }).on('error', () => response.destroy()).end(sent);
   }, () => undefined));
   let closing: Promise<void> | undefined;
   const close = () => (closing ??= server.close());
-  const relay: Relay = { ...server, close, isCut: false, calls: [] };
+  const relay: Relay = { ...server, close, isCut: false, hasSeenLease: false, calls: [] };
   t.signal.addEventListener('abort', () => void close());
   return relay;
 }

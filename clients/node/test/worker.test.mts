@@ -157,10 +157,10 @@ void describe('a worker', { concurrency: 6 }, () => {
     const app = newApp({ logger: { ...quiet, info: ready.open } });
     app.task('any', { queue: 'rivals' }, () => 1);
     const options = { name: 'twin', handleSignals: false, signal: t.signal };
-    const older = assert.rejects(app.work(options), /also named twin/).then(() => true);
+    const older = assert.rejects(app.work(options), /also named twin/);
     await ready.opened;
-    // After a stall, the older worker registers again and displaces its rival.
-    await until('the error', () => Promise.race([older, app.work(options).catch(() => false)]));
+    work(t, app, { name: 'twin' });
+    await older;
   });
 
   test('runs jobs from other clients, and rejects those that it cannot read', async (t) => {

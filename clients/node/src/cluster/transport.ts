@@ -52,6 +52,17 @@ type Exchange =
   | { status: number; text: string; isTokenWithheld: boolean }
   | { error: Error; isSent: boolean; isTimeout: boolean };
 
+/** A worker's request named an incarnation that has ended. Older nodes do not say so. */
+export class ObsoleteIncarnation extends RaftqError {
+  /** The latest incarnation of the worker's name. */
+  readonly current: bigint;
+
+  constructor(message: string, current: bigint) {
+    super('FAILED_PRECONDITION', message);
+    this.current = current;
+  }
+}
+
 /** Returns whether repeating the request later may succeed. */
 export function isTemporary(code: string): boolean {
   const codes = ['UNAVAILABLE', 'NOT_LEADER', 'DEADLINE_EXCEEDED', 'RESOURCE_EXHAUSTED'];
@@ -91,6 +102,10 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
   const body = parseObject(text);
   if (body && status < 300) return body;
   if (typeof body?.code === 'string' && typeof body.message === 'string') {
+    const current = String(body.incarnation);
+    if (body.code === 'FAILED_PRECONDITION' && /^\d+$/.test(current)) {
+      return new ObsoleteIncarnation(body.message, BigInt(current));
+    }
     const hint = status === 401 && isTokenWithheld
       ? ' (the token is not sent to another host without TLS: set RAFTQ_CA)' : '';
     return new RaftqError(body.code, body.message + hint, { unknown: body.unknown === true });
@@ -165,6 +180,7 @@ export class Transport {
       message.signal?.throwIfAborted();
       const outcome = interpret(exchange);
       if (!(outcome instanceof RaftqError)) return outcome;
+      if (outcome instanceof ObsoleteIncarnation) throw outcome;
 
       unknown ||= outcome.unknown && message.method !== 'GET';
       if (outcome.code === 'UNAUTHENTICATED') {

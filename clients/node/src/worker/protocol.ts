@@ -4,11 +4,13 @@ import { writeSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Assignment } from '../attempt.js';
-import { type RequestOptions, Transport, isDenial, isTemporary } from '../cluster/transport.js';
+import {
+  ObsoleteIncarnation, type RequestOptions, Transport, isDenial, isTemporary,
+} from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
-import { GIVE_UP_MS } from './lease.js';
+import { GIVE_UP_MS, ORDINARY_LEASE_MS } from './lease.js';
 import type { Settings, ToProtocol, ToRunner } from './messages.js';
 import { type Registered, Registrar, type Withdrawn } from './registrar.js';
 import { Reporter } from './reporter.js';
@@ -40,6 +42,12 @@ const BLOCKED_MS = 1500;
 
 /** Further time for a blocked event loop before SIGKILL, since the host may only be overloaded. */
 const KILL_MS = 5000;
+
+/** A worker without leases asks for them again once an attempt has run for this long. */
+const LONG_ATTEMPT_MS = 2000;
+
+/** Minimum time between two such requests, because each is a log entry. */
+const ASK_INTERVAL_MS = 10_000;
 
 const WARNING_INTERVAL_MS = 60_000;
 
@@ -77,6 +85,7 @@ export class Protocol {
   #renewedAt = 0;
   #heartbeatDue = 0;
   #isHeartbeatPending = false;
+  #askDue = 0;
   #lastPulse = performance.now();
   #lastWarning = -Infinity;
   #stuckSince: number | undefined;
@@ -213,6 +222,7 @@ export class Protocol {
     this.#attempts.checkDeadlines();
     if (this.#isStopping) return;
     if (this.#isDrained && this.#attempts.size === 0 && this.#reporter.isIdle) return this.#stop(0);
+    if (session && this.#shouldAskForLeases(session, now)) void this.#askForLeases(session);
 
     const { stuck, stalledSince } = this.#attempts;
     const isFull = stuck.length >= (this.#isBlocked() ? 1 : this.#settings.slots);
@@ -259,10 +269,17 @@ export class Protocol {
   /** Retries while the cluster is unavailable. Returns nothing if the worker must stop. */
   async #register(): Promise<Registered | undefined> {
     const { name } = this.#settings;
+    // Without leases, a stopped attempt gets no report, so it must not be adopted.
+    const kept = () => (this.#reporter.hasLeases ? this.#attempts.kept() : []);
     let deniedSince: number | undefined;
     while (this.#needsSession()) {
-      const response = await this.#registrar.register(() => this.#attempts.kept());
+      const response = await this.#registrar.register(kept);
       if (!(response instanceof RaftqError)) return response;
+      if (response instanceof ObsoleteIncarnation) {
+        if (this.#registrar.isDisplacedBy(response)) this.#yieldName();
+        await sleep(RETRY_MS);
+        continue;
+      }
       const now = performance.now();
       const { code } = response;
       deniedSince = isDenial(code) ? (deniedSince ?? now) : undefined;
@@ -294,6 +311,24 @@ export class Protocol {
     const message = `worker ${name} is ready: ${slots} slots for ${queues.join(', ')}`;
     this.#send({ type: 'info', message });
     return (this.#session = { incarnation, after: 0, isOver: false });
+  }
+
+  #shouldAskForLeases(session: Session, now: number): boolean {
+    if (this.#reporter.hasLeases || session.isOver || now < this.#askDue) return false;
+    if (this.#isDraining() || this.#isDrained) return false;
+    return now - this.#attempts.runningSince >= LONG_ATTEMPT_MS;
+  }
+
+  /** The cluster's level may have risen. The response neither renews nor ends anything. */
+  async #askForLeases(session: Session): Promise<void> {
+    this.#askDue = performance.now() + ASK_INTERVAL_MS;
+    const isGranted = await this.#registrar.askForLeases(session.incarnation);
+    if (isGranted && !session.isOver) this.#reporter.hasLeases = true;
+  }
+
+  /** A long lease shows that `#askForLeases` has succeeded, even if its response was lost. */
+  #noteLease(leaseMs: number): void {
+    if (leaseMs > ORDINARY_LEASE_MS) this.#reporter.hasLeases = true;
   }
 
   /** `why` applies to the attempts whose jobs were not cancelled. */
@@ -338,6 +373,7 @@ export class Protocol {
     this.#renew(sent);
     this.#isDrained = response.intake === 'drain';
     for (const lease of response.leases ?? []) {
+      this.#noteLease(lease.lease_ms);
       this.#attempts.extendLease(String(lease.fence), lease.lease_ms);
     }
     this.#withdraw(response.withdrawn, 'cancelled');
@@ -348,15 +384,22 @@ export class Protocol {
     // Registering again would only repeat the rejection.
     if (error.code === 'INVALID_ARGUMENT') return this.#stop(0, error);
     this.#giveUp(session, error.message);
-    // The leader does not end an incarnation early, unless the name was registered again. The older
-    // process exits, or the two would keep taking each other's jobs. The pause of a virtual machine
-    // may show only on the wall clock.
+    if (this.#isDisplaced(error)) this.#yieldName();
+  }
+
+  /** Returns whether a request was rejected because a newer process has the worker's name. */
+  #isDisplaced(error: RaftqError): boolean {
+    if (error instanceof ObsoleteIncarnation) return this.#registrar.isDisplacedBy(error);
+    // An older node does not name the current incarnation, but only a registration ends one early.
+    // The pause of a virtual machine may show only on the wall clock.
     const isEarly = this.#silenceMs() < GIVE_UP_MS && Date.now() < this.#renewedAt + GIVE_UP_MS;
-    const mayHaveRival = this.#settings.isNamed && !this.#registrar.hasStrayRequest;
-    if (error.code === 'FAILED_PRECONDITION' && isEarly && mayHaveRival) {
-      const message = `a newer worker is also named ${this.#settings.name}: use distinct names`;
-      this.#stop(0, new RaftqError('ALREADY_EXISTS', message));
-    }
+    return error.code === 'FAILED_PRECONDITION' && isEarly && this.#settings.isNamed;
+  }
+
+  /** The older process exits, or the two would keep taking each other's jobs. */
+  #yieldName(): void {
+    const message = `a newer worker is also named ${this.#settings.name}: use distinct names`;
+    this.#stop(0, new RaftqError('ALREADY_EXISTS', message));
   }
 
   async #reserve(session: Session): Promise<void> {
@@ -376,6 +419,7 @@ export class Protocol {
       }
       const { jobs, intake } = response;
       session.after = jobs.at(-1)?.fence ?? session.after;
+      if (!isOver()) for (const job of jobs) this.#noteLease(job.lease_ms ?? ORDINARY_LEASE_MS);
       if (isOver()) this.#giveBack(jobs, 'its worker lost contact');
       else if (this.#isStopping) this.#giveBack(jobs, 'its worker was stopped');
       else for (const job of jobs) this.#attempts.add(job);
