@@ -48,6 +48,7 @@ pub(in crate::sim) struct Guard {
 
 /// What a worker writes to its guard.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "messages are handled one at a time")]
 pub(super) enum Message {
     Order(Order),
     Prolong(Prolong),

@@ -19,6 +19,8 @@ const MINUTE_MS: u64 = 60_000;
 /// A state machine that is checked, and restored from its image, after every entry.
 struct Rig(Machine);
 
+type Fault = fn(&mut Rig);
+
 fn id(number: u8) -> JobId {
     JobId([number; 16])
 }
@@ -273,7 +275,7 @@ fn result_that_was_ready_in_time_survives_the_timeout() {
 
 #[test]
 fn at_most_once_job_is_never_requeued() {
-    let faults: [fn(&mut Rig); 5] = [
+    let faults: [Fault; 5] = [
         |rig| _ = rig.lose(),
         |rig| _ = rig.register(2, None, &[]),
         |rig| _ = rig.register(2, None, &[1]),
@@ -319,7 +321,7 @@ fn restore_fails_at_most_once_jobs_and_respects_leases() {
 
 #[test]
 fn late_report_adds_its_output_once() {
-    let ends: [(fn(&mut Rig), Options, Status); 3] = [
+    let ends: [(Fault, Options, Status); 3] = [
         (
             |rig| _ = rig.apply(Command::CancelJob(vec![id(1)])),
             Options::default(),
