@@ -53,6 +53,9 @@ pub struct Constraints {
     /// field, so it is omitted if unset. A record is an array, which can omit only its last fields.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_suspect: bool,
+    /// Set on a suspect that has been excused for a worker's death. Implies `is_suspect`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) had_unclear_death: bool,
 }
 
 impl Constraints {
@@ -73,6 +76,7 @@ impl Constraints {
             next_step,
             awaits_job,
             is_suspect,
+            had_unclear_death,
         } = *self;
         let time = |at: Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         fold.u8(b'c').u64(time(blocked_until_ms)).u64(time(deadline_ms)).u64(extension_ms);
@@ -93,7 +97,7 @@ impl Constraints {
             NextStep::Unstarted => fold.u8(5),
         };
         if is_suspect {
-            fold.u8(b's');
+            fold.u8(b's').u8(u8::from(had_unclear_death));
         }
     }
 }
@@ -129,7 +133,8 @@ impl Job {
                 (it.next_step, it.awaits_job) = (NextStep::Usual, None);
             }
             if status.is_final() {
-                (it.has_released_key, it.timed_retries, it.is_suspect) = (false, 0, false);
+                (it.has_released_key, it.timed_retries) = (false, 0);
+                (it.is_suspect, it.had_unclear_death) = (false, false);
             }
         });
     }

@@ -9,8 +9,9 @@ use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessClaim;
 use crate::queue::apply::jobs::withdrawn;
 use crate::queue::apply::retries::outcome_unknown;
+use crate::queue::index::suspects::Crash;
 use crate::queue::index::workers::{Worker, WorkerState};
-use crate::queue::job::End;
+use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, Incarnation, JobId, Level, WorkerId};
@@ -24,6 +25,8 @@ const DROPPED_PER_REGISTRATION_MAX: usize = 16;
 pub(super) enum AttemptCost<'a> {
     /// The worker released the jobs, or they did not cause its death.
     Nothing { why: Option<&'a str> },
+    /// The worker died, and it is unclear which job caused that. Each job becomes a suspect.
+    Suspicion { fate: &'a str },
     /// The worker died, so each job loses an attempt.
     Attempt {
         /// How the worker died, for the error text.
@@ -32,6 +35,14 @@ pub(super) enum AttemptCost<'a> {
         /// next job usually has the same counts, and then reuses the ending.
         last: Option<((u32, u32), End)>,
     },
+}
+
+impl<'a> AttemptCost<'a> {
+    /// Returns the cost for the jobs that a dead worker still holds. The leader has already
+    /// released the ones that are spared.
+    fn of_crash(crash: Crash, fate: &'a str) -> Self {
+        if crash.is_unclear { Self::Suspicion { fate } } else { Self::Attempt { fate, last: None } }
+    }
 }
 
 impl Machine {
@@ -106,14 +117,15 @@ impl Machine {
             return RegisterOutcome::Superseded;
         }
         let same_process = new.gave_up == Some(former.incarnation);
-        let mut price = match same_process {
-            true => {
+        let crash = (!same_process).then(|| Crash::of(self, &former));
+        let mut price = match crash {
+            None => {
                 let why = "the worker lost contact with the leader, and the lease expired";
                 AttemptCost::Nothing { why: (self.level >= Level::RESILIENCE).then_some(why) }
             }
-            false => AttemptCost::Attempt { fate: "was restarted", last: None },
+            Some(crash) => AttemptCost::of_crash(crash, "was restarted"),
         };
-        let former = self.detach_attempts(former, claim, !same_process);
+        let former = self.detach_attempts(former, claim, crash);
         self.make_room_for_changes(&former, events);
         for job in former.running.values() {
             self.take_back(*job, &mut price, events);
@@ -199,10 +211,11 @@ impl Machine {
         if worker.incarnation != incarnation || worker.state != WorkerState::Live {
             return false;
         }
-        let worker = self.detach_attempts(worker, None, true);
+        let crash = Crash::of(self, &worker);
+        let worker = self.detach_attempts(worker, None, Some(crash));
         self.set_gone(&worker, WorkerState::Lost);
         self.make_room_for_changes(&worker, events);
-        let mut price = AttemptCost::Attempt { fate: "was lost", last: None };
+        let mut price = AttemptCost::of_crash(crash, "was lost");
         for job in worker.running.values() {
             self.take_back(*job, &mut price, events);
         }
@@ -251,11 +264,19 @@ impl Machine {
     ) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawn(job));
+        let worker = job.worker().map_or("nobody", WorkerId::as_str);
         let (fate, last) = match price {
             AttemptCost::Nothing { why } => return self.wait_again(id, *why, events),
+            AttemptCost::Suspicion { fate } => {
+                let why = format!("worker {worker} {fate}");
+                self.wait_again(id, Some(&why), events);
+                if self.jobs.get(&id).is_some_and(|job| job.status == Status::Pending) {
+                    self.change(id, Job::note_unclear_death);
+                }
+                return;
+            }
             AttemptCost::Attempt { fate, last } => (fate, last),
         };
-        let worker = job.worker().map_or("nobody", WorkerId::as_str);
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
             return self.end(id, outcome_unknown(&format!("worker {worker} {fate}")), events);
         }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::TokenId;
 use crate::jobs::lease::{Lease, ProcessId};
 use crate::queue::digest::{Fold, Sum};
+use crate::queue::index::suspects::Blame;
 use crate::types::{Fence, Index, JobId, Millis, WorkerId};
 
 /// The size of one record for the purposes of the resident limit.
@@ -33,8 +34,8 @@ pub(crate) struct Detachment {
     pub(crate) process: ProcessId,
     /// Only this token can report on the attempt. Another one may have taken the worker's name.
     pub(crate) owner: Option<TokenId>,
-    /// Whether the job keeps its attempt number if the attempt is lost.
-    pub(crate) is_spared: bool,
+    /// What the job pays if the attempt is lost.
+    pub(crate) blame: Blame,
 }
 
 impl LeasedAttempt {
@@ -42,8 +43,12 @@ impl LeasedAttempt {
         let mut fold = Fold::new(b'L');
         fold.id(&self.job.0).fence(self.fence).bytes(self.worker.as_str().as_bytes());
         fold.u64(self.lease_ms);
-        if let Some(Detachment { index, at_ms, process, owner, is_spared }) = &self.detachment {
-            fold.index(*index).millis(*at_ms).id(&process.0).u8(u8::from(*is_spared));
+        if let Some(Detachment { index, at_ms, process, owner, blame }) = &self.detachment {
+            fold.index(*index).millis(*at_ms).id(&process.0).u8(match blame {
+                Blame::Charged => 0,
+                Blame::Spared => 1,
+                Blame::Unclear => 2,
+            });
             fold.bytes(owner.as_ref().map_or("", TokenId::as_str).as_bytes());
         }
         fold.finish()

@@ -16,7 +16,7 @@ pub mod ready_lines;
 pub(super) mod relations;
 pub(super) mod results;
 pub mod sorted_map;
-pub(super) mod suspects;
+pub(crate) mod suspects;
 pub mod unique_keys;
 pub(super) mod worker_classes;
 pub mod workers;

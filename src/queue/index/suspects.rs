@@ -2,16 +2,21 @@
 //!
 //! From [`crate::types::Level::RESILIENCE`] on, a job becomes a suspect when its worker dies for the
 //! second time. A worker runs at most one suspect at a time, and a death is charged only to the
-//! jobs with the most deaths. The next crash therefore costs only one job an attempt.
+//! most suspicious jobs. The next crash therefore costs at most one job an attempt.
+//!
+//! A suspect may be innocent, and a newer job beside it guilty. The first such death therefore
+//! costs nobody an attempt, and makes all of the jobs suspects, so that they never meet again.
 //!
 //! Suspects wait in their own ready lines, so the scheduler skips all of them at once.
 
 use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::Status;
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::job_extra::Past;
+use crate::queue::machine::Machine;
 use crate::types::{Fence, JobId, WorkerId};
 
 /// Number of worker deaths that make a job a suspect. With a threshold of 1, a power failure would
@@ -20,6 +25,47 @@ const DEATHS_MIN: usize = 2;
 
 /// How the error starts if the leader ended an attempt because of its timeout.
 pub(in crate::queue) const TIMED_OUT: &str = "timed out after";
+
+/// What a job pays for an attempt that it loses with its worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Blame {
+    /// The job uses up an attempt.
+    Charged,
+    /// The job is requeued for free.
+    Spared,
+    /// The job is requeued for free, as a suspect.
+    Unclear,
+}
+
+/// The evidence from the jobs that a worker was running when it died.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Crash {
+    /// The highest [`Job::suspicion`].
+    highest: (bool, usize),
+    pub(crate) is_unclear: bool,
+}
+
+impl Crash {
+    pub(crate) fn of(machine: &Machine, worker: &Worker) -> Self {
+        let mut crash = Self { highest: (false, 0), is_unclear: false };
+        for job in worker.running.values().filter_map(|id| machine.job(*id)) {
+            crash.highest = crash.highest.max(job.suspicion());
+            crash.is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
+        }
+        crash.is_unclear &= worker.running.len() > 1;
+        crash
+    }
+
+    pub(crate) fn blame(self, job: &Job) -> Blame {
+        if self.is_unclear {
+            Blame::Unclear
+        } else if job.suspicion() < self.highest {
+            Blame::Spared
+        } else {
+            Blame::Charged
+        }
+    }
+}
 
 impl Job {
     /// Iterates over the attempts that were used up because their worker died. A released attempt
@@ -42,6 +88,16 @@ impl Job {
     pub(crate) fn is_suspect(&self) -> bool {
         let constraints = self.extra.as_ref().and_then(|extra| extra.constraints.as_deref());
         constraints.is_some_and(|it| it.is_suspect)
+    }
+
+    fn suspicion(&self) -> (bool, usize) {
+        (self.is_suspect(), self.deaths().count())
+    }
+
+    /// Records a death that was [`Blame::Unclear`]. A suspect is excused only once, so that a job
+    /// that does crash its workers fails in the end.
+    pub(in crate::queue) fn note_unclear_death(&mut self) {
+        self.with_constraints(|it| (it.had_unclear_death, it.is_suspect) = (it.is_suspect, true));
     }
 
     /// Marks a requeued job as a suspect if it has enough deaths. The mark stays until the job

@@ -29,8 +29,8 @@ impl Machine {
         }
         let worker = taken.first()?.id.clone();
         let text = format!(
-            "Its worker died at least twice while running it. A worker runs only one such job at a \
-             time, and {worker} is already running one."
+            "It may have crashed its worker. A worker runs only one such job at a time, and \
+             {worker} is already running one."
         );
         let details = Details { worker: Some(worker), ..Details::default() };
         Some(DetailedReason::other(SUSPECT, text, details))

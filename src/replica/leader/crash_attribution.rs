@@ -2,11 +2,12 @@
 //!
 //! Suppose that one job keeps killing its host. If every crash cost every job an attempt, the other
 //! jobs on that host would run out of attempts too. A crash therefore counts only against the jobs
-//! with the highest crash count. At the first crash, all of the jobs lose an attempt. At later
-//! crashes, the leader releases the jobs with a lower crash count before it declares the worker
-//! lost. Both steps are ordinary log entries.
+//! that are most suspicious (see `queue/index/suspects.rs`). At the first crash, all of the jobs
+//! lose an attempt. At later crashes, the leader releases the less suspicious jobs before it
+//! declares the worker lost. Both steps are ordinary log entries.
 
 use crate::jobs::command::{Command, Registration, Release};
+use crate::queue::index::suspects::{Blame, Crash};
 use crate::queue::index::workers::WorkerState;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -22,16 +23,16 @@ pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) ->
     if start.incarnation != incarnation || start.state != WorkerState::Live {
         return None;
     }
-    let deaths = |id| machine.job(id).map_or(0, |job| deaths_of(job).count);
-    let held: Vec<_> = start.running.iter().map(|(fence, id)| (*id, *fence, deaths(*id))).collect();
-    let most = held.iter().map(|(.., deaths)| *deaths).max()?;
+    let crash = Crash::of(machine, start);
     // An attempt with a long lease may still be running. The state machine spares it if it is lost.
     let may_release = |id| {
         machine.leases().get(id).is_none()
-            && machine.job(id).is_some_and(|job| !job.options().is_at_most_once())
+            && machine.job(id).is_some_and(|job| {
+                crash.blame(job) == Blame::Spared && !job.options().is_at_most_once()
+            })
     };
-    let spared = held.into_iter().filter(|(id, _, deaths)| *deaths < most && may_release(*id));
-    let jobs: Vec<_> = spared.map(|(id, fence, _)| (id, fence)).collect();
+    let held = start.running.iter().map(|(fence, id)| (*id, *fence));
+    let jobs: Vec<_> = held.filter(|(id, _)| may_release(*id)).collect();
     let worker = worker.clone();
     (!jobs.is_empty()).then_some(Release { worker, incarnation, jobs, leaving: false })
 }

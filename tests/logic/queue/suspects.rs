@@ -50,22 +50,53 @@ fn plain(number: u64) -> NewJob {
     member(number, "q", "")
 }
 
+/// Runs jobs 1 to `last`, of which only `culprit` crashes `w`. Returns the number of crashes.
+fn assert_fails_alone(rig: &mut Rig, culprit: u64, last: u64) -> u32 {
+    let mut crashes = 0;
+    while let started @ [_, ..] = &*rig.start() {
+        if started.contains(&culprit) {
+            crash(rig);
+            crashes += 1;
+            rig.machine = restored(&records(&rig.machine));
+        } else {
+            started.iter().for_each(|number| rig.finish(*number, true));
+        }
+    }
+    for number in 1..=last {
+        let expected = if number == culprit { Status::Failed } else { Status::Completed };
+        assert_eq!(rig.machine.job(id(number)).unwrap().status, expected, "job {number}");
+    }
+    crashes
+}
+
 #[test]
 fn job_that_crashes_its_worker_fails_alone() {
     for culprit in [1, 5, 9] {
         let mut rig = rig(Level::RESILIENCE, 10);
         rig.apply(Command::SubmitJob((1..=9).map(plain).collect()));
-        while let started @ [_, ..] = &*rig.start() {
-            match started.contains(&culprit) {
-                true => crash(&mut rig),
-                false => started.iter().for_each(|number| rig.finish(*number, true)),
-            }
-        }
-        for number in 1..=9 {
-            let expected = if number == culprit { Status::Failed } else { Status::Completed };
-            assert_eq!(rig.machine.job(id(number)).unwrap().status, expected, "job {number}");
-        }
+        assert_eq!(assert_fails_alone(&mut rig, culprit, 9), 3);
     }
+}
+
+#[test]
+fn new_culprit_does_not_fail_jobs_that_have_lost_workers_before() {
+    for earlier_deaths in 1..=2 {
+        let mut rig = rig(Level::RESILIENCE, 10);
+        rig.apply(Command::SubmitJob((1..=8).map(plain).collect()));
+        for _ in 0..earlier_deaths {
+            rig.start();
+            crash(&mut rig);
+        }
+        rig.submit(plain(9));
+        assert_eq!(assert_fails_alone(&mut rig, 9, 9), 6 - earlier_deaths);
+    }
+}
+
+#[test]
+fn culprit_in_a_backlog_is_excused_only_once() {
+    let mut rig = rig(Level::RESILIENCE, 4);
+    rig.apply(Command::SubmitJob((1..=40).map(plain).collect()));
+    assert_eq!(assert_fails_alone(&mut rig, 1, 40), 4);
 }
 
 #[test]

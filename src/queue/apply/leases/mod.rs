@@ -20,6 +20,7 @@ use crate::jobs::lease::{
 use crate::jobs::queue_rules::in_words;
 use crate::queue::apply::workers::AttemptCost;
 use crate::queue::index::leases::{Detachment, LeasedAttempt, Leases};
+use crate::queue::index::suspects::{Blame, Crash};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -95,21 +96,22 @@ impl Machine {
     }
 
     /// Detaches the attempts that may outlive a worker's incarnation: those with long leases, and
-    /// those that `claim` keeps. Unless `is_crash` is set, losing them later costs no attempt.
+    /// those that `claim` keeps. Without a `crash`, losing them later costs no attempt.
     /// Returns the worker with its other attempts.
     pub(in crate::queue) fn detach_attempts(
         &mut self,
         worker: Arc<Worker>,
         claim: Option<&ProcessClaim>,
-        is_crash: bool,
+        crash: Option<Crash>,
     ) -> Arc<Worker> {
         let process = self.leases.process_of(&worker.id);
         let Some(process) = process.filter(|_| !is_planted(Bug::LeaseIgnored)) else {
             return worker;
         };
         let kept = claim.filter(|claim| claim.id == process).map(kept_fences).unwrap_or_default();
-        let deaths = |id: JobId| self.jobs.get(&id).map_or(0, |job| job.deaths().count());
-        let most_deaths = worker.running.values().map(|id| deaths(*id)).max().unwrap_or(0);
+        let blame = |id: JobId| {
+            crash.zip(self.jobs.get(&id)).map_or(Blame::Spared, |(crash, job)| crash.blame(job))
+        };
         let stopping = self.stopping.of_worker(&worker.id).map(|it| (it.fence, it.job));
         let all = worker.running.iter().map(|(fence, job)| (*fence, *job)).chain(stopping);
         let detached = all.filter_map(|(fence, job)| {
@@ -122,7 +124,7 @@ impl Machine {
                 at_ms: self.now,
                 process,
                 owner: worker.owner,
-                is_spared: !is_crash || deaths(job) < most_deaths,
+                blame: blame(job),
             });
             Some(LeasedAttempt { job, fence, worker: worker.id.clone(), lease_ms, detachment })
         });
@@ -222,7 +224,7 @@ impl Machine {
     /// of the old cluster may still be running them.
     pub(in crate::queue) fn detach_all(&mut self) {
         for worker in self.registry.iter().cloned().collect::<Vec<_>>() {
-            self.detach_attempts(worker, None, false);
+            self.detach_attempts(worker, None, None);
         }
     }
 
@@ -234,9 +236,10 @@ impl Machine {
             return self.end_stop(job, fence);
         }
         let why = format!("worker {} {fate}", attempt.worker);
-        let mut cost = match attempt.detachment.is_some_and(|it| it.is_spared) {
-            true => AttemptCost::Nothing { why: Some(&why) },
-            false => AttemptCost::Attempt { fate, last: None },
+        let mut cost = match attempt.detachment.map(|it| it.blame) {
+            Some(Blame::Spared) => AttemptCost::Nothing { why: Some(&why) },
+            Some(Blame::Unclear) => AttemptCost::Suspicion { fate },
+            Some(Blame::Charged) | None => AttemptCost::Attempt { fate, last: None },
         };
         self.take_back(job, &mut cost, events);
     }

@@ -354,3 +354,23 @@ fn interrupted_attempt_keeps_its_number_reason_and_output() {
         ("given back: it was stopped", Some(143))
     );
 }
+
+#[test]
+fn unclear_death_makes_leased_jobs_suspects_only_when_they_are_lost() {
+    let mut rig = Rig::running(Some(1), [leased()]);
+    for incarnation in 2..=3 {
+        rig.register(incarnation, Some(1), &[]);
+        assert_eq!(rig.assign(1), Outcome::Assigned(1));
+    }
+    rig.submit(2, leased());
+    assert_eq!(rig.assign(2), Outcome::Assigned(1));
+    let state = |rig: &Rig, number| {
+        let job = rig.0.job(id(number)).unwrap();
+        (job.status, job.attempt, job.is_suspect())
+    };
+    rig.lose();
+    assert_eq!(state(&rig, 2), (Status::Running, 1, false));
+    rig.register(4, Some(1), &[]);
+    assert_eq!(state(&rig, 1), (Status::Pending, 3, true));
+    assert_eq!(state(&rig, 2), (Status::Pending, 1, true));
+}
