@@ -108,8 +108,9 @@ pub struct WorkerArgs {
 
     /// The worker's own state directory, created if missing.
     ///
-    /// If this is set, a restarted worker resends any results that did not reach a leader. It also
-    /// kills processes that its commands left running.
+    /// If this is set, a worker that is stopped saves the results that did not reach a leader, and
+    /// resends them when it restarts. After a crash, it kills processes that its commands left
+    /// running.
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
 
