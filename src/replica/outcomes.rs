@@ -219,8 +219,8 @@ pub(super) fn worker_changed(outcome: WorkerOutcome) -> Reply {
             "no such worker; `raftq workers` lists the known ones",
         )),
         WorkerOutcome::Gone => Reply::Refused(Refusal::failed_precondition(
-            "the worker is not running, so there is nothing to drain; use `worker quiet` to \
-             keep it idle when it restarts",
+            "cannot drain a worker that has stopped or lost contact. Its long jobs may still be \
+             running: see `raftq workers`. Use `worker quiet` to keep it idle when it returns",
         )),
     }
 }

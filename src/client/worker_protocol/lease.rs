@@ -288,7 +288,11 @@ impl WorkerProtocol {
         self.abandon_all(cause, now);
         let (worker, kept) = (&self.profile.worker, self.running.len());
         let rest = if kept > 0 { format!("; {kept} leased jobs continue") } else { String::new() };
-        log::warn!("worker {worker} abandoned {} jobs: {why}{rest}", before - kept);
+        if kept > 0 && kept == before {
+            log::warn!("worker {worker} has to register again{rest}");
+        } else {
+            log::warn!("worker {worker} abandoned {} jobs: {why}{rest}", before - kept);
+        }
         // Remember only a registered incarnation. An unregistered incarnation had no jobs, and the
         // earlier incarnations have already lost their jobs.
         let is_in_order = self.is_registered() && !self.session.has_crashed;

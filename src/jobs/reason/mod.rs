@@ -237,11 +237,23 @@ const BLOCKING: &[&str] = &[
 #[cfg(feature = "server")]
 impl Reason {
     /// A cancelled or expired attempt may still be running, for at most `grace_ms`.
-    pub(crate) fn attempt_stopping(job: JobId, worker: &WorkerId, grace_ms: u64) -> Self {
-        let text = format!(
-            "An attempt of job {job} is still stopping on {worker}, which may take up to {}.",
-            span(grace_ms)
-        );
+    pub(crate) fn attempt_stopping(
+        job: JobId,
+        worker: &WorkerId,
+        grace_ms: u64,
+        is_detached: bool,
+    ) -> Self {
+        let text = if is_detached {
+            format!(
+                "An attempt of job {job} may still be running on {worker}, which is out of contact, \
+                 until its lease expires. If that host is dead, run `raftq worker forget {worker}`."
+            )
+        } else {
+            format!(
+                "An attempt of job {job} is still stopping on {worker}, which may take up to {}.",
+                span(grace_ms)
+            )
+        };
         Self::Other { name: ATTEMPT_STOPPING.into(), text }
     }
 

@@ -33,7 +33,7 @@ impl Machine {
                 .flatten()
                 .collect(),
             Status::Completed | Status::Failed | Status::Cancelled => {
-                let stopping = self.stopping.get(id).map(stopping);
+                let stopping = self.stopping.get(id).map(|it| stopping(self, it));
                 let contact = self.lease_of(id).and_then(|lease| self.out_of_contact(&lease));
                 [plain(ended(job)), stopping, contact].into_iter().flatten().collect()
             }
@@ -85,7 +85,10 @@ impl Machine {
             plain(time(job)),
             self.prerequisites(job),
             batch(job),
-            self.stopping.blocker_of(job).or(self.stopping.in_batch(job.id)).map(stopping),
+            self.stopping
+                .blocker_of(job)
+                .or(self.stopping.in_batch(job.id))
+                .map(|it| stopping(self, it)),
             self.key_user(job).map(key_in_use),
             rules.paused_ms.map(|since_ms| Reason::Paused { since_ms }.into()),
             lack,
@@ -126,7 +129,7 @@ impl Machine {
         let runs = |id: &&JobId| kept(id).is_some_and(|job| job.status == Status::Running);
         let id = *open.iter().find(has_ended).or(open.iter().find(runs)).or(open.first())?;
         if let Some(attempt) = self.stopping.get(id) {
-            return Some(stopping(attempt));
+            return Some(stopping(self, attempt));
         }
         let other = kept(&id);
         let reason = Reason::After {
@@ -241,10 +244,11 @@ fn batch(job: &Job) -> Option<DetailedReason> {
     Some(Reason::Batch { open, submitted, is_closed: members.closed }.into())
 }
 
-fn stopping(attempt: &StoppingAttempt) -> DetailedReason {
+fn stopping(machine: &Machine, attempt: &StoppingAttempt) -> DetailedReason {
+    let is_detached = machine.leases.detachment(attempt.job).is_some();
     let grace_ms = attempt.deadline_ms.since(attempt.withdrawn_ms);
     DetailedReason {
-        reason: Reason::attempt_stopping(attempt.job, &attempt.worker, grace_ms),
+        reason: Reason::attempt_stopping(attempt.job, &attempt.worker, grace_ms, is_detached),
         details: Details {
             job: Some(attempt.job),
             worker: Some(attempt.worker.clone()),
