@@ -1,4 +1,4 @@
-//! Parses durations for all options and for `@every`.
+//! Parses and formats durations, for all options and for `@every`.
 //!
 //! Nodes use this module to parse cron schedules, so new syntax requires a new level. See
 //! `Spec::level`.
@@ -123,4 +123,24 @@ fn advice(text: &str) -> Option<String> {
         _ => ["pt", "in ", "+"].iter().find_map(|lead| good(text.strip_prefix(lead)?.into())),
     };
     meant.map(|meant| format!("is not a duration: write {meant}"))
+}
+
+/// Formats a duration in the largest unit that represents it exactly.
+#[must_use]
+pub fn in_words(ms: u64) -> String {
+    const UNITS: [(u64, &str); 4] =
+        [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
+    let unit = UNITS.into_iter().find(|(unit, _)| ms >= *unit && ms.is_multiple_of(*unit));
+    unit.map_or_else(|| format!("{ms}ms"), |(unit, name)| format!("{}{name}", ms / unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_use_the_largest_exact_unit() {
+        let words = [90_000, 60_000, 1500, 7_200_000, 86_400_000, 0].map(in_words);
+        assert_eq!(words, ["90s", "1m", "1500ms", "2h", "1d", "0ms"]);
+    }
 }

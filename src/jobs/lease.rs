@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::queue_rules::in_words;
+use crate::jobs::duration::in_words;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
 

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::jobs::duration::in_words;
 use crate::jobs::options::DURATION_MS_MAX;
 
 /// The highest concurrency limit.
@@ -120,25 +121,5 @@ impl QueueChange {
             | Self::Rate(None)
             | Self::Retain(None) => None,
         }
-    }
-}
-
-/// Formats a duration in the largest unit that represents it exactly.
-#[must_use]
-pub fn in_words(ms: u64) -> String {
-    const UNITS: [(u64, &str); 4] =
-        [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
-    let unit = UNITS.into_iter().find(|(unit, _)| ms >= *unit && ms.is_multiple_of(*unit));
-    unit.map_or_else(|| format!("{ms}ms"), |(unit, name)| format!("{}{name}", ms / unit))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_use_the_largest_exact_unit() {
-        let words = [90_000, 60_000, 1500, 7_200_000, 86_400_000, 0].map(in_words);
-        assert_eq!(words, ["90s", "1m", "1500ms", "2h", "1d", "0ms"]);
     }
 }
