@@ -94,8 +94,11 @@ impl World {
     fn answer(&self, line: &Line, corr: u32, request: Request) {
         let reply = match request {
             Request::RegisterProcess(registration, _) => self.change(|known| {
-                known.registrations.push(registration);
-                known.assigned.clear();
+                // A busy worker repeats its registration, to ask for long leases.
+                if known.registrations.last() != Some(&registration) {
+                    known.registrations.push(registration);
+                    known.assigned.clear();
+                }
                 Reply::Registered
             }),
             Request::Heartbeat { incarnation, draining, .. } => {

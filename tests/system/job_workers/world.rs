@@ -95,6 +95,12 @@ impl State {
     fn hear(&mut self, request: Request) -> (Mood, Reply) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "a node's worker sends nothing else")]
         match request {
+            // A busy worker repeats its registration, to ask for long leases.
+            Request::RegisterProcess(registration, _)
+                if self.heartbeats.iter().any(|beat| beat.1 == registration.incarnation) =>
+            {
+                (self.register, Reply::Registered)
+            }
             Request::RegisterProcess(registration, _) => {
                 self.said.push(format!("register {}", registration.incarnation));
                 self.registrations.push(registration);
