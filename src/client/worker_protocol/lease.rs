@@ -289,7 +289,7 @@ impl WorkerProtocol {
         let (worker, kept) = (&self.profile.worker, self.running.len());
         let rest = if kept > 0 { format!("; {kept} leased jobs continue") } else { String::new() };
         if kept > 0 && kept == before {
-            log::warn!("worker {worker} has to register again{rest}");
+            log::warn!("worker {worker} has to register again: {why}{rest}");
         } else {
             log::warn!("worker {worker} abandoned {} jobs: {why}{rest}", before - kept);
         }

@@ -170,7 +170,7 @@ impl Machine {
         self.requeue(id, why, Some(interrupted));
     }
 
-    /// Requeues a running job for the same attempt, with a new count of interruptions if one is set.
+    /// Requeues a running job for the same attempt, and updates its interruptions if set.
     pub(in crate::queue) fn requeue(
         &mut self,
         id: JobId,

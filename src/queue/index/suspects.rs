@@ -1,7 +1,7 @@
 //! Suspects: jobs that may be crashing their workers.
 //!
-//! From [`crate::types::Level::RESILIENCE`] on, a job becomes a suspect when its worker dies for the
-//! second time. A worker runs at most one suspect at a time, and a death is charged only to the
+//! From [`crate::types::Level::RESILIENCE`] on, a job becomes a suspect when its worker dies for
+//! the second time. A worker runs at most one suspect at a time, and a death is charged only to the
 //! most suspicious jobs. The next crash therefore costs at most one job an attempt.
 //!
 //! A suspect may be innocent, and a newer job beside it guilty. The first such death therefore

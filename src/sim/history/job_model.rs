@@ -385,7 +385,7 @@ impl JobModel {
                 }
             }
             State::Ended { content, ending } => {
-                // A late report adds its result once. `rules.rs` checks that there was such a report.
+                // A late report adds its result once. `rules.rs` checks that there was one.
                 let is_late = !ending.reported && ending.result == Some(0) && fence != 0;
                 let fits = ending.status == status
                     && (is_late || ending.result.is_none_or(|known| known == result))

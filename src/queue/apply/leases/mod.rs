@@ -3,7 +3,7 @@
 //! When an incarnation ends, its attempts with long leases are *detached*: they keep their status,
 //! fence, unique key and limits, but no longer have a slot. A detached attempt ends with its
 //! report, with its lease, or when its process registers without it. If the process still has the
-//! attempt, the new incarnation *adopts* it. The log orders these events, and only the first counts.
+//! attempt, the new incarnation *adopts* it. The log orders these events; only the first counts.
 
 mod late_reports;
 #[cfg(test)]
