@@ -126,8 +126,7 @@ fn advice(text: &str) -> Option<String> {
 }
 
 /// Formats a duration in the largest unit that represents it exactly.
-#[must_use]
-pub fn in_words(ms: u64) -> String {
+pub(crate) fn in_words(ms: u64) -> String {
     const UNITS: [(u64, &str); 4] =
         [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
     let unit = UNITS.into_iter().find(|(unit, _)| ms >= *unit && ms.is_multiple_of(*unit));

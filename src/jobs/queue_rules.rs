@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::jobs::duration::in_words;
+use crate::jobs::duration;
 use crate::jobs::options::DURATION_MS_MAX;
 
 /// The highest concurrency limit.
@@ -122,4 +122,10 @@ impl QueueChange {
             | Self::Retain(None) => None,
         }
     }
+}
+
+/// Formats a duration in the largest unit that represents it exactly.
+#[must_use]
+pub fn in_words(ms: u64) -> String {
+    duration::in_words(ms)
 }
