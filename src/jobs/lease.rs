@@ -41,6 +41,7 @@ pub enum Lease {
 
 impl Lease {
     /// The lease of a cluster that has set no other default.
+    #[cfg(feature = "server")]
     pub(crate) const SHORTEST: Self = Self::Fixed(LEASE_MS_MIN);
 
     /// Returns an error message if the lease is out of range.
