@@ -257,6 +257,15 @@ pub fn is_planted(bug: Bug) -> bool {
     cfg!(debug_assertions) && PLANTED.load(Ordering::Relaxed) == bug as u8
 }
 
+/// Enables the bug that `RAFTQ_BUG` names, if any. The calling test must then fail.
+#[cfg(test)]
+pub(crate) fn plant_for_test() {
+    #[cfg(debug_assertions)]
+    if let Ok(name) = std::env::var("RAFTQ_BUG") {
+        plant(Bug::ALL.into_iter().find(|bug| bug.name() == name));
+    }
+}
+
 /// Returns a pseudorandom result if the bug is active. Every single-threaded run gets the same
 /// sequence.
 #[must_use]

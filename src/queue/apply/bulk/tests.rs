@@ -78,6 +78,7 @@ fn finish(machine: &mut Machine) {
 
 #[test]
 fn result_equals_that_of_one_entry() {
+    crate::seeded_bugs::plant_for_test();
     for seed in 0..3 {
         let mut rng = seed << 32;
         let (mut stepwise, all) = with_jobs(900, |number| {
