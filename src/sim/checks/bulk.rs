@@ -27,12 +27,16 @@ impl BulkStep {
         let step = Self(
             active.map(|it| (it.header.action, it.remaining().map(|it| it.1).collect())).collect(),
         );
-        if let (Some(operation), [(action, ids)]) = (starting, step.0.as_slice()) {
+        if let (Some(run), Some(operation), [(action, ids)]) = (run, starting, step.0.as_slice()) {
             let start = match operation.header.by.clone() {
                 Some(by) => Command::By(by, Box::new(command.clone())),
                 None => command.clone(),
             };
-            compare(machine, start, *action, ids)?;
+            // An entry expires one idle operation, so the extra entry may remove this one.
+            let machine = settled(machine, Command::Tick);
+            if machine.bulk_operations().get(run.operation).is_some() {
+                compare(&machine, start, *action, ids)?;
+            }
         }
         Ok(step)
     }
@@ -69,8 +73,7 @@ fn compare(
     ids: &BTreeSet<JobId>,
 ) -> Result<(), Violation> {
     let whole = single_entry(action, ids.iter().rev().copied().collect());
-    let machine = settled(machine, Command::Tick);
-    let (stepwise, at_once) = (settled(&machine, start), settled(&machine, whole));
+    let (stepwise, at_once) = (settled(machine, start), settled(machine, whole));
     for id in ids {
         let state = |machine: &Machine| {
             let pending = machine.job(*id).filter(|job| !job.status.is_final());
