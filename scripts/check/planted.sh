@@ -48,7 +48,10 @@ model_bugs=" ack-before-sync vote-not-persisted old-term-commit commit-unverifie
 model_too=" old-term-commit change-uncommitted "
 
 # The simulator rarely produces the situation that these bugs need, so a unit test must fail instead.
-declare -A unit_tests=([bulk-notifies-early]=queue::apply::bulk::tests::result_equals_that_of_one_entry)
+declare -A unit_tests=(
+    [bulk-notifies-early]=queue::apply::bulk::tests::result_equals_that_of_one_entry
+    [neighbour-blamed]=worker::supervisor::tests::worker_blames_a_job_on_probation_only_if_the_cluster_cannot
+)
 
 # Has the model search for a bug; says what it saw.
 in_model() {

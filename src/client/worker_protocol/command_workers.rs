@@ -35,6 +35,11 @@ impl WorkerProtocol {
         }
     }
 
+    /// Returns whether the cluster has accepted this worker's process, and so has long leases.
+    pub(crate) fn supports_leases(&self) -> bool {
+        self.supports_leases
+    }
+
     /// Returns the lowest fencing token among the jobs that are waiting for a slot.
     pub(crate) fn first_waiting(&self) -> Option<Fence> {
         self.session.waiting.front().map(|it| it.assignment.fence)

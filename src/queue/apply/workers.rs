@@ -9,7 +9,7 @@ use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessClaim;
 use crate::queue::apply::jobs::withdrawn;
 use crate::queue::apply::retries::outcome_unknown;
-use crate::queue::index::suspects::Crash;
+use crate::queue::index::suspects::{Blame, Crash};
 use crate::queue::index::workers::{Worker, WorkerState};
 use crate::queue::job::{End, Job};
 use crate::queue::machine::Machine;
@@ -20,29 +20,20 @@ use crate::types::{Fence, Incarnation, JobId, Level, WorkerId};
 /// workers only after the worker limit was lowered. Later registrations then evict the rest.
 const DROPPED_PER_REGISTRATION_MAX: usize = 16;
 
-/// Whether taking a job from its worker costs the job an attempt.
+/// Why a job is taken from its worker.
 #[derive(Debug)]
-pub(super) enum AttemptCost<'a> {
-    /// The worker released the jobs, or they did not cause its death.
-    Nothing { why: Option<&'a str> },
-    /// The worker died, and it is unclear which job caused that. Each job becomes a suspect.
-    Suspicion { fate: &'a str },
-    /// The worker died, so each job loses an attempt.
-    Attempt {
+pub(super) enum Loss<'a> {
+    /// The worker released the job, or gave it up.
+    Released { why: Option<&'a str> },
+    /// The worker died.
+    Died {
+        blame: Blame,
         /// How the worker died, for the error text.
         fate: &'a str,
         /// Caches the previous job's ending, keyed by the counts of used and allowed attempts. The
         /// next job usually has the same counts, and then reuses the ending.
-        last: Option<((u32, u32), End)>,
+        last: &'a mut Option<((u32, u32), End)>,
     },
-}
-
-impl<'a> AttemptCost<'a> {
-    /// Returns the cost for the jobs that a dead worker still holds. The leader has already
-    /// released the ones that are spared.
-    fn of_crash(crash: Crash, fate: &'a str) -> Self {
-        if crash.is_unclear { Self::Suspicion { fate } } else { Self::Attempt { fate, last: None } }
-    }
 }
 
 impl Machine {
@@ -118,17 +109,16 @@ impl Machine {
         }
         let same_process = new.gave_up == Some(former.incarnation);
         let crash = (!same_process).then(|| Crash::of(self, &former));
-        let mut price = match crash {
-            None => {
-                let why = "the worker lost contact with the leader, and the lease expired";
-                AttemptCost::Nothing { why: (self.level >= Level::RESILIENCE).then_some(why) }
-            }
-            Some(crash) => AttemptCost::of_crash(crash, "was restarted"),
-        };
         let former = self.detach_attempts(former, claim, crash);
         self.make_room_for_changes(&former, events);
-        for job in former.running.values() {
-            self.take_back(*job, &mut price, events);
+        if let Some(crash) = crash {
+            self.take_back_after_crash(&former, crash, "was restarted", events);
+        } else {
+            let why = "the worker lost contact with the leader, and the lease expired";
+            let why = (self.level >= Level::RESILIENCE).then_some(why);
+            for job in former.running.values() {
+                self.take_back(*job, Loss::Released { why }, events);
+            }
         }
         self.end_incarnation(&former.id);
         let intake = former.intake.after_restart(same_process);
@@ -184,7 +174,7 @@ impl Machine {
                 self.end_stop(*job, *fence);
             }
             if worker.running.get(fence) == Some(job) && self.runs_under(*job, *fence) {
-                self.take_back(*job, &mut AttemptCost::Nothing { why: None }, events);
+                self.take_back(*job, Loss::Released { why: None }, events);
                 count += 1;
             }
         }
@@ -192,7 +182,7 @@ impl Machine {
             self.make_room_for_changes(&worker, events);
             for (fence, job) in &worker.running {
                 if self.runs_under(*job, *fence) {
-                    self.take_back(*job, &mut AttemptCost::Nothing { why: None }, events);
+                    self.take_back(*job, Loss::Released { why: None }, events);
                     count += 1;
                 }
             }
@@ -215,11 +205,24 @@ impl Machine {
         let worker = self.detach_attempts(worker, None, Some(crash));
         self.set_gone(&worker, WorkerState::Lost);
         self.make_room_for_changes(&worker, events);
-        let mut price = AttemptCost::of_crash(crash, "was lost");
-        for job in worker.running.values() {
-            self.take_back(*job, &mut price, events);
-        }
+        self.take_back_after_crash(&worker, crash, "was lost", events);
         true
+    }
+
+    /// Below [`Level::RESILIENCE`], the leader has already released the jobs that are spared.
+    fn take_back_after_crash(
+        &mut self,
+        worker: &Worker,
+        crash: Crash,
+        fate: &str,
+        events: &mut Vec<Event>,
+    ) {
+        let last = &mut None;
+        for id in worker.running.values() {
+            let job = self.jobs.get(id).filter(|_| self.level >= Level::RESILIENCE);
+            let blame = job.map_or(Blame::Charged, |job| crash.blame(job));
+            self.take_back(*id, Loss::Died { blame, fate, last }, events);
+        }
     }
 
     fn note_worker(&mut self, what: What, worker: &WorkerId) {
@@ -256,32 +259,27 @@ impl Machine {
     }
 
     /// Requeues a running job at its old position. A job with no attempts left fails instead.
-    pub(super) fn take_back(
-        &mut self,
-        id: JobId,
-        price: &mut AttemptCost<'_>,
-        events: &mut Vec<Event>,
-    ) {
+    pub(super) fn take_back(&mut self, id: JobId, loss: Loss<'_>, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&id) else { return };
         events.extend(withdrawn(job));
         let worker = job.worker().map_or("nobody", WorkerId::as_str);
-        let (fate, last) = match price {
-            AttemptCost::Nothing { why } => return self.wait_again(id, *why, events),
-            AttemptCost::Suspicion { fate } => {
-                let why = format!("worker {worker} {fate}");
-                self.wait_again(id, Some(&why), events);
-                if self.jobs.get(&id).is_some_and(|job| job.status == Status::Pending) {
-                    self.change(id, Job::note_unclear_death);
-                }
-                return;
-            }
-            AttemptCost::Attempt { fate, last } => (fate, last),
+        let (blame, fate, last) = match loss {
+            Loss::Released { why } => return self.wait_again(id, why, events),
+            Loss::Died { blame, fate, last } => (blame, fate, last),
         };
         if job.options().is_at_most_once() && !is_planted(Bug::AtMostOnceRequeued) {
             return self.end(id, outcome_unknown(&format!("worker {worker} {fate}")), events);
         }
-        let used = job.attempts_used();
-        let attempts_max = self.limits.attempts_max.max(job.retries().saturating_add(1)).max(1);
+        if blame != Blame::Charged {
+            let why = format!("worker {worker} {fate}");
+            self.requeue(id, Some(&why), None);
+            if blame == Blame::Unclear {
+                self.change(id, Job::note_unclear_death);
+            }
+            return;
+        }
+        let (used, attempts_max) =
+            (job.attempts_used(), job.attempts_allowed(self.limits.attempts_max));
         let end = match last.take() {
             Some((counts, end)) if counts == (used, attempts_max) => end,
             Some(_) | None => {

@@ -17,7 +17,7 @@ use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::job_extra::Past;
 use crate::queue::machine::Machine;
-use crate::types::{Fence, JobId, WorkerId};
+use crate::types::{Fence, JobId, Level, WorkerId};
 
 /// Number of worker deaths that make a job a suspect. With a threshold of 1, a power failure would
 /// make all of a host's jobs run one after another.
@@ -42,18 +42,26 @@ pub(crate) enum Blame {
 pub(crate) struct Crash {
     /// The highest [`Job::suspicion`].
     highest: (bool, usize),
-    pub(crate) is_unclear: bool,
+    is_unclear: bool,
+    /// Set if there were several jobs, and one of them had seen a worker die before.
+    is_repeated: bool,
+    attempts_max: u32,
 }
 
 impl Crash {
     pub(crate) fn of(machine: &Machine, worker: &Worker) -> Self {
-        let mut crash = Self { highest: (false, 0), is_unclear: false };
+        let (mut highest, mut is_unclear) = ((false, 0), false);
         for job in worker.running.values().filter_map(|id| machine.job(*id)) {
-            crash.highest = crash.highest.max(job.suspicion());
-            crash.is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
+            highest = highest.max(job.suspicion());
+            is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
         }
-        crash.is_unclear &= worker.running.len() > 1;
-        crash
+        let are_several = worker.running.len() > 1 && machine.level() >= Level::RESILIENCE;
+        Self {
+            highest,
+            is_unclear: is_unclear && are_several,
+            is_repeated: highest.1 > 0 && are_several,
+            attempts_max: machine.limits().attempts_max,
+        }
     }
 
     pub(crate) fn blame(self, job: &Job) -> Blame {
@@ -61,6 +69,12 @@ impl Crash {
             Blame::Unclear
         } else if job.suspicion() < self.highest {
             Blame::Spared
+        } else if self.is_repeated
+            && !job.is_suspect()
+            && job.attempts_used() >= job.attempts_allowed(self.attempts_max)
+        {
+            // The job would fail before it was ever separated from the others.
+            Blame::Unclear
         } else {
             Blame::Charged
         }
@@ -68,6 +82,11 @@ impl Crash {
 }
 
 impl Job {
+    /// Returns how many attempts worker deaths may use up, given the cluster's limit.
+    pub(in crate::queue) fn attempts_allowed(&self, attempts_max: u32) -> u32 {
+        attempts_max.max(self.retries().saturating_add(1))
+    }
+
     /// Iterates over the attempts that were used up because their worker died. A released attempt
     /// does not count, because the job restarts with the same attempt number. Neither do timeouts,
     /// or attempts before a manual retry.

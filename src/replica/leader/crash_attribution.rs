@@ -3,8 +3,8 @@
 //! Suppose that one job keeps killing its host. If every crash cost every job an attempt, the other
 //! jobs on that host would run out of attempts too. A crash therefore counts only against the jobs
 //! that are most suspicious (see `queue/index/suspects.rs`). At the first crash, all of the jobs
-//! lose an attempt. At later crashes, the leader releases the less suspicious jobs before it
-//! declares the worker lost. Both steps are ordinary log entries.
+//! lose an attempt. From [`Level::RESILIENCE`] on, the state machine applies this rule. Below that
+//! level, the leader releases the less suspicious jobs before it declares the worker lost.
 
 use crate::jobs::command::{Command, Registration, Release};
 use crate::queue::index::suspects::{Blame, Crash};
@@ -14,23 +14,18 @@ use crate::queue::machine::Machine;
 use crate::replica::core::Replica;
 use crate::replica::view::Deaths;
 use crate::replica::waiters::Waits;
-use crate::types::{Incarnation, WorkerId};
+use crate::types::{Incarnation, Level, WorkerId};
 
 /// Returns the jobs to release before this incarnation is declared lost, if any.
 #[must_use]
 pub fn spared(machine: &Machine, worker: &WorkerId, incarnation: Incarnation) -> Option<Release> {
     let start = machine.worker(worker)?;
-    if start.incarnation != incarnation || start.state != WorkerState::Live {
+    let is_live = start.incarnation == incarnation && start.state == WorkerState::Live;
+    if !is_live || machine.level() >= Level::RESILIENCE {
         return None;
     }
     let crash = Crash::of(machine, start);
-    // An attempt with a long lease may still be running. The state machine spares it if it is lost.
-    let may_release = |id| {
-        machine.leases().get(id).is_none()
-            && machine.job(id).is_some_and(|job| {
-                crash.blame(job) == Blame::Spared && !job.options().is_at_most_once()
-            })
-    };
+    let may_release = |id| machine.job(id).is_some_and(|job| crash.blame(job) == Blame::Spared);
     let held = start.running.iter().map(|(fence, id)| (*id, *fence));
     let jobs: Vec<_> = held.filter(|(id, _)| may_release(*id)).collect();
     let worker = worker.clone();

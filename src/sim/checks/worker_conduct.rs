@@ -41,6 +41,8 @@ pub(in crate::sim) struct ConductChecker {
     /// Jobs that died with a guard and are not released yet. These jobs did not kill the guard.
     bystanders: BTreeSet<Fence>,
     has_killed_a_guard: bool,
+    /// Set once the cluster has long leases. It then decides which jobs to blame for a crash.
+    supports_leases: bool,
 }
 
 impl ConductChecker {
@@ -54,7 +56,9 @@ impl ConductChecker {
                 self.notorious.insert(assignment.fence);
             }
             Input::Notice(Notice::Held { assignments, .. }) => {
-                self.ordered.retain(|fence, _| assignments.iter().any(|it| it.fence == *fence));
+                // The list of an ended incarnation is empty, but its leased commands continue.
+                let is_held = |fence: &Fence| assignments.iter().any(|it| it.fence == *fence);
+                self.ordered.retain(|fence, _| is_held(fence) || self.leased.contains(fence));
             }
             Input::Notice(Notice::End { fence, .. })
             | Input::Guard(Event::Ended { fence, .. } | Event::Unfit { fence, .. })
@@ -71,7 +75,7 @@ impl ConductChecker {
                 if !died.is_empty() {
                     (self.blameless, self.crashed) = (None, Some(own));
                 }
-                if died.extract_if(.., is_on_probation).count() > 0 {
+                if died.extract_if(.., is_on_probation).count() > 0 && !self.supports_leases {
                     self.bystanders.extend(died.keys());
                 }
             }
@@ -84,6 +88,7 @@ impl ConductChecker {
     }
 
     fn answered(&mut self, ask: Ask, answer: &Result<Reply, Error>, own: Incarnation) {
+        self.supports_leases |= matches!(answer, Ok(Reply::ProcessRegistered { .. }));
         let refusal = answer.as_ref().err().and_then(Error::refusal);
         if refusal.is_some_and(|no| no.code == Code::FailedPrecondition) {
             // The cluster has already charged the attempts.

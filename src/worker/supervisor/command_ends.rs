@@ -125,7 +125,7 @@ impl Supervisor {
     /// Returns the jobs that may have killed the guard. An unresponsive guard was probably starved
     /// by its host. The worker therefore blames a job only if that job also ran during the previous
     /// stall.
-    fn suspects(&mut self) -> Vec<(JobId, Fence)> {
+    pub(super) fn suspects(&mut self) -> Vec<(JobId, Fence)> {
         let running = self.attempts.iter().filter(|(_, it)| matches!(it.stage, Stage::Running));
         let mut running: Vec<_> = running.map(|(fence, it)| (it.job, *fence)).collect();
         if is_planted(Bug::NeighbourBlamed) {
@@ -136,6 +136,7 @@ impl Supervisor {
             let before = std::mem::replace(&mut self.stalled_with, jobs);
             running.retain(|(job, _)| before.contains(job));
         }
-        self.trials.suspects(running)
+        // A cluster with long leases assigns the blame itself, and needs to know all candidates.
+        if self.protocol.supports_leases() { running } else { self.trials.suspects(running) }
     }
 }

@@ -18,6 +18,10 @@ fn working(source: Source) -> Supervisor {
 /// A worker that registered at time 0 and has started commands with these leases. Their fences
 /// count from 7.
 fn with_leases(source: Source, leases: &[Option<u64>]) -> Supervisor {
+    registered(source, leases, adopted())
+}
+
+fn registered(source: Source, leases: &[Option<u64>], reply: Result<Reply, Error>) -> Supervisor {
     let profile = Profile {
         worker: WorkerId::new("w").unwrap(),
         serves: Serves::Commands,
@@ -31,7 +35,7 @@ fn with_leases(source: Source, leases: &[Option<u64>]) -> Supervisor {
     let (incarnation, now) = (Incarnation(1), Moment(0));
     let mut worker = Supervisor::new(profile, None, incarnation, None, 1, now);
     worker.step(now);
-    worker.handle_input(Input::Answer(Ask::Register { incarnation, sent: now }, adopted()), now);
+    worker.handle_input(Input::Answer(Ask::Register { incarnation, sent: now }, reply), now);
     for (number, lease_ms) in (7..).zip(leases) {
         let mut setup = Setup::default();
         setup.job.lease_ms = *lease_ms;
@@ -193,4 +197,16 @@ fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
     let Some(Action::Keep(Some(saved))) = worker.actions.pop() else { panic!("nothing is saved") };
     let steps: Vec<_> = saved.into_reports().iter().map(|report| report.next).collect();
     assert_eq!(steps, [NextStep::Unstarted, NextStep::Interrupted]);
+}
+
+#[test]
+fn worker_blames_a_job_on_probation_only_if_the_cluster_cannot() {
+    for (supports_leases, blamed) in [(false, 1), (true, 2)] {
+        let reply = if supports_leases { adopted() } else { Ok(Reply::Registered) };
+        let mut worker = registered(Source::Replica, &[None, None], reply);
+        let deaths = Deaths { count: DEATHS_MIN, longest_ms: 0 };
+        worker.trials.now = Probation::of(Fence(8), deaths, Moment(0), Moment(0));
+        worker.trials.now.as_mut().unwrap().begin(Moment(0));
+        assert_eq!(worker.suspects().len(), blamed);
+    }
 }

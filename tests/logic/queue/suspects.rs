@@ -1,13 +1,13 @@
 //! The isolation of jobs whose worker has died twice.
 
-use raftq::jobs::command::{Command, Registration};
+use raftq::jobs::command::{Command, Limits, Registration, Stamped};
 use raftq::jobs::groups::GroupRuleChange;
 use raftq::jobs::job::{NewJob, Serves, Status};
 use raftq::jobs::options::{Options, Tags};
 use raftq::jobs::queue_rules::QueueChange;
 use raftq::queue::scheduler::{Proposed, schedule};
 use raftq::replica::leader::crash_attribution::{deaths_of, spared};
-use raftq::types::{Incarnation, Level, Tag};
+use raftq::types::{Incarnation, Level, Millis, Tag};
 
 use super::groups::{NONE, member, with};
 use super::level::raise;
@@ -97,6 +97,27 @@ fn culprit_in_a_backlog_is_excused_only_once() {
     let mut rig = rig(Level::RESILIENCE, 4);
     rig.apply(Command::SubmitJob((1..=40).map(plain).collect()));
     assert_eq!(assert_fails_alone(&mut rig, 1, 40), 4);
+}
+
+#[test]
+fn job_with_two_attempts_outlives_a_culprit() {
+    let mut rig = rig(Level::RESILIENCE, 10);
+    rig.apply(Command::SetLimits(Limits { attempts_max: 2, ..Limits::default() }));
+    rig.apply(Command::SubmitJob((1..=4).map(plain).collect()));
+    assert_eq!(assert_fails_alone(&mut rig, 2, 4), 3);
+}
+
+#[test]
+fn crash_is_not_an_interruption() {
+    let mut rig = rig(Level::RESILIENCE, 10);
+    crash_twice(&mut rig, [plain(1)]);
+    let options = Options { interruptions: Some(0), ..Options::default() };
+    rig.submit(NewJob { options: Some(options.into()), ..plain(2) });
+    assert_eq!(rig.start().len(), 2);
+    let now = Millis(rig.machine.now().0 + 60_000);
+    rig.machine.apply(rig.machine.applied_index().next(), &Stamped { now, command: Command::Tick });
+    crash(&mut rig);
+    assert_fails_alone(&mut rig, 1, 2);
 }
 
 #[test]

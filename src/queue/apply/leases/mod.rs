@@ -18,7 +18,7 @@ use crate::jobs::lease::{
     ATTEMPTS_MAX, ForgetOutcome, LEASE_MS_MAX, LEASE_MS_MIN, Lease, LeaseView, ProcessClaim,
 };
 use crate::jobs::queue_rules::in_words;
-use crate::queue::apply::workers::AttemptCost;
+use crate::queue::apply::workers::Loss;
 use crate::queue::index::leases::{Detachment, LeasedAttempt, Leases};
 use crate::queue::index::suspects::{Blame, Crash};
 use crate::queue::index::workers::{Worker, WorkerState};
@@ -235,13 +235,8 @@ impl Machine {
         if self.jobs.get(&job).is_none_or(|job| job.status != Status::Running) {
             return self.end_stop(job, fence);
         }
-        let why = format!("worker {} {fate}", attempt.worker);
-        let mut cost = match attempt.detachment.map(|it| it.blame) {
-            Some(Blame::Spared) => AttemptCost::Nothing { why: Some(&why) },
-            Some(Blame::Unclear) => AttemptCost::Suspicion { fate },
-            Some(Blame::Charged) | None => AttemptCost::Attempt { fate, last: None },
-        };
-        self.take_back(job, &mut cost, events);
+        let blame = attempt.detachment.map_or(Blame::Charged, |it| it.blame);
+        self.take_back(job, Loss::Died { blame, fate, last: &mut None }, events);
     }
 }
 
