@@ -93,9 +93,6 @@ class Declarations(Case):
         self.assertIs(raftq._Pool, raftq._core._Pool)
         with mock.patch("raftq.TRY_SECONDS", 1):
             self.assertEqual(raftq._core.TRY_SECONDS, 1)
-        for name, value in vars(raftq._core).items():
-            if not name.startswith("__") and name != "RetryAfter":
-                self.assertIs(getattr(raftq, name), value, name)
 
 
 class Running(Case):

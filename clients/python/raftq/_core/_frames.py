@@ -1,0 +1,667 @@
+"""Frames, request bodies, credentials and TLS."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import json
+import logging
+import math
+import os
+import re
+import selectors
+import socket
+import ssl
+import struct
+import sys
+import threading
+import time
+import traceback
+import zlib
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Set, Tuple, Union
+
+import msgpack
+
+from ._base import (
+    BATCH_BYTES_MAX, BATCH_JOBS_MAX, COMMAND_WORDS_MAX, ConnectionFailed, ERROR_BYTES_MAX, EXIT_TRY_LATER, Final,
+    HEADER, JOB_BYTES_MAX, KILL_AFTER_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, Map, NO_CLUSTER, OPTIONS, OPTION_LEVELS,
+    OUTPUT_BYTES_MAX, RETRY_AFTER_MS_MAX, RaftqError, RetryAfter, SETUP, UNAVAILABLE, WARNING_SECONDS, _BadCredentials,
+    _NEXT_STEP_KEYS, _PLAIN_OPTIONS, _QUEUE_NAME, _REQUEUE_KEYS, _TlsFailed, log)
+
+
+# --- frames (§4, §6) and bodies (§8, §11) ---------------------------------------------------------------------------
+def decode_body(payload: bytes) -> Any:
+    """The one MessagePack value of a body; an empty body is an empty map."""
+    try:
+        return msgpack.unpackb(payload, raw=False) if payload else {}
+    except (ValueError, msgpack.exceptions.UnpackException) as error:
+        raise ConnectionFailed(f"the body is not valid MessagePack: {error}") from error
+
+
+def encode_frame(kind: int, corr: int, body: Any, flags: int = 0, group: int = 0) -> bytes:
+    """The bytes of a frame. An empty map is sent as no bytes."""
+    payload = b"" if body == {} else msgpack.packb(body, use_bin_type=True)
+    head = HEADER.pack(len(payload), kind, flags, group, corr)
+    return head + struct.pack(">I", zlib.crc32(head + payload)) + payload
+
+
+def decode_frame(header: bytes, payload: bytes) -> Tuple[int, int, int, int, Any]:
+    """Kind, flags, group, corr and body of a frame, with its CRC checked."""
+    if zlib.crc32(header[:12] + payload) != int.from_bytes(header[12:], "big"):
+        raise ConnectionFailed("the frame has a wrong CRC")
+    _length, kind, flags, group, corr = HEADER.unpack(header[:12])
+    return kind, flags, group, corr, decode_body(payload)
+
+
+def new_job_id() -> bytes:
+    """48 bits of Unix milliseconds, 12 bits of their fraction so that ids ascend, and 68 random bits (§16)."""
+    ticks = time.time_ns() * 4096 // 1_000_000
+    return (ticks << 68 | int.from_bytes(os.urandom(9), "big") >> 4).to_bytes(16, "big")
+
+
+def parse_job_id(text: str) -> bytes:
+    """An id from its 32 hexadecimal digits; blanks, line ends, hyphens and quotes do no harm."""
+    text = re.sub(r'[\s"\ufeff-]', "", text)
+    if not re.fullmatch(r"[0-9a-fA-F]{32}", text):
+        raise ValueError(f"not a job id (32 hexadecimal digits): {text!r}")
+    return bytes.fromhex(text)
+
+
+def addresses(addrs: Union[str, Sequence[str]]) -> List[str]:
+    """Addresses of nodes from a list of them, or from a string with commas between them."""
+    parts = addrs.split(",") if isinstance(addrs, str) else addrs
+    return list(dict.fromkeys(part.strip() for part in parts if part.strip()))
+
+
+def setting(name: str) -> str:
+    """The path of a file among the user's settings."""
+    config = os.environ.get("XDG_CONFIG_HOME") or os.path.join(os.path.expanduser("~"), ".config")
+    return os.path.join(config, "raftq", name)
+
+
+def _is_present(path: str) -> bool:
+    """Whether a default file exists. A process that changed its user may be unable to search the directory."""
+    try:
+        os.stat(path)
+    except PermissionError:
+        _warn(os.path.dirname(path), f"ignoring the credentials in {os.path.dirname(path)}: permission denied")
+        return False
+    except OSError:
+        return False
+    return True
+
+
+def _read_secret(path: str) -> bytes:
+    """The start of a secret file. It may have no group or other bits, but the group may read one that root owns."""
+    with open(path, "rb") as file:
+        status = os.fstat(file.fileno())
+        if os.name != "nt" and status.st_mode & (0o037 if status.st_uid == 0 else 0o077):
+            raise PermissionError(f"others can read or change the secret in {path}: chmod 600 {path}, or 640 if root "
+                                  "owns it")
+        return file.read(4096)
+
+
+_warned: Dict[str, float] = {}  # when each address or directory was last warned about
+
+
+def _warn(about: str, text: str) -> None:
+    """Logs a warning, at most one in WARNING_SECONDS about the same thing."""
+    now = time.monotonic()
+    if about not in _warned or now - _warned[about] >= WARNING_SECONDS:
+        _warned[about] = now
+        log.warning("%s", text)
+
+
+class _Credential:
+    """A value that is read again for each connection. An unusable file leaves the previous value in place."""
+
+    def __init__(self, load: Callable[[], Any], is_whole: Callable[[Any], Any], *variables: str) -> None:
+        self._load, self._is_whole, self._variables = load, is_whole, (*variables, "XDG_CONFIG_HOME", "HOME")
+        self._latest: Tuple[Any, Any] = (None, None)  # the environment that named the files, and their value
+        self._warned = ""
+
+    def latest(self) -> Any:
+        """The value that was read last."""
+        return self._latest[1]
+
+    def current(self) -> Any:
+        """Reads the files and returns the value."""
+        environment = [os.environ.get(name) for name in self._variables]
+        known, previous = self._latest
+        previous = previous if known == environment else None
+        try:
+            value = self._load()
+            if previous and value != previous and not self._is_whole(value):
+                raise OSError(f"{self._variables[0]} or its default file is missing or incomplete")
+        except OSError as error:
+            if not previous:
+                raise _BadCredentials(f"cannot use the credentials: {error}") from error
+            if str(error) != self._warned:
+                self._warned = str(error)
+                log.warning("keeping the previous credentials: %s", error)
+            return previous
+        self._latest, self._warned = (environment, value), ""
+        return value
+
+
+_token = _Credential(lambda: own_token(), re.compile(r"rq_\w{58}").fullmatch, "RAFTQ_TOKEN_FILE", "RAFTQ_TOKEN")
+_tls = _Credential(lambda: encryption(), bool, "RAFTQ_CA", "RAFTQ_CERT")
+
+
+def _tls_failure(error: OSError) -> Optional[_TlsFailed]:
+    """The TLS failure behind an error, with what to do; None if the connection merely broke."""
+    reason = getattr(error, "reason", None) or ""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        advice = ("Renew it, or correct the clocks" if error.verify_code in (9, 10) else  # not yet valid, expired
+                  "RAFTQ_CA or ca.crt must be the current CA of this cluster")
+        return _TlsFailed(f"TLS failure: the node's certificate is not trusted: {error.verify_message}. {advice}")
+    if not isinstance(error, ssl.SSLError) or not reason or "EOF" in reason:
+        return None
+    if re.search("ALERT_(.*CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)", reason):
+        why = "it has expired" if "EXPIRED" in reason else f"it does not trust it ({reason})"
+        return _TlsFailed(f"TLS failure: the node rejected the client certificate: {why}. Replace RAFTQ_CERT or "
+                          "client.pem with a new one from raftq cert client")
+    return _TlsFailed(f"TLS failure: {error}")
+
+
+def _prove(connection: socket.socket) -> Any:
+    """With RAFTQ_LOCAL_AUTH=1, an abstract Unix socket named after the connection's ends. A node on this host reads
+    the uid from it. Keep it open until the node has responded."""
+    if os.environ.get("RAFTQ_LOCAL_AUTH") != "1" or not sys.platform.startswith("linux"):
+        return contextlib.nullcontext()
+    try:
+        ends = [(re.sub(r"^::ffff:(?=.*\.)|%.*", "", end[0]), end[1])
+                for end in (connection.getsockname(), connection.getpeername())]
+    except OSError:  # the node has closed the connection, and the next read says why
+        return contextlib.nullcontext()
+    proof = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    if ends[1][0].startswith("127.") or ends[1][0] in ("::1", ends[0][0]):
+        with contextlib.suppress(OSError):  # the node then requires another credential
+            proof.bind("\0raftq/" + "/".join(f"{host}/{port}" for host, port in ends))
+            proof.listen()
+    return proof
+
+
+def _check_pem(path: str, pem: bytes) -> None:
+    """Rejects the parts of a file that OpenSSL would silently skip, such as a revocation list."""
+    if b"\x06" in pem:  # the tag of an object identifier, which every certificate and CRL in DER has
+        raise OSError(f"{path}: it contains binary data: use only certificates and keys in PEM format")
+    for label in re.findall(r"-----BEGIN ([^-\r\n]{0,40})", pem.decode(errors="replace")):
+        if label.endswith("CRL"):
+            raise OSError(f"{path}: it contains a certificate revocation list (CRL), which raftq does not enforce. "
+                          "Remove the list, and use: raftq cert revoke NAME")
+        if not label.endswith(("CERTIFICATE", "PRIVATE KEY", "PUBLIC KEY", " PARAMETERS", "CERTIFICATE REQUEST")):
+            raise OSError(f"{path}: it contains an unsupported PEM block ({label}). Remove the block")
+
+
+def encryption() -> Optional[ssl.SSLContext]:
+    """What encrypts connections (§19), if there is an authority to believe; RAFTQ_CA= says that there is none."""
+    authority = os.environ.get("RAFTQ_CA", setting("ca.crt"))
+    if not authority or not ("RAFTQ_CA" in os.environ or _is_present(authority)):
+        return None
+    # What is among the settings belongs together.
+    own = os.environ.get("RAFTQ_CERT") or ("" if "RAFTQ_CA" in os.environ else setting("client.pem"))
+    key = os.path.splitext(own)[0] + ".key"  # that of a node is beside it
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # a node is known by its own name, at whatever address
+    context.verify_flags |= getattr(ssl, "VERIFY_X509_PARTIAL_CHAIN", 0x80000)  # the CA may be an intermediate
+    path = authority
+    try:
+        with open(authority, "rb") as file:
+            pem = file.read()
+        _check_pem(authority, pem)
+        if os.path.isfile(authority):
+            context.load_verify_locations(authority)
+        else:  # a pipe can be read only once
+            context.load_verify_locations(cadata=pem.decode("ascii", "ignore") + "\n")
+        if own and (os.environ.get("RAFTQ_CERT") or _is_present(own)):
+            path = own
+            _read_secret(key if os.path.exists(key) else own)
+            for name in filter(os.path.isfile, (own, key)):
+                with open(name, "rb") as file:
+                    _check_pem(name, file.read())
+            context.load_cert_chain(own, key if os.path.exists(key) else None)
+    except OSError as error:
+        if error.errno is not None and error.filename is None:  # the ssl module does not name the file
+            error.strerror = f"{path}: {error.strerror}"
+        raise
+    return context
+
+
+# OpenSSL takes process-wide locks while it loads certificates or shakes hands. A child that is forked meanwhile would
+# deadlock on them, so a fork waits for this lock. It is never held while waiting for the network.
+_openssl_lock = threading.RLock()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_openssl_lock.acquire, after_in_parent=_openssl_lock.release,
+                        after_in_child=_openssl_lock.release)
+
+
+def _shake_hands(context: ssl.SSLContext, plain: socket.socket, deadline: float) -> ssl.SSLSocket:
+    """Performs the TLS handshake in steps that do not block. Closes the socket if it fails."""
+    with _openssl_lock:
+        encrypted = context.wrap_socket(plain, do_handshake_on_connect=False)
+    try:
+        encrypted.settimeout(0)
+        while True:
+            try:
+                with _openssl_lock:
+                    encrypted.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                event = selectors.EVENT_READ
+            except ssl.SSLWantWriteError:
+                event = selectors.EVENT_WRITE
+            with selectors.DefaultSelector() as selector:
+                selector.register(encrypted, event)
+                if not selector.select(max(0.001, deadline - time.monotonic())):
+                    raise socket.timeout("the TLS handshake timed out")
+        encrypted.settimeout(max(0.001, deadline - time.monotonic()))
+        return encrypted
+    except BaseException:
+        encrypted.close()
+        raise
+
+
+def connect(host: str, port: int, deadline: float) -> socket.socket:
+    """A connection to a node, encrypted if it can be. A node of this machine may have no certificate."""
+    with _openssl_lock:
+        context = _tls.current()
+    plain = socket.create_connection((host, port), max(0.001, deadline - time.monotonic()))
+    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if context is None:
+        return plain
+    local = is_here(plain)  # it is no socket any more once it is wrapped
+    try:
+        encrypted = _shake_hands(context, plain, deadline)
+    except (ssl.SSLEOFError, ConnectionResetError):
+        if not local:
+            raise
+        plain = socket.create_connection((host, port), max(0.001, deadline - time.monotonic()))
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return plain
+    names = (encrypted.getpeercert() or {}).get("subjectAltName", ())
+    if not any(str(name).endswith(".node.raftq") for _kind, name in names):
+        encrypted.close()
+        raise _TlsFailed("TLS failure: the server did not present a node certificate. Check the address")
+    return encrypted
+
+
+def is_here(connection: socket.socket) -> bool:
+    """Whether the other end is on this machine."""
+    return connection.getpeername()[0].startswith(("127.", "::1", "::ffff:127."))
+
+
+def own_token() -> str:
+    """The token of whoever runs this (§19), or nothing: where no key is asked for, none is needed."""
+    token = os.environ.get("RAFTQ_TOKEN", "").strip()
+    path = os.environ.get("RAFTQ_TOKEN_FILE") or setting("token")
+    if token or not (os.environ.get("RAFTQ_TOKEN_FILE") or _is_present(path)):
+        return token
+    # Editors add line ends, marks and, in UTF-16, zeros.
+    return bytes(byte for byte in _read_secret(path) if 0x20 < byte < 0x7f).decode()
+
+
+def hello_body(cluster: bytes = NO_CLUSTER, token: str = "") -> Map:
+    """HELLO of a client."""
+    body = {"version_min": 1, "version_max": 1, "cluster": cluster, "role": "client", "agent": "raftq.py/1",
+            "peer": None}
+    return {**body, "token": token} if token else body
+
+
+def submit_body(job_id: bytes, queue: str, command: Optional[Sequence[str]], payload: Optional[bytes],
+                options: Optional[Map] = None) -> Map:
+    """SUBMIT_JOB of a command or of a payload, checked against §3; a node checks the options (§11)."""
+    if not _QUEUE_NAME.fullmatch(queue):
+        raise ValueError(f"invalid name (expected 1 to 64 of A-Z a-z 0-9 . _ -): {queue!r}")
+    if isinstance(command, str):
+        raise ValueError(f'command must be a list, not a string: ["sh", "-c", {json.dumps(command)}]')
+    if isinstance(payload, str):
+        raise ValueError("payload must be bytes, not a string: payload=text.encode()")
+    body: Any
+    if command is not None and payload is None:
+        if not command or not command[0] or any("\0" in word for word in command):
+            raise ValueError("a command needs a program, and cannot contain a zero byte")
+        size, body = sum(len(word.encode()) for word in command), list(command)
+    elif payload is not None and command is None:
+        size, body = len(payload), payload
+    else:
+        raise ValueError("specify either a command or a payload")
+    if size > JOB_BYTES_MAX or len(command or ()) > COMMAND_WORDS_MAX:
+        raise ValueError("the job is too large")
+    job: Map = {"id": job_id, "queue": queue, "body": {"payload" if command is None else "command": body}}
+    if options:
+        job["options"] = options
+    return job
+
+
+def batch_body(jobs: Sequence[Map], atomic: bool = False) -> Map:
+    """SUBMIT_BATCH."""
+    return {"jobs": list(jobs), "atomic": True} if atomic else {"jobs": list(jobs)}
+
+
+def _reject_unknown(what: str, names: Iterable[str], known: Set[str]) -> None:
+    """Raises ValueError for names that are not known. A node ignores unknown keys (§4), so it would hide a typo."""
+    unknown = sorted(map(str, set(names) - known))
+    if unknown:
+        raise ValueError(f"unknown {what} {', '.join(unknown)}: expected {', '.join(sorted(known))}")
+
+
+def _id_or_new(job_id: Optional[bytes]) -> bytes:
+    """The caller's id, or a new one. An empty id is an error, because replacing it would make a retry a second job."""
+    if job_id is not None and not job_id:
+        raise ValueError("the job id is empty: pass 16 bytes, or None for a new id")
+    return job_id or new_job_id()
+
+
+_UNITS_MS = {name: ms for names, ms in {
+    "ms": 1, "s sec secs second seconds": 1000, "m min mins minute minutes": 60_000, "h hr hrs hour hours": 3_600_000,
+    "d day days": 86_400_000, "w week weeks": 604_800_000}.items() for name in names.split()}
+_DURATION_PART = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([a-z]+)\s*")
+
+
+def _milliseconds(option: str, value: object) -> int:
+    """Converts seconds, a `timedelta` or text such as "1h 30m", rounding up."""
+    ms = math.nan
+    if isinstance(value, datetime.timedelta):
+        ms = value.total_seconds() * 1000
+    elif isinstance(value, (int, float)) and not isinstance(value, bool):
+        ms = value * 1000
+    elif isinstance(value, str) and value and not _DURATION_PART.sub("", value):
+        ms = sum(float(count) * _UNITS_MS.get(unit, math.nan) for count, unit in _DURATION_PART.findall(value))
+    if not 0 <= ms < 2**63:
+        raise ValueError(f'invalid {option} {value!r}: expected a number of seconds, a timedelta, or text such as "10m"')
+    return math.ceil(round(ms, 6))
+
+
+def _checked_lease(option: str, value: object) -> Union[str, int]:
+    """Converts a lease to "auto" or milliseconds."""
+    if value == "auto":
+        return "auto"
+    with contextlib.suppress(ValueError):
+        if LEASE_MS_MIN <= (ms := _milliseconds(option, value)) <= LEASE_MS_MAX:
+            return ms
+    raise ValueError(f'invalid {option} {value!r}: expected "auto", or a duration from 3 s to 24 h such as "10m"')
+
+
+def _checked_kill_after(option: str, value: object) -> int:
+    if (ms := _milliseconds(option, value)) > KILL_AFTER_MS_MAX:
+        raise ValueError(f"invalid {option} {value!r}: expected a duration of at most 1 h")
+    return ms
+
+
+def _check_at_most_once(value: object, retries: object) -> None:
+    if not isinstance(value, bool):
+        raise ValueError(f"invalid at_most_once {value!r}: expected True or False")
+    if value and retries:
+        raise ValueError("at_most_once and retries cannot be combined, because a retry runs the job again: "
+                         "set retries=0")
+
+
+def _convert_attempt_options(setup: Map, retries: object) -> None:
+    """Checks `lease`, `kill_after` and `at_most_once`, and gives them the protocol's names and units."""
+    for name in ("lease", "kill_after"):
+        if name in setup and f"{name}_ms" in setup:
+            raise ValueError(f"{name} and {name}_ms cannot be combined: specify one of them")
+    if "lease" in setup:
+        setup["lease"] = _checked_lease("lease", setup["lease"])
+    elif "lease_ms" in setup:
+        ms = setup["lease"] = setup.pop("lease_ms")
+        if not isinstance(ms, int) or not LEASE_MS_MIN <= ms <= LEASE_MS_MAX:
+            raise ValueError(f"invalid lease_ms {ms!r}: expected an integer from {LEASE_MS_MIN} to {LEASE_MS_MAX}")
+    if "kill_after" in setup:
+        setup["kill_after_ms"] = _checked_kill_after("kill_after", setup.pop("kill_after"))
+    _check_at_most_once(setup.get("at_most_once", False), retries)
+    if setup.get("at_most_once") is False:  # the default needs no newer cluster
+        del setup["at_most_once"]
+
+
+def checked_options(options: Map) -> Map:
+    """Options of a job by names that there are; ValueError names the others."""
+    if not options:
+        return {}
+    if _PLAIN_OPTIONS.issuperset(options):
+        return dict(options)
+    unknown = options.keys() - OPTIONS
+    if unknown:
+        raise ValueError(f"no such option: {', '.join(sorted(unknown))}; there are {', '.join(sorted(OPTIONS))}")
+    setup = {name: value for name, value in options.items() if name in SETUP and value is not None}
+    others = {name: value for name, value in options.items() if name not in SETUP}
+    _convert_attempt_options(setup, others.get("retries"))
+    if isinstance(setup.get("stdin"), str):
+        raise ValueError("stdin must be bytes, not a string: stdin=text.encode()")
+    plain: Dict[str, Callable[[Any], Any]] = {"chdir": os.fsdecode, "env": dict, "ok_codes": sorted,
+                                              "final_codes": sorted}
+    setup.update({name: make(setup[name]) for name, make in plain.items() if name in setup})
+    return {**others, "setup": {**(others.get("setup") or {}), **setup}} if setup else others
+
+
+def spans(job: Map) -> Iterator[Tuple[str, bytes]]:
+    """The output of a job in order, each piece with its stream: "stdout" or "stderr" (§12, `layout`)."""
+    output, at, number, shift = job["output"], 0, 0, 0
+    for byte in job.get("layout") or b"":
+        number, shift = number | (byte & 0x7F) << shift, shift + 7
+        if byte < 0x80:
+            yield "stderr" if number & 3 else "stdout", output[at:at + (number >> 2)]
+            at, number, shift = at + (number >> 2), 0, 0
+    yield "stdout", output[at:]
+
+
+def with_streams(job: Map) -> Map:
+    """A job with `stdout` and `stderr` beside `output`, which has both as they came."""
+    pieces = list(spans(job))
+    return {**job, **{name: b"".join(data for stream, data in pieces if stream == name) for name in ("stdout", "stderr")}}
+
+
+def is_stdout_cut(job: Map) -> bool:
+    """Whether a job's stdout is incomplete. `output_cut` is also set if only its stderr is (§12, `layout`)."""
+    layout = job.get("layout") or b""
+    kinds = {byte & 3 for before, byte in zip(b"\0" + layout, layout) if before < 0x80}
+    return bool(job.get("output_cut")) and (2 in kinds or 3 not in kinds)
+
+
+_SECRET_NAMES = "authorization|cookie|password|secret|token|signature|api[_-]?key"
+_SECRET_HEADERS = "authorization|cookie|api-?key|-(?:password|secret|token|signature)"
+# The first group of each pattern precedes the secret.
+_SECRET_PATTERNS = (
+    r"""(://)[^\s/?#"']+(?=@)""",
+    rf"""([?&][\w.-]*(?:{_SECRET_NAMES}|key|sig)=)[^\s&"'()]+""",
+    rf"""((?:{_SECRET_NAMES})=)(?![\[\\])[^\s&"'()]+""",
+    rf"""((?:{_SECRET_HEADERS}): *)(?![ \[])[^"'\\\r\n]+""",
+    rf"""((?:{_SECRET_NAMES})\\*["']?[:=][ \[]*\\*")[^"\n]{{4,}}""",
+    rf"""((?:{_SECRET_NAMES})\\*["']?[:=][ \[]*\\*')[^'\n]{{4,}}""",
+    r"(bearer )[\w.~+/=-]{16,}",
+)
+
+
+def _redact(text: str) -> str:
+    """Hides recognizable credentials in an exception's text, by the same rules as the other libraries."""
+    for pattern in _SECRET_PATTERNS:
+        text = re.sub(pattern, r"\1(hidden)", text, flags=re.ASCII | re.IGNORECASE)
+    return text
+
+
+def _redact_record(record: logging.LogRecord) -> bool:
+    """Replaces a record's exception with its redacted traceback, if it shows credentials."""
+    if record.exc_info:
+        text = logging.Formatter().formatException(record.exc_info)
+        if _redact(text) != text:
+            record.exc_info, record.exc_text = None, _redact(text)
+    return True
+
+
+log.addFilter(_redact_record)
+
+
+def error_text(fault: BaseException) -> str:
+    """An exception as a job's error: its type, its message and its notes. A long message leaves room for the notes."""
+    # Before the type and the message may stand where a SyntaxError is.
+    lines = traceback.format_exception_only(type(fault), fault)
+    message = _redact(next((line for line in lines if not line.startswith(" ")), lines[-1]).strip())
+    notes = vars(fault).get("__notes__")
+    notes = [note for note in notes if isinstance(note, str)] if isinstance(notes, (list, tuple)) else []
+    told = "".join("; " + " ".join(_redact(note).split()) for note in notes)
+    room = max(ERROR_BYTES_MAX - len(told.encode(errors="replace")), ERROR_BYTES_MAX // 2)
+    return message.encode(errors="replace")[:room].decode(errors="ignore") + told
+
+
+def level_of(body: Map) -> int:
+    """The level that a node must know to understand the jobs of a request."""
+    if body.get("batch") or body.get("cron") or body.get("meta"):  # filters of a list
+        return 7
+    if body.get("ignore_after") or body.get("group") is not None:
+        return 7
+    if any(not _REQUEUE_KEYS.isdisjoint(update) for update in body.get("updates", ())):
+        return 8
+    if any(not _NEXT_STEP_KEYS.isdisjoint(update) for update in body.get("updates", ())):
+        return 7
+    if body.get("newest") or body.get("id_part"):
+        return 6
+    if "jobs" not in body and "options" not in body:
+        return 1
+    jobs = body.get("jobs") or [body]
+    options = [job["options"] for job in jobs if isinstance(job, dict) and job.get("options")]
+    setups = [each["setup"] for each in options if isinstance(each.get("setup"), dict)]
+    if any(setup.get("lease") is not None or setup.get("at_most_once") for setup in setups):
+        return 8
+    if any(each.get("group") is not None for each in options):  # saves three passes over a batch
+        return 7
+    if any(isinstance(each.get("env"), dict) and len(each["env"]) > 64 for each in options):
+        return 7
+    if any(setup.get("final_codes") for setup in setups):
+        return 7
+    asked = (name for each in options for name, value in each.items() if value is not None)
+    return max((OPTION_LEVELS.get(name, 1) for name in asked), default=1)
+
+
+def parts_of(jobs: Sequence[Map]) -> List[List[Map]]:
+    """Jobs in requests of at most BATCH_JOBS_MAX jobs and, but for one large job alone, a quarter of the bytes."""
+    parts: List[List[Map]] = []
+    size = 0
+    for job in jobs:
+        bytes_ = len(msgpack.packb(job, use_bin_type=True))
+        if not parts or len(parts[-1]) == BATCH_JOBS_MAX or size + bytes_ > BATCH_BYTES_MAX // 4:
+            parts.append([])
+            size = 0
+        parts[-1].append(job)
+        size += bytes_
+    return parts
+
+
+def _group_of(job: Map) -> Optional[Tuple[str, str]]:
+    """The queue and group of a SUBMIT_JOB body. A node rejects a group that is not a string."""
+    group = job.get("options", {}).get("group")
+    return (job["queue"], group) if isinstance(group, str) else None
+
+
+def _not_sent(earlier: RaftqError) -> RaftqError:
+    """The error for a job that is withheld because an earlier job of its group failed."""
+    code, name = (UNAVAILABLE, "UNAVAILABLE") if earlier.unknown else (earlier.code, earlier.name)
+    return RaftqError("not sent, because it would overtake an earlier job of its group that has to "
+                      f"be submitted again: {earlier.args[0]}", code, name,
+                      retry_after=earlier.retry_after)
+
+
+def list_body(status: Optional[str], queue: Optional[str], worker: Optional[str], after: Optional[bytes],
+              limit: int, **more: Any) -> Map:
+    """LIST_JOBS; `more` may have tag, text, since_ms, until_ms."""
+    return {"status": status, "queue": queue, "worker": worker, "after": after, "limit": limit, **more}
+
+
+def wait_body(ids: Sequence[bytes], wait_ms: int) -> Map:
+    """WAIT_JOBS."""
+    return {"ids": ids, "wait_ms": wait_ms}
+
+
+def register_body(worker: str, incarnation: int, slots: int, serves: Map, tags: Sequence[str] = (),
+                  gave_up: Optional[int] = None, process: Optional[bytes] = None, kept: Sequence[Map] = ()) -> Map:
+    """REGISTER_WORKER."""
+    body: Map = {"worker": worker, "incarnation": incarnation, "slots": slots, "serves": serves}
+    body.update({"tags": list(tags)} if tags else {})
+    optional = {"gave_up": gave_up, "process": process, "kept": list(kept) or None}
+    return {**body, **{key: value for key, value in optional.items() if value is not None}}
+
+
+def heartbeat_body(worker: str, incarnation: int, draining: bool, held: Sequence[Map] = ()) -> Map:
+    """HEARTBEAT; `held` names jobs that it runs."""
+    body: Map = {"worker": worker, "incarnation": incarnation, "draining": draining}
+    return {**body, "held": list(held)} if held else body
+
+
+def reserve_body(worker: str, incarnation: int, after: int, max: int, wait_ms: int) -> Map:
+    """RESERVE."""
+    return {"worker": worker, "incarnation": incarnation, "after": after, "max": max, "wait_ms": wait_ms}
+
+
+def update_body(job: bytes, fence: int, output: bytes, error: Optional[str]) -> Map:
+    """One report of a BATCH_UPDATE_JOB_STATUS: the end of the output, the start of the error."""
+    body = {"job": job, "fence": fence, "completed": error is None, "output": output[-OUTPUT_BYTES_MAX:],
+            "output_cut": len(output) > OUTPUT_BYTES_MAX}
+    if error is not None:
+        body["error"] = error.encode(errors="replace")[:ERROR_BYTES_MAX].decode(errors="ignore")
+    return body
+
+
+def _unstarted_body(job: bytes, fence: int) -> Map:
+    """The report that returns an attempt whose handler was never called."""
+    return {**update_body(job, fence, b"", "its worker did not start it"), "unstarted": True}
+
+
+def _next_step(fault: BaseException) -> Map:
+    """The keys by which a report says what happens after a handler's exception."""
+    if isinstance(fault, RetryAfter):
+        return {"retry_after_ms": math.ceil(fault.seconds * 1000), "hold_group": bool(fault.hold_group)}
+    return {"final": True} if isinstance(fault, Final) else {}
+
+
+def _without_next_step(update: Map) -> Map:
+    """The closest report that a cluster below level 7 accepts. Dropping the report would leave its job running."""
+    if _NEXT_STEP_KEYS.isdisjoint(update):
+        return update
+    error = f"the cluster is below level 7, so the usual retry rules apply: {update['error']}"
+    plain = {key: value for key, value in update.items() if key not in _NEXT_STEP_KEYS}
+    plain["error"] = update_body(update["job"], update["fence"], b"", error)["error"]
+    return {**plain, "exit_code": EXIT_TRY_LATER} if "retry_after_ms" in update else plain
+
+
+class Report:
+    """What a handler can return to describe its attempt in full. The attempt has failed if there is an `error`.
+
+    `stdout` is the result, and must fit in the job's `keep_output`. `stderr` is a log, of which the end is kept.
+    """
+
+    def __init__(self, stdout: bytes = b"", stderr: bytes = b"", error: Optional[str] = None, final: bool = False,
+                 retry_after_ms: Optional[int] = None, hold_group: bool = False) -> None:
+        if not isinstance(stdout, bytes) or not isinstance(stderr, bytes) or not isinstance(error, (str, type(None))):
+            raise TypeError("stdout and stderr must be bytes, and error must be a string or None")
+        if (final or retry_after_ms is not None) and error is None:
+            raise ValueError("final and retry_after_ms need an error")
+        if retry_after_ms is None and hold_group or retry_after_ms is not None and final:
+            raise ValueError("hold_group needs retry_after_ms, and final excludes it")
+        if retry_after_ms is not None and not (type(retry_after_ms) is int and 0 <= retry_after_ms <= RETRY_AFTER_MS_MAX):
+            raise ValueError(f"invalid retry_after_ms {retry_after_ms!r}: expected 0 to {RETRY_AFTER_MS_MAX}")
+        self.stdout, self.stderr, self.error = stdout, stderr, error
+        self.final, self.retry_after_ms, self.hold_group = bool(final), retry_after_ms, bool(hold_group)
+
+
+def _span(length: int, kind: int) -> bytes:
+    """One span of a layout (§12)."""
+    number, encoded = length << 2 | kind, bytearray()
+    while number >= 0x80:
+        encoded.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes(encoded) + bytes([number])
+
+
+def report_body(job: bytes, fence: int, report: Report, keep_output: int) -> Map:
+    """Like `update_body`, for a report whose stdout fits in `keep_output`."""
+    body = update_body(job, fence, b"", report.error)
+    omitted = max(0, len(report.stdout) + len(report.stderr) - keep_output)
+    stderr = report.stderr[omitted:]
+    body["output"], body["output_cut"] = stderr + report.stdout, omitted > 0
+    if report.stderr:
+        body["layout"] = (_span(0, 3) if omitted else b"") + (_span(len(stderr), 1) if stderr else b"")
+    if report.final:
+        body["final"] = True
+    elif report.retry_after_ms is not None:
+        body.update(retry_after_ms=report.retry_after_ms, hold_group=report.hold_group)
+    return body

@@ -1,0 +1,69 @@
+"""scripts/raftq.py and the package's core are the same code."""
+
+import os
+import pickle
+import runpy
+import sys
+import tarfile
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import generate
+import raftq
+from support import TESTS, Cluster, until
+
+ROOT = TESTS.parents[2]
+
+LIST_NAMES = """
+import pkgutil, raftq
+print(*(f"raftq:{name}" for name in dir(raftq) if not name.startswith("_")))
+print(*(f"raftq._core:{name}" for name in dir(raftq._core) if not name.startswith("_")))
+print(*(f"raftq.{module.name}" for module in pkgutil.iter_modules(raftq.__path__)))
+"""
+
+
+class SingleFile(unittest.TestCase):
+    def test_the_file_is_current(self):
+        is_current = generate.TARGET.read_text(encoding="utf-8") == generate.generate()
+        self.assertTrue(is_current, "run clients/python/generate.py")
+
+    def test_the_generator_rejects_what_it_would_drop(self):
+        for head, message in [("import abc", "imports abc"), ("x = 1", "move this below")]:
+            with self.assertRaisesRegex(ValueError, message):
+                generate.join("import os\n", {"m.py": f'"""M."""\n{head}\n# --- m\n'})
+
+    def test_the_package_has_every_name_of_the_file_and_no_link(self):
+        names = runpy.run_path(str(generate.TARGET))
+        self.assertEqual([n for n in names if not n.startswith("__") and not hasattr(raftq, n)], [])
+        self.assertEqual(
+            [path for path in generate.CORE.parent.rglob("*") if path.is_symlink()], []
+        )
+
+    def test_a_replaced_name_reaches_the_modules_that_use_it(self):
+        with mock.patch("raftq.Connection", side_effect=OSError("replaced")):
+            self.assertRaisesRegex(raftq.RaftqError, "replaced", raftq.Client("x:1", 0.2).status)
+
+    def test_exceptions_keep_their_path(self):
+        self.assertEqual(raftq.error_text(raftq.Final("no")), "raftq._core.Final: no")
+        self.assertIs(pickle.loads(b"craftq._core\nRefused\n."), raftq.Refused)
+
+    def test_released_names_selftest_and_heartbeat_process(self):
+        with Cluster(os.environ["RAFTQ"]) as cluster, tempfile.TemporaryDirectory() as folder:
+            with tarfile.open(ROOT / "tests/released/8e84b4f/packages.tar.gz") as archive:
+                archive.extraction_filter = getattr(tarfile, "data_filter", None)
+                archive.extractall(folder)
+            names = cluster.run(sys.executable, "-c", LIST_NAMES, PYTHONPATH=f"{folder}/python")
+            resolve = "import pkgutil, sys; [pkgutil.resolve_name(name) for name in sys.argv[1:]]"
+            cluster.run(sys.executable, "-c", resolve, *names.split())
+
+            of_file = cluster.run(sys.executable, str(generate.TARGET), "selftest", cwd=ROOT)
+            of_package = cluster.run(sys.executable, "-m", "raftq", "selftest", cwd=ROOT)
+            self.assertEqual(of_package, of_file)
+
+            worker = cluster.start_worker("worker", "sample_tasks:app")
+            until(lambda: '"worker"' in cluster.cli("--json", "workers"), "the registration")
+            children = Path(f"/proc/{worker.pid}/task/{worker.pid}/children").read_text().split()
+            commands = [Path(f"/proc/{pid}/cmdline").read_text() for pid in children]
+            self.assertIn("heartbeats of raftq worker", " ".join(commands))
