@@ -258,7 +258,9 @@ fn place(config: &Config, known: Option<&Configuration>, addr: String) -> Place 
     seeds.sort();
     let joined = config.join.iter().flat_map(|join| &join.addrs);
     let mut addrs: Vec<String> = Vec::new();
-    for each in voters.iter().chain(&seeds).map(|(_, addr)| addr).chain(joined) {
+    // If this node has moved, another cluster may listen at its former address.
+    let members = voters.iter().chain(&seeds);
+    for each in members.map(|(id, at)| if *id == config.id { &addr } else { at }).chain(joined) {
         if !addrs.contains(each) {
             addrs.push(each.clone());
         }
