@@ -12,6 +12,7 @@ pub(super) static VERSION: LazyLock<String> =
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
+  raftq dev                                start one node for development
   scripts/cluster.sh 5                     start five nodes on this host
   raftq submit --wait -- echo hello        run a command and print its output
   raftq submit -- sh -c 'sleep 5; date'    submit a job and print its id

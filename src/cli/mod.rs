@@ -13,6 +13,7 @@ pub mod config;
 pub mod cron;
 pub mod dead;
 mod delays;
+mod dev;
 pub mod doctor;
 mod groups;
 mod help;
@@ -55,6 +56,7 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::cron::CronArgs;
 use crate::cli::dead::DeadArgs;
 use crate::cli::delays::{RetryAfterArgs, RunNowArgs};
+use crate::cli::dev::DevArgs;
 use crate::cli::doctor::DoctorArgs;
 use crate::cli::inputs::InputsArgs;
 use crate::cli::jobs::{CancelArgs, GetArgs, ListArgs, WaitArgs};
@@ -220,6 +222,8 @@ pub enum Verb {
     Bench(BenchArgs),
     /// Simulate clusters under faults and check their guarantees.
     Sim(SimArgs),
+    /// Run one node for development, or for the duration of a command.
+    Dev(DevArgs),
     #[command(flatten)]
     Service(ServiceVerb),
     /// Start and stop the commands of a node. This subcommand is only run by a node.
@@ -241,7 +245,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Monitoring", &["top", "watch", "health", "log"]),
     ("Cluster", &["node", "cluster", "config", "backup", "doctor", "recover"]),
     ("Access", &["token", "auth", "cert"]),
-    ("Testing", &["bench", "sim"]),
+    ("Development and testing", &["dev", "bench", "sim"]),
 ];
 
 /// Runs a subcommand, and returns its exit code.
@@ -251,6 +255,7 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
     let process_code = |code: i32| u8::try_from(code).unwrap_or(Exit::Failure.code());
     let outcome = match &cli.verb {
         Verb::Node(args) => return node::run(args.clone()).map(process_code),
+        Verb::Dev(args) => return dev::run(args, target(cli).ok(), cli.global.timeout, json),
         Verb::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),

@@ -56,7 +56,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn log_level(verb: &Verb) -> &'static str {
     match verb {
         Verb::Node(_) => "info",
-        Verb::Guard(_) | Verb::Bench(_) => "warn",
+        Verb::Guard(_) | Verb::Bench(_) | Verb::Dev(_) => "warn",
         Verb::Worker(args) if args.verb.is_none() => "warn",
         _ => "off",
     }

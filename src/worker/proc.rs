@@ -137,7 +137,7 @@ fn parse_fence(environ: &[u8]) -> Option<Fence> {
 
 /// Returns this process's children, including adopted ones. The list can miss a child that is
 /// starting or exiting, so callers repeat the call.
-pub(super) fn children() -> Vec<Pid> {
+pub(crate) fn children() -> Vec<Pid> {
     if !has_children() {
         return Vec::new();
     }

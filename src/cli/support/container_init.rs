@@ -24,7 +24,7 @@ const VERBS: [&str; 2] = ["node", "worker"];
 const PASSED_ON: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
 /// When a signal kills a command, a shell reports this value plus the signal number.
-const SHELL_SIGNAL_BASE: i32 = 128;
+pub(in crate::cli) const SHELL_SIGNAL_BASE: i32 = 128;
 
 /// Runs the program again as a child and returns its exit code. Returns `None` if no init is
 /// needed.
@@ -73,7 +73,8 @@ fn supervise(name: &OsString, args: &[OsString]) -> io::Result<u8> {
     }
 }
 
-fn exit_code(status: WaitStatus) -> u8 {
+/// Returns the exit code that a shell would report.
+pub(in crate::cli) fn exit_code(status: WaitStatus) -> u8 {
     let signalled = status.terminating_signal().map(|signal| SHELL_SIGNAL_BASE + signal);
     let code = status.exit_status().or(signalled);
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(Exit::Failure.code())

@@ -5,6 +5,7 @@ mod batch;
 mod bulk;
 mod cron;
 mod dead;
+mod dev;
 mod doctor;
 mod fake_node;
 mod leases;
