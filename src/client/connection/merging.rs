@@ -7,6 +7,7 @@
 use crate::jobs::job::{Body, NewJob};
 use crate::types::Level;
 use crate::wire::message::{BATCH_JOBS_MAX, Refusal, Reply, Request};
+use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
 /// Submits are merged only from this cluster level on. Older clusters get the requests that their
 /// own clients would send.
@@ -19,18 +20,23 @@ pub(super) const MERGED_IN_FLIGHT_MAX: usize = 2048;
 /// Maximum payload of a merged submit. For larger payloads, the cost per request is insignificant.
 const PAYLOAD_BYTES_MAX: usize = 2 << 10;
 
-/// Returns the job of a request that may be merged. A node accepts such jobs of one queue on the
-/// same conditions, so the rejection of a whole batch applies to each of its jobs.
+/// Maximum size of a merged job with its options, so that a full batch fits into one request.
+const JOB_BYTES_MAX: usize = BATCH_BYTES_MAX / 2 / BATCH_JOBS_MAX;
+
+/// Returns the job of a request that may be merged.
 pub(super) fn mergeable_job(request: &Request) -> Option<&NewJob> {
     let Request::SubmitJob(job) = request else { return None };
     let is_small = matches!(&job.body, Body::Payload(it) if it.len() <= PAYLOAD_BYTES_MAX);
-    (is_small && job.options.is_none()).then_some(job)
+    (is_small && job_bytes_max(job) <= JOB_BYTES_MAX).then_some(job)
 }
 
-/// Returns whether `request` may join a batch of `count` submits that starts with `first`.
+/// Returns whether `request` may join a batch of `count` submits that starts with `first`. A node
+/// accepts jobs with the same queue and options on the same conditions, so the rejection of a whole
+/// batch applies to each of its jobs.
 pub(super) fn may_join(first: &Request, count: usize, request: &Request) -> bool {
     let jobs = mergeable_job(first).zip(mergeable_job(request));
-    count < BATCH_JOBS_MAX && jobs.is_some_and(|(first, job)| first.queue == job.queue)
+    count < BATCH_JOBS_MAX
+        && jobs.is_some_and(|(first, job)| first.queue == job.queue && first.options == job.options)
 }
 
 /// Converts the response for a batch of `count` submits to one response per submit. Returns `None`
@@ -51,7 +57,6 @@ mod tests {
     use crate::client::job::Job;
     use crate::types::JobId;
     use crate::wire::message::Submitted;
-    use crate::wire::request::{BATCH_BYTES_MAX, job_bytes_max};
 
     fn submit(job: Job) -> Request {
         Request::SubmitJob(job.into_new().unwrap())
@@ -62,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn only_small_payloads_of_one_queue_without_options_are_merged() {
+    fn only_small_payloads_with_the_same_queue_and_options_are_merged() {
         let first = submit(payload("mail", 0));
         assert!(may_join(&first, 1, &submit(payload("mail", PAYLOAD_BYTES_MAX))));
         for other in [
@@ -75,6 +80,13 @@ mod tests {
             assert!(!may_join(&first, 1, &other), "{other:?}");
             assert!(!may_join(&other, 1, &first), "{other:?}");
         }
+    }
+
+    #[test]
+    fn tasks_are_merged_unless_their_options_differ() {
+        let task = |name| submit(payload("mail", 100).meta("task", name).retries(3));
+        assert!(may_join(&task("send"), 1, &task("send")));
+        assert!(!may_join(&task("send"), 1, &task("bounce")));
     }
 
     #[test]

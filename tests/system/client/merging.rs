@@ -94,6 +94,15 @@ fn waiting_submits_share_a_request_and_keep_their_order() {
 }
 
 #[test]
+fn submits_with_equal_options_share_a_request() {
+    let node = Stalled::start(Level::NEWEST, take);
+    let task = |number| job(number).task("send").retries(3);
+    let results = node.submit([task(1), task(2), task(3).priority(9)]);
+    assert_eq!(ids(results), [1, 2, 3].map(id));
+    assert_eq!(node.sent(), [vec![id(1), id(2)], vec![id(3)]]);
+}
+
+#[test]
 fn older_cluster_gets_a_request_per_submit() {
     let node = Stalled::start(Level::MEMBERS, take);
     assert_eq!(ids(node.submit([job(1), job(2)])), [id(1), id(2)]);
