@@ -24,6 +24,7 @@ use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::{Event, Position};
 use crate::jobs::command::Limits;
 use crate::jobs::dependencies::Members;
+use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
@@ -350,6 +351,14 @@ impl Client {
     #[must_use]
     pub fn inputs(&self, id: JobId) -> InputReader {
         self.inner.inputs(id)
+    }
+
+    /// See [`client::Client::failed_steps`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn failed_steps(&self, id: JobId) -> Result<Vec<Input>, Error> {
+        block_on(self.inner.failed_steps(id))
     }
 
     /// See [`client::Client::report_progress`].

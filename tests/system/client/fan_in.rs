@@ -1,5 +1,6 @@
 //! Declared tasks and `Client::submit_fan_in`, against a real cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raftq::admin::Level;
@@ -90,6 +91,41 @@ async fn a_callback_receives_all_results_in_order_or_does_not_run() {
     let first = client.submit(DOUBLE.job(&2).unwrap()).await.unwrap();
     let second = client.submit(DOUBLE.chain(first.id)).await.unwrap();
     assert_eq!(DOUBLE.wait(&client, second.id, WAIT_MAX).await, Ok(8));
+}
+
+#[tokio::test]
+async fn a_failed_workflow_shows_its_cause_and_resumes() {
+    static IS_BROKEN: AtomicBool = AtomicBool::new(true);
+    let (_cluster, client) = start("rust-failed-steps");
+    let worker = Worker::new(&client)
+        .register(DOUBLE, async |_, n| match n == 1 && IS_BROKEN.load(Ordering::SeqCst) {
+            true => Err(Failure::final_("no such address")),
+            false => Ok(n * 2),
+        })
+        .register(COLLECT, async |_, results| Ok(results));
+    tokio::spawn(worker.run(std::future::pending()));
+
+    // The larger fan-in is a batch.
+    for count in [2, 65] {
+        IS_BROKEN.store(true, Ordering::SeqCst);
+        let numbers: Vec<u32> = (0..count).collect();
+        let jobs = DOUBLE.jobs(&numbers).unwrap();
+        let fan_in = client.submit_fan_in(jobs, COLLECT.fan_in()).await.unwrap();
+        let last = client.submit(COLLECT.chain(fan_in.id)).await.unwrap().id;
+        let result = COLLECT.wait(&client, last, WAIT_MAX).await;
+        assert!(matches!(result, Err(ResultError::Failed(_))), "{result:?}");
+
+        let steps = client.failed_steps(last).await.unwrap();
+        assert_eq!(steps[0].error.as_deref(), Some("no such address"));
+        let ids: Vec<_> = steps.iter().map(|step| step.id).collect();
+        assert_eq!(ids, [fan_in.jobs[1], fan_in.id, last]);
+
+        IS_BROKEN.store(false, Ordering::SeqCst);
+        assert_eq!(client.retry(&ids).await.unwrap(), vec![Ok(()); 3]);
+        let doubled: Vec<u32> = numbers.iter().map(|n| n * 2).collect();
+        assert_eq!(COLLECT.wait(&client, last, WAIT_MAX).await, Ok(doubled));
+        assert!(client.failed_steps(last).await.unwrap().is_empty());
+    }
 }
 
 #[tokio::test]
