@@ -200,6 +200,10 @@ impl ContextHandle {
         }
     }
 
+    pub(super) fn context(&self) -> Context {
+        Context { state: Arc::clone(&self.state) }
+    }
+
     /// Lengthens the attempt's lease.
     pub(crate) fn prolong(&self, lease_ms: u64) {
         self.state.prolong(Some(lease_ms));
@@ -283,6 +287,10 @@ impl Context {
     #[must_use]
     pub fn retries_left(&self) -> u32 {
         self.state.details.retries_left
+    }
+
+    pub(super) fn is_at_most_once(&self) -> bool {
+        self.state.details.at_most_once
     }
 
     /// Returns the job's metadata.

@@ -7,6 +7,7 @@ pub mod handler;
 mod job_log;
 #[cfg(feature = "json")]
 mod json;
+mod monitoring;
 pub(super) mod panic_trace;
 mod redaction;
 mod returns;
@@ -32,12 +33,14 @@ use crate::client::moment::Moment;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
 use crate::client::worker::executor::{Attempt, Spawner};
 use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
+use crate::client::worker::monitoring::{OutageWarnings, log_failure};
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
     Ask, Interruption, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,
 };
 use crate::jobs::job::{Assignment, Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessSecret;
+use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
 use crate::types::{Fence, Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::Reply;
@@ -352,6 +355,7 @@ impl WorkerLoop {
         // Reset the timer only if the new deadline is earlier. An extra step is cheaper than
         // creating a timer for each step.
         let (mut timer, mut timer_at) = (Fuse::terminated(), Moment::NEVER);
+        let mut outages = OutageWarnings::default();
         loop {
             self.lease.set(protocol.lease_end());
             let now = clock::now();
@@ -387,7 +391,15 @@ impl WorkerLoop {
                 timer_at = wake_at;
             }
             futures::select! {
-                (ask, answer) = calls.select_next_some() => protocol.heard(ask, answer, clock::now()),
+                (ask, answer) = calls.select_next_some() => {
+                    let now = clock::now();
+                    if let Err(error) = &answer
+                        && let Some(warning) = outages.check(ask, error, now)
+                    {
+                        log::warn!("{warning}");
+                    }
+                    protocol.heard(ask, answer, now);
+                }
                 first = endings.select_next_some() => {
                     let now = clock::now();
                     // Put all finished attempts into one report.
@@ -401,7 +413,12 @@ impl WorkerLoop {
                                 let log = running.hold.remnant().log();
                                 protocol.interrupted(fence, Interruption::LeaseExpired, Some(log));
                             }
-                            Some(_) => protocol.ended_then(fence, verdict, step, now),
+                            Some(running) => {
+                                if let Some(error) = &verdict.error {
+                                    log_failure(&running.hold.context(), error, step);
+                                }
+                                protocol.ended_then(fence, verdict, step, now);
+                            }
                             None => {}
                         }
                         next = endings.next().now_or_never().flatten();
@@ -433,6 +450,9 @@ impl WorkerLoop {
     fn abandon(&mut self, fence: Fence, why: Abandoned, protocol: &mut WorkerProtocol) {
         if let Some(running) = self.running.remove(&fence) {
             running.hold.let_go(why);
+            if why == Abandoned::TimedOut {
+                log_failure(&running.hold.context(), "timed out", NextStep::Usual);
+            }
             let remnant = running.hold.remnant();
             // The handler may not stop before the attempt is reported.
             protocol.logged(fence, remnant.log());
