@@ -18,7 +18,8 @@ use crate::client::worker::handler::{Handler, failed, of_async, of_blocking};
 use crate::tasks;
 use crate::types::QueueName;
 
-/// Delay before a job runs again if its task is unknown or its inputs are temporarily unavailable.
+/// Delay before a job runs again if its task or argument is unknown, or if its inputs are
+/// temporarily unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Maximum total size of the results that a fan-in holds in memory.
@@ -60,7 +61,9 @@ impl Worker {
     /// `name`. A queue can have any number of tasks.
     ///
     /// A job with an unknown task runs again after 2 s without using an attempt, so that old and
-    /// new workers can overlap in a deploy. A job without a task name fails.
+    /// new workers can overlap in a deploy. So does a job whose argument has an unknown enum
+    /// variant, or an unknown field of a type with `#[serde(deny_unknown_fields)]`. Without that
+    /// attribute, serde ignores the field. A job without a task name fails.
     #[must_use]
     pub fn task<H, A, F, R>(self, queue: impl AsRef<str>, name: &str, handler: H) -> Self
     where
@@ -188,7 +191,13 @@ async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Res
             return Err(Failure::final_(why));
         }
     };
-    decode(&text).map_err(|why| Failure::final_(format!("cannot parse the argument: {why}")))
+    decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
+        true => Failure::retry_after(
+            RETRY_DELAY,
+            format!("this worker does not know the argument: {why}"),
+        ),
+        false => Failure::final_(format!("cannot parse the argument: {why}")),
+    })
 }
 
 /// Returns the results of the job's inputs. Each is exactly one JSON value.
@@ -240,10 +249,22 @@ mod tests {
     use crate::jobs::next_step::NextStep;
     use crate::types::UniqueKey;
 
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Refund {
+        reason: Reason,
+    }
+
+    #[derive(serde::Deserialize, Serialize)]
+    enum Reason {
+        Damaged,
+    }
+
     fn worker() -> Worker {
         let client = Client::builder().seeds(["127.0.0.1:1"]).build().unwrap();
         Worker::new(&client)
             .task("q", "sum", async |_, terms: Vec<u32>| Ok(terms.iter().sum::<u32>()))
+            .task("q", "refund", async |_, refund: Refund| Ok(refund.reason))
             .task("q", "nothing", async |_, ()| Ok(()))
             .task("q", "inputs", async |job: Context, ()| job.json_inputs::<u8>().await)
             .task_blocking("q", "text", |_, bytes: usize| Ok("a".repeat(bytes - 2)))
@@ -283,6 +304,8 @@ mod tests {
             (task("sum", "[1]").meta(TASK_INPUT, CHAIN), &["[2]"], "has extra arguments"),
             (task("text", "1025").keep_output(1024), &[], "the result has 1025 bytes"),
             (task("nothing", r#"{"a":1}"#), &[], "expected unit"),
+            (task("refund", "{}"), &[], "missing field `reason`"),
+            (task("sum", r#"["unknown field"]"#), &[], "invalid type"),
             (Job::payload("q", "[]"), &[], "the job names no task"),
         ] {
             let (next, error) = run(job, inputs).unwrap_err();
@@ -304,6 +327,19 @@ mod tests {
         let (next, error) = run(task("new", "null"), &[]).unwrap_err();
         assert_eq!(next, Failure::retry_after(RETRY_DELAY, "").next());
         assert_eq!(error, "this worker does not know the task new");
+    }
+
+    #[test]
+    fn an_unknown_field_or_variant_waits_for_a_newer_worker() {
+        assert_eq!(run(task("refund", r#"{"reason":"Damaged"}"#), &[]), Ok(r#""Damaged""#.into()));
+        for (payload, text) in [
+            (r#"{"reason":"Damaged","cents":5}"#, "unknown field `cents`"),
+            (r#"{"reason":"Late"}"#, "reason: unknown variant `Late`"),
+        ] {
+            let (next, error) = run(task("refund", payload), &[]).unwrap_err();
+            assert_eq!(next, Failure::retry_after(RETRY_DELAY, "").next(), "{error}");
+            assert!(error.contains(text), "{error}");
+        }
     }
 
     #[test]

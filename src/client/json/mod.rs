@@ -1,5 +1,7 @@
 //! Submits JSON payloads and reads JSON results, in the format of the Python and Node.js packages.
 
+mod finite_floats;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +23,10 @@ pub(super) const TASK: &str = "task";
 pub(super) const TASK_INPUT: &str = "task_input";
 pub(super) const CHAIN: &str = "result";
 pub(super) const FAN_IN: &str = "results";
+
+/// How serde's errors for an unknown field or variant start. `serde_json` keeps only their text.
+const UNKNOWN_VALUE_ERRORS: [&str; 3] =
+    ["unknown field", "unknown variant", "data did not match any variant"];
 
 /// Why a job's result is not available as the requested type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,12 +56,14 @@ impl Job {
     /// Its result may have up to 1 MiB. Requires cluster level 7.
     ///
     /// # Errors
-    /// [`Error::Invalid`], which names the field that cannot be serialized.
+    /// [`Error::Invalid`], which names the field that cannot be serialized. JSON has no NaN and no
+    /// infinity.
     pub fn json<T>(queue: impl Into<String>, value: &T) -> Result<Self, Error>
     where
         T: Serialize + ?Sized,
     {
-        let payload = encode(value)
+        let payload = finite_floats::check(value)
+            .and_then(|()| encode(value))
             .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
         Ok(Self::encoded(queue, payload))
     }
@@ -146,11 +154,25 @@ pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> 
     Ok(bytes.into())
 }
 
-/// Parses exactly one JSON value. The error names the offending field.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+/// Why a text is not a value of the expected type.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct Mismatch {
+    /// Names the offending field.
+    message: String,
+    /// The value has a field or a variant that a newer version of the type may accept.
+    pub(super) is_unknown: bool,
+}
+
+/// Parses exactly one JSON value.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Mismatch> {
     let mut parser = serde_json::Deserializer::from_slice(bytes);
-    let value = serde_path_to_error::deserialize(&mut parser).map_err(|error| error.to_string())?;
-    parser.end().map_err(|error| error.to_string())?;
+    let value = serde_path_to_error::deserialize(&mut parser).map_err(|error| {
+        let cause = error.inner().to_string();
+        let is_unknown = UNKNOWN_VALUE_ERRORS.iter().any(|start| cause.starts_with(start));
+        Mismatch { message: error.to_string(), is_unknown }
+    })?;
+    parser.end().map_err(|error| Mismatch { message: error.to_string(), is_unknown: false })?;
     Ok(value)
 }
 
@@ -172,8 +194,21 @@ mod tests {
     }
 
     #[test]
+    fn an_equal_float_arrives_or_the_submit_fails() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let random = std::iter::repeat_with(|| f64::from_bits(rng.u64(..))).take(10_000);
+        for number in random.chain([f64::NAN, f64::INFINITY, -0.0]) {
+            assert_eq!(Job::json("q", &Some(number)).is_ok(), number.is_finite(), "{number}");
+            if number.is_finite() {
+                let arrived: f64 = decode(&encode(&number).unwrap()).unwrap();
+                assert_eq!(arrived.to_bits(), number.to_bits(), "{number:e}");
+            }
+        }
+    }
+
+    #[test]
     fn text_after_the_value_is_rejected() {
         assert_eq!(decode::<u8>(b" 1\n"), Ok(1));
-        assert!(decode::<u8>(b"1 2").unwrap_err().starts_with("trailing characters"));
+        assert!(decode::<u8>(b"1 2").unwrap_err().message.starts_with("trailing characters"));
     }
 }
