@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::client::{CallOptions, Client, REQUEST_TIMEOUT};
 use crate::format::input_limits::{self, VALUES_MAX};
+use crate::format::values;
 use crate::jobs::access::Pass;
 use crate::net::replica_queries;
 use crate::net::shared::{Budget, Ctx, Hold};
@@ -216,6 +217,12 @@ pub const WAIT_MAX: Duration = Duration::from_secs(30);
 pub fn wait_ms(wait: Option<Duration>) -> u64 {
     let wait = wait.unwrap_or_default().min(WAIT_MAX);
     u64::try_from(wait.as_millis()).unwrap_or_default()
+}
+
+/// Parses the `wait` key of a request body, and returns it as [`wait_ms`] does.
+pub(in crate::web) fn parse_wait_ms(wait: Option<&str>) -> Result<u64, Refusal> {
+    let wait = wait.map(values::duration).transpose();
+    Ok(wait_ms(wait.map_err(|why| Refusal::invalid(format!("wait: {why}")))?))
 }
 
 /// Returns this node's last published applied index.

@@ -24,7 +24,9 @@ const JOBS_MAX: usize = 10_000;
 
 /// Deserializes a list, and fails as soon as it is too long. Checking the length afterwards would
 /// be too late, because parsed items may be far larger than their text.
-fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
     struct Items<T>(PhantomData<T>);
 
     impl<'de, T: Deserialize<'de>> Visitor<'de> for Items<T> {
@@ -135,7 +137,7 @@ pub(super) struct IdsBody {
     ids: Vec<String>,
 }
 
-fn parse_ids(ids: &[String]) -> Result<Vec<JobId>, Refusal> {
+pub(super) fn parse_ids(ids: &[String]) -> Result<Vec<JobId>, Refusal> {
     let wrong = |id: &str, error| Refusal::invalid(format!("{id:?}: {error}"));
     ids.iter()
         .map(|id| id.parse().map_err(|error: crate::types::IdError| wrong(id, error)))

@@ -19,5 +19,6 @@ mod queues;
 mod responses;
 mod route;
 pub(crate) mod routes;
+mod wait;
 mod worker_admin;
 mod workers;

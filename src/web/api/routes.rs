@@ -11,7 +11,7 @@ use crate::web::api::handler::Handler;
 use crate::web::api::responses::Description;
 use crate::web::api::route::{Access, Route};
 use crate::web::api::{
-    backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, parameters, queues,
+    backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, parameters, queues, wait,
     worker_admin, workers,
 };
 use crate::web::request::Call;
@@ -57,6 +57,8 @@ pub(super) const ROUTES: &[Route] = routes! {
         "reportProgress", "Report the progress of a running attempt.";
     POST "jobs:batch" => batch::submit, Submit,
         "submitJobs", "Submit many jobs. If `atomic` is set, either all or none are accepted.";
+    POST "jobs:wait" => wait::post, Queue,
+        "waitForJobs", "Wait until all of these jobs have finished, and return those that have.";
     POST "jobs:cancel" => batch::cancel, Submit,
         "cancelJobs", "Cancel unfinished jobs.";
     POST "jobs:retry" => batch::retry, Submit,
@@ -97,7 +99,7 @@ pub(super) const ROUTES: &[Route] = routes! {
     POST "workers/{name}:heartbeat" => workers::heartbeat, Work,
         "sendHeartbeat", "Get the withdrawn jobs. Call this once a second while running jobs.";
     POST "workers/{name}:report" => workers::report, Work,
-        "reportJobs", "Report finished attempts.";
+        "reportJobs", "Report finished attempts, and optionally get the next jobs.";
     POST "workers/{name}:release" => workers::release, Work,
         "releaseJobs", "Release jobs back to their queues.";
 

@@ -15,7 +15,6 @@ use crate::format::json::{BodyShape, SetupShape};
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
 use crate::format::schema;
-use crate::format::values;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
@@ -36,7 +35,7 @@ use crate::types::{
 };
 use crate::web::api::lossy_text::LossyText;
 use crate::web::api::responses::Json;
-use crate::web::request::{Call, wait_ms};
+use crate::web::request::{Call, parse_wait_ms};
 use crate::web::response::misplaced;
 use crate::wire::message::{
     BATCH_UPDATES_MAX, Code, HELD_MAX, RESERVE_JOBS_MAX, Refusal, Reply, Request, Withdrawn,
@@ -286,8 +285,7 @@ pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<Reserv
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let ReserveBody { incarnation, draining, after, max, wait } = body;
-    let wait = wait.as_deref().map(values::duration).transpose();
-    let mut left_ms = wait_ms(wait.map_err(|why| Refusal::invalid(format!("wait: {why}")))?);
+    let mut left_ms = parse_wait_ms(wait.as_deref())?;
     let incarnation = Incarnation(incarnation.0);
     if after.is_none() {
         // Catch up first. A lagging node could return an attempt that was already reported through
@@ -295,24 +293,35 @@ pub(super) async fn reserve(call: Call, body: ReserveBody) -> Result<Json<Reserv
         replica_queries::queue(&call.ctx, Consistency::Linearizable, |_| ()).await?;
     }
     let after = Fence(after.map_or(0, |after| after.0));
-    let max = max.unwrap_or(1).clamp(1, u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX));
     loop {
         let (intake, ..) = beat(&call, &worker, incarnation, draining, Vec::new()).await?;
         let step_ms = left_ms.min(BEAT_MS);
-        let worker = worker.clone();
-        let request = Request::Reserve { worker, incarnation, after, max, wait_ms: step_ms };
-        let step = Duration::from_millis(step_ms);
-        let Reply::Reserved(jobs) = call.ask_here(request, step).await? else {
-            return Err(misplaced());
-        };
+        let jobs = assignments(&call, worker.clone(), incarnation, after, max, step_ms).await?;
         left_ms -= step_ms;
         let is_over = left_ms == 0 || intake == Intake::Drain;
         if !jobs.is_empty() || is_over {
-            let jobs: Vec<AssignedShape> = jobs.iter().map(AssignedShape::from).collect();
             let reserved = ReservedShape { jobs, intake: intake.as_str() };
             return Ok(Json::new(&reserved));
         }
     }
+}
+
+/// Waits up to `wait_ms` until this node knows of attempts whose fences are above `after`.
+async fn assignments(
+    call: &Call,
+    worker: WorkerId,
+    incarnation: Incarnation,
+    after: Fence,
+    max: Option<u32>,
+    wait_ms: u64,
+) -> Result<Vec<AssignedShape>, Refusal> {
+    let max = max.unwrap_or(1).clamp(1, u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX));
+    let request = Request::Reserve { worker, incarnation, after, max, wait_ms };
+    let Reply::Reserved(jobs) = call.ask_here(request, Duration::from_millis(wait_ms)).await?
+    else {
+        return Err(misplaced());
+    };
+    Ok(jobs.iter().map(AssignedShape::from).collect())
 }
 
 /// Sends a heartbeat, and returns the worker's intake setting, withdrawn jobs and long leases.
@@ -485,6 +494,27 @@ impl EndBody {
 pub(super) struct ReportBody {
     #[schemars(length(min = 1, max = BATCH_UPDATES_MAX))]
     jobs: Vec<EndBody>,
+    /// Also return the worker's next jobs. Unlike a `reserve` request, this sends no heartbeat.
+    #[serde(default)]
+    reserve: Option<RefillBody>,
+}
+
+/// A request for the jobs that follow the reported ones.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Refill")]
+struct RefillBody {
+    incarnation: Number,
+    /// The highest fence that the worker has seen.
+    after: Number,
+    /// Maximum number of jobs to return. The default is 1.
+    #[serde(default)]
+    max: Option<u32>,
+    /// How long to wait for a job, up to 30s. A follower learns of an assignment slightly later
+    /// than the leader.
+    #[serde(default)]
+    #[schemars(with = "Option<schema::Duration>")]
+    wait: Option<String>,
 }
 
 /// The result of reporting one attempt.
@@ -508,14 +538,18 @@ struct ReportedShape {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Reported {
     jobs: Vec<ReportedShape>,
+    /// The worker's next jobs, if the request has `reserve` and this node could read them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reserved: Option<Vec<AssignedShape>>,
 }
 
 /// Reports finished attempts. A report for a withdrawn attempt gets `STALE_FENCE`, and only adds
 /// its output to the job.
 pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported>, Refusal> {
-    let _worker: WorkerId = call.name()?;
+    let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let ReportBody { jobs } = body;
+    let ReportBody { jobs, reserve } = body;
+    let wait_ms = parse_wait_ms(reserve.as_ref().and_then(|refill| refill.wait.as_deref()))?;
     if jobs.len() > BATCH_UPDATES_MAX {
         let text =
             format!("the request has {} reports; the limit is {BATCH_UPDATES_MAX}", jobs.len());
@@ -540,7 +574,16 @@ pub(super) async fn report(call: Call, body: ReportBody) -> Result<Json<Reported
         }
     });
     let each: Vec<ReportedShape> = each.collect();
-    Ok(Json::new(&Reported { jobs: each }))
+    let reserved = match reserve {
+        // The reports have taken effect, so the request must not fail now. A lasting error also
+        // fails the worker's next `reserve` request.
+        Some(RefillBody { incarnation, after, max, .. }) => {
+            let (incarnation, after) = (Incarnation(incarnation.0), Fence(after.0));
+            assignments(&call, worker, incarnation, after, max, wait_ms).await.ok()
+        }
+        None => None,
+    };
+    Ok(Json::new(&Reported { jobs: each, reserved }))
 }
 
 /// Marks an attempt as failed if the job's ok-codes do not include the exit code, and truncates its

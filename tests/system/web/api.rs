@@ -67,6 +67,7 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
             json!({"command": ["true"], "lease": "auto", "at-most-once": true}),
         ),
         ("POST", "jobs?wait=20s".into(), json!({"command": ["printf", "\\377"]})),
+        ("POST", "jobs:wait".into(), json!({"ids": [job, held, "0".repeat(32)], "wait": "10ms"})),
         ("POST", "jobs:cancel".into(), json!({"ids": [held, "0".repeat(32)]})),
         ("POST", "jobs:retry".into(), json!({"ids": [failed]})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),
@@ -210,8 +211,12 @@ fn every_route_answers_as_it_is_described() {
     check("GET", &format!("jobs/{id}"), &NONE);
     check("GET", &format!("jobs/{id}/why"), &NONE);
     let end = json!({"id": id, "fence": attempt["fence"], "output": "done"});
-    let reported = check("POST", "workers/tourist:report", &json!({"jobs": [end]}));
+    let next = check("POST", "jobs", &json!({"payload": "next", "queue": "tour"}));
+    let refill = json!({"incarnation": start, "after": attempt["fence"], "wait": "20s"});
+    let report = json!({"jobs": [end], "reserve": refill});
+    let reported = check("POST", "workers/tourist:report", &report);
     assert_eq!(reported["jobs"][0]["taken"], true);
+    assert_eq!(reported["reserved"][0]["id"], next["id"]);
     check("POST", "workers/tourist:release", &json!({"incarnation": start, "leaving": true}));
     drop(heartbeats);
     check("POST", "workers/tourist:forget", &NONE);
@@ -249,6 +254,8 @@ fn invalid_requests_are_rejected_as_described() {
         ("PUT", "crons/c", cron("wait", json!(true)), 400, "only when you submit a single"),
         ("PUT", "crons/c", cron("id", json!(OPTIONS_JOB)), 400, "omit `id`"),
         ("PUT", "crons/c", cron("retries", json!("x")), 400, "retries: "),
+        ("POST", "jobs:wait", json!({"ids": vec![OPTIONS_JOB; 1025]}), 400, "the limit is 1024"),
+        ("POST", "jobs:wait", json!({"ids": [], "wait": "soon"}), 400, "wait: "),
         ("PATCH", "queues/q", json!([true]), 400, "expected a JSON object"),
         ("PATCH", "queues/q", json!({}), 400, "nothing to change"),
         ("PATCH", "queues/q", json!({"paused": true, "limit": 0}), 400, "limit: "),
@@ -282,6 +289,27 @@ fn limited_token_reads_only_its_own_queue_and_crons() {
         |path| http::request(addr, "GET", &format!("/api/v1/{path}"), &[&header], "").status;
     let paths = ["queues/own", "queues/other", "crons/own", "crons/other"];
     assert_eq!(paths.map(status), [200, 403, 200, 404]);
+}
+
+#[test]
+fn wait_returns_finished_jobs_and_hides_other_queues() {
+    let cluster = Cluster::start("web wait", 1, &["--slots", "0"]);
+    let addr = cluster.addr(1);
+    let submit = |queue| call(addr, "POST", "jobs", &json!({"payload": "x", "queue": queue}));
+    let [done, pending, hidden] = ["own", "own", "other"].map(|it| submit(it).json()["id"].clone());
+    call(addr, "POST", "jobs:cancel", &json!({"ids": [done]}));
+    let token = cluster.ok(&["token", "add", "limited", "--role", "reader", "--queue", "own"]);
+    let header = format!("Authorization: Bearer {}", token.trim());
+    let wait = |body: Value| {
+        let headers = [header.as_str(), "Content-Type: application/json"];
+        http::request(addr, "POST", "/api/v1/jobs:wait", &headers, &body.to_string()).json()
+    };
+    let waited = wait(json!({"ids": vec![&pending; 1024], "wait": "10ms"}));
+    assert_eq!(waited, json!({"jobs": [], "errors": []}));
+    let waited = wait(json!({"ids": [hidden, done], "wait": "30s"}));
+    let (job, error) = (&waited["jobs"][0], &waited["errors"][0]);
+    assert_eq!((&job["id"], &job["status"]), (&done, &json!("cancelled")));
+    assert_eq!((&error["id"], &error["code"]), (&hidden, &json!("NOT_FOUND")));
 }
 
 #[test]
