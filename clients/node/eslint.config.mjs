@@ -2,7 +2,7 @@ import js from '@eslint/js';
 import ts from 'typescript-eslint';
 
 export default ts.config(
-  { ignores: ['dist', 'build', 'eslint.config.mjs'] },
+  { ignores: ['dist', 'build', 'build.mjs', 'eslint.config.mjs'] },
   js.configs.recommended,
   ts.configs.strictTypeChecked,
   {

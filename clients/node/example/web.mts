@@ -18,9 +18,9 @@ web.get('/orders/:id', async (request, response) => {
     response.json(await confirm.job(request.params.id).result({ timeout: '5s' }));
   } catch (error) {
     if (error instanceof ResultTimeout) response.status(202).json({ status: 'in progress' });
-    else if (error instanceof JobFailed) response.status(422).json({ error: error.message });
     else if (error instanceof RaftqError && error.code === 'NOT_FOUND') response.sendStatus(404);
-    else throw error;
+    else if (!(error instanceof JobFailed)) throw error;
+    else response.status(422).json({ error: (error.cause ?? error).job.error });
   }
 });
 

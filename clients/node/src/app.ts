@@ -1,8 +1,10 @@
 // The entry point: an application's tasks, and its connection to a cluster.
 
+import { setMaxListeners } from 'node:events';
+
 import { type Applied, apply } from './apply.js';
 import type { JobContext } from './attempt.js';
-import type { Backend } from './backend.js';
+import type { Backend, JobInfo } from './backend.js';
 import { type Checked, boolean, callable, checked, wrong } from './check.js';
 import { findAddresses } from './cluster/addresses.js';
 import { HttpBackend } from './cluster/http-backend.js';
@@ -11,36 +13,60 @@ import { Flow, Parallel } from './flow.js';
 import type { RunHook, SubmitHook } from './hooks.js';
 import { jobId } from './ids.js';
 import { Job } from './job.js';
+import type { Converted, IfAffected, IsJson, TaskWhoseArgumentOrResultIsNotJson } from './json.js';
+import { type ErrorHook, Monitor } from './monitor.js';
 import * as options from './options.js';
 import type {
-  AppOptions, CheckedRules, CheckedTask, CronOptions, Logger, QueueRules, TaskOptions, WorkOptions,
+  AppOptions, CheckedRules, CheckedTask, CronOptions, QueueRules, TaskOptions, WorkOptions,
 } from './options.js';
+import { Queue } from './queue.js';
 import { type Declaration, Registry } from './registry.js';
-import { Submitter, newStep } from './submit.js';
-import { type Handler, Task } from './task.js';
+import { Submitter, newCron } from './submit.js';
+import { DeclaredTask, type Handler, type Task } from './task.js';
 import { MemoryQueue, type TestQueue } from './testing.js';
 import { work } from './worker/runner.js';
 
 const QUEUE_DEFAULT = 'tasks';
 const REQUEST_MS_DEFAULT = 15_000;
 
+type AffectedTask<A, R> =
+  IsJson<A, R> extends true ? Task<A, Converted<R>> : TaskWhoseArgumentOrResultIsNotJson;
+
 const toStderr = (message: string) => console.error(`raftq: ${message}`);
 
 /** A set of tasks. Create one for the whole program; it connects at first use. */
 export class App {
   readonly #options: Checked<typeof options.APP>;
-  readonly #logger: Logger;
-  readonly #registry = new Registry();
-  readonly #submitter = new Submitter(() => this.#backend(), this.#registry.submitHooks);
+  readonly #registry: Registry;
+  readonly #submitter: Submitter;
   #cluster: HttpBackend | undefined;
   #testQueue: MemoryQueue | undefined;
 
   constructor(appOptions?: AppOptions) {
     this.#options = checked('new App', appOptions, options.APP);
-    this.#logger = this.#options.logger ?? { info: toStderr, warn: toStderr };
+    const { logger = { info: toStderr, warn: toStderr } } = this.#options;
+    this.#registry = new Registry(new Monitor(logger));
+    this.#submitter = new Submitter(() => this.#backend(), this.#registry);
     if (this.#options.addrs !== undefined) findAddresses(this.#options.addrs);
   }
 
+  task<A = void, R = void>(
+    name: string,
+    handler: Handler<A, R>,
+    ...onlyIf: IfAffected<A, R>
+  ): AffectedTask<A, R>;
+  /** Declares a task whose result is not stored. */
+  task<A = void>(
+    name: string,
+    taskOptions: TaskOptions<A> & { discardResult: true },
+    handler: Handler<A, unknown>,
+  ): Task<A, void>;
+  task<A = void, R = void>(
+    name: string,
+    taskOptions: TaskOptions<A>,
+    handler: Handler<A, R>,
+    ...onlyIf: IfAffected<A, R>
+  ): AffectedTask<A, R>;
   /** Declares a task. The handler's types become those of `submit()` and `result()`. */
   task<A = void, R = void>(name: string, handler: Handler<A, R>): Task<A, R>;
   task<A = void, R = void>(
@@ -48,33 +74,57 @@ export class App {
     taskOptions: TaskOptions<A>,
     handler: Handler<A, R>,
   ): Task<A, R>;
-  task(name: string, ...rest: unknown[]): Task<unknown, unknown> {
+  task(name: string, ...rest: unknown[]): unknown {
     const call = `app.task('${options.name(name, 'app.task: `name`')}')`;
     const [given, handler] = rest.length < 2 ? [undefined, rest[0]] : rest;
-    return this.#declare(call, name, checked(call, given, options.TASK), handler);
+    const taskOptions = checked(call, given, options.TASK);
+    const run = callable(handler, `${call}: \`handler\``);
+    const task = this.#declare(call, name, taskOptions);
+    task.handle(run);
+    return task;
   }
 
+  /** Declares a task without its handler, so that a submitter need not import the handler. */
+  declare<A = void, R = void>(name: string, taskOptions?: TaskOptions<A>): DeclaredTask<A, R> {
+    const call = `app.declare('${options.name(name, 'app.declare: `name`')}')`;
+    return this.#declare(call, name, checked(call, taskOptions, options.TASK));
+  }
+
+  cron(
+    name: string,
+    cronOptions: CronOptions & { discardResult: true },
+    handler: (job: JobContext) => unknown,
+  ): Task<void, void>;
+  cron<R = void>(
+    name: string,
+    cronOptions: CronOptions,
+    handler: (job: JobContext) => R | PromiseLike<R>,
+    ...onlyIf: IfAffected<void, R>
+  ): AffectedTask<void, R>;
   /** Declares a task that runs on a schedule. `apply()` installs the schedule. */
   cron<R = void>(
     name: string,
     cronOptions: CronOptions,
     handler: (job: JobContext) => R | PromiseLike<R>,
-  ): Task<void, R> {
+  ): Task<void, R>;
+  cron(name: string, cronOptions: CronOptions, handler: (job: JobContext) => unknown): unknown {
     const call = `app.cron('${options.name(name, 'app.cron: `name`')}')`;
     const given = checked(call, cronOptions, options.CRON);
     const { schedule, tz = 'UTC', missed = 'skip', ...rest } = given;
     if (!schedule) throw wrong(`${call}: \`schedule\``, schedule, "for example '30 2 * * *'");
     callable(handler, `${call}: \`handler\``);
-    const task = this.#declare(call, name, rest, (_: unknown, job: JobContext) => handler(job));
-    const { job } = newStep(call, task.declaration, { value: undefined, name: 'argument' }, {});
-    this.#registry.crons.push({ name, schedule, tz, missed, job: { ...job, id: '' } });
-    return task as Task<void, R>;
+    const task = this.#declare<void, unknown>(call, name, rest);
+    task.handle((_, job) => handler(job));
+    const timing = { schedule, tz, missed };
+    this.#registry.crons.push(newCron(call, name, task.declaration, undefined, timing));
+    return task;
   }
 
-  /** Declares the rules of a queue that several tasks share. `apply()` installs them. */
-  queue(name: string, rules: QueueRules): void {
+  /** Returns a queue's handle. `rules` declares shared rules, which `apply()` installs. */
+  queue(name: string, rules?: QueueRules): Queue {
     const call = `app.queue('${options.name(name, 'app.queue: `name`')}')`;
     this.#registry.addRules(call, name, checked(call, rules, options.RULES));
+    return new Queue(() => this.#backend(), name);
   }
 
   /** Prepares different tasks or chains to run in parallel. */
@@ -105,6 +155,45 @@ export class App {
     this.#registry.runHooks.push(callable(hook, 'app.aroundRun: `hook`'));
   }
 
+  /** Adds a hook for every failed attempt in this process, and for the package's warnings. */
+  onError(hook: ErrorHook): void {
+    this.#registry.monitor.hooks.push(callable(hook, 'app.onError: `hook`'));
+  }
+
+  /** Adds a hook that runs after a worker has stopped, for example to flush telemetry. */
+  onStop(hook: () => unknown): void {
+    this.#registry.stopHooks.push(callable(hook, 'app.onStop: `hook`'));
+  }
+
+  /**
+   * Calls `listener` for each job of the app's tasks that fails permanently from now on, on any
+   * worker and for any reason. Resolves to a function that stops this. Needs a reader's token.
+   */
+  async onFailure(listener: (job: JobInfo) => unknown): Promise<() => Promise<void>> {
+    callable(listener, 'app.onFailure: `listener`');
+    const { tasks, monitor } = this.#registry;
+    if (tasks.size === 0) throw new TypeError('app.onFailure: declare a task first');
+    const failed = async (job: JobInfo) => {
+      const isOwn = tasks.get(job.task ?? '')?.queue === job.queue;
+      if (isOwn) await monitor.guard('onFailure', () => listener(job));
+    };
+    const stopping = new AbortController();
+    const watch = { signal: stopping.signal, failed, warn: (text: string) => monitor.warn(text) };
+    const queues = [...new Set([...tasks.values()].map((task) => task.queue))];
+    setMaxListeners(0, stopping.signal);
+    try {
+      const start = (queue: string) => this.#backend().watchFailures({ queue, ...watch });
+      const watches = await Promise.all(queues.map(start));
+      return async () => {
+        stopping.abort();
+        await Promise.all(watches.map(({ done }) => done));
+      };
+    } catch (error) {
+      stopping.abort();
+      throw error;
+    }
+  }
+
   /**
    * Runs jobs, and resolves after a graceful shutdown.
    *
@@ -115,7 +204,7 @@ export class App {
     this.#checkNotTesting('app.work');
     const connection = this.#connection();
     if (given.token !== undefined) connection.credentials.token = given.token;
-    await work(this.#registry, connection, given, this.#logger);
+    await work(this.#registry, connection, given);
   }
 
   /** Installs the declared queue rules and crons. Needs an admin's token. */
@@ -133,19 +222,25 @@ export class App {
     return (this.#testQueue = queue);
   }
 
-  #declare(call: string, name: string, given: CheckedTask, handler: unknown) {
-    const { queue = QUEUE_DEFAULT, group, unique, finalOn, parse, ...rest } = given;
+  #declare<A, R>(call: string, name: string, own: CheckedTask): DeclaredTask<A, R> {
+    const shared = this.#options.defaults;
+    // The app's retries cannot apply to a task that runs at most once.
+    const retries = own.atMostOnce && shared?.retries ? { retries: 0 } : {};
+    const given = { ...shared, ...retries, ...own, meta: { ...shared?.meta, ...own.meta } };
+    const { queue = QUEUE_DEFAULT, group, unique, finalOn, parse, schema, ...others } = given;
+    const { version = 1, discardResult = false, ...rest } = others;
+    if (parse && schema) throw new TypeError(`${call}: specify \`schema\` or \`parse\`, not both`);
     const isRule = ([key]: [string, unknown]) => key in options.RULES;
     const rules: CheckedRules = Object.fromEntries(Object.entries(rest).filter(isRule));
     const defaults = Object.fromEntries(Object.entries(rest).filter((entry) => !isRule(entry)));
     // A submit can still supply the unique key.
     options.checkCombination(call, { ...defaults, unique: 'any' });
     const declaration: Declaration = {
-      name, queue, defaults, group, unique, finalOn, parse,
-      handler: callable(handler, `${call}: \`handler\``),
+      name, queue, defaults, rules, group, unique, finalOn, parse, schema, version, discardResult,
+      app: given.queue === undefined ? this.#options.name : undefined,
     };
-    this.#registry.addTask(call, declaration, rules);
-    return new Task<unknown, unknown>(this.#submitter, declaration);
+    this.#registry.addTask(call, declaration);
+    return new DeclaredTask(this.#submitter, declaration);
   }
 
   #checkNotTesting(call: string): void {
@@ -159,7 +254,7 @@ export class App {
   }
 
   #transport(): Transport {
-    return new Transport(this.#connection(), (message) => this.#logger.warn(message));
+    return new Transport(this.#connection(), (message) => this.#registry.monitor.warn(message));
   }
 
   #backend(): Backend {

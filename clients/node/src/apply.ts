@@ -1,10 +1,10 @@
 // Installs an app's queue rules and crons. Workers never do this, so an old one cannot revert them.
 
-import { jobLine } from './cluster/http-backend.js';
+import { cronBody } from './cluster/job-format.js';
 import type { Transport } from './cluster/transport.js';
 import { RaftqError } from './errors.js';
 import type { CheckedRules } from './options.js';
-import type { Registry } from './registry.js';
+import type { Declaration, Registry } from './registry.js';
 
 /** One step of `apply()`. Setting what is already set changes nothing. */
 export interface Applied {
@@ -16,7 +16,26 @@ export interface Applied {
 function rulesBody(rules: CheckedRules): Record<string, unknown> {
   const { limit, rate, limitPerGroup, ratePerGroup, ordered = false } = rules;
   const order = limitPerGroup ? { ordered } : {};
-  return { limit, rate, limit_per_group: limitPerGroup, ...order, rate_per_group: ratePerGroup };
+  const perGroup = { limit_per_group: limitPerGroup, ...order, rate_per_group: ratePerGroup };
+  const { count, age, failedCount, failedAge } = rules.retain ?? {};
+  const retain = { count, age_ms: age, dead_count: failedCount, dead_age_ms: failedAge };
+  return { limit, rate, ...perGroup, retain: rules.retain && retain };
+}
+
+/** A rule among a task's options is easily mistaken for a rule of that task alone. */
+function warnAboutSharedRules(app: Registry): void {
+  const tasks = [...app.tasks.values()];
+  for (const { name, queue, rules } of tasks) {
+    const keys = (Object.keys(rules) as (keyof CheckedRules)[]).filter((key) => rules[key]);
+    const isAffected = (other: Declaration) => keys.some((key) => !(key in other.rules));
+    const others = tasks.filter((other) => other.queue === queue && isAffected(other));
+    if (others.length === 0) continue;
+    app.monitor.logger.warn(
+      `task ${name} sets ${keys.join(', ')} for the whole queue ${queue}, and thus also for ` +
+        `${others.map((other) => other.name).join(', ')}: give the task its own \`queue\`, ` +
+        'or declare a shared rule with app.queue()',
+    );
+  }
 }
 
 /**
@@ -43,6 +62,7 @@ export async function apply(
     );
   }
 
+  warnAboutSharedRules(app);
   const steps: Applied[] = [];
   const run = async (step: Applied, method: string, body?: unknown) => {
     try {
@@ -61,9 +81,9 @@ export async function apply(
   for (const [name, rules] of app.rules) {
     await run({ action: 'set', kind: 'queue', name }, 'PATCH', rulesBody(rules));
   }
-  for (const { name, schedule, tz, missed, job } of app.crons) {
-    const body = { ...jobLine(job), spec: schedule, tz, missed, source, replace: true };
-    await run({ action: 'set', kind: 'cron', name }, 'PUT', body);
+  for (const cron of app.crons) {
+    const body = { ...cronBody(cron), source };
+    await run({ action: 'set', kind: 'cron', name: cron.name }, 'PUT', body);
   }
   for (const { name } of existing.filter((cron) => cron.source === source)) {
     if (!declared.has(name)) await run({ action: 'remove', kind: 'cron', name }, 'DELETE');

@@ -9,10 +9,16 @@ import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
 import { around } from './hooks.js';
 import { fromJson, toJson } from './json.js';
 import { formatLog } from './log-format.js';
+import type { FailedAttempt } from './monitor.js';
+import { META_APP, META_VERSION } from './options.js';
 import type { Declaration, Registry } from './registry.js';
+import { conform } from './schema.js';
 
-/** How long a job waits before another worker is asked, if this worker does not know its task. */
-export const UNKNOWN_TASK_MS = 2000;
+/** How long a job waits before another worker is asked, if this worker does not understand it. */
+export const DECLINED_MS = 2000;
+
+/** The cluster counts further requests for a delay as ordinary failures. */
+export const RETRY_AFTERS_MAX = 1000;
 
 export const KILL_AFTER_MS_DEFAULT = 5000;
 
@@ -46,7 +52,7 @@ export interface JobContext {
   readonly throwIfAborted: () => void;
   /** Adds a line to the job's log, like `console.log`. An error appears as its stack trace. */
   readonly log: (...values: unknown[]) => void;
-  /** Reports progress from 0 to 100. Frequent reports are coalesced. */
+  /** Reports progress, clamped to 0 to 100. Frequent reports are coalesced. */
   readonly progress: (percent: number, note?: string) => void;
 }
 
@@ -84,6 +90,7 @@ export interface Input {
 
 /** An error that nothing in the handler has caught. */
 export interface Uncaught {
+  error: unknown;
   summary: string;
   trace: string;
   /** The application has its own listener, so the error is only logged. */
@@ -98,6 +105,8 @@ export interface Host {
   log(text: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
+  /** Records why the job is left to another worker. */
+  declined?(reason: string): void;
   /** Records an uncaught error from the attempt's context. Returns whether the handler runs. */
   uncaught?(error: Uncaught): boolean;
 }
@@ -125,6 +134,70 @@ export function timeoutMessage(job: Assignment): string {
   return `timed out after ${job.timeout_ms ?? 0} ms`;
 }
 
+/** Returns whether the cluster counts the outcome as a failure, and not as a request to wait. */
+export function isFailure(job: Assignment, outcome: Outcome): boolean {
+  if (!('error' in outcome)) return false;
+  if (outcome.retry_after_ms === undefined) return true;
+  return job.at_most_once === true || job.attempt > RETRY_AFTERS_MAX;
+}
+
+export function failedAttempt(job: Assignment, outcome?: Outcome): FailedAttempt {
+  const { id, queue, attempt, meta = {}, retries_left } = job;
+  const isFinal = retries_left === 0 || (outcome !== undefined && 'final' in outcome);
+  return { id, task: meta.task ?? null, queue, attempt, meta, isFinal };
+}
+
+/** Leaves a job to a worker of another release. */
+class Declined extends RetryAfter {
+  constructor(reason: string) {
+    super(DECLINED_MS);
+    this.message = reason;
+  }
+}
+
+type Served = Declaration & Required<Pick<Declaration, 'handler'>>;
+
+/** Returns the job's task, or throws unless this worker understands the job's metadata. */
+function taskOf(app: Registry, { meta = {} }: Assignment): Served {
+  const { task: name, task_input: input = 'result', [META_VERSION]: version = '1' } = meta;
+  if (name === undefined) throw new Final('the job names no task: submit it with --meta task=NAME');
+  const task = app.tasks.get(name);
+  if (!task?.handler) throw new Declined(`this worker does not know the task ${name}`);
+  const owner = meta[META_APP];
+  if (owner !== undefined && task.app !== undefined && owner !== task.app) {
+    throw new Declined(`the job belongs to the app ${owner}: give each app its own \`queue\``);
+  }
+  if (!(Number(version) <= task.version)) {
+    throw new Declined(`the job needs version ${version} of ${name}, not ${task.version}`);
+  }
+  if (input !== 'result' && input !== 'results') {
+    throw new Declined(`this worker does not know the task_input ${inspect(input)}`);
+  }
+  return task as Served;
+}
+
+function conformed({ name, schema }: Declaration, value: unknown): unknown {
+  const outcome = schema ? conform(schema, value) : { value };
+  if (typeof outcome !== 'string') return outcome.value;
+  throw new Declined(`this worker does not understand an argument of ${name}: ${outcome}`);
+}
+
+/** Returns why the worker would leave the job to another, without starting an attempt. */
+export async function whyDeclined(
+  app: Registry,
+  job: Assignment,
+  inputs: Host['inputs'],
+): Promise<string | undefined> {
+  try {
+    const task = taskOf(app, job);
+    if (task.schema) conformed(task, await readArgument(job, inputs));
+  } catch (error) {
+    // The attempt reports any other error.
+    if (error instanceof Declined) return error.message;
+  }
+  return undefined;
+}
+
 function newContext(job: Assignment, task: string, host: Host): JobContext {
   return {
     id: job.id,
@@ -143,12 +216,11 @@ function newContext(job: Assignment, task: string, host: Host): JobContext {
     },
     log: (...values) => host.log(`${formatLog(values)}\n`),
     progress: (percent: unknown, note: unknown = '') => {
-      if (typeof percent !== 'number' || !(percent >= 0 && percent <= 100)) {
-        throw wrong('job.progress: `percent`', percent, 'a number from 0 to 100');
-      }
+      if (typeof percent !== 'number') throw wrong('job.progress: `percent`', percent, 'a number');
       if (typeof note !== 'string') throw wrong('job.progress: `note`', note, 'a string');
       const { read } = new TextEncoder().encodeInto(note, new Uint8Array(NOTE_BYTES_MAX));
-      host.progress(Math.floor(percent), note.slice(0, read));
+      // NaN results from 0 / 0, when there is nothing to do.
+      host.progress(Math.floor(Math.min(Math.max(percent || 0, 0), 100)), note.slice(0, read));
     },
   };
 }
@@ -170,14 +242,14 @@ function inputValue(input: Input): Promise<unknown> {
   });
 }
 
-async function readArgument({ meta, payload }: Assignment, host: Host): Promise<unknown> {
+async function readArgument(
+  { meta, payload }: Assignment,
+  inputs: Host['inputs'],
+): Promise<unknown> {
   const kind = meta?.task_input;
   if (kind === undefined) {
     if (payload === undefined) throw new Final('the payload is not text: submit JSON');
     return orFinal('cannot read the payload as JSON', () => fromJson(payload));
-  }
-  if (kind !== 'result' && kind !== 'results') {
-    throw new Final(`the metadata task_input is ${inspect(kind)}: expected result or results`);
   }
   if (payload === undefined || !NO_ARGUMENTS.test(payload)) {
     throw new Final(
@@ -185,53 +257,64 @@ async function readArgument({ meta, payload }: Assignment, host: Host): Promise<
         'return them from the previous step',
     );
   }
-  const results = await Promise.all((await host.inputs()).map(inputValue));
+  const results = await Promise.all((await inputs()).map(inputValue));
   if (kind === 'results') return results;
   if (results.length === 1) return results[0];
   throw new Final(`a job in a chain needs one prerequisite, but it has ${results.length}`);
 }
 
-function failure(error: unknown, job: Assignment, task: Declaration, host: Host): Outcome {
+function failure(error: unknown, job: Assignment, task: Served | undefined, host: Host): Outcome {
   const outcome = { error: summarize(error) };
+  if (error instanceof Declined) host.declined?.(error.message);
   if (error instanceof RetryAfter) {
     const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
     return { error: error.message, retry_after_ms: error.delayMs, ...hold };
   }
   // An abort's stack trace shows only this package.
   if (!(error instanceof Aborted)) host.log(`${stackTrace(error)}\n`);
-  const isFinal = error instanceof Final || task.finalOn?.some((kind) => error instanceof kind);
+  const isFinal = error instanceof Final || task?.finalOn?.some((kind) => error instanceof kind);
   return isFinal ? { ...outcome, final: true } : outcome;
+}
+
+async function callHandler(task: Served, job: Assignment, context: JobContext, host: Host) {
+  const value = conformed(task, await readArgument(job, () => host.inputs()));
+  const { parse } = task;
+  const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
+  // A hook or `parse` may have waited, and another worker may have the job by now.
+  host.signal.throwIfAborted();
+  const result = await task.handler(argument, context);
+  // The result of an aborted attempt is discarded, so the hooks must not see a success.
+  context.throwIfAborted();
+  if (task.discardResult) return 'null';
+  const limits = { bytesMax: outputBytesMax(job), isResult: true };
+  try {
+    return toJson(result, task.name, 'result', limits);
+  } catch (cause) {
+    const advice = 'if nothing reads the result, set `discardResult`';
+    throw new Final(`cannot store the result: ${messageOf(cause)}; ${advice}`, { cause });
+  }
 }
 
 /** Runs the attempt. Never rejects. */
 export async function runAttempt(app: Registry, job: Assignment, host: Host): Promise<Outcome> {
-  const name = job.meta?.task;
-  if (name === undefined) {
-    return { error: 'the job names no task: submit it with --meta task=NAME', final: true };
-  }
-  const task = app.tasks.get(name);
-  if (!task) {
-    return { error: `this worker does not know the task ${name}`, retry_after_ms: UNKNOWN_TASK_MS };
-  }
-  const context = newContext(job, name, host);
-  const run = async () => {
-    const value = await readArgument(job, host);
-    const { parse } = task;
-    const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;
-    // A hook or `parse` may have waited, and another worker may have the job by now.
-    host.signal.throwIfAborted();
-    const result = await task.handler(argument, context);
-    const limit = outputBytesMax(job);
-    return orFinal('cannot store the result', () => toJson(result, name, 'result', limit));
-  };
+  let task: Served | undefined;
   try {
+    const served = (task = taskOf(app, job));
+    const context = newContext(job, served.name, host);
+    const run = () => callHandler(served, job, context, host);
     const output = await current.run({ context, host }, () => around(app.runHooks, context, run));
     return { output };
   } catch (error) {
+    let outcome: Outcome;
     try {
-      return failure(error, job, task, host);
+      outcome = failure(error, job, task, host);
     } catch {
-      return { error: 'the handler threw a value that cannot be printed' };
+      outcome = { error: 'the handler threw a value that cannot be printed' };
     }
+    // Whoever has aborted the attempt reports the reason.
+    if (!host.signal.aborted && isFailure(job, outcome)) {
+      app.monitor.notify(error, failedAttempt(job, outcome));
+    }
+    return outcome;
   }
 }

@@ -47,6 +47,59 @@ export interface StoredJob {
   info: JobInfo;
   /** The result as JSON, or `null` if it was truncated or is not text. */
   result: string | null;
+  /** The unique key, with the task's name. */
+  unique: string | undefined;
+  after: string[];
+  /** The job is the callback of a batch. */
+  isBatch: boolean;
+}
+
+export type JobFilter =
+  Partial<Record<'queue' | 'batch' | 'task' | 'group', string | undefined>> &
+  { status?: JobStatus | undefined };
+
+/** The jobs that a queue has now. Purged jobs do not count. */
+export interface QueueCounts {
+  pending: number;
+  /** The pending jobs that wait for a time or for other jobs. */
+  held: number;
+  running: number;
+  completed: number;
+  failed: number;
+  cancelled: number;
+  isPaused: boolean;
+}
+
+export interface Cron {
+  name: string;
+  schedule: string;
+  tz: string;
+  missed: string;
+  job: Omit<NewJob, 'id'>;
+}
+
+/** A schedule that `task.schedule()` has created. */
+export interface ScheduleInfo {
+  name: string;
+  schedule: string;
+  tz: string;
+  /** The next run, or `null` if there is none. */
+  next: Date | null;
+}
+
+export interface StoredCron {
+  info: ScheduleInfo;
+  task: string | undefined;
+  /** The app or file that declares the cron. */
+  source: string | null;
+}
+
+export interface FailureWatch {
+  queue: string;
+  signal: AbortSignal;
+  /** Never rejects. */
+  failed(job: JobInfo): Promise<void>;
+  warn(message: string): void;
 }
 
 export type JobAction = 'cancel' | 'retry' | 'run-now';
@@ -56,11 +109,22 @@ export interface Backend {
   submit(jobs: NewJob[]): Promise<Accepted[]>;
   openBatch(callback: NewJob): Promise<Accepted>;
   closeBatch(id: string): Promise<void>;
-  /** Waits for the job to finish, but may return earlier than `waitMs`. */
-  get(id: string, waitMs: number, signal?: AbortSignal): Promise<StoredJob>;
+  get(id: string, signal?: AbortSignal): Promise<StoredJob>;
+  /** Returns the job once it has finished, or nothing after the timeout. */
+  wait(id: string, timeoutMs: number, signal: AbortSignal): Promise<StoredJob | undefined>;
+  /** Lists the members of a batch oldest first, and other jobs newest first. */
+  list(filter: JobFilter, signal?: AbortSignal): AsyncIterable<StoredJob>;
   /** Returns for each job the reason why the action did not apply, or `null`. */
   act(action: JobAction, ids: string[]): Promise<(string | null)[]>;
   why(id: string): Promise<string[]>;
+  counts(queue: string): Promise<QueueCounts>;
+  setPaused(queue: string, isPaused: boolean): Promise<void>;
+  /** Returns all crons, or only the one with this name. */
+  crons(name?: string): Promise<StoredCron[]>;
+  putCron(cron: Cron): Promise<void>;
+  removeCron(name: string): Promise<void>;
+  /** Resolves once the watch has started. `done` resolves after its signal has aborted. */
+  watchFailures(watch: FailureWatch): Promise<{ done: Promise<void> }>;
 }
 
 export function isFinished(status: JobStatus): boolean {

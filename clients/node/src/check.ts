@@ -14,7 +14,10 @@ export type Checked<C> = { [K in keyof C]?: C[K] extends Check<infer T> ? T : ne
 const SYNONYMS = new Map([
   ['attempts', 'retries'],
   ['concurrency', 'slots'],
-  ['jobId', 'id'],
+  ['jobId', 'unique'],
+  ['deduplication', 'unique'],
+  ['limiter', 'rate'],
+  ['pattern', 'schedule'],
   ['lockDuration', 'lease'],
   ['key', 'group'],
   ['limitPerKey', 'limitPerGroup'],

@@ -47,6 +47,12 @@ export function durationMs(value: unknown, name: string): number {
   return Math.ceil(ms);
 }
 
+/** Like `durationMs`, for the time until an event. It is 0 if the event has passed. */
+export function remainingMs(value: unknown, name: string): number {
+  const hasPassed = typeof value === 'number' && value < 0 && Number.isFinite(value);
+  return hasPassed ? 0 : durationMs(value, name);
+}
+
 /** Returns for example `5m`, in the largest unit that is exact. */
 export function durationText(ms: number): string {
   const units = [['h', 3_600_000], ['m', 60_000], ['s', 1000]] as const;

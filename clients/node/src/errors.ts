@@ -2,7 +2,7 @@
 
 import type { JobInfo } from './backend.js';
 import { boolean, checked, wrong } from './check.js';
-import { type Duration, durationMs } from './duration.js';
+import { type Duration, durationMs, remainingMs } from './duration.js';
 
 /** The longest delay that an attempt may request: 30 days. */
 const RETRY_AFTER_MS_MAX = 30 * 86_400_000;
@@ -17,7 +17,7 @@ export class RaftqError extends Error {
   /** The ids of the jobs in a failed submit. */
   jobIds: string[] = [];
 
-  constructor(code: string, message: string, options: { unknown?: boolean } = {}) {
+  constructor(code: string, message: string, options: { unknown?: boolean | undefined } = {}) {
     super(message);
     this.code = code;
     this.unknown = options.unknown ?? false;
@@ -29,11 +29,14 @@ export class JobFailed extends Error {
   override name = 'JobFailed';
   /** The job, with its `status`, `error` and `attempt`. */
   readonly job: JobInfo;
+  /** In a chain or fan-in: the earlier step whose own failure made this job fail. */
+  declare readonly cause?: JobFailed;
 
-  constructor(job: JobInfo) {
+  constructor(job: JobInfo, cause?: JobFailed) {
     const outcome = job.status === 'cancelled' ? 'was cancelled' : 'failed';
     const reason = job.error === null ? '' : `: ${job.error}`;
-    super(`job ${job.id} (${job.task ?? job.queue}) ${outcome}${reason}`);
+    const message = `job ${job.id} (${job.task ?? job.queue}) ${outcome}${reason}`;
+    super(cause ? `${message}; caused by ${cause.message}` : message, cause && { cause });
     this.job = job;
   }
 }
@@ -62,7 +65,7 @@ export class RetryAfter extends Error {
   readonly holdGroup: boolean;
 
   constructor(delay: Duration, options: { holdGroup?: boolean | undefined } = {}) {
-    const delayMs = durationMs(delay, 'RetryAfter: the delay');
+    const delayMs = remainingMs(delay, 'RetryAfter: the delay');
     if (delayMs > RETRY_AFTER_MS_MAX) throw wrong('RetryAfter: the delay', delay, 'up to 30 days');
     const { holdGroup } = checked('RetryAfter', options, { holdGroup: boolean });
     super(`retry after ${delayMs} ms`);

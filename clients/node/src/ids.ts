@@ -1,14 +1,23 @@
 // Generates and parses job ids (wire-spec.md §16).
 
-import { randomBytes } from 'node:crypto';
+import { randomFillSync } from 'node:crypto';
 
 import { wrong } from './check.js';
 
+const RANDOM_BYTES = 10;
+
+/** Random bytes for many ids, because each call of the generator is slow. */
+const pool = Buffer.alloc(RANDOM_BYTES * 400);
+let used = pool.length;
 let last = 0n;
 
 /** Returns 48 bits of time and 80 random bits. A thread's ids ascend, so lists keep their order. */
 export function newJobId(): string {
-  const random = BigInt(`0x${randomBytes(10).toString('hex')}`);
+  if (used === pool.length) {
+    randomFillSync(pool);
+    used = 0;
+  }
+  const random = BigInt(`0x${pool.toString('hex', used, (used += RANDOM_BYTES))}`);
   const now = BigInt(Date.now());
   last = now > last >> 80n ? (now << 80n) | random : last + 1n + (random >> 32n);
   return last.toString(16).padStart(32, '0');

@@ -1,16 +1,20 @@
 // The handle through which an application follows a submitted job.
 
-import {
-  type Backend, type JobAction, type JobInfo, type StoredJob, isFinished,
-} from './backend.js';
+import { type Backend, type JobInfo, type StoredJob, isFinished } from './backend.js';
 import { checked } from './check.js';
 import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
 import { fromJson } from './json.js';
 import { RESULT, TIMER_MS_MAX } from './options.js';
+import { firstFailure, incompleteSteps } from './steps.js';
 
 /** Time for the last response after the timeout of `result()`. */
 const RESPONSE_MS = 1000;
+
+function throwIfRejected(reasons: (string | null)[]): void {
+  const reason = reasons.find(Boolean);
+  if (reason) throw new RaftqError('FAILED_PRECONDITION', reason);
+}
 
 /** A submitted job whose result has the type `R`. */
 export class Job<R = unknown> {
@@ -32,7 +36,7 @@ export class Job<R = unknown> {
   /**
    * Waits for the job, through all of its retries, and returns its result.
    *
-   * @throws {JobFailed} if the job failed or was cancelled.
+   * @throws {JobFailed} if the job failed or was cancelled. In a flow, `cause` is the failed step.
    * @throws {ResultTimeout} after `timeout`. By default there is no limit.
    */
   async result(
@@ -49,15 +53,14 @@ export class Job<R = unknown> {
     const limit = timeout + RESPONSE_MS;
     const timer = limit <= TIMER_MS_MAX ? setTimeout(expire, limit) : undefined;
     try {
-      for (;;) {
-        const waitMs = Math.max(0, Math.ceil(deadline - performance.now()));
-        const { info, result } = await this.#get(waitMs, stop.signal);
-        if (info.status === 'completed') return this.#parse(result);
-        if (isFinished(info.status)) throw new JobFailed(info);
-        if (performance.now() >= deadline) throw new ResultTimeout(this.id, timeout);
-      }
+      const job = await this.#finished(deadline, stop.signal);
+      if (!job) throw new ResultTimeout(this.id, timeout);
+      if (job.info.status === 'completed') return this.#parse(job.result);
+      // Without its cause, the error still names the prerequisite that failed.
+      const cause = await firstFailure(this.#backend, job, stop.signal).catch(() => undefined);
+      throw new JobFailed(job.info, cause && new JobFailed(cause));
     } catch (error) {
-      throw stop.signal.aborted ? stop.signal.reason : error;
+      throw stop.signal.aborted && !(error instanceof JobFailed) ? stop.signal.reason : error;
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener('abort', forward);
@@ -66,7 +69,7 @@ export class Job<R = unknown> {
 
   /** Returns the job's current status, progress, error and logs. */
   async info(): Promise<JobInfo> {
-    return (await this.#get(0)).info;
+    return (await this.#get()).info;
   }
 
   /** Explains why the job is waiting, as `raftq why` does. */
@@ -75,39 +78,46 @@ export class Job<R = unknown> {
     return this.#backend.why(this.id);
   }
 
-  /** Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. */
+  /**
+   * Cancels the job and the unfinished steps before it, and aborts their `job.signal`. Returns
+   * false if the job had completed or failed.
+   */
   async cancel(): Promise<boolean> {
-    await this.#checkTask();
-    await this.#backend.act('cancel', [this.id]);
+    const steps = await incompleteSteps(this.#backend, await this.#get());
+    await this.#backend.act('cancel', steps.map((step) => step.id));
     const { status } = await this.info();
     if (isFinished(status)) return status === 'cancelled';
     throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
   }
 
-  /** Runs a failed or cancelled job again. */
-  retry(): Promise<void> {
-    return this.#act('retry');
+  /** Runs a failed or cancelled job again, after the failed and cancelled steps before it. */
+  async retry(): Promise<void> {
+    const steps = await incompleteSteps(this.#backend, await this.#get());
+    const ids = steps.filter((step) => isFinished(step.status)).map((step) => step.id);
+    // If nothing can be retried, the cluster explains why.
+    throwIfRejected(await this.#backend.act('retry', ids.length > 0 ? ids : [this.id]));
   }
 
   /** Skips the job's remaining delay or backoff. */
-  runNow(): Promise<void> {
-    return this.#act('run-now');
+  async runNow(): Promise<void> {
+    await this.#checkTask();
+    throwIfRejected(await this.#backend.act('run-now', [this.id]));
   }
 
-  async #get(waitMs: number, signal?: AbortSignal): Promise<StoredJob> {
-    const job = await this.#backend.get(this.id, waitMs, signal);
+  async #get(signal?: AbortSignal): Promise<StoredJob> {
+    const job = await this.#backend.get(this.id, signal);
     if (this.#task === undefined || job.info.task === this.#task) return job;
     throw new RaftqError('NOT_FOUND', `job ${this.id} is not a job of task ${this.#task}`);
   }
 
   async #checkTask(): Promise<void> {
-    if (this.#task !== undefined) await this.#get(0);
+    if (this.#task !== undefined) await this.#get();
   }
 
-  async #act(action: JobAction): Promise<void> {
-    await this.#checkTask();
-    const [reason] = await this.#backend.act(action, [this.id]);
-    if (reason) throw new RaftqError('FAILED_PRECONDITION', reason);
+  async #finished(deadline: number, signal: AbortSignal): Promise<StoredJob | undefined> {
+    const job = this.#task === undefined ? undefined : await this.#get(signal);
+    if (job && isFinished(job.info.status)) return job;
+    return this.#backend.wait(this.id, Math.max(0, deadline - performance.now()), signal);
   }
 
   #parse(result: string | null): R {

@@ -1,10 +1,52 @@
 // Converts arguments and results to and from JSON, and rejects values that JSON would change.
 
+import { types } from 'node:util';
+
 /** Maximum nesting of arrays and objects. Parsers in other languages have similar limits. */
 const DEPTH_MAX = 100;
 
+type Scalar = string | number | boolean | null | undefined;
+type HasToJson<J = unknown> = { toJSON(): J };
+
+// The types below stop at a fixed depth, because a type may be recursive.
+
+/** The type of a result after `toJSON()`: a `Date` is a string. */
+export type Converted<T, Depth extends unknown[] = []> =
+  unknown extends T ? T
+  : Depth['length'] extends 8 ? T
+  : T extends Scalar | void ? T
+  : T extends HasToJson<infer J> ? Converted<J, [...Depth, 0]>
+  : { [K in keyof T]: Converted<T[K], [...Depth, 0]> };
+
 /** The type of a result after it has been stored: `undefined` becomes `null`. */
 export type Stored<T> = T extends void ? null : T;
+
+/** Includes `true` if a value of the type can be stored. Values of the type `Also` always can. */
+type MayBeJson<T, Also, Depth extends unknown[] = []> =
+  [T] extends [never] ? true
+  : unknown extends T ? true
+  : Depth['length'] extends 5 ? true
+  : T extends Scalar | void | Also ? true
+  : T extends bigint | symbol | ((...args: never[]) => unknown) ? false
+  : T extends readonly (infer Item)[] ? MayBeJson<Item, Also, [...Depth, 0]>
+  : false extends {
+    [K in keyof T]-?: true extends MayBeJson<T[K], Also, [...Depth, 0]> ? true : false;
+  }[keyof T] ? false : true;
+
+/** False only if no value of one of the types can be stored. */
+export type IsJson<A, R> =
+  [true, true] extends [MayBeJson<A, never>, MayBeJson<R, HasToJson>] ? true : false;
+
+/**
+ * Rest parameters with which an overload matches only if JSON would reject or change a task's
+ * values. It never matches while `A` or `R` is generic, so wrappers keep their plain types.
+ */
+export type IfAffected<A, R> = [IsJson<A, R>, Converted<R>] extends [true, R] ? [never] : [];
+
+/** Replaces a task whose argument or result has a type such as `Map` or `Response`. */
+export interface TaskWhoseArgumentOrResultIsNotJson {
+  readonly advice: 'use plain objects, arrays and scalars, or set `discardResult`';
+}
 
 /** Also accepts objects from another realm, such as a test runner's sandbox. */
 export function isPlainObject(value: unknown): value is Record<string, unknown> {
@@ -13,9 +55,9 @@ export function isPlainObject(value: unknown): value is Record<string, unknown> 
   return prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
-interface Fault {
-  path: string;
-  what: string;
+/** A value that JSON would change. The path grows while the error passes through its parents. */
+class Fault extends Error {
+  path = '';
 }
 
 function describe(value: unknown): string {
@@ -30,39 +72,72 @@ function describe(value: unknown): string {
   return `an instance of ${name}: use a plain object or an array`;
 }
 
-function findFault(value: unknown, parents: object[]): Fault | undefined {
-  if (value === null || typeof value === 'string' || typeof value === 'boolean') return undefined;
-  if (Number.isFinite(value)) return undefined;
+/** Reads every property once, so that a getter cannot change a value after its check. */
+function encode(given: unknown, parents: object[], usesToJson: boolean): string {
+  const value = usesToJson ? converted(given) : given;
+  if (value === null || typeof value === 'string' || typeof value === 'boolean') {
+    return JSON.stringify(value);
+  }
+  if (typeof value === 'number' && Number.isFinite(value)) return String(value);
   const isArray = Array.isArray(value);
-  if (!isArray && !isPlainObject(value)) return { path: '', what: describe(value) };
-  if (parents.includes(value)) return { path: '', what: 'a circular reference: remove it' };
+  if (!isArray && !isPlainObject(value)) throw new Fault(describe(value));
+  if (parents.includes(value)) throw new Fault('a circular reference: remove it');
   if (parents.length >= DEPTH_MAX) {
-    return { path: '', what: `nested more than ${DEPTH_MAX} levels deep: flatten it` };
+    throw new Fault(`nested more than ${DEPTH_MAX} levels deep: flatten it`);
   }
   const isEnumerable = (key: symbol) => Object.prototype.propertyIsEnumerable.call(value, key);
   if (Object.getOwnPropertySymbols(value).some(isEnumerable)) {
-    return { path: '', what: 'an object with a symbol as a key: use a string' };
+    throw new Fault('an object with a symbol as a key: use a string');
+  }
+  const prototype = Reflect.getPrototypeOf(value) ?? Object.prototype;
+  if (!isArray && prototype !== Object.prototype && Object.keys(prototype).length > 0) {
+    throw new Fault('an object with inherited properties: use a plain object');
   }
   parents.push(value);
+  const parts: string[] = [];
   for (const [key, item] of isArray ? value.entries() : Object.entries(value)) {
     // A missing property reads as undefined, so omitting it changes nothing.
-    const fault = item === undefined && !isArray ? undefined : findFault(item, parents);
-    if (fault) return { ...fault, path: (isArray ? `[${key}]` : `.${key}`) + fault.path };
+    if (item === undefined && !isArray) continue;
+    try {
+      const json = encode(item, parents, usesToJson);
+      parts.push(isArray ? json : `${JSON.stringify(key)}:${json}`);
+    } catch (error) {
+      if (error instanceof Fault) error.path = (isArray ? `[${key}]` : `.${key}`) + error.path;
+      throw error;
+    }
   }
   parents.pop();
   if (isArray && Object.keys(value).length > value.length) {
-    return { path: '', what: 'an array with named properties: copy it with [...array]' };
+    throw new Fault('an array with named properties: copy it with [...array]');
   }
-  return undefined;
+  return isArray ? `[${parts.join()}]` : `{${parts.join()}}`;
 }
 
-/** Serializes a value. `undefined` becomes `null`. An error names the faulty part of `name`. */
-export function toJson(value: unknown, call: string, name: string, bytesMax: number): string {
-  const fault = findFault(value ?? null, []);
-  if (fault) {
-    throw new TypeError(`${call}: JSON cannot represent ${name}${fault.path}, ${fault.what}`);
+function converted(value: unknown): unknown {
+  const { toJSON } = (value ?? {}) as Partial<HasToJson>;
+  if (typeof toJSON !== 'function') return value;
+  if (types.isDate(value) && Number.isNaN(value.getTime())) throw new Fault('an invalid Date');
+  return toJSON.call(value);
+}
+
+/**
+ * Serializes a value. `undefined` becomes `null`. An error names the faulty part of `name`.
+ *
+ * Only a result uses `toJSON()`. An argument must arrive with the type that its handler declares.
+ */
+export function toJson(
+  value: unknown,
+  call: string,
+  name: string,
+  { bytesMax, isResult = false }: { bytesMax: number; isResult?: boolean },
+): string {
+  let json;
+  try {
+    json = encode(value ?? null, [], isResult);
+  } catch (error) {
+    if (!(error instanceof Fault)) throw error;
+    throw new TypeError(`${call}: JSON cannot represent ${name}${error.path}, ${error.message}`);
   }
-  const json = JSON.stringify(value ?? null);
   const bytes = Buffer.byteLength(json);
   if (bytes > bytesMax) {
     throw new RangeError(

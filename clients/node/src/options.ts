@@ -1,12 +1,14 @@
 // The options of the public API, and their run-time checks.
 
+import type { JobStatus } from './backend.js';
 import {
-  type Check, type Checked, abortSignal, boolean, callable, integer, list, matching, nullable,
-  oneOf, text, wrong,
+  type Check, type Checked, abortSignal, boolean, callable, checked, integer, list, matching,
+  nullable, oneOf, text, wrong,
 } from './check.js';
-import { type Duration, durationMs, rate } from './duration.js';
+import { type Duration, durationMs, rate, remainingMs } from './duration.js';
 import { jobId } from './ids.js';
 import { isPlainObject } from './json.js';
+import { type Schema, schema } from './schema.js';
 
 /** Makes each property optional, also under `exactOptionalPropertyTypes`. */
 type Optional<T> = { [K in keyof T]?: T[K] | undefined };
@@ -18,12 +20,16 @@ type Label = string | number;
 export interface Logger {
   info(message: string): void;
   warn(message: string): void;
+  /** Receives the failures after which no retry follows. Default: `warn`. */
+  error?(message: string): void;
 }
 
 export type AppOptions = Optional<{
-  /** Owns the app's crons, so that `apply` can remove those that are no longer declared. */
+  /** Tells the app's crons, and its jobs in the default queue, from those of other apps. */
   name: string;
-  /** Nodes as `HOST:PORT`. Default: `RAFTQ_ADDRS`. */
+  /** Options for all tasks, which each task can override. */
+  defaults: JobOptions & { queue?: string | undefined };
+  /** Nodes as `HOST:PORT`, or the `https://` URL of a proxy. Default: `RAFTQ_ADDRS`. */
   addrs: string | readonly string[];
   /** Default: `RAFTQ_TOKEN`, `RAFTQ_TOKEN_FILE` or `~/.config/raftq/token`. */
   token: string;
@@ -82,7 +88,12 @@ export type QueueRules = Optional<{
   ratePerGroup: string | null;
   /** A job that waits for a retry keeps its turn in its group. Needs `limitPerGroup`. */
   ordered: boolean;
+  /** How many completed and cancelled jobs are kept and for how long, and the same for failed. */
+  retain: Retention | null;
 }>;
+
+export type Retention =
+  Optional<{ count: number; age: Duration; failedCount: number; failedAge: Duration }>;
 
 export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   /** Default `tasks`. */
@@ -95,9 +106,22 @@ export type TaskOptions<A> = JobOptions & QueueRules & Optional<{
   finalOn: readonly (abstract new (...args: never[]) => unknown)[];
   /** Validates the argument in the worker, like a schema's `parse`. A rejection is final. */
   parse: (argument: unknown) => A | PromiseLike<A>;
+  /**
+   * Checks the argument at the submit and in the worker. If the worker's schema rejects the
+   * argument or would drop a part of it, the job waits for a worker of another release.
+   */
+  schema: Schema<A>;
+  /** Raise this when older workers must not run new jobs. Default 1. */
+  version: number;
+  /** Stores `null` instead of the handler's result. */
+  discardResult: boolean;
 }>;
 
-export type CronOptions = Omit<TaskOptions<void>, 'parse'> & {
+export type CronOptions = Omit<TaskOptions<void>, 'parse' | 'schema'> & Timing;
+
+export type ScheduleOptions = JobOptions & Optional<{ group: Label; unique: Label }> & Timing;
+
+type Timing = {
   /** For example `'30 2 * * *'`, `'@hourly'` or `'@every 5m'`. */
   schedule: string;
 } & Optional<{
@@ -120,6 +144,11 @@ export type SubmitOptions = JobOptions & Optional<{
   replace: boolean;
 }>;
 
+export type ListOptions = Optional<{ status: JobStatus; task: string; group: Label }>;
+
+/** A worker takes jobs only while it is `ready`. */
+export type WorkerState = 'connecting' | 'ready' | 'stuck' | 'stopping' | 'stopped';
+
 export type WorkOptions = Optional<{
   /** Maximum number of concurrent jobs. Default 10. */
   slots: number;
@@ -138,10 +167,18 @@ export type WorkOptions = Optional<{
   handleSignals: boolean;
   /** How long stuck handlers may block the worker before it exits. Default 60 s; `null`: never. */
   stuckTimeout: Duration | null;
+  /** Called at the start and after each change, for example for a readiness probe. */
+  onState: (state: WorkerState) => unknown;
 }>;
 
 /** One check for each option. The compiler reports a missing or extra check. */
 type Checks<T> = Record<keyof T, Check<unknown>>;
+
+/** The metadata entry with a task's `version`, if that is above 1. */
+export const META_VERSION = 'raftq.version';
+
+/** The metadata entry with the app's name, if the job is in the queue that all apps share. */
+export const META_APP = 'raftq.app';
 
 const META_ENTRIES_MAX = 16;
 const META_BYTES_MAX = 2048;
@@ -201,27 +238,36 @@ const lease: Check<number | 'auto'> = (value, option) => {
   }
 };
 
-/** Checks metadata, including the entries that the package sets. */
-export const fullMeta: Check<Record<string, string>> = (value, option) => {
-  if (!isPlainObject(value)) throw wrong(option, value, 'an object of strings');
-  const entry = matching(/^[^\0\p{Cs}]*$/u, 'a string of valid Unicode without a zero byte');
-  const entries = Object.entries(value).map(
-    ([key, item]) => [name(key, `${option}: a name`), entry(item, `${option}.${key}`)] as const,
-  );
-  const bytes = Buffer.byteLength(entries.flat().join(''));
-  if (entries.length > META_ENTRIES_MAX || bytes > META_BYTES_MAX) {
-    throw new TypeError(
-      `${option} has ${entries.length} entries and ${bytes} bytes: the limit is ` +
-        `${META_ENTRIES_MAX} entries and ${META_BYTES_MAX} bytes, including the task's name`,
-    );
+/** Returns why the cluster would reject metadata as too large, if it would. */
+export function metaExcess(entries: Record<string, string>): string | undefined {
+  let [count, bytes] = [0, 0];
+  for (const [key, item] of Object.entries(entries)) {
+    count++;
+    bytes += Buffer.byteLength(key + item);
   }
-  return Object.fromEntries(entries);
+  if (count <= META_ENTRIES_MAX && bytes <= META_BYTES_MAX) return undefined;
+  return `has ${count} entries and ${bytes} bytes: the limit is ${META_ENTRIES_MAX} entries and ` +
+    `${META_BYTES_MAX} bytes, including the task's name`;
+}
+
+const metaValue = matching(/^[^\0\p{Cs}]*$/u, 'a string of valid Unicode without a zero byte');
+const RESERVED_META = ['task', 'task_input', META_VERSION, META_APP];
+
+/** Checks the names and values of metadata, but not its size. */
+export const metaEntries: Check<Record<string, string>> = (value, option) => {
+  if (!isPlainObject(value)) throw wrong(option, value, 'an object of strings');
+  return Object.fromEntries(Object.entries(value).map(([key, item]) => {
+    if (RESERVED_META.includes(key)) {
+      throw new TypeError(`${option}.${key} is reserved: choose another name`);
+    }
+    return [name(key, `${option}: a name`), metaValue(item, `${option}.${key}`)];
+  }));
 };
 
-export const meta: Check<Record<string, string>> = (value, option) => {
-  const entries = fullMeta(value, option);
-  const reserved = ['task', 'task_input'].find((key) => key in entries);
-  if (reserved) throw new TypeError(`${option}.${reserved} is reserved: choose another name`);
+const meta: Check<Record<string, string>> = (value, option) => {
+  const entries = metaEntries(value, option);
+  const excess = metaExcess(entries);
+  if (excess) throw new TypeError(`${option} ${excess}`);
   return entries;
 };
 
@@ -243,8 +289,20 @@ function orFunction(check: Check<string>): Check<string | ((argument: unknown) =
 const addrs: Check<string> = (value, option) =>
   typeof value === 'string' ? value : list(path, 64)(value, option).join(',');
 
+const defaults = (value: unknown, option: string) =>
+  checked(option, value, { queue: name, ...JOB });
+
+const retention = (value: unknown, option: string) => {
+  const count = integer(0, Number.MAX_SAFE_INTEGER);
+  const checks = { count, age: durationMs, failedCount: count, failedAge: durationMs };
+  const rule = checked(option, value, checks satisfies Checks<Retention>);
+  if (Object.keys(rule).length === 0) throw wrong(option, value, 'at least one limit, or null');
+  return rule;
+};
+
 export const APP = {
   name,
+  defaults,
   addrs,
   token,
   caFile: nullable(path),
@@ -275,6 +333,7 @@ export const RULES = {
   limitPerGroup: nullable(integer(1, LIMIT_MAX)),
   ratePerGroup: nullable(rate),
   ordered: boolean,
+  retain: nullable(retention),
 } satisfies Checks<QueueRules>;
 
 const DECLARATION = {
@@ -283,21 +342,37 @@ const DECLARATION = {
   group: orFunction(groupName),
   unique: orFunction(uniqueKey),
   finalOn: list(callable, 64),
+  version: integer(1, Number.MAX_SAFE_INTEGER),
+  discardResult: boolean,
   ...RULES,
 };
 
-export const TASK = { ...DECLARATION, parse: callable } satisfies Checks<TaskOptions<unknown>>;
-
-export const CRON = {
-  schedule: text(256),
-  tz: text(64),
-  missed: oneOf('skip', 'once', 'all'),
+export const TASK = {
   ...DECLARATION,
-} satisfies Checks<CronOptions>;
+  parse: callable,
+  schema,
+} satisfies Checks<TaskOptions<unknown>>;
+
+const TIMING = { schedule: text(256), tz: text(64), missed: oneOf('skip', 'once', 'all') };
+
+export const CRON = { ...TIMING, ...DECLARATION } satisfies Checks<CronOptions>;
+
+export const SCHEDULE = {
+  ...TIMING,
+  group: groupName,
+  unique: uniqueKey,
+  ...JOB,
+} satisfies Checks<ScheduleOptions>;
+
+export const LIST = {
+  status: oneOf('pending', 'running', 'completed', 'failed', 'cancelled'),
+  task: name,
+  group: groupName,
+} satisfies Checks<ListOptions>;
 
 export const SUBMIT = {
   id: jobId,
-  delay: durationMs,
+  delay: remainingMs,
   at: date,
   group: groupName,
   unique: uniqueKey,
@@ -315,14 +390,16 @@ export const WORK = {
   signal: abortSignal,
   handleSignals: boolean,
   stuckTimeout: nullable(durationMs),
+  onState: callable,
 } satisfies Checks<WorkOptions>;
 
-export const RESULT = { timeout: durationMs, signal: abortSignal };
+export const RESULT = { timeout: remainingMs, signal: abortSignal };
 
 // In the checked forms, durations and dates are milliseconds.
 export type CheckedJob = Checked<typeof JOB>;
 export type CheckedRules = Checked<typeof RULES>;
 export type CheckedTask = Checked<typeof TASK>;
+export type CheckedSchedule = Checked<typeof SCHEDULE>;
 export type CheckedSubmit = Checked<typeof SUBMIT>;
 export type CheckedWork = Checked<typeof WORK>;
 

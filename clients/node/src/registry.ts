@@ -3,8 +3,9 @@
 import { isDeepStrictEqual } from 'node:util';
 
 import type { JobContext } from './attempt.js';
-import type { NewJob } from './backend.js';
+import type { Cron } from './backend.js';
 import type { RunHook, SubmitHook } from './hooks.js';
+import type { Monitor } from './monitor.js';
 import type { CheckedJob, CheckedRules, CheckedTask } from './options.js';
 
 export interface Declaration {
@@ -14,16 +15,16 @@ export interface Declaration {
   unique: CheckedTask['unique'];
   finalOn: CheckedTask['finalOn'];
   parse: CheckedTask['parse'];
+  schema: CheckedTask['schema'];
+  version: number;
+  /** The app's name, if the task has not chosen a queue. */
+  app: string | undefined;
+  discardResult: boolean;
   defaults: CheckedJob;
-  handler: (argument: unknown, job: JobContext) => unknown;
-}
-
-export interface Cron {
-  name: string;
-  schedule: string;
-  tz: string;
-  missed: string;
-  job: NewJob;
+  /** The queue rules that the task has declared itself. */
+  rules: CheckedRules;
+  /** Missing if only another process runs the task. */
+  handler?: (argument: unknown, job: JobContext) => unknown;
 }
 
 export class Registry {
@@ -32,12 +33,18 @@ export class Registry {
   readonly crons: Cron[] = [];
   readonly submitHooks: SubmitHook[] = [];
   readonly runHooks: RunHook[] = [];
+  readonly stopHooks: (() => unknown)[] = [];
+  readonly monitor: Monitor;
 
-  addTask(call: string, task: Declaration, rules: CheckedRules): void {
+  constructor(monitor: Monitor) {
+    this.monitor = monitor;
+  }
+
+  addTask(call: string, task: Declaration): void {
     if (this.tasks.has(task.name)) {
       throw new TypeError(`${call}: the app already has a task with this name`);
     }
-    this.addRules(call, task.queue, rules);
+    this.addRules(call, task.queue, task.rules);
     this.tasks.set(task.name, task);
   }
 

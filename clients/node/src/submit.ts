@@ -1,15 +1,18 @@
 // Turns tasks and their arguments into jobs, and submits them in as few requests as possible.
 
-import { type Accepted, type Backend, DATA_BYTES_MAX, type NewJob } from './backend.js';
+import { type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type NewJob } from './backend.js';
+import { wrong } from './check.js';
 import { RaftqError } from './errors.js';
-import { type SubmitHook, around } from './hooks.js';
+import { type Submission, around } from './hooks.js';
 import { newJobId } from './ids.js';
 import { Job } from './job.js';
 import { toJson } from './json.js';
 import {
-  type CheckedSubmit, checkCombination, fullMeta, groupName, meta, uniqueKey,
+  type CheckedSchedule, type CheckedSubmit, META_APP, META_VERSION, checkCombination, groupName,
+  metaEntries, metaExcess, uniqueKey,
 } from './options.js';
-import type { Declaration } from './registry.js';
+import type { Declaration, Registry } from './registry.js';
+import { conform } from './schema.js';
 
 /** Maximum prerequisites of a job. A larger fan-in uses a batch. */
 const AFTER_MAX = 64;
@@ -18,8 +21,8 @@ const AFTER_MAX = 64;
 const REQUEST_JOBS_MAX = 1024;
 const REQUEST_BYTES_MAX = 1536 << 10;
 
-/** Maximum ids in an HTTP request. The cluster cancels them as one operation. */
-const CANCEL_IDS_MAX = 10_000;
+/** What a job can do without, in the order of dropping. The W3C allows it for these headers. */
+const OPTIONAL_META = ['baggage', 'tracestate', META_APP];
 
 /** A job without its id and prerequisites, so that a flow can be submitted more than once. */
 export interface Step {
@@ -31,16 +34,27 @@ export interface Step {
 
 type Input = { value: unknown; name: string } | { from: Step | Step[] };
 
+function toPayload(call: string, { schema }: Declaration, value: unknown, name: string): string {
+  const payload = toJson(value, call, name, { bytesMax: DATA_BYTES_MAX });
+  const conformed = schema && conform(schema, JSON.parse(payload));
+  if (typeof conformed === 'string') throw new TypeError(`${call}: invalid ${name}: ${conformed}`);
+  return payload;
+}
+
+/** Returns a unique key as the cluster stores it. Unrelated tasks share a queue's keys. */
+export function storedKey(task: Declaration, key: string): string {
+  return `${task.name}:${key}`;
+}
+
 /** Validates one job. The argument is serialized now, so later changes to it have no effect. */
 export function newStep(call: string, task: Declaration, input: Input, own: CheckedSubmit): Step {
-  const payload = 'from' in input ? 'null' : toJson(input.value, call, input.name, DATA_BYTES_MAX);
-  const job: Step['job'] = {
-    ...task.defaults,
-    ...own,
-    queue: task.queue,
-    payload,
-    meta: { ...task.defaults.meta, ...own.meta, task: task.name },
-  };
+  const payload = 'from' in input ? 'null' : toPayload(call, task, input.value, input.name);
+  const meta: Record<string, string> = { task: task.name, ...task.defaults.meta, ...own.meta };
+  // `Object.assign` is several times faster than a spread that further properties follow.
+  const job: Step['job'] =
+    Object.assign({}, task.defaults, own, { queue: task.queue, payload, meta });
+  if (task.version > 1) job.meta[META_VERSION] = String(task.version);
+  if (task.app !== undefined) job.meta[META_APP] = task.app;
   for (const [key, check] of [['group', groupName], ['unique', uniqueKey]] as const) {
     const declared = task[key];
     if (own[key] !== undefined || declared === undefined) continue;
@@ -54,8 +68,7 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
     }
   }
   checkCombination(call, job);
-  // The cluster's keys belong to a queue, which unrelated tasks share.
-  if (job.unique !== undefined) job.unique = `${task.name}:${job.unique}`;
+  if (job.unique !== undefined) job.unique = storedKey(task, job.unique);
   if ('value' in input) return { task: task.name, job };
 
   const { from } = input;
@@ -68,8 +81,21 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
   return { task: task.name, job, from };
 }
 
+/** Validates a schedule and the job that it submits. */
+export function newCron(
+  call: string,
+  name: string,
+  task: Declaration,
+  value: unknown,
+  { schedule, tz = 'UTC', missed = 'skip', ...own }: CheckedSchedule,
+): Cron {
+  if (!schedule) throw wrong(`${call}: \`schedule\``, schedule, "for example '30 2 * * *'");
+  const { job } = newStep(call, task, { value, name: 'argument' }, own);
+  return { name, schedule, tz, missed, job };
+}
+
 type Request =
-  | { kind: 'submit'; jobs: NewJob[]; bytes: number }
+  | { kind: 'submit'; jobs: NewJob[]; bytes?: number }
   | { kind: 'open'; jobs: [NewJob] }
   | { kind: 'close'; id: string; jobs: [] };
 
@@ -89,7 +115,7 @@ class Plan {
     if (after && new Set(after).size < after.length) {
       throw new TypeError('two jobs of a fan-in have the same `id`: give each job its own');
     }
-    const job: NewJob = { ...template, id: template.id ?? newJobId() };
+    const job: NewJob = Object.assign({}, template, { id: template.id ?? newJobId() });
     if (template.id === undefined) this.generated.add(job.id);
     if (after && after.length > 0) job.after = after;
     if (batch !== undefined) job.batch = batch;
@@ -113,27 +139,25 @@ class Plan {
   }
 
   #append(job: NewJob): void {
-    const bytes = Buffer.byteLength(JSON.stringify(job));
+    const bytesOf = (value: unknown) => Buffer.byteLength(JSON.stringify(value));
     const last = this.requests.at(-1);
-    const hasRoom = last?.kind === 'submit' && last.jobs.length < REQUEST_JOBS_MAX;
-    if (hasRoom && last.bytes + bytes <= REQUEST_BYTES_MAX) {
-      last.jobs.push(job);
-      last.bytes += bytes;
-    } else {
-      this.requests.push({ kind: 'submit', jobs: [job], bytes });
+    if (last?.kind === 'submit' && last.jobs.length < REQUEST_JOBS_MAX) {
+      // The size of a request's first job matters only once there is a second.
+      last.bytes = (last.bytes ?? bytesOf(last.jobs)) + bytesOf(job);
+      if (last.bytes <= REQUEST_BYTES_MAX) return void last.jobs.push(job);
     }
+    this.requests.push({ kind: 'submit', jobs: [job] });
   }
 }
 
-async function send(backend: Backend, request: Request): Promise<Accepted[]> {
+function send(backend: Backend, request: Request): Promise<Accepted[]> {
   switch (request.kind) {
     case 'submit':
       return backend.submit(request.jobs);
     case 'open':
-      return [await backend.openBatch(request.jobs[0])];
+      return backend.openBatch(request.jobs[0]).then((accepted) => [accepted]);
     case 'close':
-      await backend.closeBatch(request.id);
-      return [];
+      return backend.closeBatch(request.id).then(() => []);
   }
 }
 
@@ -141,9 +165,7 @@ async function send(backend: Backend, request: Request): Promise<Accepted[]> {
 async function rollBack(backend: Backend, ids: string[], error: RaftqError): Promise<RaftqError> {
   let outcome = 'the submitted jobs are cancelled, unless they had finished or were given an `id`';
   try {
-    for (let start = 0; start < ids.length; start += CANCEL_IDS_MAX) {
-      await backend.act('cancel', ids.slice(start, start + CANCEL_IDS_MAX));
-    }
+    await backend.act('cancel', ids);
   } catch {
     outcome = 'some jobs were submitted and could not be cancelled: see `jobIds`';
   }
@@ -152,36 +174,56 @@ async function rollBack(backend: Backend, ids: string[], error: RaftqError): Pro
 
 export class Submitter {
   readonly backend: () => Backend;
-  readonly #hooks: readonly SubmitHook[];
+  readonly #app: Registry;
+  readonly #dropped = new Set<string>();
 
-  constructor(backend: () => Backend, hooks: readonly SubmitHook[]) {
+  constructor(backend: () => Backend, app: Registry) {
     this.backend = backend;
-    this.#hooks = hooks;
+    this.#app = app;
   }
 
   /** Submits the steps with all steps before them, and returns one job for each of `steps`. */
   async submit(steps: Step[]): Promise<Job[]> {
     const plan = new Plan();
     const ids = steps.map((step) => plan.add(step));
-    const jobs = plan.requests.flatMap((request) => request.jobs);
-    const tasks = [...new Set(jobs.flatMap((job) => job.meta.task ?? []))];
-    const submission = { tasks, meta: {} };
     const backend = this.backend();
-    const accepted = await around(this.#hooks, submission, () => {
-      const added = meta(submission.meta, 'aroundSubmit: `meta`');
-      for (const job of jobs) job.meta = fullMeta({ ...added, ...job.meta }, 'submit: `meta`');
-      return execute(backend, plan);
-    });
+    const accepted = await this.#withHooks(plan, () => execute(backend, plan));
     return ids.map((planned) => {
       const { id, created } = accepted.get(planned) as Accepted;
       return new Job(backend, id, created);
     });
   }
+
+  #withHooks<T>(plan: Plan, action: () => Promise<T>): Promise<T> {
+    const tasks = new Set<string>();
+    for (const { jobs } of plan.requests) for (const job of jobs) tasks.add(job.meta.task ?? '');
+    const submission: Submission = { tasks: [...tasks], meta: {} };
+    return around(this.#app.submitHooks, submission, () => {
+      const added = metaEntries(submission.meta, 'aroundSubmit: `meta`');
+      for (const { jobs } of plan.requests) {
+        for (const job of jobs) job.meta = this.#fitted({ ...added, ...job.meta });
+      }
+      return action();
+    });
+  }
+
+  /** A caller's large tracing headers must not fail a submit. */
+  #fitted(meta: Record<string, string>): Record<string, string> {
+    for (let excess; (excess = metaExcess(meta));) {
+      const key = OPTIONAL_META.find((each) => each in meta);
+      if (key === undefined) throw new TypeError(`submit: \`meta\` ${excess}`);
+      Reflect.deleteProperty(meta, key);
+      if (this.#dropped.has(key)) continue;
+      this.#dropped.add(key);
+      this.#app.monitor.warn(`omitting ${key} from jobs whose metadata would be too large`);
+    }
+    return meta;
+  }
 }
 
 /** The cluster ignores metadata when it compares two jobs, so it cannot tell their tasks apart. */
 async function checkSameTask(backend: Backend, { id, meta }: NewJob): Promise<void> {
-  const { task } = (await backend.get(id, 0)).info;
+  const { task } = (await backend.get(id)).info;
   if (task === meta.task) return;
   throw new RaftqError(
     'ALREADY_EXISTS',
@@ -207,7 +249,7 @@ async function execute(backend: Backend, plan: Plan): Promise<Map<string, Accept
         if (hasSameId && !created) repeated.push(job);
         accepted.set(job.id, { id: outcome.id, created });
       }
-      await Promise.all(repeated.map((job) => checkSameTask(backend, job)));
+      if (repeated.length > 0) await Promise.all(repeated.map((it) => checkSameTask(backend, it)));
     }
     return accepted;
   } catch (error) {

@@ -1,14 +1,18 @@
 // A declared task, from which jobs are submitted.
 
 import type { JobContext } from './attempt.js';
-import { checked, wrong } from './check.js';
+import type { ScheduleInfo, StoredCron } from './backend.js';
+import { callable, checked, wrong } from './check.js';
+import { RaftqError } from './errors.js';
 import { Flow, Parallel } from './flow.js';
 import { jobId } from './ids.js';
 import { Job } from './job.js';
-import type { Stored } from './json.js';
-import { SUBMIT, type SubmitOptions } from './options.js';
+import type { Converted, Stored } from './json.js';
+import {
+  SCHEDULE, SUBMIT, type ScheduleOptions, type SubmitOptions, name as checkName, uniqueKey,
+} from './options.js';
 import type { Declaration } from './registry.js';
-import { type Submitter, newStep } from './submit.js';
+import { type Submitter, newCron, newStep, storedKey } from './submit.js';
 
 export type Handler<A, R> = (argument: A, job: JobContext) => R | PromiseLike<R>;
 
@@ -62,9 +66,69 @@ export class Task<in A, out R> {
     return new Job(this.#submitter.backend(), digits, false, this.name);
   }
 
+  /**
+   * Returns the waiting or else the running job with this unique key, for example to cancel it.
+   * The search reads the task's unfinished jobs, 1,000 per request.
+   */
+  async findUnique(key: string | number): Promise<Job<Stored<R>> | undefined> {
+    const unique = storedKey(this.declaration, uniqueKey(key, `${this.name}.findUnique: \`key\``));
+    // A job that starts during the first search is found by the second.
+    for (const status of ['pending', 'running'] as const) {
+      const filter = { queue: this.queue, task: this.name, status };
+      for await (const job of this.#submitter.backend().list(filter)) {
+        if (job.unique === unique) return this.job(job.info.id);
+      }
+    }
+    return undefined;
+  }
+
+  /** Creates or replaces a schedule that submits this task. Needs an admin's token. */
+  async schedule(name: string, argument: A, options: ScheduleOptions): Promise<void> {
+    const call = `${this.name}.schedule`;
+    const cron = newCron(call, name, this.declaration, argument, checked(call, options, SCHEDULE));
+    await this.#hasSchedule(call, name);
+    await this.#submitter.backend().putCron(cron);
+  }
+
+  /** Removes a schedule, and returns whether it existed. Needs an admin's token. */
+  async unschedule(name: string): Promise<boolean> {
+    const exists = await this.#hasSchedule(`${this.name}.unschedule`, name);
+    if (exists) await this.#submitter.backend().removeCron(name);
+    return exists;
+  }
+
+  /** Returns the schedules that `schedule()` has created. Needs a token for all queues. */
+  async schedules(): Promise<ScheduleInfo[]> {
+    const crons = await this.#submitter.backend().crons();
+    return crons.filter((cron) => this.#owns(cron)).map((cron) => cron.info);
+  }
+
+  #owns({ task, source }: StoredCron): boolean {
+    return task === this.name && source === null;
+  }
+
+  /** Fails if the name belongs to another cron, because a cluster has one set of names. */
+  async #hasSchedule(call: string, name: string): Promise<boolean> {
+    const [cron] = await this.#submitter.backend().crons(checkName(name, `${call}: \`name\``));
+    if (!cron || this.#owns(cron)) return cron !== undefined;
+    const owner = cron.source ?? (cron.task === undefined ? 'a command' : `task ${cron.task}`);
+    const message = `${call}: cron ${name} belongs to ${owner}: choose another name`;
+    throw new RaftqError('ALREADY_EXISTS', message);
+  }
+
   #flow(call: string, value: unknown, options: unknown): Flow<Stored<R>> {
     const own = checked(call, options, SUBMIT);
     const step = newStep(call, this.declaration, { value, name: 'argument' }, own);
     return new Flow(this.#submitter, step);
+  }
+}
+
+/** A task from `app.declare()`. Only the processes that run it need its handler. */
+export class DeclaredTask<A, R> extends Task<A, Converted<R>> {
+  /** Sets the handler. Call this before `app.work()`. */
+  handle(handler: Handler<A, R>): void {
+    const call = `${this.name}.handle`;
+    if (this.declaration.handler) throw new TypeError(`${call}: the task already has a handler`);
+    this.declaration.handler = callable(handler, `${call}: \`handler\``);
   }
 }

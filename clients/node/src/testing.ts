@@ -4,20 +4,19 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 
 import {
-  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, runAttempt, timeoutMessage,
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, RETRY_AFTERS_MAX, failedAttempt, runAttempt,
+  timeoutMessage,
 } from './attempt.js';
 import {
-  type Accepted, type Backend, DATA_BYTES_MAX, type JobAction, type JobInfo, type NewJob,
-  type StoredJob, isFinished,
+  type Accepted, type Backend, type Cron, DATA_BYTES_MAX, type FailureWatch, type JobAction,
+  type JobFilter, type JobInfo, type NewJob, type QueueCounts, type StoredCron, type StoredJob,
+  isFinished,
 } from './backend.js';
 import { type Duration, durationMs } from './duration.js';
 import { Aborted, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';
 import { TIMER_MS_MAX } from './options.js';
 import type { Registry } from './registry.js';
-
-/** As in the cluster, further requests for a delay count as ordinary failures. */
-const RETRY_AFTERS_MAX = 1000;
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
 const ATTEMPTS_MAX = 100_000;
@@ -42,11 +41,20 @@ interface Entry {
   result: string;
   dueMs: number;
   inputs: Entry[];
+  isBatch: boolean;
   isOpenBatch: boolean;
   runs: number;
   failures: number;
   retryAfters: number;
   abort?: AbortController;
+}
+
+function isBlocked({ isOpenBatch, inputs }: Entry): boolean {
+  return isOpenBatch || !inputs.every(({ info }) => isFinished(info.status));
+}
+
+function stored({ job, info, result, isBatch }: Entry): StoredJob {
+  return { info: { ...info }, result, unique: job.unique, after: job.after ?? [], isBatch };
 }
 
 /** Like a worker, stops waiting for a handler that still runs `killAfterMs` after its abort. */
@@ -68,6 +76,9 @@ export class MemoryQueue implements Backend, TestQueue {
   readonly close: () => void;
   readonly #app: Registry;
   readonly #entries = new Map<string, Entry>();
+  readonly #paused = new Set<string>();
+  readonly #crons = new Map<string, Cron>();
+  readonly #watches: FailureWatch[] = [];
   #nowMs = Date.now();
   #fence = 0;
 
@@ -119,15 +130,31 @@ export class MemoryQueue implements Backend, TestQueue {
     return Promise.resolve();
   }
 
+  async get(id: string): Promise<StoredJob> {
+    await Promise.resolve();
+    return stored(this.#find(id));
+  }
+
   /** Waiting for a job runs the queue, so that `result()` needs no call of `run()`. */
-  async get(id: string, waitMs: number): Promise<StoredJob> {
+  async wait(id: string, timeoutMs: number, signal: AbortSignal): Promise<StoredJob | undefined> {
     const entry = this.#find(id);
-    if (waitMs > 0) {
-      await this.#runUntil(Infinity, () => isFinished(entry.info.status));
+    const isDone = () => isFinished(entry.info.status);
+    for (const deadline = performance.now() + timeoutMs; !isDone();) {
+      signal.throwIfAborted();
+      if (performance.now() >= deadline) return undefined;
+      await this.#runUntil(Infinity, isDone);
       // Another caller may be running the job.
-      if (!isFinished(entry.info.status)) await nextTurn();
+      if (!isDone()) await nextTurn();
     }
-    return { info: { ...entry.info }, result: entry.result };
+    return stored(entry);
+  }
+
+  async *list({ batch, ...filter }: JobFilter): AsyncGenerator<StoredJob> {
+    await Promise.resolve();
+    const entries = batch ? this.#find(batch).inputs : [...this.#entries.values()].reverse();
+    const keys = Object.keys(filter) as (keyof typeof filter)[];
+    const fits = ({ info }: Entry) => keys.every((key) => (filter[key] ?? info[key]) === info[key]);
+    yield* entries.filter(fits).map(stored);
   }
 
   async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
@@ -151,7 +178,46 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   async why(id: string): Promise<string[]> {
-    return [`The job is ${(await this.get(id, 0)).info.status} in the test queue.`];
+    return [`The job is ${(await this.get(id)).info.status} in the test queue.`];
+  }
+
+  counts(queue: string): Promise<QueueCounts> {
+    const counts = { pending: 0, held: 0, running: 0, completed: 0, failed: 0, cancelled: 0 };
+    for (const entry of this.#entries.values()) {
+      if (entry.job.queue !== queue) continue;
+      counts[entry.info.status]++;
+      const isHeld = entry.dueMs > this.#nowMs || isBlocked(entry);
+      if (entry.info.status === 'pending' && isHeld) counts.held++;
+    }
+    return Promise.resolve({ ...counts, isPaused: this.#paused.has(queue) });
+  }
+
+  setPaused(queue: string, isPaused: boolean): Promise<void> {
+    if (isPaused) this.#paused.add(queue);
+    else this.#paused.delete(queue);
+    return Promise.resolve();
+  }
+
+  crons(only?: string): Promise<StoredCron[]> {
+    const crons = [...this.#crons.values()].filter(({ name }) => (only ?? name) === name);
+    return Promise.resolve(crons.map(({ name, schedule, tz, job }) => (
+      { info: { name, schedule, tz, next: null }, task: job.meta.task, source: null }
+    )));
+  }
+
+  putCron(cron: Cron): Promise<void> {
+    this.#crons.set(cron.name, cron);
+    return Promise.resolve();
+  }
+
+  removeCron(name: string): Promise<void> {
+    this.#crons.delete(name);
+    return Promise.resolve();
+  }
+
+  watchFailures(watch: FailureWatch): Promise<{ done: Promise<void> }> {
+    this.#watches.push(watch);
+    return Promise.resolve({ done: Promise.resolve() });
   }
 
   #find(id: string): Entry {
@@ -192,6 +258,7 @@ export class MemoryQueue implements Backend, TestQueue {
       result: '',
       dueMs: job.at ?? this.#nowMs + (job.delay ?? 0),
       inputs: (job.after ?? []).map((each) => this.#find(each)),
+      isBatch: isOpenBatch,
       isOpenBatch,
       runs: 0,
       failures: 0,
@@ -208,8 +275,8 @@ export class MemoryQueue implements Backend, TestQueue {
     const priority = (entry: Entry) => entry.job.priority ?? 5;
     let best: Entry | undefined;
     for (const entry of this.#entries.values()) {
-      if (entry.info.status !== 'pending' || entry.isOpenBatch) continue;
-      if (!entry.inputs.every(({ info }) => isFinished(info.status))) continue;
+      if (entry.info.status !== 'pending' || this.#paused.has(entry.job.queue)) continue;
+      if (isBlocked(entry)) continue;
       if (!best || (startMs(entry) - startMs(best) || priority(best) - priority(entry)) < 0) {
         best = entry;
       }
@@ -225,6 +292,11 @@ export class MemoryQueue implements Backend, TestQueue {
       const failed = entry.inputs.find(({ info }) => info.status !== 'completed')?.info;
       if (failed) this.#finish(entry, 'failed', `prerequisite ${failed.id} is ${failed.status}`);
       else await this.#attempt(entry);
+      if (entry.info.status !== 'failed') continue;
+      for (const watch of this.#watches) {
+        const { queue, signal } = watch;
+        if (queue === entry.job.queue && !signal.aborted) await watch.failed({ ...entry.info });
+      }
     }
     throw new Error(`jobs remain after ${ATTEMPTS_MAX} attempts: use advance() to limit the time`);
   }
@@ -236,6 +308,7 @@ export class MemoryQueue implements Backend, TestQueue {
       id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
       payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
+      at_most_once: job.atMostOnce ?? false,
     };
     const abort = (entry.abort = new AbortController());
     const deadline = performance.now() + (job.timeout ?? Infinity);
@@ -260,6 +333,9 @@ export class MemoryQueue implements Backend, TestQueue {
     poll();
     info.logs = log.text(DATA_BYTES_MAX);
     if (info.status !== 'running') return;
+    if (abort.signal.aborted) {
+      this.#app.monitor.notify(abort.signal.reason, failedAttempt(assignment));
+    }
     this.#settle(entry, abort.signal.aborted ? { error: timeoutMessage(assignment) } : outcome);
   }
 

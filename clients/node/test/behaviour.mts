@@ -4,7 +4,22 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 
-import { type App, Final, type Job, JobFailed, type JobInfo, RetryAfter, currentJob } from 'raftq';
+import {
+  type App, Final, type Job, JobFailed, type JobInfo, RetryAfter, type Schema, currentJob,
+} from 'raftq';
+
+import { latch } from './support.mjs';
+
+/** Requires these keys to be numbers, and drops other keys, as Zod does. */
+export function numbers(...keys: string[]): Schema<Record<string, unknown>> {
+  const validate = (given: unknown) => {
+    const entries = keys.map((key) => [key, (given as Record<string, unknown>)[key]] as const);
+    const [wrong] = entries.find(([, value]) => typeof value !== 'number') ?? [];
+    if (wrong) return { issues: [{ message: 'expected a number', path: [wrong] }] };
+    return { value: Object.fromEntries(entries) };
+  };
+  return { '~standard': { validate } };
+}
 
 export async function failure(job: Job): Promise<JobInfo> {
   const error = await job.result().then(() => undefined, (it: unknown) => it);
@@ -57,11 +72,11 @@ export const CASES: Record<string, Case> = {
     const task = app.task('end', { queue, retries: 5, finalOn: [Garbled], parse }, (how) => {
       if (how === 'final') throw new Final('declined');
       if (how === 'class') throw new Garbled('no JSON');
-      return how === 'date' ? { at: new Date() } : 'x'.repeat((1 << 20) - 1);
+      return how === 'map' ? { at: new Map() } : 'x'.repeat((1 << 20) - 1);
     });
     return async () => {
       const cases = [
-        ['final', /declined/], ['class', /^Garbled: no JSON/], ['date', /result\.at, a Date/],
+        ['final', /declined/], ['class', /^Garbled: no JSON/], ['map', /result\.at, an .* Map/],
         ['large', /1048577 bytes/], [7, /invalid argument: expected a string/],
       ] as const;
       for (const [how, message] of cases) {
@@ -227,6 +242,183 @@ export const CASES: Record<string, Case> = {
     return async () => {
       assert.equal((await failure(await task.submit())).error, 'Error: broken');
       assert.deepEqual(events, ['from fails', 'Error: broken']);
+    };
+  },
+
+  'a result is converted with toJSON(), or discarded': (app, queue) => {
+    const price = { cents: 5n, toJSON: () => ({ euros: 0.05 }) };
+    const row = app.task('row', { queue }, (ms: number | null) => [new Date(ms ?? NaN), price]);
+    const post = app.task('post', { queue, discardResult: true }, () => new Response());
+    return async () => {
+      const expected = ['1970-01-01T00:00:00.000Z', { euros: 0.05 }];
+      assert.deepEqual(await (await row.submit(0)).result(), expected);
+      assert.match((await failure(await row.submit(null))).error ?? '', /invalid Date.*discardR/);
+      assert.equal(await (await post.submit()).result(), null);
+    };
+  },
+
+  'a submit fails if the schema would reject or drop a value': (app, queue) => {
+    const task = app.task('refund', { queue, schema: numbers('order') }, (refund) => refund);
+    return async () => {
+      await assert.rejects(task.submit({ order: '1' }), /argument\.order: expected a number/);
+      await assert.rejects(task.submit({ order: 1, cents: 5 }), /drop or change argument\.cents/);
+      assert.deepEqual(await (await task.submit({ order: 1 })).result(), { order: 1 });
+    };
+  },
+
+  'progress is clamped, and a time in the past means now': (app, queue) => {
+    const task = app.task('sloppy', { queue }, (_: void, job) => {
+      for (const percent of [0 / 0, -1, 100.00000000000001]) job.progress(percent);
+      if (job.attempt === 1) throw new RetryAfter(-5);
+      return job.attempt;
+    });
+    return async () => {
+      const job = await task.submit(undefined, { delay: -5 });
+      assert.equal(await job.result(), 2);
+      assert.equal(await job.result({ timeout: -5 }), 2);
+    };
+  },
+
+  'a failed flow names its cause, and retry() repeats the failed steps': (app, queue) => {
+    const runs: number[] = [];
+    let isBroken = true;
+    const label = app.task('label', { queue }, (n: number) => {
+      runs.push(n);
+      if (n === 1 && isBroken) throw new Final('no such address');
+      return n;
+    });
+    const count = app.task('count', { queue }, (all: number[]) => all.length);
+    const text = app.task('text', { queue }, (n: number) => `${n} labels`);
+    return async () => {
+      for (const length of [3, 65]) {
+        [runs.length, isBroken] = [0, true];
+        const flow = label.map(new Array<number>(length).keys()).pipe(count).pipe(text);
+        const job = text.job((await flow.submit()).id);
+        const error = await job.result().catch((it: unknown) => it);
+        assert.ok(error instanceof JobFailed);
+        assert.equal(error.cause?.job.error, 'Final: no such address');
+        assert.match(error.message, /\(text\) failed.*\(label\) failed: Final: no such address/);
+        isBroken = false;
+        await job.retry();
+        assert.equal(await job.result({ timeout: '1m' }), `${length} labels`);
+        assert.deepEqual([0, 1].map((n) => runs.filter((it) => it === n).length), [1, 2]);
+      }
+    };
+  },
+
+  'cancel() cancels every unfinished step of a flow': (app, queue) => {
+    const echo = app.task('echo', { queue }, (value: unknown) => value);
+    return async () => {
+      const other = await echo.submit('other', { delay: '1d' });
+      const fanIn = (length: number) =>
+        echo.map(new Array<number>(length).keys(), { delay: '1d' }).pipe(echo);
+      const job = await app.all([fanIn(2), fanIn(65)]).pipe(echo).pipe(echo).submit();
+      assert.equal(await job.cancel(), true);
+      assert.equal((await other.info()).status, 'pending');
+      const { pending, cancelled, failed } = await app.queue(queue).counts();
+      assert.deepEqual([pending, cancelled, failed], [1, 71, 0]);
+    };
+  },
+
+  'a queue is counted, listed and paused': (app, name) => {
+    const [a, b] = ['a', 'b'].map((task) => app.task(task, { queue: name }, (n: number) => n));
+    assert.ok(a && b);
+    return async () => {
+      const queue = app.queue(name);
+      const empty = { pending: 0, held: 0, running: 0, completed: 0, failed: 0, cancelled: 0 };
+      assert.deepEqual(await app.queue('unused').counts(), { ...empty, isPaused: false });
+      await queue.pause();
+      const ready = await a.submit(0, { group: 'Zoë & co' });
+      const held = await b.map(new Array<number>(1001).keys(), { delay: '1d' }).submit();
+      const counts = { ...empty, pending: 1002, held: 1001, isPaused: true };
+      assert.deepEqual(await queue.counts(), counts);
+      const ids = async (options: Parameters<typeof queue.jobs>[0]) => {
+        const found: string[] = [];
+        for await (const job of queue.jobs(options)) found.push(job.id);
+        return found;
+      };
+      assert.deepEqual(await ids({ task: 'b' }), held.map((job) => job.id).reverse());
+      assert.deepEqual(await ids({ group: 'Zoë & co' }), [ready.id]);
+      await queue.resume();
+      await ready.result();
+      assert.deepEqual(await ids({ status: 'completed' }), [ready.id]);
+    };
+  },
+
+  'a job is found by its unique key': (app, queue) => {
+    const [mail, bill] = ['mail', 'bill'].map((name) => app.task(name, { queue }, () => name));
+    assert.ok(mail && bill);
+    return async () => {
+      const job = await mail.submit(undefined, { unique: 7, delay: '1d' });
+      await mail.submit(undefined, { unique: 8, delay: '1d' });
+      assert.equal(await bill.findUnique(7), undefined);
+      const found = await mail.findUnique(7);
+      assert.equal(found?.id, job.id);
+      await found.cancel();
+      assert.equal(await mail.findUnique(7), undefined);
+    };
+  },
+
+  'schedules are created at run time, and belong to their task': (app, queue) => {
+    const report = app.task('report', { queue }, (customer: string) => customer);
+    const other = app.task('other', { queue }, () => 1);
+    return async () => {
+      await report.schedule('report-ann', 'ann', { schedule: '@yearly' });
+      await report.schedule('report-ann', 'ann', { schedule: '0 0 1 1 *', tz: 'Europe/Berlin' });
+      const listed = (await report.schedules()).map(({ name, tz }) => [name, tz]);
+      assert.deepEqual(listed, [['report-ann', 'Europe/Berlin']]);
+      assert.deepEqual(await other.schedules(), []);
+      const yearly = { schedule: '@yearly' };
+      await assert.rejects(other.schedule('report-ann', undefined, yearly), /to task report/);
+      await assert.rejects(other.unschedule('report-ann'), { code: 'ALREADY_EXISTS' });
+      assert.equal(await report.unschedule('report-ann'), true);
+      assert.equal(await report.unschedule('report-ann'), false);
+    };
+  },
+
+  'onError gets every failed attempt, and onFailure every failed job': (app, queue) => {
+    const cause = new RangeError('no price');
+    const errors: unknown[] = [];
+    const seenByHook: unknown[] = [];
+    app.onError((error, attempt) => attempt && errors.push([error, attempt.task, attempt.isFinal]));
+    app.onError(() => Promise.reject(new Error('a broken hook changes nothing')));
+    app.aroundRun((_, next) => next().catch((error: unknown) => seenByHook.push(String(error))));
+    const flaky = app.task('flaky', { queue, retries: 1, backoff: 1 }, () => Promise.reject(cause));
+    const late = app.task('late', { queue, timeout: 20 }, async (_: void, { signal }) => {
+      await once(signal, 'abort');
+    });
+    const unstarted = app.task('unstarted', { queue }, () => 1);
+    return async () => {
+      const failed: unknown[] = [];
+      const all = latch();
+      const stop = await app.onFailure((job) => failed.push(job.task) === 3 && all.open());
+      try {
+        await failure(await flaky.with().pipe(unstarted).submit());
+        await failure(await late.submit());
+        await all.opened;
+      } finally {
+        await stop();
+      }
+      assert.deepEqual(failed, ['flaky', 'unstarted', 'late']);
+      assert.deepEqual(errors.slice(0, 2), [[cause, 'flaky', false], [cause, 'flaky', true]]);
+      const timeout = 'AbortError: timed out after 20 ms';
+      assert.deepEqual(errors.slice(2).map(String), [`${timeout},late,true`]);
+      assert.equal(seenByHook.at(-1), timeout);
+    };
+  },
+
+  'large tracing baggage is dropped instead of failing the submit': (app, queue) => {
+    let baggage = '';
+    app.aroundSubmit((submission, next) => {
+      Object.assign(submission.meta, { baggage, traceparent: 'p' });
+      return next();
+    });
+    const task = app.task('t', { queue }, (_: void, job) => Object.keys(job.meta).sort());
+    return async () => {
+      baggage = 'b'.repeat(2048 - 'baggagetraceparentptaskt'.length);
+      assert.deepEqual(await (await task.submit()).result(), ['baggage', 'task', 'traceparent']);
+      baggage += 'b';
+      assert.deepEqual(await (await task.submit()).result(), ['task', 'traceparent']);
     };
   },
 };

@@ -3,7 +3,7 @@
 import { existsSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { App } from 'raftq';
+import { App, type JobContext } from 'raftq';
 
 export const app = new App();
 
@@ -33,11 +33,14 @@ export const hang = app.task('hang', {
   block(Infinity);
 });
 
-export const awaitFile = app.task('await-file', { queue: 'frozen' }, async (file: string, job) => {
-  console.log('started');
+async function untilExists(file: string, job: JobContext): Promise<number> {
+  console.log(`started ${file}`);
   job.signal.addEventListener('abort', () => console.log(`aborted: ${String(job.signal.reason)}`));
   while (!existsSync(file)) await sleep(10, undefined, { signal: job.signal });
   return process.pid;
-});
+}
+
+export const awaitFile = app.task('await-file', { queue: 'frozen' }, untilExists);
+export const awaitSignalled = app.task('await-signalled', { queue: 'signals' }, untilExists);
 
 if (process.argv[2] === 'hang') await app.work({ queues: ['hang'], stuckTimeout: 0 });

@@ -125,7 +125,8 @@ test('the shop limits each customer, obeys a 429, and survives a leader kill', a
   assert.deepEqual((await order('bob', 'b1')).body, { labels: ['label for b1'] });
   const labels = ['label for a1', 'label for a2', 'label for a3'];
   assert.deepEqual(await ann, { status: 200, body: { labels } });
-  assert.equal((await order('cy', 'c1', 'nowhere')).status, 422);
+  const refused = { status: 422, body: { error: 'Final: no such address: nowhere' } };
+  assert.deepEqual(await order('cy', 'c1', 'nowhere'), refused);
   assert.equal((await fetch(`http://127.0.0.1:${port}/orders/${'1'.repeat(32)}`)).status, 404);
   await cluster.cli('cron', 'trigger', 'pickup');
   await until('the pickup', () => seen.pickups > 0);

@@ -9,6 +9,7 @@ import { serve } from './support.mjs';
 export interface Call {
   /** For example `heartbeat`. */
   verb: string;
+  url: string;
   body: string;
 }
 
@@ -23,6 +24,8 @@ export interface Relay {
   hasSeenLease: boolean;
   /** Returns the message of a 400 response, or nothing to forward the request. */
   rejection?: (call: Call) => string | undefined;
+  /** Returns the status and body of a response, or nothing to forward the request. */
+  response?: (call: Call) => [number, string] | undefined;
   /** Returns the body to forward instead. */
   rewrite?: (call: Call) => string;
   /** Returns whether to forward the request, but drop its response. */
@@ -34,11 +37,14 @@ export async function startRelay(t: TestContext, node: string): Promise<Relay> {
   const server = await serve((request, response) => void text(request).then((body) => {
     if (relay.isCut) return;
     const { method, url = '' } = request;
-    const call = { verb: url.split(':')[1] ?? '', body };
+    const call = { verb: url.split(':')[1] ?? '', url, body };
     relay.calls.push(call);
     const message = relay.rejection?.(call);
-    if (message !== undefined) {
-      response.writeHead(400).end(JSON.stringify({ code: 'INVALID_ARGUMENT', message }));
+    const own = message === undefined
+      ? relay.response?.(call)
+      : ([400, JSON.stringify({ code: 'INVALID_ARGUMENT', message })] as const);
+    if (own) {
+      response.writeHead(own[0]).end(own[1]);
       return;
     }
     const sent = relay.rewrite?.(call) ?? body;

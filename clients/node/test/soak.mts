@@ -1,4 +1,5 @@
-// Runs many jobs through two leader kills and a worker deploy, and checks every result.
+// Runs many jobs through two leader kills and a worker deploy, and checks every result. Then
+// starts ten times as many submits at once.
 
 import assert from 'node:assert/strict';
 
@@ -89,4 +90,9 @@ assert.deepEqual({ completed, pending, running, failed }, expected);
 const logs = [...oldWorkers, ...workers].map((worker) => worker.output).join('');
 const lost = logs.match(/lost its lease/g)?.length ?? 0;
 say(`all correct; slowest submit ${Math.round(count.slowestSubmitMs)} ms; ${lost} leases lost`);
+
+const flood = app.declare<number>('flood', { queue: 'flood' });
+await Promise.all(range(10 * JOBS).map((n) => flood.submit(n)));
+assert.equal((await app.queue('flood').counts()).pending, 10 * JOBS);
+say(`${10 * JOBS} concurrent submits succeeded`);
 await stopAll();

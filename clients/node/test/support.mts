@@ -78,8 +78,8 @@ export class Process {
   readonly exited: Promise<number | string>;
   readonly #child: ChildProcess;
 
-  constructor(program: string, args: string[], env: NodeJS.ProcessEnv = {}) {
-    const child = spawn(program, args, { env: { ...process.env, ...env }, stdio: 'pipe' });
+  constructor(program: string, args: string[], env: NodeJS.ProcessEnv = {}, cwd?: string) {
+    const child = spawn(program, args, { env: { ...process.env, ...env }, cwd, stdio: 'pipe' });
     this.#child = child;
     children.add(child);
     for (const stream of [child.stdout, child.stderr]) {
@@ -91,8 +91,8 @@ export class Process {
     });
   }
 
-  static node(args: string[], env: NodeJS.ProcessEnv = {}): Process {
-    return new Process(process.execPath, args, env);
+  static node(args: string[], env: NodeJS.ProcessEnv = {}, cwd?: string): Process {
+    return new Process(process.execPath, args, env, cwd);
   }
 
   async printed(text: string): Promise<void> {
@@ -203,6 +203,11 @@ export class Cluster {
     const env = { RAFTQ_ADDRS, XDG_CONFIG_HOME: join(this.directory, 'config') };
     const options = { env, cwd: this.directory, maxBuffer: 1 << 28 };
     return (await promisify(execFile)(this.#binary, args, options)).stdout.trim();
+  }
+
+  /** Returns the response to a read of the HTTP API. */
+  async get(route: string): Promise<string> {
+    return (await fetch(`http://${this.addrs[0] ?? ''}/api/v1/${route}`)).text();
   }
 
   /** Waits until the leader has declared a worker lost. */

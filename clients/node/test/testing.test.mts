@@ -6,11 +6,11 @@ import { test } from 'node:test';
 import { App } from 'raftq';
 
 import { CASES } from './behaviour.mjs';
-import './support.mjs';
+import { quiet } from './support.mjs';
 
 for (const [name, declare] of Object.entries(CASES)) {
   test(`test queue: ${name}`, () => {
-    const app = new App();
+    const app = new App({ logger: quiet });
     app.testing();
     return declare(app, 'tasks')();
   });

@@ -1,6 +1,6 @@
 // Only compiled. tsc fails if it accepts a line after `@ts-expect-error`.
 
-import { type Aborted, App, type Job } from 'raftq';
+import { type Aborted, App, type Handler, type Job, type Schema, type Task } from 'raftq';
 
 /** An exhaustive switch of a program that was written for 0.2.0. */
 export function mayRunElsewhere({ why }: Aborted): boolean {
@@ -53,4 +53,47 @@ export async function calls(app: App): Promise<unknown[]> {
   // @ts-expect-error: one result is missing
   app.all([length.with('a')]).pipe(pair);
   return [number, none, chain, jobs, text];
+}
+
+/** Wrappers that were written for 0.2.0. */
+export function wrap<A, R>(app: App, handler: Handler<A, R>): [Task<A, R>, Task<A, R>] {
+  return [app.task('a', handler), app.task('b', { retries: 1 }, handler)];
+}
+
+export async function run<A, R>(task: Task<A, R>, argument: A): Promise<R | null> {
+  return (await task.submit(argument)).result();
+}
+
+type Json = string | number | boolean | null | Json[] | { [key: string]: Json };
+
+export async function values(app: App, schema: Schema<{ id: number }>): Promise<unknown[]> {
+  const row = app.task('row', (id: number) => ({ id, times: [{ at: new Date() }] }));
+  const at: string | undefined = (await (await row.submit(1)).result()).times[0]?.at;
+  const post = app.task('post', { discardResult: true }, (url: string) => fetch(url));
+  const none: null = await (await post.submit('url')).result();
+  const tree = app.task('tree', (json: Json) => json);
+  const json: Json = await (await tree.submit([{ a: 1 }])).result();
+  await app.task('optional', (it: { id: number; at?: Date }) => it.id).submit({ id: 1 });
+  await app.task('throws', () => Promise.reject(new Error('no'))).submit();
+  const checked = app.task('checked', { schema }, (order) => order.id);
+  const id: number = await (await checked.submit({ id: 1 })).result();
+  const declared = app.declare<number, { at: Date }>('declared');
+  declared.handle((ms) => ({ at: new Date(ms) }));
+  const time: string = (await (await declared.submit(1)).result()).at;
+  const nightly = app.cron('nightly', { schedule: '@daily' }, () => new Date());
+  const night: string = await (await nightly.submit()).result();
+
+  // @ts-expect-error: wrong result
+  declared.handle(() => 1);
+  const tasks: Pick<Task<never, unknown>, 'submit'>[] = [
+    // @ts-expect-error: the argument would arrive as a string
+    app.task('date', (order: { at: Date }) => order.at.getTime()),
+    // @ts-expect-error: a Response cannot be stored
+    app.task('response', { retries: 1 }, (url: string) => fetch(url)),
+    // @ts-expect-error: a Map cannot be stored
+    app.task('map', () => [{ all: new Map<string, number>() }]),
+    // @ts-expect-error: a bigint cannot be stored
+    app.cron('bigint', { schedule: '@daily' }, () => 1n),
+  ];
+  return [at, none, json, id, time, night, tasks];
 }

@@ -38,6 +38,7 @@ test('an argument that JSON would change is rejected with its path', async () =>
     [{ toJSON: () => 1 }, /argument\.toJSON, a function/],
     [{ [Symbol()]: 1 }, /symbol/],
     [{ user: Promise.resolve() }, /await it/],
+    [Object.create(Object.assign(Object.create(null) as object, { a: 1 })), /inherited/],
     [cycle, /circular/],
     ['x'.repeat((1 << 20) - 1), /1048577 bytes/],
   ];
@@ -58,7 +59,8 @@ test('a wrong option is rejected with its name', async () => {
     [{ priority: 10 }, /`priority` is 10/],
     [{ delay: '90' }, /`delay` is '90'/],
     [{ delay: '1M' }, /`delay`/],
-    [{ delay: -1 }, /`delay`/],
+    [{ delay: NaN }, /`delay`/],
+    [{ jobId: 'order-7' }, /use `unique`/],
     [{ delay: 1, at: new Date() }, /not both/],
     [{ at: new Date(NaN) }, /`at`/],
     [{ id: '12' }, /`id`/],
@@ -92,6 +94,11 @@ test('a wrong option is rejected with its name', async () => {
   app.task('a', { limit: 1 }, run);
   assert.throws(() => app.task('b', { limit: 2 }, run), /`limit` conflicts/);
   assert.throws(() => new App({ addrs: 'http://node:1' }), /invalid address/);
+  const withPassword = { addrs: 'https://ann:secret@jobs.example' };
+  assert.throws(() => new App(withPassword), /^(?!.*secret).*invalid address/);
+  assert.throws(() => app.task('c', { retain: {} }, run), /`retain` is {}/);
+  assert.throws(() => app.task('c', { schema: {} as never }, run), /Standard Schema/);
+  assert.throws(() => app.declare('echo'), /already has/);
   assert.throws(() => new App({ token: 'secret' }), /^(?!.*secret).*`token` is not a token/);
   await assert.rejects(app.work({ concurrency: 2 } as never), /use `slots`/);
 
@@ -128,4 +135,18 @@ test('a token file that others can read is rejected', async (t) => {
   chmodSync(file, 0o600);
   await app.job('0'.repeat(32)).why();
   assert.deepEqual(tokens, [`Bearer ${token}`]);
+});
+
+test("a task's options override the app's defaults", async () => {
+  const defaults = { queue: 'shop', retries: 2, backoff: 1, meta: { a: '1' } };
+  const app = new App({ defaults });
+  const queue = app.testing();
+  const fail = () => Promise.reject(new Error('no'));
+  await app.task('plain', { meta: { b: '2' } }, fail).submit();
+  await app.task('own', { queue: 'other', retries: 1 }, fail).submit();
+  await app.task('once', { atMostOnce: true }, fail).submit();
+  await queue.run();
+  const runs = queue.jobs.map((job) => [job.queue, job.attempt]);
+  assert.deepEqual(runs, [['shop', 3], ['other', 2], ['shop', 1]]);
+  assert.deepEqual(queue.jobs[0]?.meta, { a: '1', b: '2', task: 'plain' });
 });

@@ -6,10 +6,10 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, describe, test } from 'node:test';
 
-import { type Aborted, App, type AppOptions, type Job } from 'raftq';
+import { type Aborted, App, type AppOptions, type Job, type TaskOptions } from 'raftq';
 
-import { CASES, failure } from './behaviour.mjs';
-import { awaitFile, hang, outlastLease, spin } from './blocking-app.mjs';
+import { CASES, failure, numbers } from './behaviour.mjs';
+import { awaitFile, awaitSignalled, hang, outlastLease, spin } from './blocking-app.mjs';
 import {
   CLI, Cluster, Process, directory, latch, path, quiet, stopAll, until, work,
 } from './support.mjs';
@@ -20,8 +20,8 @@ Object.assign(process.env, cluster.env);
 
 const BLOCKING_APP = path('blocking-app.mjs');
 const newApp = (options?: AppOptions) => new App({ logger: quiet, ...options });
-const spawnWorker = (queue: string) =>
-  Process.node([CLI, 'worker', BLOCKING_APP, '--queue', queue]);
+const spawnWorker = (queue: string, ...flags: string[]) =>
+  Process.node([CLI, 'worker', BLOCKING_APP, '--queue', queue, ...flags]);
 const running = (job: Job) => until('a start', async () => (await job.info()).status === 'running');
 
 void describe('a worker', { concurrency: 6 }, () => {
@@ -59,6 +59,113 @@ void describe('a worker', { concurrency: 6 }, () => {
     await stopOld();
     work(t, current);
     assert.equal(await job.result(), 'new');
+  });
+
+  const changes: Record<string, [TaskOptions<Record<string, unknown>>, RegExp]> = {
+    field: [{ schema: numbers('order', 'cents') }, /drop or change argument\.cents/],
+    once: [{ schema: numbers('order', 'cents'), atMostOnce: true }, /argument\.cents/],
+    type: [{ schema: numbers('cents') }, /argument\.order: expected a number/],
+    version: [{ version: 2 }, /needs version 2/],
+  };
+  for (const [name, [options, warning]] of Object.entries(changes)) {
+    test(`leaves a changed argument to a newer worker (${name})`, async (t) => {
+      const queue = `changed-${name}`;
+      const [old, current] = [newApp(), newApp()];
+      const warnings: string[] = [];
+      old.onError((error) => warnings.push(String(error)));
+      old.task('refund', { queue, schema: numbers('order') }, () => 'old');
+      const stopOld = work(t, old);
+      const refund = name === 'type' ? { cents: 5 } : { order: 1, cents: 5 };
+      const job = await current.task('refund', { queue, ...options }, (it) => it).submit(refund);
+      await until('the warning', () => warnings.some((it) => warning.test(it)));
+      await stopOld();
+      work(t, current);
+      assert.deepEqual(await job.result(), refund);
+    });
+  }
+
+  test("does not run another app's job of the default queue", async (t) => {
+    const [billing, crm] = [newApp({ name: 'billing' }), newApp({ name: 'crm' })];
+    const warnings: string[] = [];
+    crm.onError((error) => warnings.push(String(error)));
+    crm.task('delete-user', () => 'crm');
+    const stopCrm = work(t, crm);
+    const job = await billing.task('delete-user', () => 'billing').submit();
+    await until('the warning', () => warnings.some((it) => it.includes('the app billing')));
+    await stopCrm();
+    work(t, billing);
+    assert.equal(await job.result(), 'billing');
+  });
+
+  test('serves only the declared tasks that have a handler', async (t) => {
+    const [web, app] = [newApp(), newApp()];
+    const task = web.declare<number, number>('double', { queue: 'declared' });
+    await assert.rejects(web.work(), /no task has a handler/);
+    const foreign = await app.declare('foreign', { queue: 'declared-elsewhere' }).submit();
+    app.declare<number, number>('double', { queue: 'declared' }).handle((n) => n * 2);
+    work(t, app);
+    assert.equal(await (await task.submit(4)).result(), 8);
+    assert.equal((await foreign.info()).startedAt, null);
+  });
+
+  test('reports its states, logs a final failure as an error, and runs onStop last', async (t) => {
+    const events: string[] = [];
+    const app = newApp({ logger: { ...quiet, error: (message) => events.push(message) } });
+    const options = { queue: 'states', retries: 1, backoff: 1 };
+    const task = app.task('fails', options, () => Promise.reject(new Error('no')));
+    app.onStop(async () => events.push(`onStop ${(await job.info()).status}`));
+    const stop = work(t, app, { onState: (state) => events.push(state) });
+    await until('readiness', () => events.includes('ready'));
+    const job = await task.submit();
+    await failure(job);
+    await stop();
+    const logged = `job ${job.id} (fails) failed in attempt 2: Error: no`;
+    const expected = ['connecting', 'ready', logged, 'stopping', 'stopped', 'onStop failed'];
+    // A stall of the host can add a reconnection.
+    assert.deepEqual([...new Set(events)], expected);
+  });
+
+  test('takes two simultaneous signals as one, and a later one as a second', async () => {
+    const worker = spawnWorker('signals', '--grace', '10m');
+    const start = async (name: string) => {
+      const job = await awaitSignalled.submit(join(directory, name));
+      await worker.printed(`started ${join(directory, name)}`);
+      return job;
+    };
+    const [finished, aborted] = [await start('finished'), await start('never')];
+    // Different signals, because the kernel merges equal ones. The worker gets both when it thaws.
+    for (const it of ['SIGSTOP', 'SIGINT', 'SIGTERM', 'SIGCONT'] as const) worker.signal(it);
+    await worker.printed('is stopping');
+    writeFileSync(join(directory, 'finished'), '');
+    await finished.result({ timeout: '20s' });
+    await until('the abort', () => {
+      worker.signal('SIGINT');
+      return worker.output.includes('aborted');
+    });
+    await worker.exited;
+    assert.equal((await aborted.info()).status, 'pending');
+  });
+
+  test('learns from onFailure of a job that no worker has seen', async (t) => {
+    const app = newApp();
+    const task = app.declare('expiring', { queue: 'expiring', ttl: 1 });
+    const errors: (string | null)[] = [];
+    t.after(await app.onFailure((job) => errors.push(job.error)));
+    await task.submit();
+    assert.match(await until('the failure', () => errors[0]), /ttl/);
+  });
+
+  test("warns at apply() if one task's rule limits other tasks", async () => {
+    const warnings: string[] = [];
+    const app = newApp({ logger: { ...quiet, warn: (message) => warnings.push(message) } });
+    app.task('export', { queue: 'crowded', limit: 1 }, () => 1);
+    app.task('mail', { queue: 'crowded' }, () => 1);
+    app.task('alone', { queue: 'alone', limit: 1, retain: { count: 7, failedAge: '1d' } }, () => 1);
+    await app.apply();
+    assert.equal(warnings.length, 1);
+    assert.match(warnings.join(), /export sets limit for the whole queue crowded.* for mail/);
+    const { retain } = JSON.parse(await cluster.get('queues/alone')) as { retain: object };
+    assert.deepEqual(retain, { ...retain, count: 7, dead_age_ms: 86_400_000 });
   });
 
   test('kills its process if the event loop stays blocked after a timeout', async () => {

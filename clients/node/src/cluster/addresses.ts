@@ -4,25 +4,40 @@ import { readFileSync } from 'node:fs';
 import { isIPv6 } from 'node:net';
 import { dirname, join } from 'node:path';
 
+import { redact } from '../redaction.js';
+
 const ADDRESS_DEFAULT = '127.0.0.1:7101';
 
 export interface Address {
   host: string;
   port: number;
-  /** `HOST:PORT`, as the user wrote it. */
+  /** Set for an `https://` URL: its path, without a final slash. */
+  prefix?: string;
+  /** The address as the user wrote it. */
   text: string;
+}
+
+function parseUrl(text: string): Address | undefined {
+  // The pattern excludes a user name, a query and a fragment.
+  if (!/^https:\/\/[^\s@?#]+$/i.test(text) || !URL.canParse(text)) return undefined;
+  const { hostname, port, pathname } = new URL(text);
+  const host = hostname.replace(/^\[|\]$/g, '');
+  return { host, port: Number(port || 443), prefix: pathname.replace(/\/+$/, ''), text };
 }
 
 function parse(list: string, origin: string): Address[] {
   const texts = new Set(list.split(',').map((part) => part.trim()).filter(Boolean));
-  const advice = 'write HOST:PORT,HOST:PORT without a URL scheme, such as 127.0.0.1:7101';
+  const advice =
+    'write HOST:PORT,HOST:PORT, such as 127.0.0.1:7101, or the https:// URL of a proxy';
   if (texts.size === 0) throw new TypeError(`${origin} has no address: ${advice}`);
   return [...texts].map((text) => {
     const [, ipv6, name, digits] = /^(?:\[(.+)\]|([\w.-]+)):(\d+)$/.exec(text) ?? [];
     const host = ipv6 !== undefined && isIPv6(ipv6) ? ipv6 : name;
     const port = Number(digits);
     if (host !== undefined && port >= 1 && port <= 65_535) return { host, port, text };
-    throw new TypeError(`${origin} has the invalid address \`${text}\`: ${advice}`);
+    const url = parseUrl(text);
+    if (url) return url;
+    throw new TypeError(`${origin} has the invalid address \`${redact(text)}\`: ${advice}`);
   });
 }
 

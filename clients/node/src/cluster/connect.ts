@@ -1,7 +1,7 @@
 // Opens connections to nodes, with TLS if a CA is configured.
 
 import { once } from 'node:events';
-import { Agent, type ClientRequestArgs } from 'node:http';
+import { Agent, ClientRequest, type ClientRequestArgs, OutgoingMessage } from 'node:http';
 import * as net from 'node:net';
 import type { Duplex } from 'node:stream';
 import * as tls from 'node:tls';
@@ -18,6 +18,23 @@ const IDLE_MS = 10_000;
 
 /** The peer's certificate or protocol is wrong, so that a quick retry cannot succeed. */
 export class TlsFailure extends Error {}
+
+class HandshakeClosed extends Error {
+  constructor(options?: ErrorOptions) {
+    super('closed during the TLS handshake', options);
+  }
+}
+
+/**
+ * Node.js's own class. Mocking libraries such as nock and msw replace `http.request` and
+ * `http.ClientRequest`, and cannot handle an agent that connects asynchronously.
+ */
+export const OriginalRequest = (() => {
+  for (let it: object | null = ClientRequest.prototype; it; it = Reflect.getPrototypeOf(it)) {
+    if (Reflect.getPrototypeOf(it) === OutgoingMessage.prototype) return it.constructor;
+  }
+  return ClientRequest;
+})() as typeof ClientRequest;
 
 /** The TCP socket below each TLS socket. */
 const carriers = new WeakMap<net.Socket, net.Socket>();
@@ -55,40 +72,59 @@ async function ready<S extends net.Socket>(socket: S, event: string): Promise<S>
   }
 }
 
-async function connect(host: string, port: number, credentials: Credentials): Promise<net.Socket> {
-  const open = () => ready(net.connect({ host, port, lookup, noDelay: true }), 'connect');
-  const socket = await open();
-  const secureContext = credentials.tlsContext();
-  if (!secureContext) return socket;
-  const isLocal = isLoopback(socket);
+function open(host: string, port: number): Promise<net.Socket> {
+  return ready(net.connect({ host, port, lookup, noDelay: true }), 'connect');
+}
+
+async function handshake(socket: net.Socket, options: tls.ConnectionOptions): Promise<net.Socket> {
   try {
-    const options = { socket, secureContext, checkServerIdentity: checkNodeName };
     // Explicit, so that NODE_TLS_REJECT_UNAUTHORIZED cannot turn verification off.
-    const secure = tls.connect({ ...options, rejectUnauthorized: true });
+    const secure = tls.connect({ ...options, socket, rejectUnauthorized: true });
     carriers.set(secure, socket);
     return await ready(secure, 'secureConnect');
   } catch (error) {
     socket.destroy();
     const { code } = error as NodeJS.ErrnoException;
-    if (code !== 'ECONNRESET' && code !== 'EPIPE') {
-      if (messageOf(error) === 'connect timed out') throw error;
-      throw new TlsFailure(`TLS failure: ${messageOf(error)}; check the address and RAFTQ_CA`);
-    }
-    if (!isLocal) throw new Error('closed during the TLS handshake', { cause: error });
+    if (code === 'ECONNRESET' || code === 'EPIPE') throw new HandshakeClosed({ cause: error });
+    if (messageOf(error) === 'connect timed out') throw error;
+    throw new TlsFailure(`TLS failure: ${messageOf(error)}; check the address and RAFTQ_CA`);
+  }
+}
+
+type Connect = (host: string, port: number, credentials: Credentials) => Promise<net.Socket>;
+
+/** Verifies the server's host name, as a browser does. */
+export const connectToUrl: Connect = async (host, port, credentials) => {
+  const socket = await open(host, port);
+  const name = net.isIP(host) ? {} : { servername: host };
+  return handshake(socket, { host, ...name, secureContext: credentials.urlContext() });
+};
+
+export const connectToNode: Connect = async (host, port, credentials) => {
+  const socket = await open(host, port);
+  const secureContext = credentials.tlsContext();
+  if (!secureContext) return socket;
+  const isLocal = isLoopback(socket);
+  try {
+    return await handshake(socket, { secureContext, checkServerIdentity: checkNodeName });
+  } catch (error) {
+    if (!(error instanceof HandshakeClosed && isLocal)) throw error;
   }
   // Like the command line, use plain text with a local node that has no certificate.
-  const plain = await open();
+  const plain = await open(host, port);
   if (isLoopback(plain)) return plain;
   plain.destroy();
-  throw new Error('closed during the TLS handshake');
-}
+  throw new HandshakeClosed();
+};
 
 /** Pools connections. Idle ones do not keep the process alive. */
 export class NodeAgent extends Agent {
+  readonly #connect: Connect;
   readonly #credentials: Credentials;
 
-  constructor(credentials: Credentials) {
+  constructor(connect: Connect, credentials: Credentials) {
     super({ keepAlive: true, timeout: IDLE_MS });
+    this.#connect = connect;
     this.#credentials = credentials;
   }
 
@@ -96,7 +132,7 @@ export class NodeAgent extends Agent {
     { host, port }: ClientRequestArgs,
     done?: (error: Error | null, socket: Duplex) => void,
   ): undefined {
-    connect(String(host), Number(port), this.#credentials).then(
+    this.#connect(String(host), Number(port), this.#credentials).then(
       (socket) => done?.(null, socket),
       (error: unknown) => (done as (error: unknown) => void)(error),
     );

@@ -65,6 +65,12 @@ export class Credentials {
     return this.#tls?.context;
   }
 
+  /** Returns the context for an `https://` URL, or nothing to trust the CAs of Node.js. */
+  urlContext(): SecureContext | undefined {
+    // The CA in the user's settings belongs to a cluster, not to the proxy in front of it.
+    return (this.#options.caFile ?? variable('RAFTQ_CA')) ? this.tlsContext() : undefined;
+  }
+
   #reload(read: () => unknown): void {
     try {
       read();

@@ -1,106 +1,55 @@
 // Submits and reads jobs through the HTTP API (docs/http.md).
 
-import {
-  type Accepted, type Backend, DATA_BYTES_MAX, type JobAction, type JobStatus, type NewJob,
-  type StoredJob,
+import type {
+  Accepted, Backend, Cron, FailureWatch, JobAction, JobFilter, NewJob, QueueCounts, StoredCron,
+  StoredJob,
 } from '../backend.js';
-import { Semaphore } from './semaphore.js';
+import { RaftqError } from '../errors.js';
+import { watchFailures } from './failures.js';
+import { type JobBody, cronBody, jobLine, stored } from './job-format.js';
+import { SubmitQueue } from './submit-queue.js';
 import type { Transport } from './transport.js';
+import { Waiters } from './waiters.js';
 
-/** Maximum concurrent long polls, each of which needs a connection. Further waiters poll. */
-const WAITS_MAX = 128;
+const PAGE_JOBS = 1000;
 
-/** Length of one long poll. A frozen node delays a result by little more than this. */
-const WAIT_MS_MAX = 10_000;
+/** Maximum ids in a request. The cluster changes them as one operation. */
+const ACTION_IDS_MAX = 10_000;
 
-// Waiters without a long poll together send at most 200 requests a second.
-const POLL_MS_MIN = 200;
-const POLL_MS_PER_WAITER = 5;
-
-interface JobBody {
-  id: string;
-  queue: string;
-  status: JobStatus;
-  attempt: number;
-  error: string | null;
-  output: string;
-  stdout: string;
-  stdout_cut?: boolean;
-  stdout_base64?: string;
-  group?: string;
-  meta?: Record<string, string>;
-  progress?: { percent: number; note: string };
-  created_ms: number;
-  started_ms: number | null;
-  finished_ms: number | null;
+interface CronBody {
+  name: string;
+  spec: string;
+  tz: string;
+  next_ms: number | null;
+  source: string | null;
+  options?: { meta?: Record<string, string> };
 }
 
-/** Returns a job in the format of a batch line, without its id. */
-export function jobLine(job: NewJob): Record<string, unknown> {
-  const time = (ms: number | undefined) => (ms === undefined ? undefined : `${ms}ms`);
-  return {
-    'queue': job.queue,
-    'payload': job.payload,
-    'meta': job.meta,
-    'keep-output': DATA_BYTES_MAX,
-    'priority': job.priority,
-    'in': time(job.delay),
-    'at': job.at === undefined ? undefined : new Date(job.at).toISOString(),
-    'ttl': time(job.ttl),
-    'job-timeout': time(job.timeout),
-    'kill-after': time(job.killAfter),
-    ...(job.lease === 'auto' ? { lease: job.lease } : { lease_ms: job.lease }),
-    // An older node rejects the key, whatever its value.
-    'at-most-once': job.atMostOnce ? true : undefined,
-    'retries': job.retries,
-    'backoff': time(job.backoff),
-    'backoff-max': time(job.backoffMax),
-    'tag': job.tags,
-    'group': job.group,
-    'unique': job.unique,
-    'unique-for': time(job.uniqueFor),
-    'unique-until': job.uniqueUntil,
-    'replace': job.replace,
-    'after': job.after,
-    'in-batch': job.batch,
-  };
-}
-
-function stored(job: JobBody): StoredJob {
-  const { id, queue, status, attempt, error, output, stdout, meta = {}, progress } = job;
-  const date = (ms: number | null) => (ms === null ? null : new Date(ms));
-  let logs = output;
-  if (output.startsWith(stdout)) logs = output.slice(stdout.length);
-  else if (output.endsWith(stdout)) logs = output.slice(0, -stdout.length);
-  return {
-    info: {
-      id, task: meta.task ?? null, queue, group: job.group ?? null, status, attempt, error,
-      progress: progress ? { percent: progress.percent, note: progress.note } : null,
-      meta, logs,
-      createdAt: new Date(job.created_ms),
-      startedAt: date(job.started_ms),
-      finishedAt: date(job.finished_ms),
-    },
-    result: job.stdout_cut || job.stdout_base64 ? null : stdout,
-  };
+function storedCron({ name, spec, tz, next_ms, source, options }: CronBody): StoredCron {
+  const next = next_ms === null ? null : new Date(next_ms);
+  return { info: { name, schedule: spec, tz, next }, task: options?.meta?.task, source };
 }
 
 export class HttpBackend implements Backend {
   readonly #transport: Transport;
-  readonly #waits = new Semaphore(WAITS_MAX);
+  readonly #submits: SubmitQueue;
+  readonly #waiters: Waiters;
 
   constructor(transport: Transport) {
     this.#transport = transport;
+    this.#submits = new SubmitQueue(transport);
+    this.#waiters = new Waiters(transport);
   }
 
-  async submit(jobs: NewJob[]): Promise<Accepted[]> {
+  submit(jobs: NewJob[]): Promise<Accepted[]> {
+    const line = (job: NewJob) => jobLine(job, job.id);
     const [first] = jobs;
     if (first && jobs.length === 1) {
-      return [await this.#transport.request('PUT', `jobs/${first.id}`, { body: jobLine(first) })];
+      return this.#submits.submit(first.id, JSON.stringify(line(first))).then((it) => [it]);
     }
-    const body = { atomic: true, jobs: jobs.map((job) => ({ id: job.id, ...jobLine(job) })) };
+    const body = { atomic: true, jobs: jobs.map(line) };
     type Results = { jobs: Accepted[] };
-    return (await this.#transport.request<Results>('POST', 'jobs:batch', { body })).jobs;
+    return this.#transport.request<Results>('POST', 'jobs:batch', { body }).then((it) => it.jobs);
   }
 
   openBatch(callback: NewJob): Promise<Accepted> {
@@ -113,30 +62,84 @@ export class HttpBackend implements Backend {
     await this.#transport.request('POST', `batches/${id}:close`, { body: {} });
   }
 
-  async get(id: string, wantedMs: number, signal?: AbortSignal): Promise<StoredJob> {
-    const deadline = performance.now() + wantedMs;
-    const pollMs = Math.max(POLL_MS_MIN, this.#waits.waiting * POLL_MS_PER_WAITER);
-    const mayWait = wantedMs > 0 && (await this.#waits.acquire(Math.min(pollMs, wantedMs), signal));
-    try {
-      const leftMs = Math.max(0, Math.ceil(deadline - performance.now()));
-      const waitMs = mayWait ? Math.min(leftMs, WAIT_MS_MAX) : 0;
-      const path = waitMs > 0 ? `jobs/${id}?wait=${waitMs}ms` : `jobs/${id}`;
-      return stored(await this.#transport.request('GET', path, { waitMs, signal }));
-    } finally {
-      if (mayWait) this.#waits.release();
+  async get(id: string, signal?: AbortSignal): Promise<StoredJob> {
+    return stored(await this.#transport.request('GET', `jobs/${id}`, { signal }));
+  }
+
+  wait(id: string, timeoutMs: number, signal: AbortSignal): Promise<StoredJob | undefined> {
+    return this.#waiters.wait(id, timeoutMs, signal);
+  }
+
+  async *list({ task, ...filter }: JobFilter, signal?: AbortSignal): AsyncGenerator<StoredJob> {
+    type Page = { jobs: JobBody[]; next: string | null };
+    const query = new URLSearchParams({ limit: String(PAGE_JOBS) });
+    for (const [key, value] of Object.entries({ ...filter, meta: task && `task=${task}` })) {
+      if (value !== undefined) query.set(key, value);
+    }
+    for (;;) {
+      const page = await this.#transport.request<Page>('GET', `jobs?${String(query)}`, { signal });
+      yield* page.jobs.map(stored);
+      if (page.next === null) return;
+      query.set(filter.batch === undefined ? 'before' : 'after', page.next);
     }
   }
 
   async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
     type Results = { jobs: { error?: string }[] };
-    const body = { ids };
-    const { jobs } = await this.#transport.request<Results>('POST', `jobs:${action}`, { body });
-    return jobs.map((job) => job.error ?? null);
+    const reasons: (string | null)[] = [];
+    for (let start = 0; start < ids.length; start += ACTION_IDS_MAX) {
+      const body = { ids: ids.slice(start, start + ACTION_IDS_MAX) };
+      const { jobs } = await this.#transport.request<Results>('POST', `jobs:${action}`, { body });
+      for (const job of jobs) reasons.push(job.error ?? null);
+    }
+    return reasons;
   }
 
   async why(id: string): Promise<string[]> {
     type Why = { reasons: { text: string }[] };
     const { reasons } = await this.#transport.request<Why>('GET', `jobs/${id}/why`);
     return reasons.map((reason) => reason.text);
+  }
+
+  async counts(queue: string): Promise<QueueCounts> {
+    type Body = Partial<Omit<QueueCounts, 'isPaused'> & { paused_ms: number | null }>;
+    const found = (await this.#ifFound<Body>('GET', `queues/${queue}`)) ?? {};
+    const { pending = 0, held = 0, running = 0, completed = 0, failed = 0, cancelled = 0 } = found;
+    const isPaused = (found.paused_ms ?? null) !== null;
+    return { pending, held, running, completed, failed, cancelled, isPaused };
+  }
+
+  async setPaused(queue: string, paused: boolean): Promise<void> {
+    await this.#transport.request('PATCH', `queues/${queue}`, { body: { paused } });
+  }
+
+  async crons(name?: string): Promise<StoredCron[]> {
+    if (name !== undefined) {
+      const cron = await this.#ifFound<CronBody>('GET', `crons/${name}`);
+      return cron ? [storedCron(cron)] : [];
+    }
+    const { crons } = await this.#transport.request<{ crons: CronBody[] }>('GET', 'crons');
+    return crons.map(storedCron);
+  }
+
+  async putCron(cron: Cron): Promise<void> {
+    await this.#transport.request('PUT', `crons/${cron.name}`, { body: cronBody(cron) });
+  }
+
+  async removeCron(name: string): Promise<void> {
+    await this.#ifFound('DELETE', `crons/${name}`);
+  }
+
+  watchFailures(watch: FailureWatch): Promise<{ done: Promise<void> }> {
+    return watchFailures(this.#transport, watch);
+  }
+
+  async #ifFound<T>(method: string, path: string): Promise<T | undefined> {
+    try {
+      return await this.#transport.request<T>(method, path);
+    } catch (error) {
+      if (error instanceof RaftqError && error.code === 'NOT_FOUND') return undefined;
+      throw error;
+    }
   }
 }

@@ -9,10 +9,6 @@ export class Semaphore {
     this.#free = permits;
   }
 
-  get waiting(): number {
-    return this.#waiters.size;
-  }
-
   /** Resolves to false after the timeout or an abort. After true, the caller must `release`. */
   acquire(timeoutMs: number, signal?: AbortSignal): Promise<boolean> {
     if (this.#free > 0) {

@@ -1,11 +1,12 @@
 // Sends API requests, and fails over between nodes. Every request must be safe to repeat.
 
-import * as http from 'node:http';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { RaftqError, messageOf } from '../errors.js';
 import type { Address } from './addresses.js';
-import { NodeAgent, TlsFailure, isPrivate, reset } from './connect.js';
+import {
+  NodeAgent, OriginalRequest, TlsFailure, connectToNode, connectToUrl, isPrivate, reset,
+} from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
 import { prefetch } from './resolver.js';
 import { Semaphore } from './semaphore.js';
@@ -30,7 +31,7 @@ export interface Connection {
 }
 
 export interface RequestOptions {
-  /** A function is called for each try, and returns the body. */
+  /** A function is called for each try, and returns the body. A `Buffer` is sent as it is. */
   body?: unknown;
   /** How long the node may hold a long poll. */
   waitMs?: number;
@@ -38,6 +39,10 @@ export interface RequestOptions {
   timeoutMs?: number;
   /** Does not wait behind other requests. */
   isUrgent?: boolean;
+  /** The request changes nothing, although it is not a GET. */
+  isRead?: boolean;
+  /** Called after each try that may have taken effect. */
+  onUnknown?: () => void;
   signal?: AbortSignal | undefined;
 }
 
@@ -46,6 +51,8 @@ interface Message {
   path: string;
   encodeBody: () => Buffer | undefined;
   signal: AbortSignal | undefined;
+  isRead: boolean;
+  onUnknown: (() => void) | undefined;
 }
 
 type Exchange =
@@ -77,7 +84,7 @@ export function isDenial(code: string): boolean {
 function bodyEncoder(body: unknown): Message['encodeBody'] {
   const encode = (value: unknown) => Buffer.from(JSON.stringify(value));
   if (typeof body === 'function') return () => encode((body as () => unknown)());
-  const bytes = body === undefined ? undefined : encode(body);
+  const bytes = body === undefined || Buffer.isBuffer(body) ? body : encode(body);
   return () => bytes;
 }
 
@@ -111,6 +118,11 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
     return new RaftqError(body.code, body.message + hint, { unknown: body.unknown === true });
   }
   // A proxy or another service has responded.
+  if (status === 413) {
+    const message = 'a proxy rejected the request as too large (HTTP 413): raise its limit to ' +
+      '7 MB, in nginx with `client_max_body_size 7m`';
+    return new RaftqError('INVALID_ARGUMENT', message);
+  }
   const message = `unexpected HTTP response ${status}: ${JSON.stringify(text.slice(0, 100))}`;
   return new RaftqError('UNAVAILABLE', message, { unknown: status < 300 || status >= 500 });
 }
@@ -120,7 +132,8 @@ export class Transport {
   readonly resolved: Promise<void>;
   readonly #connection: Connection;
   readonly #credentials: Credentials;
-  readonly #agent: NodeAgent;
+  readonly #nodeAgent: NodeAgent;
+  readonly #urlAgent: NodeAgent;
   readonly #permits = new Semaphore(REQUESTS_MAX);
   /** The index of the node that gets the next request. */
   #current = 0;
@@ -128,8 +141,14 @@ export class Transport {
   constructor(connection: Connection, warn: (message: string) => void) {
     this.#connection = connection;
     this.#credentials = new Credentials(connection.credentials, warn);
-    this.#agent = new NodeAgent(this.#credentials);
+    this.#nodeAgent = new NodeAgent(connectToNode, this.#credentials);
+    this.#urlAgent = new NodeAgent(connectToUrl, this.#credentials);
     this.resolved = prefetch(connection.addresses.map(({ host }) => host));
+  }
+
+  /** The default time for all tries of a request. */
+  get requestMs(): number {
+    return this.#connection.requestMs;
   }
 
   /** Sends further requests to the next node. */
@@ -139,22 +158,24 @@ export class Transport {
 
   /** Closes all connections, and fails the requests that use them. */
   close(): void {
-    this.#agent.destroy();
+    this.#nodeAgent.destroy();
+    this.#urlAgent.destroy();
   }
 
   /** Returns the JSON response. `path` is relative to `/api/v1/`. */
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
     const { waitMs = 0, timeoutMs = this.#connection.requestMs, isUrgent, signal } = options;
     const deadline = performance.now() + timeoutMs + waitMs;
-    const encodeBody = bodyEncoder(options.body);
-    const send = () => this.#failOver({ method, path, encodeBody, signal }, waitMs, deadline);
+    const { body, isRead = method === 'GET', onUnknown } = options;
+    const message = { method, path, encodeBody: bodyEncoder(body), signal, isRead, onUnknown };
+    const send = () => this.#failOver(message, waitMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
       signal?.throwIfAborted();
       throw new RaftqError(
         'RESOURCE_EXHAUSTED',
         `the request waited ${timeoutMs} ms behind others of this process, and was not sent: ` +
-          'check the cluster, or submit many jobs with task.map()',
+          'check the cluster, or raise `requestTimeout`',
       );
     }
     try {
@@ -182,7 +203,8 @@ export class Transport {
       if (!(outcome instanceof RaftqError)) return outcome;
       if (outcome instanceof ObsoleteIncarnation) throw outcome;
 
-      unknown ||= outcome.unknown && message.method !== 'GET';
+      unknown ||= outcome.unknown && !message.isRead;
+      if (outcome.unknown) message.onUnknown?.();
       if (outcome.code === 'UNAUTHENTICATED') {
         this.#credentials.reloadToken();
         if (this.#credentials.token !== token) continue;
@@ -208,7 +230,7 @@ export class Transport {
   }
 
   #exchange(
-    { host, port }: Address,
+    { host, port, prefix }: Address,
     token: string | undefined,
     { method, path, encodeBody, signal }: Message,
     timeoutMs: number,
@@ -216,8 +238,10 @@ export class Transport {
     return new Promise((resolve) => {
       const body = encodeBody();
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
-      const request = http.request({
-        host, port, method, path: `/api/v1/${path}`, agent: this.#agent,
+      const request = new OriginalRequest({
+        host, port, method, path: `${prefix ?? ''}/api/v1/${path}`,
+        agent: prefix === undefined ? this.#nodeAgent : this.#urlAgent,
+        defaultPort: prefix === undefined ? 80 : 443,
         headers: body ? { 'content-type': 'application/json', 'content-length': body.length } : {},
       });
       const settle = (exchange: Exchange) => {

@@ -1,7 +1,8 @@
 // The attempts that a worker holds: their slots, leases, timeouts, aborts and logs.
 
 import {
-  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, label, outputBytesMax, timeoutMessage,
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, failedAttempt, isFailure, label,
+  outputBytesMax, timeoutMessage,
 } from '../attempt.js';
 import { durationText } from '../duration.js';
 import type { AbortCause } from '../errors.js';
@@ -133,15 +134,17 @@ export class Attempts {
   /** Starts waiting attempts. A process that was frozen or suspended must not start any. */
   fill(): void {
     if (this.#waiting.size === 0 || this.#owner.silenceMs() >= GIVE_UP_MS) return;
+    const jobs: Assignment[] = [];
     for (const [key, attempt] of this.#waiting) {
-      if (this.#running.size >= this.#slots) return;
+      if (this.#running.size >= this.#slots) break;
       if (this.#handlers.has(attempt.job.id)) continue;
       attempt.deadline = Infinity;
       this.#waiting.delete(key);
       this.#running.set(key, attempt);
       this.#handlers.set(attempt.job.id, {});
-      this.#owner.send({ type: 'start', key, job: attempt.job });
+      jobs.push(attempt.job);
     }
+    if (jobs.length > 0) this.#owner.send({ type: 'start', jobs });
   }
 
   started(key: string): void {
@@ -290,9 +293,10 @@ export class Attempts {
     // `raftq logs` shows the log directly after the result.
     const ending = stderr && 'output' in outcome ? { output: `${outcome.output}\n` } : {};
     this.#reporter.report(job, { ...outcome, ...ending }, stderr, isLeased(attempt));
-    if ('error' in outcome && !('retry_after_ms' in outcome) && aborted?.why !== 'cancelled') {
+    if ('error' in outcome && isFailure(job, outcome) && aborted?.why !== 'cancelled') {
       const message = `${label(job)} failed in attempt ${job.attempt}: ${outcome.error}`;
-      this.#owner.send({ type: 'warn', message });
+      const timeout = aborted?.why === 'timeout' ? aborted.message : undefined;
+      this.#owner.send({ type: 'failed', message, attempt: failedAttempt(job, outcome), timeout });
     }
   }
 }

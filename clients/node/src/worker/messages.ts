@@ -8,6 +8,8 @@ import type { MessagePort } from 'node:worker_threads';
 import type { Assignment, Outcome } from '../attempt.js';
 import type { Connection } from '../cluster/transport.js';
 import type { AbortCause } from '../errors.js';
+import type { FailedAttempt } from '../monitor.js';
+import type { WorkerState } from '../options.js';
 
 /** How often the runner shows that its event loop is turning. It also does so after a handler. */
 export const PULSE_MS = 250;
@@ -40,7 +42,11 @@ export type ToProtocol =
   | { type: 'stop'; graceMs: number; hasSuspects?: boolean };
 
 export type ToRunner =
-  | { type: 'start'; key: string; job: Assignment }
+  /** One message, so that the jobs finish together and can share a report. */
+  | { type: 'start'; jobs: Assignment[] }
   | { type: 'abort'; key: string; why: AbortCause; message: string }
   | { type: 'info' | 'warn'; message: string }
+  /** `timeout` is set if the attempt has failed for that reason. */
+  | { type: 'failed'; message: string; attempt: FailedAttempt; timeout: string | undefined }
+  | { type: 'state'; state: WorkerState }
   | { type: 'stopped'; error?: { code: string; message: string } | undefined };

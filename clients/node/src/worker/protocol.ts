@@ -8,12 +8,13 @@ import {
   ObsoleteIncarnation, type RequestOptions, Transport, isDenial, isTemporary,
 } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
+import type { WorkerState } from '../options.js';
 import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS } from './lease.js';
 import type { Settings, ToProtocol, ToRunner } from './messages.js';
 import { type Registered, Registrar, type Withdrawn } from './registrar.js';
-import { Reporter } from './reporter.js';
+import { type Refill, Reporter } from './reporter.js';
 
 /** How often deadlines are checked. */
 const TICK_MS = 50;
@@ -22,6 +23,9 @@ const HEARTBEAT_MS = 500;
 
 /** Short, because the node sends heartbeats during a long poll, even for a frozen worker. */
 const RESERVE_WAIT_MS = 1000;
+
+/** How long the response to a report waits for new jobs. A follower learns of them later. */
+const REFILL_WAIT_MS = 20;
 
 const RETRY_MS = 200;
 
@@ -56,6 +60,8 @@ interface Session {
   incarnation: number | string;
   /** The highest fence that this incarnation has received. */
   after: Assignment['fence'];
+  /** The slots have been full since the last response without jobs, so more are likely waiting. */
+  isBusy: boolean;
   isOver: boolean;
 }
 
@@ -97,13 +103,21 @@ export class Protocol {
   #hasSuspects = false;
   #isLeaving = false;
   #error: RaftqError | undefined;
+  #state: WorkerState = 'connecting';
+  /** Lets the paused `#reserve` check for a free slot again. */
+  #wake: () => void = () => undefined;
 
   constructor(settings: Settings, send: (message: ToRunner) => void) {
     this.#settings = settings;
     this.#send = send;
     const warn = (message: string) => this.#warn(message);
     this.#transport = new Transport(settings.connection, warn);
-    this.#reporter = new Reporter(this.#transport, settings.name, warn, (it) => this.#stop(0, it));
+    this.#reporter = new Reporter(this.#transport, settings.name, {
+      warn,
+      fail: (error) => this.#stop(0, error),
+      refill: () => this.#refill(),
+      acknowledged: () => this.#wake(),
+    });
     this.#attempts = new Attempts(settings.slots, this.#reporter, {
       send,
       silenceMs: () => this.#silenceMs(),
@@ -212,6 +226,8 @@ export class Protocol {
   #tick(): void {
     const now = performance.now();
     this.#checkLeases();
+    this.#announceState();
+    this.#wake();
     const session = this.#session;
     if (session && !session.isOver && now >= this.#heartbeatDue) void this.#heartbeat(session);
     if (now >= (this.#graceEnd ?? Infinity)) {
@@ -232,6 +248,13 @@ export class Protocol {
       const message = `stuck handlers block the worker: ${stuck.slice(0, 10).join(', ')}`;
       this.#stop(0, new RaftqError('HANDLERS_STUCK', message));
     }
+  }
+
+  #announceState(): void {
+    let state: WorkerState = this.#stuckSince === undefined ? 'ready' : 'stuck';
+    if (!this.#session || this.#session.isOver) state = 'connecting';
+    if (this.#isStopping) state = 'stopping';
+    if (state !== this.#state) this.#send({ type: 'state', state: (this.#state = state) });
   }
 
   /** Must precede every renewal, because an expired attempt stays lost even if contact returns. */
@@ -310,7 +333,7 @@ export class Protocol {
     const { name, queues, slots } = this.#settings;
     const message = `worker ${name} is ready: ${slots} slots for ${queues.join(', ')}`;
     this.#send({ type: 'info', message });
-    return (this.#session = { incarnation, after: 0, isOver: false });
+    return (this.#session = { incarnation, after: 0, isBusy: false, isOver: false });
   }
 
   #shouldAskForLeases(session: Session, now: number): boolean {
@@ -402,10 +425,42 @@ export class Protocol {
     this.#stop(0, new RaftqError('ALREADY_EXISTS', message));
   }
 
+  /** Returns whether the leader can assign a job only after another report. */
+  #isFull(): boolean {
+    return this.#attempts.size + this.#reporter.size >= this.#settings.slots;
+  }
+
+  #refill(): Refill | undefined {
+    const session = this.#session;
+    if (!session?.isBusy || session.isOver || this.#isDraining()) return undefined;
+    const { incarnation, after } = session;
+    return {
+      request: { incarnation, after, max: this.#settings.slots, wait: `${REFILL_WAIT_MS}ms` },
+      receive: (jobs) => this.#accept(session, jobs),
+    };
+  }
+
+  /** Concurrent responses can repeat jobs, but each lists its jobs in order and without gaps. */
+  #accept(session: Session, assigned: Assignment[]): void {
+    this.#checkLeases();
+    const jobs = assigned.filter(({ fence }) => BigInt(fence) > BigInt(session.after));
+    session.after = jobs.at(-1)?.fence ?? session.after;
+    if (session.isOver) return this.#giveBack(jobs, 'its worker lost contact');
+    for (const job of jobs) this.#noteLease(job.lease_ms ?? ORDINARY_LEASE_MS);
+    if (this.#isStopping) this.#giveBack(jobs, 'its worker was stopped');
+    else for (const job of jobs) this.#attempts.add(job);
+    session.isBusy = assigned.length > 0 && (session.isBusy || this.#isFull());
+    this.#attempts.fill();
+  }
+
+  /** Asks for jobs while a slot is free. A full worker gets its next jobs with its reports. */
   async #reserve(session: Session): Promise<void> {
     const { incarnation } = session;
-    const isOver = () => session.isOver;
-    while (!isOver()) {
+    while (!session.isOver) {
+      if (this.#isFull() && this.#reporter.canRefill) {
+        await new Promise<void>((resolve) => (this.#wake = resolve));
+        continue;
+      }
       const wait = `${RESERVE_WAIT_MS}ms`;
       const max = this.#settings.slots;
       const body = { incarnation, after: session.after, max, wait, draining: this.#isDraining() };
@@ -417,15 +472,9 @@ export class Protocol {
         await sleep(RETRY_MS);
         continue;
       }
-      const { jobs, intake } = response;
-      session.after = jobs.at(-1)?.fence ?? session.after;
-      if (!isOver()) for (const job of jobs) this.#noteLease(job.lease_ms ?? ORDINARY_LEASE_MS);
-      if (isOver()) this.#giveBack(jobs, 'its worker lost contact');
-      else if (this.#isStopping) this.#giveBack(jobs, 'its worker was stopped');
-      else for (const job of jobs) this.#attempts.add(job);
-      this.#attempts.fill();
+      this.#accept(session, response.jobs);
       // A node responds at once to a drained worker.
-      if (intake === 'drain') await sleep(RETRY_MS);
+      if (response.intake === 'drain') await sleep(RETRY_MS);
     }
   }
 

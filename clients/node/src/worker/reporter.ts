@@ -13,6 +13,12 @@ const BATCH_BYTES_MAX = 1 << 20;
 const IN_FLIGHT_MAX = 4;
 const RETRY_MS = 200;
 
+/** Minimum time between two warnings about undelivered reports. */
+const WARNING_INTERVAL_MS = 60_000;
+
+/** How long a node that rejects `reserve` is assumed not to have been upgraded. */
+const OLD_NODE_MS = 60_000;
+
 /** Minimum time between two progress reports of an attempt. */
 const PROGRESS_MS = 250;
 
@@ -35,6 +41,21 @@ interface Verdict {
   error?: string;
 }
 
+/** Asks for the worker's next jobs in the response to a report. */
+export interface Refill {
+  request: object;
+  receive(jobs: Assignment[]): void;
+}
+
+/** What the reporter needs from the worker. */
+export interface Owner {
+  warn(message: string): void;
+  fail(error: RaftqError): void;
+  refill(): Refill | undefined;
+  /** The leader has seen reports, and may assign other jobs to their slots. */
+  acknowledged(): void;
+}
+
 /** A denial lasts until the worker has registered with its new token, or has exited. */
 function isRetryable(code: string): boolean {
   return isTemporary(code) || isDenial(code);
@@ -50,26 +71,31 @@ export class Reporter {
   hasLeases = false;
   readonly #transport: Transport;
   readonly #path: string;
-  readonly #warn: (message: string) => void;
-  readonly #fail: (error: RaftqError) => void;
+  readonly #owner: Owner;
   /** Bounded by the slots, because the leader refills a slot only after its report. */
   readonly #queue: Pending[] = [];
   /** By fence: the attempts whose reports are queued or in flight. */
   readonly #unacknowledged = new Map<Assignment['fence'], AttemptId & { isLeased: boolean }>();
   #inFlight = 0;
+  #oldNodeUntil = 0;
+  #warningDue = 0;
   /** By fence: the newest unsent progress of each attempt that has sent some recently. */
   readonly #progress = new Map<Assignment['fence'], { percent: number; note: string } | null>();
 
-  constructor(
-    transport: Transport,
-    worker: string,
-    warn: (message: string) => void,
-    fail: (error: RaftqError) => void,
-  ) {
+  constructor(transport: Transport, worker: string, owner: Owner) {
     this.#transport = transport;
     this.#path = `workers/${worker}:report`;
-    this.#warn = warn;
-    this.#fail = fail;
+    this.#owner = owner;
+  }
+
+  /** The number of reports that are queued or in flight. */
+  get size(): number {
+    return this.#unacknowledged.size;
+  }
+
+  /** False for a while after a node has rejected a report that asked for jobs. */
+  get canRefill(): boolean {
+    return performance.now() >= this.#oldNodeUntil;
   }
 
   get isIdle(): boolean {
@@ -147,9 +173,7 @@ export class Reporter {
   async #send(batch: Pending[]): Promise<void> {
     let verdicts: Verdict[];
     try {
-      const options = { body: { jobs: batch.map((each) => each.report) }, isUrgent: true };
-      type Results = { jobs: Verdict[] };
-      verdicts = (await this.#transport.request<Results>('POST', this.#path, options)).jobs;
+      verdicts = await this.#request(batch.map((each) => each.report));
     } catch (error) {
       if (!(error instanceof RaftqError)) throw error;
       if (!isRetryable(error.code) && batch.length > 1) {
@@ -163,8 +187,31 @@ export class Reporter {
       if (!next) this.#unacknowledged.delete(each.report.fence);
       return next ?? [];
     });
+    this.#owner.acknowledged();
     if (again.length > 0) await sleep(RETRY_MS);
     this.#queue.push(...again);
+  }
+
+  async #request(jobs: Report[]): Promise<Verdict[]> {
+    type Results = { jobs: Verdict[]; reserved?: Assignment[] };
+    const refill = this.canRefill ? this.#owner.refill() : undefined;
+    try {
+      const options = { body: { jobs, reserve: refill?.request }, isUrgent: true };
+      const results = await this.#transport.request<Results>('POST', this.#path, options);
+      refill?.receive(results.reserved ?? []);
+      return results.jobs;
+    } catch (error) {
+      const isInvalid = error instanceof RaftqError && error.code === 'INVALID_ARGUMENT';
+      if (!refill || !isInvalid || !error.message.includes('reserve')) throw error;
+      this.#oldNodeUntil = performance.now() + OLD_NODE_MS;
+      return this.#request(jobs);
+    }
+  }
+
+  #warnUndelivered(id: string, reason: string): void {
+    if (performance.now() < this.#warningDue) return;
+    this.#warningDue = performance.now() + WARNING_INTERVAL_MS;
+    this.#owner.warn(`cannot report job ${id}, and will keep trying: ${reason}`);
   }
 
   /** Returns what to send again. A job whose report is never accepted would run forever. */
@@ -172,14 +219,17 @@ export class Reporter {
     const { id, fence } = pending.report;
     if (code === undefined || code === 'STALE_FENCE' || code === 'NOT_FOUND') return undefined;
     if (!this.#isSupported(pending.report)) return undefined;
-    if (isRetryable(code)) return pending;
+    if (isRetryable(code)) {
+      this.#warnUndelivered(id, error);
+      return pending;
+    }
     const message = `the report of job ${id} was rejected: ${error}`;
-    this.#warn(message);
+    this.#owner.warn(message);
     if (pending.stage !== 'plain') {
       const report = { id, fence, error: message, ...requeueKey(pending.report) };
       return { report, bytes: 0, stage: 'plain' };
     }
-    this.#fail(new RaftqError(code, message));
+    this.#owner.fail(new RaftqError(code, message));
     return undefined;
   }
 }

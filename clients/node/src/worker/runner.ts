@@ -8,11 +8,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { MessageChannel, Worker, receiveMessageOnPort } from 'node:worker_threads';
 
 import {
-  type Assignment, type Input, type Outcome, UNKNOWN_TASK_MS, type Uncaught, label, runAttempt,
+  type Assignment, DECLINED_MS, type Input, type Outcome, type Uncaught, failedAttempt, label,
+  runAttempt, whyDeclined,
 } from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError } from '../errors.js';
-import { type CheckedWork, type Logger, WORKER_QUEUES_MAX } from '../options.js';
+import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
 import type { Registry } from '../registry.js';
 import {
   PULSE_MS, type Settings, type ThreadData, type ToProtocol, type ToRunner,
@@ -27,8 +28,29 @@ const STUCK_MS_DEFAULT = 60_000;
 /** Maximum size of the results that one fan-in receives. They are all held in memory. */
 const INPUT_BYTES_MAX = 256 << 20;
 
-/** Maximum number of unknown tasks that are logged. */
-const UNKNOWN_TASKS_MAX = 100;
+/** Maximum number of distinct reasons for declining jobs that are logged. */
+const DECLINE_REASONS_MAX = 100;
+
+/** npm and other wrappers forward a signal that the whole process group has already received. */
+const REPEATED_SIGNAL_MS = 1000;
+
+/** Time for all `onStop` hooks together. */
+const STOP_HOOKS_MS = 10_000;
+
+/** Defined in the build for bundlers, whose output has no files of this package beside it. */
+declare const THREAD_SOURCE: string | undefined;
+
+function startThread(workerData: ThreadData): Worker {
+  // The application's loaders and agents have no use in the thread, and would delay its start.
+  const env = { ...process.env, NODE_OPTIONS: '' };
+  const options = { workerData, transferList: [workerData.port], execArgv: [], env };
+  if (typeof THREAD_SOURCE === 'string') {
+    return new Worker(THREAD_SOURCE, { ...options, eval: true });
+  }
+  const file = join(__dirname, 'thread.js');
+  if (existsSync(file)) return new Worker(file, options);
+  throw new Error(`cannot find ${file}: tell your bundler to leave the package raftq external`);
+}
 
 function defaultName(): string {
   const host = hostname().replace(/[^\w.-]/g, '-').slice(0, 40);
@@ -37,17 +59,17 @@ function defaultName(): string {
 
 class Runner {
   readonly #app: Registry;
-  readonly #logger: Logger;
+  readonly #onState: (state: WorkerState) => void;
   readonly #transport: Transport;
   readonly #channel = new MessageChannel();
   readonly #aborts = new Map<string, AbortController>();
-  readonly #unknownTasks = new Set<string>();
+  readonly #declineReasons = new Set<string>();
   #isPulseScheduled = false;
   #finish: (error?: Error) => void = () => undefined;
 
-  constructor(app: Registry, connection: Connection, logger: Logger) {
+  constructor(app: Registry, connection: Connection, onState: (state: WorkerState) => void) {
     this.#app = app;
-    this.#logger = logger;
+    this.#onState = onState;
     // This also checks the credentials before the thread starts.
     this.#transport = new Transport(connection, () => undefined);
   }
@@ -58,14 +80,7 @@ class Runner {
 
   async run(settings: Settings): Promise<void> {
     const { port1, port2 } = this.#channel;
-    const file = join(__dirname, 'thread.js');
-    if (!existsSync(file)) {
-      throw new Error(`cannot find ${file}: tell your bundler to leave the package raftq external`);
-    }
-    const workerData: ThreadData = { settings, port: port2 };
-    // The application's loaders and agents have no use in the thread, and would delay its start.
-    const env = { ...process.env, NODE_OPTIONS: '' };
-    const thread = new Worker(file, { workerData, transferList: [port2], execArgv: [], env });
+    const thread = startThread({ settings, port: port2 });
     const pulse = setInterval(() => this.send({ type: 'pulse' }), PULSE_MS);
     try {
       await new Promise<void>((resolve, reject) => {
@@ -84,19 +99,31 @@ class Runner {
   }
 
   #receive(message: ToRunner): void {
+    const { monitor } = this.#app;
     switch (message.type) {
-      case 'start': {
-        const abort = new AbortController();
-        this.#aborts.set(message.key, abort);
-        setImmediate(() => void this.#attempt(message.key, message.job, abort.signal));
+      case 'start':
+        for (const job of message.jobs) {
+          const [key, abort] = [String(job.fence), new AbortController()];
+          this.#aborts.set(key, abort);
+          setImmediate(() => void this.#attempt(key, job, abort.signal));
+        }
         break;
-      }
       case 'abort':
         this.#aborts.get(message.key)?.abort(new Aborted(message.why, message.message));
         break;
       case 'info':
+        monitor.logger.info(message.message);
+        break;
       case 'warn':
-        this.#logger[message.type](message.message);
+        monitor.warn(message.message);
+        break;
+      case 'failed':
+        monitor.logFailure(message.message, message.attempt.isFinal);
+        if (message.timeout === undefined) break;
+        monitor.notify(new Aborted('timeout', message.timeout), message.attempt);
+        break;
+      case 'state':
+        this.#onState(message.state);
         break;
       case 'stopped':
         this.#finish(message.error && new RaftqError(message.error.code, message.error.message));
@@ -128,15 +155,15 @@ class Runner {
   }
 
   async #run(key: string, job: Assignment, signal: AbortSignal): Promise<Outcome> {
-    const task = job.meta?.task;
-    if (task !== undefined && !this.#app.tasks.has(task)) {
-      this.#noteUnknownTask(task);
-      // Asking for a retry would fail this job, so it waits here and is returned as unstarted.
-      if (job.at_most_once) {
-        await sleep(UNKNOWN_TASK_MS, undefined, { signal }).catch(() => undefined);
-        return { error: `this worker does not know the task ${task}` };
-      }
+    const inputs = () => this.#inputs(job, signal);
+    // Asking for a retry would fail this job, so it waits here and is returned as unstarted.
+    const reason = job.at_most_once && (await whyDeclined(this.#app, job, inputs));
+    if (reason) {
+      this.#noteDeclined(job, reason);
+      await sleep(DECLINED_MS, undefined, { signal }).catch(() => undefined);
+      return { error: reason };
     }
+    if (signal.aborted) return { error: 'not started' };
     this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
     const outcome = await runAttempt(this.#app, job, {
@@ -144,28 +171,33 @@ class Runner {
       poll: () => this.#poll(),
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
-      inputs: () => this.#inputs(job, signal),
+      inputs,
+      declined: (reason) => this.#noteDeclined(job, reason),
       uncaught: (error) => this.#uncaught(key, job, outbox, error),
     });
     outbox.flush();
     return outcome;
   }
 
-  #uncaught(key: string, job: Assignment, outbox: Outbox, error: Uncaught): boolean {
-    const { summary, trace, isHandled } = error;
+  #uncaught(key: string, job: Assignment, outbox: Outbox, uncaught: Uncaught): boolean {
+    const { error, summary, trace, isHandled } = uncaught;
     outbox.log(`${trace}\n`);
     outbox.flush();
     if (!isHandled) {
       this.send({ type: 'uncaught', key, message: summary });
-      this.#logger.warn(`${label(job)} caused an ${trace}`);
+      this.#app.monitor.logger.warn(`${label(job)} caused an ${trace}`);
+      this.#app.monitor.notify(error, failedAttempt(job));
     }
     return this.#aborts.has(key);
   }
 
-  #noteUnknownTask(task: string): void {
-    if (this.#unknownTasks.has(task) || this.#unknownTasks.size >= UNKNOWN_TASKS_MAX) return;
-    this.#unknownTasks.add(task);
-    this.#logger.warn(`unknown task ${JSON.stringify(task)}: its jobs wait for another worker`);
+  #noteDeclined({ meta: { task = '' } = {} }: Assignment, reason: string): void {
+    const reasons = this.#declineReasons;
+    if (reasons.has(reason) || reasons.size >= DECLINE_REASONS_MAX) return;
+    reasons.add(reason);
+    const isKnown = this.#app.tasks.get(task)?.handler !== undefined;
+    const what = isKnown ? reason : `unknown task ${JSON.stringify(task)}`;
+    this.#app.monitor.warn(`${what}; such jobs wait for another worker`);
   }
 
   /** Retries until the attempt is aborted, so that an outage does not use up the attempt. */
@@ -197,8 +229,11 @@ class Runner {
 }
 
 function chooseQueues(app: Registry, given: string[] | undefined): string[] {
-  const declared = new Set([...app.tasks.values()].map((task) => task.queue));
-  if (declared.size === 0) throw new TypeError('app.work: declare a task with app.task() first');
+  const served = [...app.tasks.values()].filter((task) => task.handler);
+  const declared = new Set(served.map((task) => task.queue));
+  if (declared.size === 0) {
+    throw new TypeError('app.work: no task has a handler: call app.task() or task.handle() first');
+  }
   const queues = [...new Set(given ?? declared)];
   const unused = queues.find((queue) => !declared.has(queue));
   if (unused !== undefined) {
@@ -211,31 +246,54 @@ function chooseQueues(app: Registry, given: string[] | undefined): string[] {
   return queues;
 }
 
+async function runStopHooks({ stopHooks, monitor }: Registry): Promise<void> {
+  const running = (async () => {
+    for (const hook of stopHooks) await monitor.guard('onStop', hook);
+  })();
+  const done = new AbortController();
+  const isLate = await Promise.race([running, sleep(STOP_HOOKS_MS, true, { signal: done.signal })]);
+  done.abort();
+  if (isLate) monitor.logger.warn(`the onStop hooks did not finish within ${STOP_HOOKS_MS} ms`);
+}
+
 export async function work(
   app: Registry,
   connection: Connection,
   options: CheckedWork,
-  logger: Logger,
 ): Promise<void> {
   const { name = defaultName(), slots = SLOTS_DEFAULT, tags = [], signal } = options;
   const { grace = GRACE_MS_DEFAULT, stuckTimeout: stuckMs = STUCK_MS_DEFAULT } = options;
   const queues = chooseQueues(app, options.queues);
   if (signal?.aborted) return;
-  const runner = new Runner(app, connection, logger);
+  const onState = (state: WorkerState) => {
+    void app.monitor.guard('onState', () => options.onState?.(state));
+  };
+  const runner = new Runner(app, connection, onState);
   const stop = () => runner.send({ type: 'stop', graceMs: grace });
-  let signals = 0;
+  let firstSignalAt: number | undefined;
   // A second signal skips the rest of the grace period.
-  const onSignal = () => runner.send({ type: 'stop', graceMs: signals++ === 0 ? grace : 0 });
+  const onSignal = () => {
+    firstSignalAt ??= performance.now();
+    const isSecond = performance.now() - firstSignalAt >= REPEATED_SIGNAL_MS;
+    runner.send({ type: 'stop', graceMs: isSecond ? 0 : grace });
+  };
   const names = options.handleSignals === false ? [] : ['SIGTERM', 'SIGINT'];
   for (const each of names) process.on(each, onSignal);
   signal?.addEventListener('abort', stop);
-  const release = protect((hasSuspects) => {
+  const release = protect((hasSuspects, unreported) => {
+    if (unreported) app.monitor.notify(unreported.error);
     runner.send({ type: 'stop', graceMs: grace, hasSuspects });
   });
   try {
+    onState('connecting');
     const isNamed = options.name !== undefined;
     await runner.run({ connection, name, isNamed, queues, tags, slots, stuckMs });
+  } catch (error) {
+    app.monitor.notify(error);
+    throw error;
   } finally {
+    onState('stopped');
+    await runStopHooks(app);
     for (const each of names) process.off(each, onSignal);
     signal?.removeEventListener('abort', stop);
     release();

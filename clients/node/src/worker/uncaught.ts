@@ -7,8 +7,11 @@
 import { currentHost } from '../attempt.js';
 import { stackTrace, summarize } from '../error-text.js';
 
-/** Stops a worker gracefully. `hasSuspects` means that no running job was charged. */
-type Stop = (hasSuspects: boolean) => void;
+/**
+ * Stops a worker gracefully. `hasSuspects` means that no running job was charged, and `unreported`
+ * that the error belongs to no job at all.
+ */
+type Stop = (hasSuspects: boolean, unreported?: { error: unknown }) => void;
 
 const workers = new Set<Stop>();
 let watchers = 0;
@@ -30,19 +33,19 @@ function monitor(error: unknown, origin: string): void {
   const host = currentHost();
   if (process.listenerCount('uncaughtException') > 0 ||
     process.hasUncaughtExceptionCaptureCallback()) {
-    host?.uncaught?.({ ...text, isHandled: true });
+    host?.uncaught?.({ error, ...text, isHandled: true });
     return;
   }
   // The listener is added at the last moment, because error reporters do not exit the process if
   // they find another listener.
   process.once('uncaughtException', () => {
-    const isCharged = host?.uncaught?.({ ...text, isHandled: false });
+    const isCharged = host?.uncaught?.({ error, ...text, isHandled: false });
     const isFromJob = isCharged !== undefined;
     if (isFromJob && isRejection) return;
     console.error(`raftq: exiting after an ${isFromJob ? text.summary : text.trace}`);
     mustExit = true;
     process.exitCode = 1;
-    for (const stop of workers) stop(!isCharged);
+    for (const stop of workers) stop(!isCharged, isFromJob ? undefined : { error });
     exitIfDue();
   });
 }

@@ -1,0 +1,68 @@
+// Follows the cluster's events for the jobs of one queue that have failed permanently.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import type { FailureWatch } from '../backend.js';
+import { RaftqError, messageOf } from '../errors.js';
+import { type JobBody, stored } from './job-format.js';
+import type { Transport } from './transport.js';
+
+const WAIT_MS = 10_000;
+
+/** Lets events that arrive one by one share a response. */
+const PAUSE_MS = 20;
+
+const RETRY_MS = 5000;
+
+interface Page {
+  events: { position: string; what: string; job?: string; error?: string }[];
+  next: string;
+}
+
+/** Resolves once the watch has its start position. `done` resolves after the watch's abort. */
+export async function watchFailures(
+  transport: Transport,
+  watch: FailureWatch,
+): Promise<{ done: Promise<void> }> {
+  const { queue, signal } = watch;
+  const path = `events?queue=${queue}&progress=false`;
+  let after: string | undefined = (await transport.request<Page>('GET', path, { signal })).next;
+
+  const deliver = async (id: string, reason: string | null) => {
+    try {
+      const { info } = stored(await transport.request<JobBody>('GET', `jobs/${id}`, { signal }));
+      // The job may have been retried since.
+      const error = info.status === 'failed' ? info.error : reason;
+      await watch.failed({ ...info, status: 'failed', error });
+    } catch (error) {
+      if (!(error instanceof RaftqError) || error.code !== 'NOT_FOUND') throw error;
+      watch.warn(`job ${id} failed, and was purged before onFailure could read it: ${reason}`);
+    }
+  };
+  const poll = async () => {
+    const query = after === undefined ? '' : `&after=${after}&wait=${WAIT_MS}ms`;
+    const page = await transport.request<Page>('GET', path + query, { waitMs: WAIT_MS, signal });
+    for (const { position, what, job, error = null } of page.events) {
+      if (what === 'failed' && job !== undefined) await deliver(job, error);
+      after = position;
+    }
+    after = page.next;
+  };
+  const follow = async () => {
+    for (;;) {
+      let pauseMs = PAUSE_MS;
+      try {
+        await poll();
+      } catch (error) {
+        if (signal.aborted) return;
+        const isExpired = error instanceof RaftqError && error.code === 'FAILED_PRECONDITION';
+        const problem = isExpired ? 'may have missed' : 'will keep trying to read';
+        watch.warn(`onFailure ${problem} failures of queue ${queue}: ${messageOf(error)}`);
+        if (isExpired) after = undefined;
+        else pauseMs = RETRY_MS;
+      }
+      await sleep(pauseMs, undefined, { signal }).catch(() => undefined);
+    }
+  };
+  return { done: follow() };
+}

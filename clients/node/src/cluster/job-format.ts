@@ -1,0 +1,85 @@
+// Converts jobs to and from the JSON of the HTTP API.
+
+import {
+  type Cron, DATA_BYTES_MAX, type JobStatus, type NewJob, type StoredJob,
+} from '../backend.js';
+
+export interface JobBody {
+  id: string;
+  queue: string;
+  status: JobStatus;
+  attempt: number;
+  error: string | null;
+  output: string;
+  stdout: string;
+  stdout_cut?: boolean;
+  stdout_base64?: string;
+  group?: string;
+  unique?: string | null;
+  after?: string[];
+  members?: object;
+  meta?: Record<string, string>;
+  progress?: { percent: number; note: string };
+  created_ms: number;
+  started_ms: number | null;
+  finished_ms: number | null;
+}
+
+/** Returns a job in the format of a batch line. */
+export function jobLine(job: Omit<NewJob, 'id'>, id?: string): Record<string, unknown> {
+  const time = (ms: number | undefined) => (ms === undefined ? undefined : `${ms}ms`);
+  return {
+    id,
+    'queue': job.queue,
+    'payload': job.payload,
+    'meta': job.meta,
+    'keep-output': DATA_BYTES_MAX,
+    'priority': job.priority,
+    'in': time(job.delay),
+    'at': job.at === undefined ? undefined : new Date(job.at).toISOString(),
+    'ttl': time(job.ttl),
+    'job-timeout': time(job.timeout),
+    'kill-after': time(job.killAfter),
+    'lease': job.lease === 'auto' ? job.lease : undefined,
+    'lease_ms': job.lease === 'auto' ? undefined : job.lease,
+    // An older node rejects the key, whatever its value.
+    'at-most-once': job.atMostOnce ? true : undefined,
+    'retries': job.retries,
+    'backoff': time(job.backoff),
+    'backoff-max': time(job.backoffMax),
+    'tag': job.tags,
+    'group': job.group,
+    'unique': job.unique,
+    'unique-for': time(job.uniqueFor),
+    'unique-until': job.uniqueUntil,
+    'replace': job.replace,
+    'after': job.after,
+    'in-batch': job.batch,
+  };
+}
+
+export function stored(job: JobBody): StoredJob {
+  const { id, queue, status, attempt, error, output, stdout, meta = {}, progress } = job;
+  const date = (ms: number | null) => (ms === null ? null : new Date(ms));
+  let logs = output;
+  if (output.startsWith(stdout)) logs = output.slice(stdout.length);
+  else if (output.endsWith(stdout)) logs = output.slice(0, -stdout.length);
+  return {
+    info: {
+      id, task: meta.task ?? null, queue, group: job.group ?? null, status, attempt, error,
+      progress: progress ? { percent: progress.percent, note: progress.note } : null,
+      meta, logs,
+      createdAt: new Date(job.created_ms),
+      startedAt: date(job.started_ms),
+      finishedAt: date(job.finished_ms),
+    },
+    result: job.stdout_cut || job.stdout_base64 ? null : stdout,
+    unique: job.unique ?? undefined,
+    after: job.after ?? [],
+    isBatch: job.members !== undefined,
+  };
+}
+
+export function cronBody({ schedule, tz, missed, job }: Cron): Record<string, unknown> {
+  return { ...jobLine(job), spec: schedule, tz, missed, replace: true };
+}

@@ -1,0 +1,149 @@
+// Merges concurrent submits of single jobs into few requests.
+//
+// A submit is sent at once if a request slot is free, so merging adds no delay. Each submit keeps
+// its own outcome and its own timeout.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import type { Accepted } from '../backend.js';
+import { RaftqError } from '../errors.js';
+import { type Transport, isTemporary } from './transport.js';
+
+const IN_FLIGHT_MAX = 4;
+
+// A merged request stays below the default body limit of nginx.
+const BATCH_JOBS_MAX = 1000;
+const BATCH_BYTES_MAX = 512 << 10;
+
+/** Submits share a request only if their timeouts end within this time of each other. */
+const DEADLINE_SPREAD_MS = 100;
+
+const QUEUED_BYTES_MAX = 1 << 30;
+
+/** The memory of a waiting submit, apart from its job. */
+const SUBMIT_BYTES = 2048;
+
+const RETRY_MS = 100;
+
+interface Entry {
+  id: string;
+  json: string;
+  bytes: number;
+  deadline: number;
+  /** The latest rejection. If any try may have taken effect, its `unknown` is set. */
+  error?: RaftqError;
+  resolve(accepted: Accepted): void;
+  reject(error: unknown): void;
+}
+
+type Result = Accepted | { code: string; error: string; unknown?: boolean };
+
+/** Each submit needs its own error, because the error lists the submit's jobs. */
+function record(entry: Entry, code: string, message: string, unknown = false): RaftqError {
+  entry.error = new RaftqError(code, message, { unknown: unknown || entry.error?.unknown });
+  return entry.error;
+}
+
+export class SubmitQueue {
+  readonly #transport: Transport;
+  /** In order of their deadlines. */
+  readonly #queue: Entry[] = [];
+  #queuedBytes = 0;
+  #inFlight = 0;
+
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  /** `json` is the job as a batch line, with its id. */
+  submit(id: string, json: string): Promise<Accepted> {
+    return new Promise((resolve, reject) => {
+      const bytes = Buffer.byteLength(json);
+      if (this.#queuedBytes + bytes + SUBMIT_BYTES > QUEUED_BYTES_MAX) {
+        const message = `${this.#queue.length} submits of this process are waiting, so the job ` +
+          'was not sent: await some submits before you start more';
+        throw new RaftqError('RESOURCE_EXHAUSTED', message);
+      }
+      this.#queuedBytes += bytes + SUBMIT_BYTES;
+      const deadline = performance.now() + this.#transport.requestMs;
+      this.#queue.push({ id, json, bytes, deadline, resolve, reject });
+      // Not a timer, which an application's tests may have replaced.
+      if (this.#queue.length === 1) void Promise.resolve().then(() => this.#flush());
+    });
+  }
+
+  #flush(): void {
+    while (this.#inFlight < IN_FLIGHT_MAX && this.#queue[0]) {
+      const latest = this.#queue[0].deadline + DEADLINE_SPREAD_MS;
+      let bytes = 0;
+      const end = this.#queue.findIndex((each, index) => {
+        bytes += each.bytes;
+        return index === BATCH_JOBS_MAX || bytes > BATCH_BYTES_MAX || each.deadline > latest;
+      });
+      const batch = this.#queue.splice(0, end < 0 ? Infinity : Math.max(1, end));
+      for (const entry of batch) this.#queuedBytes -= entry.bytes + SUBMIT_BYTES;
+      this.#inFlight++;
+      void this.#deliver(batch).catch((error: unknown) => {
+        for (const entry of batch) entry.reject(error);
+      }).then(() => {
+        this.#inFlight--;
+        this.#flush();
+      });
+    }
+  }
+
+  /** Settles every entry. */
+  async #deliver(batch: Entry[]): Promise<void> {
+    const timeoutMs = (batch.at(-1)?.deadline ?? 0) - performance.now();
+    if (timeoutMs <= 0) {
+      const message = `the submit waited ${this.#transport.requestMs} ms behind others of this ` +
+        'process, and was not sent: check the cluster, or raise `requestTimeout`';
+      for (const it of batch) it.reject(it.error ?? record(it, 'RESOURCE_EXHAUSTED', message));
+      return;
+    }
+    let results: Result[];
+    try {
+      results = await this.#request(batch, timeoutMs);
+    } catch (error) {
+      if (!(error instanceof RaftqError)) throw error;
+      const { code, message, unknown } = error;
+      for (const entry of batch) record(entry, code, message, unknown);
+      if (batch.length === 1 || isTemporary(code) || code === 'UNAUTHENTICATED') {
+        for (const entry of batch) entry.reject(entry.error);
+        return;
+      }
+      // One job can cause the rejection of a whole request.
+      await this.#deliver(batch.slice(0, batch.length >> 1));
+      return this.#deliver(batch.slice(batch.length >> 1));
+    }
+    const again = batch.filter((entry, index) => {
+      const result = results[index] ?? { code: 'INTERNAL', error: 'no result', unknown: true };
+      if (!('code' in result)) {
+        entry.resolve(result);
+        return false;
+      }
+      const error = record(entry, result.code, result.error, result.unknown);
+      if (!isTemporary(error.code)) entry.reject(error);
+      return isTemporary(error.code);
+    });
+    if (again.length === 0) return;
+    await sleep(RETRY_MS);
+    return this.#deliver(again);
+  }
+
+  async #request(batch: Entry[], timeoutMs: number): Promise<Result[]> {
+    const options = { timeoutMs, isUrgent: true };
+    const [first] = batch;
+    if (first && batch.length === 1) {
+      const body = Buffer.from(first.json);
+      return [await this.#transport.request('PUT', `jobs/${first.id}`, { body, ...options })];
+    }
+    const body = Buffer.from(`{"jobs":[${batch.map((entry) => entry.json).join()}]}`);
+    // An earlier try of this request may have stored a job that the last try has rejected.
+    const onUnknown = () => {
+      for (const entry of batch) record(entry, 'UNAVAILABLE', 'a response was lost', true);
+    };
+    const request = { body, onUnknown, ...options };
+    return (await this.#transport.request<{ jobs: Result[] }>('POST', 'jobs:batch', request)).jobs;
+  }
+}
