@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Measures raftq beside xargs, Dramatiq, etcd, RabbitMQ, NATS, a floor and an earlier raftq, in one run: see --help.
-# Needs Linux, python3 and cargo. Missing systems come from Debian's packages, as root. Exit code 77: it cannot run here.
+# Measures raftq beside xargs, Dramatiq, BullMQ, etcd, RabbitMQ, NATS, a floor and an earlier raftq, in one run.
+# See --help. Needs Linux, python3 and cargo. Missing systems come from Debian's packages, as root.
+# Exit code 77: it cannot run here.
 set -euo pipefail
 if ! command -v python3 >/dev/null; then
     echo "compare.sh: CANNOT RUN: python3 is missing" >&2

@@ -1,4 +1,4 @@
-"""Measures raftq beside release 0.2.0, xargs, Dramatiq, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
+"""Measures raftq beside release 0.2.0, xargs, Dramatiq, BullMQ, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
 
 import argparse
 import contextlib
@@ -45,7 +45,7 @@ GROUPS = {
     "engine": list(CELLS),
     "submit": [cell for cell in CELLS if cell.startswith("submit")],
 }
-NAMES = [*SYSTEMS, "xargs", "dramatiq"]
+NAMES = [*SYSTEMS, "xargs", "dramatiq", "bullmq"]
 
 # The latency cell has 50 jobs a second only: it takes so many times as long.
 LATENCY_FACTOR = 2
@@ -72,6 +72,7 @@ The paths that users take (--cells paths):
   backlog    the first 3,000 of these commands, with 3,000 and with 30,000 queued
   python     submits one at a time and a worker with 8 slots, with raftq.py and with Dramatiq on Valkey or Redis
   app        the same with a typed task of raftq.App
+  node       10,000 concurrent submits and a worker with 10 slots, with the Node.js package and with BullMQ
   idle       the CPU of an idle node and its guard process
 
 The engine (--cells engine):
@@ -83,7 +84,7 @@ idle. The floor is no product: a leader and two followers that write, sync and c
 In submit-tasks, raftq's jobs have metadata, keep_output and retries, as those of the task libraries do. In the other
 cells they have no options, so the client merges concurrent submits.
 
-The system `before` is release 0.2.0 with its own Python code. Its binary comes from --before or $RAFTQ_OLD_8e84b4f, or is
+The system `before` is release 0.2.0 with its own Python and Node.js code. Its binary comes from --before or $RAFTQ_OLD_8e84b4f, or is
 built from its commit.
 
 A cell that fails in any repeat shows FAILED instead of its figures.
@@ -212,7 +213,9 @@ def install(args):
         cannot_run("it needs Linux")
     systems = [SYSTEMS[name] for name in args.only if name in SYSTEMS]
     wanted = [package for system in systems if not has_any(system.servers) for package in system.packages]
-    if "dramatiq" in args.only and not has_any(["valkey-server", "redis-server"]):
+    if "node" in args.plan:
+        wanted += [package for name, package in (("node", "nodejs"), ("npm", "npm")) if not has_any([name])]
+    if {"dramatiq", "bullmq"} & set(args.only) and not has_any(["valkey-server", "redis-server"]):
         wanted.append("redis-server")
     if args.builds_driver and not (shutil.which("protoc") and PROTOS.exists()):
         wanted += BUILD_PACKAGES
@@ -256,6 +259,25 @@ def python_for(args, target):
     return python
 
 
+def npm(folder, *words):
+    tell(f"running npm {' '.join(words)} in {folder}")
+    if subprocess.run(["npm", "--silent", *words], cwd=folder, stdout=sys.stderr, timeout=APT_S).returncode != 0:
+        cannot_run(f"npm {' '.join(words)} failed in {folder}")
+
+
+def node_packages(args, target):
+    """Returns the directories of the Node.js packages."""
+    ours, theirs = HERE / "clients" / "node", target / "node-for-compare"
+    if "raftq" in args.plan["node"]:
+        if not (ours / "node_modules").is_dir():
+            npm(ours, "ci", "--include=dev", "--ignore-scripts")
+        npm(ours, "run", "build")
+    if "bullmq" in args.plan["node"] and not (theirs / "node_modules" / "bullmq").is_dir():
+        theirs.mkdir(exist_ok=True)
+        npm(theirs, "install", "--prefix", ".", "--ignore-scripts", "--no-audit", "bullmq", "ioredis")
+    return {"node-raftq": str(ours), "node-bullmq": str(theirs / "node_modules" / "bullmq")}
+
+
 def build(args):
     """Builds what is needed and was not given; returns the paths of the programs and the build directory."""
     builds_raftq = not args.raftq and bool({"raftq", "floor"} & set(args.only))
@@ -272,6 +294,8 @@ def build(args):
         programs["before"] = str(Path(before).absolute())
     if "python" in args.plan or "app" in args.plan:
         programs["python"] = python_for(args, target)
+    if "node" in args.plan:
+        programs.update(node_packages(args, target))
     if builds_raftq:
         tell("building raftq")
         programs["raftq"] = str(Path(program("dist")).absolute())
@@ -324,6 +348,7 @@ class Run:
             "raftq": self.programs["before"],
             "raftq.py": self.args.before_py or str(RELEASE / "raftq.py"),
             "package": str(self.folder / "python" / "raftq"),
+            "node-raftq": str(self.folder / "node_modules" / "raftq"),
             "driver": self.args.before_driver or self.programs["driver"],
         }
 

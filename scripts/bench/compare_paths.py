@@ -1,10 +1,11 @@
-"""Measures the paths that users take: the command line, commands, Python, and an idle node.
+"""Measures the paths that users take: the command line, commands, libraries, and an idle node.
 
 Each measurement starts its own servers. It raises `Failed` unless all its jobs are accounted for.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import select
@@ -27,6 +28,7 @@ SLOTS = 2
 COMMANDS = 3_000
 BACKLOG = 30_000
 PYTHON_JOBS = 5_000
+NODE_JOBS = 10_000
 WAIT_SAMPLES = 15
 
 # Lets the previous command finish, so that each sample finds the cluster idle.
@@ -49,7 +51,8 @@ class Setup:
     # A directory that does not exist yet.
     folder: Path
     ports: Ports
-    # The paths of "raftq", "raftq.py", "python" and the Python "package".
+    # The paths of "raftq", "raftq.py", "python" and the Python "package", and of the Node.js
+    # packages "node-raftq" and "node-bullmq".
     programs: dict[str, str]
     secs: int
 
@@ -253,6 +256,33 @@ def dramatiq_rates(setup: Setup) -> Figures:
         server.stop()
 
 
+def node_rates(setup: Setup, library: str, addresses: str) -> Figures:
+    """Starts all submits at once, and then runs a worker on their jobs."""
+    program = ["node", str(Path(__file__).with_name("compare_node.cjs")), library]
+    arguments = [addresses, str(NODE_JOBS), setup.programs[f"node-{library}"]]
+    meter = Meter()
+    figures = {}
+    for action in ("submit", "work"):
+        _, rate = timed(setup.folder, [*program, action, *arguments])
+        figures[f"{action}_per_s"] = float(rate)
+    return {**figures, "other_cores": meter.other_cores()}
+
+
+def raftq_node_rates(setup: Setup) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        figures = node_rates(setup, "raftq", ",".join(cluster.addrs))
+        expect_completed(cluster, NODE_JOBS)
+        return figures
+
+
+def bullmq_rates(setup: Setup) -> Figures:
+    server = Valkey(setup.folder, setup.ports, setup.programs)
+    try:
+        return node_rates(setup, "bullmq", f"127.0.0.1:{server.port}")
+    finally:
+        server.stop()
+
+
 def idle_cpu(setup: Setup) -> Figures:
     """Measures the percentage of a core that each node uses, including its guard process."""
     with raftq_cluster(setup, slots=None) as cluster:
@@ -283,12 +313,16 @@ def idle_cpu(setup: Setup) -> Figures:
 def peer_version(system: str, programs: dict[str, str]) -> str:
     if system == "xargs":
         return said("xargs", "--version").partition("\n")[0]
+    server = re.sub(r" server v=(\S+).*", r" \1", said(Valkey.program(), "--version").strip())
+    if system == "bullmq":
+        manifest = Path(programs["node-bullmq"], "package.json")
+        version = json.loads(manifest.read_text())["version"]
+        return f"BullMQ {version}, Node.js {said('node', '--version').strip()}, {server}"
     script = (
         "import platform; from importlib.metadata import version as v; "
         "print(f\"Dramatiq {v('dramatiq')}, redis-py {v('redis')},\", "
         "'Python', platform.python_version())"
     )
-    server = re.sub(r" server v=(\S+).*", r" \1", said(Valkey.program(), "--version").strip())
     return f"{said(programs['python'], '-c', script).strip()}, {server}"
 
 
@@ -303,5 +337,6 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
         "dramatiq": dramatiq_rates,
     },
     "app": {"raftq": raftq_app_rates, "before": raftq_app_rates, "dramatiq": dramatiq_rates},
+    "node": {"raftq": raftq_node_rates, "before": raftq_node_rates, "bullmq": bullmq_rates},
     "idle": {"raftq": idle_cpu, "before": idle_cpu},
 }

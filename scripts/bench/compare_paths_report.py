@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from compare_paths import BACKLOG, COMMANDS, PYTHON_JOBS, SLOTS, WAIT_SAMPLES
+from compare_paths import BACKLOG, COMMANDS, NODE_JOBS, PYTHON_JOBS, SLOTS, WAIT_SAMPLES
 from compare_report import FAILED, ORDER, OURS, Results, plain, spread, table
 
 # The title, cell and figure of each row of the table.
@@ -16,6 +16,8 @@ PATH_ROWS = [
     ("Python submits/s", "python", "submit_per_s"),
     ("`raftq.App` worker, jobs/s", "app", "work_per_s"),
     ("`raftq.App` submits/s", "app", "submit_per_s"),
+    ("Node.js worker, jobs/s", "node", "work_per_s"),
+    ("Node.js concurrent submits/s", "node", "submit_per_s"),
     ("idle node, % of a core", "idle", "mean_percent"),
     ("idle leader, % of a core", "idle", "leader_percent"),
     ("idle follower, % of a core", "idle", "follower_percent"),
@@ -28,7 +30,9 @@ command rate times
 all of `submit --wait --batch`. The other two fill a paused queue with that command, and time the
 first {COMMANDS:,} completions. Python submits {PYTHON_JOBS:,} jobs one at a time, and then one \
 worker process with 8
-slots or threads runs an empty handler. Dramatiq uses one server with `appendfsync always`, which is
+slots or threads runs an empty handler. Node.js starts {NODE_JOBS:,} submits at once, and \
+then runs
+one worker with 10 slots. Dramatiq and BullMQ use one server with `appendfsync always`, which is
 durable but not replicated. An idle node has default flags and includes its guard process."""
 
 
