@@ -27,9 +27,11 @@ from ._frames import _checked_kill_after as _checked_kill_after
 from ._frames import _checked_lease as _checked_lease
 from ._frames import _milliseconds as _milliseconds
 from ._frames import _redact as _redact
+from ._frames import _warn as _warn
 from ._heartbeats import *  # noqa: F403
 from ._selftest import *  # noqa: F403
 from ._worker import *  # noqa: F403
+from ._worker import _StopSignals as _StopSignals
 
 _MODULES = (
     _base,

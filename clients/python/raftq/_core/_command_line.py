@@ -126,6 +126,10 @@ def run(args: argparse.Namespace) -> int:
                 sys.stdout.buffer.flush()
             ended = client.get(parse_job_id(args.id))["status"] if args.follow else "completed"
             return OK if ended == "completed" else JOB_FAILED
+        if args.verb == "why":
+            for reason in client.why(parse_job_id(args.id))["reasons"]:
+                print(reason["text"])
+            return OK
         if args.verb in ("submit", "wait", "cancel"):
             return run_submit(client, args) if args.verb == "submit" else run_results(client, args)
         answer: Any = (client.get(parse_job_id(args.id)) if args.verb == "get" else
@@ -157,6 +161,7 @@ def parser() -> argparse.ArgumentParser:
     submit.add_argument("--final-codes", metavar="LIST", help="exit codes that fail the job without a retry")
     submit.add_argument("--stdin", metavar="FILE|-", help="the command's standard input")
     verbs.add_parser("get", parents=[common], help="one job").add_argument("id", metavar="ID")
+    verbs.add_parser("why", parents=[common], help="why a job is waiting").add_argument("id", metavar="ID")
     for verb, text in (("wait", "wait for jobs to finish"), ("cancel", "cancel jobs")):
         verbs.add_parser(verb, parents=[common], help=text).add_argument("ids", metavar="ID", nargs="+")
     listing = verbs.add_parser("list", parents=[common], help="jobs in ascending order of id")

@@ -7,10 +7,12 @@ import collections
 import contextlib
 import contextvars
 import linecache
+import logging
 import math
 import os
 import random
 import re
+import selectors
 import signal
 import subprocess
 import sys
@@ -18,13 +20,13 @@ import tempfile
 import threading
 import time
 import traceback
-from typing import Any, Callable, Dict, List, Optional, Sequence, Set, Union
+from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence, Set, Union
 
 import msgpack
 
 from ._base import (
     ASK_SECONDS, BATCH_UPDATE_JOB_STATUS, BEGIN_SECONDS, BRIEF_SECONDS, EAGER_SLOTS_MAX, ECHO_SECONDS, EXIT_SECONDS,
-    FAILED_PRECONDITION, FAILURE, HEARTBEAT, HEARTBEAT_SECONDS, HELD_MAX, HURRY_SECONDS, HandlersStuck,
+    FAILED_PRECONDITION, FAILURE, Final, HEARTBEAT, HEARTBEAT_SECONDS, HELD_MAX, HURRY_SECONDS, HandlersStuck,
     IDLE_THREAD_SECONDS, KEPT_MAX, KILL_AFTER_MS, LEASE_MS_MIN, LEASE_SECONDS, LEAVE_SECONDS, LONG_ATTEMPT_SECONDS,
     Map, OK, OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER,
     RELEASE_JOBS, REPORTS_FIRST_SECONDS, REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RaftqError, Refused,
@@ -32,8 +34,8 @@ from ._base import (
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
 from ._frames import (
-    Report, _next_step, _redact, _token, _unstarted_body, _without_next_step, addresses, error_text, heartbeat_body,
-    level_of, register_body, report_body, reserve_body, update_body)
+    Report, _next_step, _redact, _token, _unstarted_body, _warn, _without_next_step, addresses, error_text,
+    heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
 from ._client import Client, _detours
 from ._heartbeats import ADDRS, Board, NEWS, ORDERS, SOURCE, TIMEOUTS, WORDS, is_open, keep_beating, timeout_body
 
@@ -105,7 +107,9 @@ class Heartbeats:
         reader, writer = os.pipe()
 
         def wait() -> None:
-            os.read(reader, 1)
+            with selectors.DefaultSelector() as selector:  # under gevent, `os.read` would block every thread
+                selector.register(reader, selectors.EVENT_READ)
+                selector.select()
             os.close(reader)
             self._on_ready()
         try:
@@ -199,6 +203,25 @@ class Job:
             self._is_dropped = self._worker._is_lost = True
         return self._is_dropped or now >= self._times_out
 
+    def _timeout_error(self) -> Optional[str]:
+        """The job's error, if its timeout has ended the attempt."""
+        is_over = not self._reason and clock() >= self._times_out
+        return timeout_body(self.id, self.fence, self._timeout)["error"] if is_over else None
+
+    @contextlib.contextmanager
+    def _untimed(self) -> Iterator[None]:
+        """Restarts the timeout after a preparation. The cluster's own deadline, which is later, stays."""
+        def set_end(end: float) -> None:
+            with self._worker._changed:
+                if self._timeout < math.inf and not self._is_dropped:
+                    self._times_out = end
+                    self._worker._show_timeouts()
+        set_end(math.inf)
+        try:
+            yield
+        finally:
+            set_end(clock() + self._timeout)
+
     def _has_expired(self, now: float) -> bool:
         """Whether the handler has to stop for lack of contact. Takes no lock, and needs no other thread."""
         silence = now - self._worker._last_contact()
@@ -221,6 +244,13 @@ def _expiry_reason(job: Job) -> str:
     ms = job._lease_ms
     size, unit = next(each for each in ((3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")) if ms % each[0] == 0)
     return f"its lease of {ms // size}{unit} expired"
+
+
+def _log_timeout(job: Job, error: str) -> None:
+    task = job.meta.get("task") or f"queue {job.queue}"
+    log.log(logging.WARNING if job.retries_left else logging.ERROR, "%s, job %s, attempt %d: %s", task, job.id.hex(),
+            job.attempt, error, exc_info=TimeoutError(f"{task} {error}"),
+            extra={"raftq_task": task, "raftq_job": job.id.hex()})
 
 
 Handler = Callable[[Job], Union[bytes, str, None, Report]]
@@ -483,6 +513,7 @@ class Worker:
             self._pid, self._incarnation, self._beats = os.getpid(), _first_incarnation(), Heartbeats(self._notify)
             self.name = _random_worker_name() if self.name == self._default_name else self.name
         self._secret = os.urandom(16)
+        log.disabled = False  # `dictConfig` disables the loggers that exist before it
         signals = _StopSignals(self.stop)
         try:
             signals.install()
@@ -579,6 +610,9 @@ class Worker:
             self._is_leaving = True
             start = self._incarnation if self._is_registered else self._gave_up
         self._beats.end()
+        if lost := [update["job"].hex() for update in self._reports if update["fence"] not in self._confirming]:
+            log.warning("worker %s stops without having reported %d results, so their jobs may run again: %s", self.name,
+                        len(lost), ", ".join(lost[:REPORTS_MAX]))
         if start is None:
             return
         try:
@@ -664,6 +698,8 @@ class Worker:
             self._has_leases = answer.get("leases") is True
             self._withdraw([each["fence"] for each in answer.get("withdrawn", ())] if self._has_leases else
                            list(self._running))
+            if self._failures:
+                log.info("worker %s has connected to the cluster", self.name)
             self._contact, self._failures = client.try_began, 0
             self._is_registered = self._was_registered = True
             self._denied_at, self._after, self._registered_token = None, 0, _token.latest()
@@ -784,7 +820,8 @@ class Worker:
         elif error.is_final() and not is_taking_over:
             self._fault = error
         else:
-            log.debug("worker %s: %s", self.name, error)
+            _warn(f"registration of {self.name}", f"worker {self.name} cannot connect to the cluster at "
+                                                  f"{','.join(self.addrs)}, and keeps trying: {error}")
             self._failures += 1
             pause = min(WORKER_PAUSE_MAX, PAUSE_FIRST * 2 ** min(self._failures, 10))
             self._due = clock() + random.uniform(0.5, 1.0) * pause
@@ -862,6 +899,7 @@ class Worker:
     def _time_out(self, job: Job) -> None:
         """Reports the timeout of a handler that has not returned."""
         error = timeout_body(job.id, job.fence, job._timeout)["error"]
+        _log_timeout(job, error)
         self._end(job, report_body(job.id, job.fence, Report(b"", job._log(), error), job.keep_output))
         self._drop(job)
 
@@ -1038,13 +1076,17 @@ class Worker:
             if isinstance(fault, RetryAfter):
                 log.info("job %s, attempt %d: %s", job.id.hex(), job.attempt, report.error)
             else:
-                log.warning("job %s, attempt %d failed", job.id.hex(), job.attempt, exc_info=True)
+                is_last = (isinstance(fault, Final) or not job.retries_left) and not job.cancelled()
+                log.log(logging.ERROR if is_last else logging.WARNING, "job %s, attempt %d failed", job.id.hex(),
+                        job.attempt, exc_info=True)
         with self._changed:
             now = clock()
             self._look(now)
             if now >= job._times_out:
                 report = Report(b"", report.stderr, timeout_body(job.id, job.fence, job._timeout)["error"])
                 next_step = {}
+                if job.fence in self._running:
+                    _log_timeout(job, report.error or "")
             self._end(job, {**report_body(job.id, job.fence, report, job.keep_output), **next_step})
             if job.fence in self._stopping:
                 self._report_stop(job, report.stderr)
@@ -1089,7 +1131,8 @@ class Worker:
                     self._reports[:len(part)] = map(_without_next_step, part)
                 return
             if not error.is_final() or error.code == UNAUTHENTICATED:  # the token may be replaced in a moment
-                log.debug("worker %s: %s", self.name, error)
+                _warn(f"reports of {self.name}", f"worker {self.name} cannot report {len(self._reports)} results, and "
+                                                 f"keeps trying: {error}")
                 time.sleep(random.uniform(0.5, 1.0) * PAUSE_FIRST)  # a call has made its own pauses
                 return
             results = [{"refused": {"code": error.code, "name": error.name, "message": error.args[0]}}] * len(part)
@@ -1105,8 +1148,8 @@ class Worker:
                 elif "refused" not in result:
                     self.finished += 1
                 else:  # somebody else has the job, or it was cancelled: the result does not count
-                    log.info("worker %s: the result of job %s was rejected: %s", self.name, update["job"].hex(),
-                             Refused.from_map(result["refused"]))
+                    log.warning("worker %s: the result of job %s was rejected: %s", self.name, update["job"].hex(),
+                                Refused.from_map(result["refused"]))
             if not self._is_registered:  # the registration waits for the reports
                 self._changed.notify_all()
         if any(map(is_open, results)):
