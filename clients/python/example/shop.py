@@ -9,7 +9,7 @@ from urllib.request import Request, urlopen
 
 import raftq
 
-app = raftq.App()
+app = raftq.App(name="shop")
 log = logging.getLogger("shop")
 GATEWAY = os.environ.get("GATEWAY_URL", "http://127.0.0.1:8001")
 

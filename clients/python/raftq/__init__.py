@@ -18,6 +18,7 @@ import typing as _typing
 
 from . import _core
 from ._app import App as App
+from ._codec import register_type as register_type
 from ._context import Context as Context
 from ._context import current as current
 
@@ -33,6 +34,7 @@ from ._handles import JobHandle as JobHandle
 from ._handles import JobInfo as JobInfo
 from ._handles import JobList as JobList
 from ._handles import Progress as Progress
+from ._hooks import AttemptOutcome as AttemptOutcome
 from ._hooks import Submission as Submission
 from ._options import Duration as Duration
 from ._task import AsyncTask as AsyncTask

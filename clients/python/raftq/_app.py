@@ -15,15 +15,25 @@ from uuid import UUID
 from . import _processes
 from ._addresses import checked_addresses, find_addresses
 from ._apply import RULES, Cron, apply
-from ._backend import Backend, Cluster
+from ._backend import Backend, Cluster, LimitedClient
 from ._context import Context
 from ._core import Client, Map
 from ._handles import JobHandle
-from ._hooks import Hook, Hooks, Submission
-from ._options import Duration, TaskOptions, binary_id, checked_name, convert_options, milliseconds
+from ._hooks import AttemptOutcome, Hook, Hooks, Submission
+from ._meta import SHARED_QUEUE, Identity, fitted, project_of
+from ._options import (
+    Duration,
+    TaskOptions,
+    binary_id,
+    checked_name,
+    convert_options,
+    milliseconds,
+    positive_or_none,
+)
 from ._task import AsyncTask, BaseTask, Task
 from ._testing import MemoryQueue
 from ._worker import TaskWorker
+from ._workflow import Step
 
 if TYPE_CHECKING:
     from typing_extensions import ParamSpec, Unpack
@@ -33,6 +43,15 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 SubmitHook = TypeVar("SubmitHook", bound=Hook[Submission])
 RunHook = TypeVar("RunHook", bound=Hook[Context])
+ProcessHook = TypeVar("ProcessHook", bound=Hook["App"])
+AfterHook = TypeVar("AfterHook", bound=Callable[[Context, AttemptOutcome], object])
+
+# The options that make sense for all tasks at once.
+_DEFAULTABLE = [
+    option
+    for option in TaskOptions.__annotations__
+    if option not in ("name", "queue", "injected", *RULES)
+]
 
 
 class _Decorator(Protocol):
@@ -47,10 +66,12 @@ class _Decorator(Protocol):
 class App:
     """An application's tasks. It connects at first use, and works with threads, fork and asyncio.
 
-    Without `addrs`, it finds the nodes as the command line does. `name` identifies its crons, and
-    defaults to the name of the calling module. `queue` is the default queue of its tasks. `timeout`
-    bounds each request with its retries. `token` replaces the process's token for submits and
-    results, but not for running jobs, so that a worker can submit further jobs.
+    Without `addrs`, it finds the nodes as the command line does. `name` tells its jobs and crons
+    from those of other applications. `queue` (default `tasks`) and `defaults` apply to the tasks
+    that do not set those options. `timeout` bounds each request with its retries. `token` replaces
+    the process's token for submits and results, but not for running jobs, so that a worker can
+    submit further jobs. A task process is replaced after `max_jobs_per_process` jobs, or once it
+    uses more than `max_process_memory` bytes.
     """
 
     def __init__(
@@ -58,21 +79,31 @@ class App:
         addrs: str | Sequence[str] | None = None,
         *,
         name: str | None = None,
-        queue: str = "tasks",
+        queue: str | None = None,
         timeout: Duration = 15,
         token: str | None = None,
+        defaults: TaskOptions | None = None,
+        max_jobs_per_process: int | None = None,
+        max_process_memory: int | None = None,
     ) -> None:
         caller = sys._getframe(1).f_globals
         self._module = str(caller.get("__name__", "__main__"))
         self.name = _default_name(caller) if name is None else checked_name("name", name)
         self._addrs = None if addrs is None else checked_addresses("addrs", addrs)
-        self._queue, self._token = checked_name("queue", queue), token
+        self._identity = Identity(name, project_of(caller))
+        self._shares_queue, self._token = queue is None, token
+        self._queue = SHARED_QUEUE if queue is None else checked_name("queue", queue)
+        self._defaults = convert_options(defaults or {}, _DEFAULTABLE)
+        self._max_jobs_per_process = positive_or_none("max_jobs_per_process", max_jobs_per_process)
+        self._max_process_memory = positive_or_none("max_process_memory", max_process_memory)
         self._timeout = milliseconds("timeout", timeout) / 1000
         self._tasks: dict[str, BaseTask[..., Any]] = {}
         self._crons: dict[str, Cron] = {}
         self._rules: dict[str, Map] = {}  # by queue
         self._submit_hooks: Hooks[Submission] = Hooks()
         self._run_hooks: Hooks[Context] = Hooks()
+        self._process_hooks: Hooks[App] = Hooks()
+        self._after_hooks: list[Callable[[Context, AttemptOutcome], object]] = []
         self._entry_modules: list[str] = []
         self._cluster: Cluster | None = None
         self._memory: MemoryQueue | None = None
@@ -113,18 +144,37 @@ class App:
         **options: Unpack[TaskOptions],
     ) -> _Decorator:
         """Makes a function without required arguments a task that runs on a schedule."""
-        if not isinstance(schedule, str):
-            raise TypeError('a cron needs a schedule, as in @app.cron("30 2 * * *")')
-        if missed not in ("skip", "once", "all"):
-            raise ValueError(f'invalid missed {missed!r}: expected "skip", "once" or "all"')
+        _check_schedule(schedule, missed)
         converted = convert_options(options, TaskOptions.__annotations__)
 
         def decorate(function: Any) -> Any:
             task = self._add_task(function, dict(converted))
-            self._crons[task.name] = Cron(schedule, tz, missed, task._step((), {}, None)._job)
+            self.schedule(task.name, schedule, task.prepare(), tz=tz, missed=missed)
             return task
 
         return decorate
+
+    def schedule(
+        self,
+        name: str,
+        schedule: str,
+        step: Step[Any],
+        *,
+        tz: str = "UTC",
+        missed: Literal["skip", "once", "all"] = "skip",
+    ) -> None:
+        """Declares a cron that submits `task.prepare(...)` of an existing task."""
+        _check_schedule(schedule, missed)
+        if not isinstance(step, Step) or step._source or step._failure_handlers:
+            raise TypeError(f"invalid step of the cron {name}: expected one task.prepare(...)")
+        if step._task.app is not self:
+            raise ValueError(f"task {step._task.name} belongs to another App")
+        if step._job.keys() & {"job_id", "at_ms", "replace"}:
+            raise ValueError(f"the cron {name} cannot have the options job_id, at and replace")
+        if checked_name("cron name", name) in self._crons:
+            raise ValueError(f"the application already has a cron named {name}")
+        job = {**step._job, "meta": fitted(step._job["meta"])}
+        self._crons[name] = Cron(schedule, tz, missed, job)
 
     def job(self, job_id: str | UUID) -> JobHandle[Any]:
         """Returns the handle of a job of any task, without a request."""
@@ -140,6 +190,20 @@ class App:
         self._run_hooks.add(hook)
         return hook
 
+    def after_run(self, hook: AfterHook) -> AfterHook:
+        """Registers a function of a job and its `AttemptOutcome`, which the worker calls after
+        every attempt, even if the task's process has died."""
+        if inspect.iscoroutinefunction(hook) or inspect.isgeneratorfunction(hook):
+            raise TypeError("an after_run hook must be an ordinary function")
+        self._after_hooks.append(hook)
+        return hook
+
+    def around_process(self, hook: ProcessHook) -> ProcessHook:
+        """Registers a generator function, or a context manager, that wraps the life of the worker
+        and of each task process. It receives the application."""
+        self._process_hooks.add(hook)
+        return hook
+
     def work(
         self,
         *,
@@ -150,6 +214,7 @@ class App:
         grace: Duration = 10,
     ) -> None:
         """Runs jobs until SIGTERM or SIGINT, as `python -m raftq worker` does."""
+        self._load()
         seconds = milliseconds("grace", grace) / 1000
         TaskWorker(self, queues, slots=slots, tags=tags, name=name, grace=seconds).run()
 
@@ -173,6 +238,7 @@ class App:
             raise TypeError(f"invalid task {function!r}: pass a function, and options by name")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"invalid task {function.__name__}: a task cannot be a generator")
+        options = self._with_defaults(options)
         name = options.pop("name", None) or checked_name("task name", function.__name__)
         if name in self._tasks:
             module = self._tasks[name].function.__module__
@@ -185,7 +251,7 @@ class App:
                 raise ValueError(f"{rule} applies to a whole queue: give {name} one with queue=")
         if rules.get("ordered") and "limit_per_group" not in rules:
             raise ValueError("ordered needs the option limit_per_group")
-        queue = options.setdefault("queue", self._queue)
+        queue = options.get("queue", self._queue)
         for rule, value in rules.items():
             if self._rules.get(queue, {}).get(rule, value) != value:
                 raise ValueError(
@@ -197,6 +263,20 @@ class App:
         self._rules.setdefault(queue, {}).update(rules)
         return self._tasks[name]
 
+    def _with_defaults(self, options: Map) -> Map:
+        defaults = dict(self._defaults)
+        if options.get("at_most_once"):
+            defaults.pop("retries", None)
+        return {**defaults, **options, "meta": defaults.get("meta", {}) | options.get("meta", {})}
+
+    def _load(self) -> None:
+        """Imports the tasks that the application's module does not import itself."""
+
+    def _queues(self) -> set[str]:
+        """Returns the queues that a worker serves by default."""
+        crons = (cron.job["queue"] for cron in self._crons.values())
+        return {*(task.queue for task in self._tasks.values()), *crons}
+
     def _addresses(self) -> list[str]:
         return self._addrs or find_addresses()
 
@@ -207,15 +287,23 @@ class App:
         # A lock could be held during a fork. Threads that race here only create a spare client.
         cluster = self._cluster
         if cluster is None or cluster.pid != os.getpid():
-            client = Client(self._addresses(), self._timeout, token=self._token)
+            client = LimitedClient(self._addresses(), self._timeout, token=self._token)
             cluster = self._cluster = Cluster(client)
         return cluster
 
     def _modules(self) -> list[str]:
         """Returns the modules that a task process must import to have the tasks and hooks."""
         tasks = [task.function.__module__ for task in self._tasks.values() if task._in_process]
-        names = [*self._entry_modules, self._module, *self._run_hooks.modules, *tasks]
+        hooks = [*self._run_hooks.modules, *self._process_hooks.modules]
+        names = [*self._entry_modules, self._module, *hooks, *tasks]
         return [name for name in dict.fromkeys(names) if name != "__main__"]
+
+
+def _check_schedule(schedule: object, missed: object) -> None:
+    if not isinstance(schedule, str):
+        raise TypeError('a cron needs a schedule, as in @app.cron("30 2 * * *")')
+    if missed not in ("skip", "once", "all"):
+        raise ValueError(f'invalid missed {missed!r}: expected "skip", "once" or "all"')
 
 
 def _default_name(module: Map) -> str:

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
+import builtins
 import contextlib
 import inspect
 import json
+import logging
 import os
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._codec import Mismatch, UnknownField
-from ._context import Context, active
-from ._core import Final, Map, RetryAfter, _redact, error_text
+from ._context import Context, activated, active
+from ._core import Final, Map, RetryAfter, _redact, error_text, log
+from ._errors import is_consequence
 from ._event_loop import EventLoop
+from ._hooks import AttemptOutcome
 from ._logs import sink
+from ._meta import ORIGIN, POSITIONAL, label_of
+from ._signature import ON_FAILURE
 from ._task import KEEP_OUTPUT_BYTES, BaseTask
 
 if TYPE_CHECKING:
@@ -24,6 +31,8 @@ if TYPE_CHECKING:
 UNKNOWN_TASK_DELAY_MS = 5000
 
 _WAITING = ": waiting for another version"
+
+_GROUP = getattr(builtins, "BaseExceptionGroup", ())  # Python 3.11
 
 
 class Outcome(NamedTuple):
@@ -35,16 +44,44 @@ class Outcome(NamedTuple):
     retry_after_ms: int | None = None
     hold_group: bool = False
     traceback: str = ""
+    is_skipped: bool = False
+    """Whether this is a failure handler that had nothing to do."""
+
+
+class TaskError(Exception):
+    """Stands in for an exception that was raised in another process, or that shows credentials."""
 
 
 def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
     """Returns the job's task, or the outcome if there is none."""
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
-    return app.tasks.get(context.task) or Outcome(
-        error=f"this worker does not know the task {context.task!r}{_WAITING}",
-        retry_after_ms=UNKNOWN_TASK_DELAY_MS,
-    )
+    label = label_of(context._stored_meta)
+    if app._identity.is_foreign(label):
+        error = f"the job belongs to another application ({label}): give each its own App(queue=)"
+    elif task := app.tasks.get(context.task):
+        return task
+    else:
+        error = f"this worker does not know the task {context.task!r}{_WAITING}"
+    return Outcome(error=error, retry_after_ms=UNKNOWN_TASK_DELAY_MS)
+
+
+def read_inputs(context: Context, read: Callable[[], list[Map]]) -> list[object] | Outcome:
+    """Returns the argument that the previous steps supply, if any, or the attempt's outcome."""
+    try:
+        if context._payload.startswith(ON_FAILURE):
+            errors = [
+                each.get("error") or each["status"]
+                for each in read()
+                if each["status"] in ("failed", "cancelled")
+            ]
+            if not errors:
+                return Outcome(b"null", is_skipped=True)
+            context.failure = min(errors, key=is_consequence)
+        kind = context.meta.get("task_input")
+        return [] if kind is None else previous_results(kind, read())
+    except (Final, RetryAfter) as error:
+        return failure(error)
 
 
 def previous_results(kind: str, inputs: Iterable[Map]) -> list[object]:
@@ -70,34 +107,32 @@ def previous_results(kind: str, inputs: Iterable[Map]) -> list[object]:
 def run_attempt(
     task: BaseTask[..., Any],
     context: Context,
-    payload: bytes,
     previous: list[object],
     loop: EventLoop,
     write_log: Callable[[str], None],
 ) -> tuple[Outcome, BaseException | None]:
     """Calls the task inside the hooks. Returns the outcome, and the exception behind a failure."""
-    signature, hooks, pid = task._signature, task.app._run_hooks, os.getpid()
+    hooks, pid = task.app._run_hooks, os.getpid()
     tokens = active.set(context), sink.set(write_log)
     try:
         with hooks.around(context) if hooks else _NO_HOOKS:
+            args, kwargs = _arguments(task, context, previous)
             try:
-                arguments = signature.decode_arguments(payload)
-                for value in previous:
-                    arguments.update(signature.decode_input(value))
-                args, kwargs = signature.to_call(arguments)
-            except UnknownField as error:
-                raise _Outdated(f"{error}{_WAITING}") from None
-            except Mismatch as error:
-                raise Final(f"invalid argument of {task.name}: {error}") from error.__cause__
-            value = task.function(*args, **kwargs)
-            if inspect.iscoroutine(value):
-                value = loop.run(value, context.cancelled)
+                value = task.function(*args, **kwargs)
+                if inspect.iscoroutine(value):
+                    value = loop.run(value, context.cancelled)
+            except asyncio.CancelledError as error:
+                if reason := context._timeout_error():
+                    raise TimeoutError(reason) from error
+                raise
+            if reason := context._timeout_error():  # The hooks must not see a success.
+                raise TimeoutError(reason)
             result = _encode_result(task, value)
         return Outcome(result), None
     except BaseException as error:
         if os.getpid() != pid:  # The task forked, and this is its child.
             raise
-        return failure(error, task._final_on), error
+        return failure(error, task._is_final), error
     finally:
         active.reset(tokens[0])
         sink.reset(tokens[1])
@@ -107,7 +142,26 @@ _NO_HOOKS = contextlib.nullcontext()
 
 
 class _Outdated(Exception):
-    """The job has an argument that this version of the task lacks."""
+    """The job's arguments are those of another version of the task."""
+
+
+def _arguments(
+    task: BaseTask[..., Any], context: Context, previous: list[object]
+) -> tuple[Sequence[object], Map]:
+    signature, meta = task._signature, context._stored_meta
+    # This package checks arguments at the submit, so only a change of the task can make them wrong.
+    was_checked = ORIGIN in meta
+    try:
+        arguments = signature.decode_arguments(context._payload)
+        signature.check_complete([*arguments, signature.input] if previous else arguments)
+        was_checked = False
+        for value in previous:
+            arguments.update(signature.decode_input(value))
+    except Mismatch as error:
+        if was_checked or isinstance(error, UnknownField):
+            raise _Outdated(f"{_redact(str(error))}{_WAITING}") from None
+        raise Final(f"invalid argument of {task.name}: {error}") from error.__cause__
+    return signature.to_call(arguments, int(meta.get(POSITIONAL, 0)))
 
 
 def _encode_result(task: BaseTask[..., Any], value: object) -> bytes:
@@ -123,8 +177,13 @@ def _encode_result(task: BaseTask[..., Any], value: object) -> bytes:
     return result
 
 
-def failure(error: BaseException, final_on: tuple[type[BaseException], ...] = ()) -> Outcome:
-    """Returns the outcome of an attempt that raised `error`."""
+def failure(
+    raised: BaseException, is_final: Callable[[BaseException], bool] = lambda error: False
+) -> Outcome:
+    """Returns the outcome of an attempt that raised an exception."""
+    error: Any = raised
+    while isinstance(error, _GROUP) and len(error.exceptions) == 1:  # from an asyncio.TaskGroup
+        error = error.exceptions[0]
     if isinstance(error, RetryAfter):
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
         return Outcome(
@@ -134,10 +193,65 @@ def failure(error: BaseException, final_on: tuple[type[BaseException], ...] = ()
         )
     if isinstance(error, _Outdated):
         return Outcome(error=str(error), retry_after_ms=UNKNOWN_TASK_DELAY_MS)
-    return Outcome(
-        error=_redact(str(error)) if type(error) is Final and str(error) else error_text(error),
-        final=isinstance(error, (Final, *final_on)),
-        traceback=_traceback(error),
+    text = _redact(str(error)) if type(error) is Final and str(error) else error_text(error)
+    if isinstance(error, _GROUP):
+        text += f"; the first: {error_text(error.exceptions[0])}"
+    final = isinstance(error, Final) or is_final(error)
+    return Outcome(error=text, final=final, traceback=_traceback(raised))
+
+
+def conclude(
+    app: App, context: Context, outcome: Outcome, error: BaseException | None, in_test: bool = False
+) -> None:
+    """Logs a failure, and calls the `after_run` hooks. A test gets exceptions instead of logs."""
+    if reason := context._timeout_error():  # `Worker` logs it, even if the task never returns.
+        ended = AttemptOutcome("retrying" if context.retries_left else "failed", error=reason)
+    elif context.cancelled():
+        ended = AttemptOutcome("interrupted", error=outcome.error)
+    elif outcome.error is not None:
+        is_retried = (
+            outcome.retry_after_ms is not None or context.retries_left and not outcome.final
+        )
+        ended = AttemptOutcome("retrying" if is_retried else "failed", error=outcome.error)
+    elif app._after_hooks and not outcome.is_skipped:
+        ended = AttemptOutcome("completed", json.loads(outcome.result))
+    else:
+        return
+    if outcome.error is not None and not reason and not in_test:
+        _log_failure(context, outcome, error, ended.status == "failed")
+    with activated(context):
+        for hook in app._after_hooks:
+            try:
+                hook(context, ended)
+            except Exception:
+                if in_test:
+                    raise
+                log.exception("%s, job %s: an after_run hook failed", context.task, context.id)
+
+
+def _shows_credentials(error: BaseException) -> bool:
+    text = "".join(traceback.format_exception(type(error), error, error.__traceback__))
+    return _redact(text) != text
+
+
+def _log_failure(
+    context: Context, outcome: Outcome, error: BaseException | None, is_last: bool
+) -> None:
+    level = logging.ERROR if is_last else logging.WARNING
+    if outcome.retry_after_ms is not None:
+        is_requested = str(outcome.error).startswith("retry after")
+        level, error = logging.INFO if is_requested else level, None
+    elif error is None or _shows_credentials(error):
+        error = TaskError(outcome.error)
+        error.__cause__ = (
+            TaskError(f"\n{outcome.traceback.rstrip()}") if outcome.traceback else None
+        )
+    log.log(
+        level,
+        "%s, job %s, attempt %d: %s",
+        *(context.task, context.id, context.attempt, outcome.error),
+        exc_info=error,
+        extra={"raftq_task": context.task, "raftq_job": context.id},
     )
 
 

@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
+import copy
 import os
+import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent import futures
-from typing import Protocol, TypeVar
+from contextvars import ContextVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from ._core import (
     ALREADY_EXISTS,
     BATCH_BYTES_MAX,
+    BATCH_JOBS_MAX,
     FAILED_PRECONDITION,
+    TRY_SECONDS,
+    UNAVAILABLE,
     Client,
     Map,
     RaftqError,
@@ -33,6 +40,30 @@ REQUEST_THREADS = 16
 # How long a wait can exceed its timeout while the cluster does not respond.
 WAIT_GRACE_S = 1.0
 
+_request_limit_s: ContextVar[float | None] = ContextVar("raftq.request_limit", default=None)
+
+
+@contextlib.contextmanager
+def request_limit(seconds: float) -> Iterator[None]:
+    """Shortens the timeout of requests, because their caller has less time left."""
+    outer = _request_limit_s.get()
+    token = _request_limit_s.set(max(0.0, seconds if outer is None else min(seconds, outer)))
+    try:
+        yield
+    finally:
+        _request_limit_s.reset(token)
+
+
+class LimitedClient(Client):
+    """A client that obeys `request_limit`."""
+
+    def call(
+        self, kind: int, body: Map, timeout: float | None = None, one_try: float = TRY_SECONDS
+    ) -> Map:
+        if (limit := _request_limit_s.get()) is not None:
+            timeout = min(limit, self.timeout if timeout is None else timeout)
+        return super().call(kind, body, timeout, one_try)
+
 
 class Backend(Protocol):
     """A cluster, or its stand-in for tests. Jobs have the form that `Client` uses."""
@@ -43,7 +74,15 @@ class Backend(Protocol):
         `given_ids` are the ids that the application chose, so their jobs may already exist.
         """
 
+    async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]: ...
+
     def get(self, job_id: bytes) -> Map: ...
+
+    def failed_member(self, callback: bytes) -> bytes | None:
+        """Returns a job of a batch that has failed or was cancelled."""
+
+    def now(self) -> float:
+        """Returns the seconds on the clock that timeouts use."""
 
     def cancel(self, ids: Sequence[bytes]) -> int:
         """Returns the number of jobs that are now cancelled."""
@@ -57,6 +96,14 @@ class Backend(Protocol):
         """Makes a request without blocking the event loop."""
 
 
+class _Submit(NamedTuple):
+    """A coroutine's job that waits for a thread."""
+
+    job: Map
+    deadline: float
+    future: futures.Future[bytes]
+
+
 class Cluster:
     """The connections and threads of one process. A forked child needs a new instance."""
 
@@ -65,6 +112,7 @@ class Cluster:
         self.client = client
         self._waiter = Waiter(client)
         self._threads = futures.ThreadPoolExecutor(REQUEST_THREADS, "raftq")
+        self._submits: collections.deque[_Submit] = collections.deque()
 
     def submit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         if len(jobs) == 1:
@@ -95,6 +143,50 @@ class Cluster:
             raise
         return [job["job_id"] for job in jobs]
 
+    async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
+        if len(jobs) > 1 or given_ids:
+            return await self.offload(lambda: self.submit(jobs, given_ids))
+        # Concurrent submits share requests, so that a burst does not time out in the queue.
+        submit = _Submit(jobs[0], self.now() + self.client.timeout, futures.Future())
+        self._submits.append(submit)
+        self._threads.submit(self._send_submits)
+        return [await self._result(submit.future)]
+
+    def _send_submits(self) -> None:
+        submits: list[_Submit] = []
+        with contextlib.suppress(IndexError):
+            while len(submits) < BATCH_JOBS_MAX:
+                submit = self._submits.popleft()
+                if submit.future.set_running_or_notify_cancel():
+                    submits.append(submit)
+        results: Sequence[Result | None] = [None] * len(submits)
+        if len(submits) > 1:
+            try:
+                with request_limit(submits[0].deadline - self.now()):
+                    results = self.client.submit_batch(submit.job for submit in submits)
+            except Exception as error:  # One job is invalid, and fails again below.
+                log.debug("cannot submit %d jobs together: %s", len(submits), error)
+        for submit, result in zip(submits, results):
+            if isinstance(result, dict):
+                submit.future.set_result(result["id"])
+        for submit, result in zip(submits, results):
+            if not isinstance(result, dict):
+                self._send_alone(submit, result)
+
+    def _send_alone(self, submit: _Submit, earlier: RaftqError | None) -> None:
+        """Gives a job its own retries and its own error, within what is left of its timeout."""
+        left = submit.deadline - self.now()
+        try:
+            with request_limit(left):
+                submit.future.set_result(self.client.submit(**submit.job))
+        except Exception as error:
+            if earlier and (earlier.unknown or left <= 0):
+                own = copy.copy(earlier)  # The jobs of the request share the original.
+                own.job_id, own.job_ids = submit.job["job_id"], []
+                submit.future.set_exception(own)
+            else:
+                submit.future.set_exception(error)
+
     def _roll_back(self, ids: list[bytes]) -> None:
         try:
             self.client.cancel(ids)
@@ -103,6 +195,15 @@ class Cluster:
 
     def get(self, job_id: bytes) -> Map:
         return self.client.get(job_id)
+
+    def failed_member(self, callback: bytes) -> bytes | None:
+        for status in ("failed", "cancelled"):
+            for job in self.client.list(status, limit=1, batch=callback):
+                return bytes(job["id"])
+        return None
+
+    def now(self) -> float:
+        return time.monotonic()
 
     def cancel(self, ids: Sequence[bytes]) -> int:
         return sum(
@@ -128,7 +229,25 @@ class Cluster:
         return None
 
     async def offload(self, request: Callable[[], T]) -> T:
-        return await asyncio.wrap_future(self._threads.submit(request))
+        deadline = self.now() + self.client.timeout
+
+        def limited() -> T:
+            with request_limit(deadline - self.now()):
+                return request()
+
+        return await self._result(self._threads.submit(limited))
+
+    async def _result(self, future: futures.Future[T]) -> T:
+        """Fails a request that no thread has started within the timeout."""
+        result, timeout = asyncio.wrap_future(future), self.client.timeout
+        try:
+            await asyncio.wait([result], timeout=timeout)
+            if future.cancel():
+                message = f"not sent within {timeout:g} s, because earlier requests are unanswered"
+                raise RaftqError(message, UNAVAILABLE, "UNAVAILABLE")
+            return await result
+        finally:
+            result.cancel()
 
 
 def check_same_task(request: Map, existing: Map) -> None:

@@ -1,4 +1,4 @@
-"""The `worker` and `apply` commands. Other commands are those of raftq.py."""
+"""The `worker`, `apply` and `dev` commands. Other commands are those of raftq.py."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import Sequence
 
-from . import _core
+from . import _core, _dev
 from ._addresses import checked_addresses
 from ._app import App
 from ._apply import apply
@@ -28,16 +28,24 @@ def _duration(text: str) -> float | str:
 def _parser() -> argparse.ArgumentParser:
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument("app", metavar="MODULE:app", help="the module and the name of its App")
-    common.add_argument("--addrs", metavar="H:P,H:P", help="node addresses (default: RAFTQ_ADDRS)")
+    remote = argparse.ArgumentParser(add_help=False, parents=[common])
+    remote.add_argument("--addrs", metavar="H:P,H:P", help="node addresses (default: RAFTQ_ADDRS)")
     top = argparse.ArgumentParser(
         prog="python -m raftq",
         description="Runs the tasks of a raftq.App.",
         epilog="The commands of raftq.py also work: submit, get, wait, cancel, list, logs, "
-        "workers and status.",
+        "why, workers and status.",
     )
     commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND")
 
-    add = commands.add_parser("worker", parents=[common], help="run jobs").add_argument
+    help_text = "start a node, apply the rules, and run a worker that restarts after changes"
+    add = commands.add_parser(
+        "dev", parents=[common], help=help_text, epilog="The flags of worker also work."
+    ).add_argument
+    add("--port", type=int, default=7101, metavar="N", help="0 picks a free one (default: 7101)")
+    add("--data", metavar="DIR", help="keep the jobs here (default: delete them at exit)")
+
+    add = commands.add_parser("worker", parents=[remote], help="run jobs").add_argument
     add("--slots", type=int, default=8, metavar="N", help="concurrent jobs (default: 8)")
     add("--queue", action="append", help="serve only this queue (repeatable)")
     add("--tag", action="append", default=[], help="a tag that jobs can require (repeatable)")
@@ -53,9 +61,9 @@ def _parser() -> argparse.ArgumentParser:
     add("--log-level", type=str.lower, choices=levels, help="the root logger's (default: info)")
 
     help_text = "install queue rules and crons; needs an admin token"
-    add = commands.add_parser("apply", parents=[common], help=help_text).add_argument
+    add = commands.add_parser("apply", parents=[remote], help=help_text).add_argument
     add("--dry-run", action="store_true", help="only print the changes")
-    add("--prune", action="store_true", help="also remove undeclared rules of the tasks' queues")
+    add("--prune", action="store_true", help="also remove undeclared rules and crons")
     return top
 
 
@@ -77,6 +85,7 @@ def _load(target: str) -> App:
         advice = f"use {' or '.join(found)}" if found else "define one with app = raftq.App()"
         raise _UsageError(f"{module_name}:{attribute or 'app'} is not a raftq.App: {advice}")
     app._entry_modules.append(module_name)
+    app._load()
     return app
 
 
@@ -97,6 +106,18 @@ def _run(app: App, args: argparse.Namespace) -> None:
     app.work(slots=args.slots, queues=args.queue, tags=args.tag, name=args.name, grace=args.grace)
 
 
+def _start_dev(words: list[str]) -> int:
+    args, worker_flags = _parser().parse_known_args(words)
+    if _parser().parse_args(["worker", args.app, *worker_flags]).addrs:
+        _parser().error("dev starts its own node: use --port instead of --addrs")
+    node_flags = ["--port", str(args.port), *(["--data", args.data] if args.data else [])]
+    try:
+        _dev.start(node_flags, args.app, worker_flags)
+    except (ValueError, OSError) as error:
+        print(f"raftq: {error}", file=sys.stderr)
+        return _core.FAILURE
+
+
 def _reset_inherited_signals() -> None:
     """A launcher's signal settings survive `exec`. If SIGCHLD is ignored, `subprocess` reports
     exit code 0 for every command. If SIGTERM is blocked, the worker cannot stop gracefully."""
@@ -110,6 +131,8 @@ def main(argv: Sequence[str]) -> int:
     words = list(argv)
     if words[:1] == ["--addrs"] and words[2:3] in (["worker"], ["apply"]):
         words = words[2:] + words[:2]
+    if words[:1] == ["dev"]:
+        return _start_dev(words)
     if words and words[0] not in ("worker", "apply", "-h", "--help"):
         return _core.main(argv)
     args = _parser().parse_args(words)

@@ -1,14 +1,16 @@
 """Converts between Python values and JSON, according to type hints.
 
-A conversion fails unless the receiver would get an equivalent value.
+`Codec.encode` fails unless the receiver would get an equal value.
 """
 
 from __future__ import annotations
 
 import base64
 import collections.abc as abc
+import contextlib
 import dataclasses
 import enum
+import functools
 import json
 import math
 import types
@@ -16,12 +18,20 @@ import typing
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import PurePath
-from typing import Any, Callable, Literal, Union
+from typing import Any, Callable, Literal, TypeVar, Union
 from uuid import UUID
 
+from ._hints import Unresolved, type_hints
+from ._mismatch import Mismatch as Mismatch
+from ._mismatch import UnknownField as UnknownField
+from ._mismatch import check_equal
+from ._pydantic import PydanticType, is_pydantic
+
+T = TypeVar("T")
 Convert = Callable[[Any], Any]
-Mode = Literal["encode", "decode", "decode_known"]
-"""`decode_known` skips unknown fields, which a newer worker may have added to a result."""
+Mode = Literal["encode", "encode_all", "decode", "decode_known"]
+"""Results use `encode_all`, which keeps the unset fields of models for readers in other languages,
+and `decode_known`, which skips the fields that a newer worker may have added."""
 
 _NONE = type(None)
 _UNIONS = (Union, getattr(types, "UnionType", Union))
@@ -33,21 +43,48 @@ _COLLECTIONS: dict[object, type] = {
 }
 
 
-class Mismatch(TypeError):
-    """A value does not match its hint. `path` locates it, as in `order.lines[2]`."""
-
-    path = ""
-
-    def at(self, step: str) -> Mismatch:
-        self.path = step + self.path
-        return self
-
-    def __str__(self) -> str:
-        return f"{self.path}: {self.args[0]}"
+_registered: dict[type, tuple[Convert, Convert]] = {}
 
 
-class UnknownField(Mismatch):
-    """A value has a field that its class lacks, so it may come from a newer version."""
+def register_type(cls: type[T], encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
+    """Lets tasks take and return a class. `encode` returns plain JSON, and `decode` reverses it.
+
+    Call this at import time. A submit also calls `decode`, to check that the value survives.
+    """
+    if not isinstance(cls, type) or not callable(encode) or not callable(decode):
+        raise TypeError("register_type needs a class and two functions")
+    _registered[cls] = encode, decode
+
+
+class Codec:
+    """The conversions of one parameter, or of a result."""
+
+    def __init__(self, name: str, hint: Any, is_result: bool = False) -> None:
+        self._name, self._hint = name, hint
+        compiler = _Compiler("encode_all" if is_result else "encode")
+        self._encode, self._decode = compiler.compile(hint), converter(hint, "decode")
+        # The parts of the hint that JSON cannot represent. Their values are rejected.
+        self.unsupported = compiler.unsupported
+
+    def encode(self, value: object) -> Any:
+        return convert_at(self._name, self._encode_checked, value)
+
+    def decode(self, data: object) -> Any:
+        return convert_at(self._name, self._decode, data)
+
+    def decode_known(self, data: object) -> Any:
+        return convert_at(self._name, self._decode_known, data)
+
+    @functools.cached_property
+    def _decode_known(self) -> Convert:
+        return converter(self._hint, "decode_known")
+
+    def _encode_checked(self, value: object) -> Any:
+        data = self._encode(value)
+        # Only containers and unpaired surrogates can change on the way through JSON text.
+        is_stable = isinstance(data, (int, float)) or isinstance(data, str) and data.isascii()
+        check_equal(value, self._decode(data if is_stable else json.loads(dumps(data))))
+        return data
 
 
 def dumps(value: object) -> bytes:
@@ -72,7 +109,7 @@ def convert_at(step: str, convert: Convert, value: object) -> Any:
 
 
 def converter(hint: Any, mode: Mode) -> Convert:
-    """Returns the conversion for a type hint. Raises TypeError if JSON cannot represent it."""
+    """Returns the conversion for a type hint."""
     return _Compiler(mode).compile(hint)
 
 
@@ -94,6 +131,27 @@ def _plain(value: Any) -> Any:
     if value is None or isinstance(value, (str, int)):
         return value
     raise Mismatch(f"{type(value).__name__} is not JSON: convert it, or add a type hint for it")
+
+
+def _plain_despite(hint: type[Unresolved], value: Any) -> Any:
+    try:
+        return _plain(value)
+    except Mismatch as error:
+        error.args = (f"expected plain JSON, because the hint cannot be evaluated: {hint.reason}",)
+        raise
+
+
+def _unsupported(hint: Any, value: Any) -> Any:
+    raise Mismatch(
+        f"JSON cannot represent {hint!r}: pass an id or a dataclass, or use raftq.register_type"
+    )
+
+
+def _member(cls: Any, value: Any) -> Any:
+    try:
+        return cls(value)
+    except ValueError as error:
+        raise UnknownField(str(error)) from None
 
 
 def _float(value: Any) -> Any:
@@ -131,12 +189,18 @@ def _text_form(cls: Any) -> tuple[Convert, Convert] | None:
     """Returns the encoder and decoder of a class that JSON represents as a string."""
     if cls is datetime or cls is time:
         # JavaScript writes UTC as Z, which Python parses only from 3.11.
-        return cls.isoformat, lambda text: cls.fromisoformat(text.replace("Z", "+00:00"))
+        return _iso_format, lambda text: cls.fromisoformat(text.replace("Z", "+00:00"))
     if cls is date:
         return lambda day: date.fromisoformat(day.isoformat()).isoformat(), date.fromisoformat
     if cls is bytes:
         return lambda data: base64.b64encode(data).decode(), _from_base64
     return (str, cls) if issubclass(cls, (UUID, Decimal, PurePath)) else None
+
+
+def _iso_format(value: datetime | time) -> str:
+    if value.tzinfo and value.utcoffset() is None:
+        raise ValueError("its time zone would be lost: use a datetime or a fixed offset")
+    return datetime.isoformat(value) if isinstance(value, datetime) else time.isoformat(value)
 
 
 def _from_base64(text: str) -> bytes:
@@ -147,13 +211,16 @@ class _Compiler:
     """Builds the conversions of one mode, so that hints are inspected once and not for each job."""
 
     def __init__(self, mode: Mode) -> None:
-        self._mode, self._encodes = mode, mode == "encode"
+        self._mode, self._encodes = mode, mode.startswith("encode")
+        self.unsupported: list[Any] = []
         self._records: dict[type, Convert] = {}  # lets a class refer to itself
 
     def compile(self, hint: Any) -> Convert:
         origin, args = typing.get_origin(hint) or hint, typing.get_args(hint)
         if hint is Any or hint is object or isinstance(hint, typing.TypeVar):
             return _plain if self._encodes else lambda value: value
+        if isinstance(origin, type) and issubclass(origin, Unresolved):
+            return functools.partial(_plain_despite, hint) if self._encodes else lambda value: value
         if hint is None or hint is _NONE or hint is typing.NoReturn:
             return _checked(_NONE, "None", None)
         if hasattr(hint, "__supertype__"):  # NewType
@@ -172,10 +239,16 @@ class _Compiler:
             return self._mapping(*(args or (Any, Any)))
         if isinstance(origin, type) and (convert := self._class(origin)):
             return convert
-        raise TypeError(f"JSON cannot represent {hint!r}: pass an id or a dataclass instead")
+        self.unsupported.append(hint)
+        return functools.partial(_unsupported, hint)
 
     def _class(self, cls: Any) -> Convert | None:
         name = cls.__name__
+        if cls in _registered:
+            encode, decode = _registered[cls]
+            if self._encodes:
+                return _checked(cls, name, lambda value: _plain(encode(value)))
+            return _guarded(decode, name)
         if cls in (bool, int, str):
             return _checked(cls, name, None)
         if cls is float:
@@ -187,14 +260,14 @@ class _Compiler:
         if issubclass(cls, enum.Enum):
             if self._encodes:
                 return _checked(cls, name, lambda member: _plain(member.value))
-            return _guarded(cls, name)
+            return _guarded(functools.partial(_member, cls), name)
         if form := _text_form(cls):
             return _checked(cls, name, form[0]) if self._encodes else _checked(str, name, form[1])
-        if hasattr(cls, "model_validate_json"):  # Pydantic
+        if is_pydantic(cls):
+            codec, mode = PydanticType(cls), self._mode
             if self._encodes:
-                settings = {"mode": "json", "by_alias": True, "round_trip": True}
-                return _checked(cls, name, lambda model: _plain(model.model_dump(**settings)))
-            return _guarded(lambda value: cls.model_validate_json(dumps(value)), name)
+                return _guarded(lambda value: _plain(codec.encode(value, mode == "encode")), name)
+            return _guarded(lambda data: codec.decode(data, mode == "decode_known"), name)
         if dataclasses.is_dataclass(cls) or hasattr(cls, "_fields") or hasattr(cls, "__total__"):
             return self._records.get(cls) or self._record(cls)
         return None
@@ -213,7 +286,7 @@ class _Compiler:
                 source, target = pair if self._encodes else pair[::-1]
                 if type(value) is type(source) and value == source:
                     return target
-            raise Mismatch(f"expected one of {', '.join(map(repr, allowed))}, got {value!r}")
+            raise UnknownField(f"expected one of {', '.join(map(repr, allowed))}, got {value!r}")
 
         return convert
 
@@ -230,11 +303,16 @@ class _Compiler:
         encoders = [self.compile(hint) for hint in hints] if self._encodes else []
 
         def first_match(alternatives: list[Convert], value: Any) -> Any:
+            unknown = None
             for convert in alternatives:
                 try:
                     return convert(value)
+                except UnknownField as error:
+                    unknown = unknown or error
                 except Mismatch:
                     pass
+            if unknown and not self._encodes:
+                raise unknown
             raise Mismatch(f"expected {names}, got {type(value).__name__}")
 
         def encode(value: Any) -> Any:
@@ -295,6 +373,7 @@ class _Compiler:
         """Converts a dataclass, a NamedTuple or a TypedDict to and from an object."""
         is_dict = issubclass(cls, dict)
         fields: dict[str, Convert] = {}
+        late: list[str] = []  # the fields with `init=False`
 
         def convert_fields(value: Any) -> Any:
             unknown = [name for name in value if name not in fields]
@@ -308,17 +387,33 @@ class _Compiler:
         def encode(value: Any) -> Any:
             if type(value) is not cls:  # A subclass would lose its own fields.
                 raise Mismatch(f"expected {cls.__name__}, got {type(value).__name__}")
-            return convert_fields({name: getattr(value, name) for name in fields})
+            data = convert_fields({n: getattr(value, n) for n in fields if n not in late})
+            for name in late:
+                # The worker creates such a field itself if it is, for example, a lock.
+                with contextlib.suppress(Mismatch, AttributeError):
+                    data[name] = fields[name](getattr(value, name))
+            return data
 
-        decode = _checked(dict, cls.__name__, lambda value: cls(**convert_fields(value)))
+        def build(data: Any) -> Any:
+            values = convert_fields(data)
+            record = cls(**{name: value for name, value in values.items() if name not in late})
+            for name in values.keys() & late:
+                object.__setattr__(record, name, values[name])  # The class may be frozen.
+            return record
+
+        decode = _checked(dict, cls.__name__, build)
         self._records[cls] = encode if self._encodes and not is_dict else decode
-        hints = typing.get_type_hints(cls)
+        hints = type_hints(cls)
         # `__required_keys__` overlooks NotRequired in annotations that are strings.
-        annotated = typing.get_type_hints(cls, include_extras=True)
+        annotated = type_hints(cls, include_extras=True)
         optional = {n for n, hint in annotated.items() if "NotRequired[" in str(hint)}
         if dataclasses.is_dataclass(cls):
-            names = [field.name for field in dataclasses.fields(cls) if field.init]
+            names = [field.name for field in dataclasses.fields(cls)]
+            late += [field.name for field in dataclasses.fields(cls) if not field.init]
         else:
             names = list(getattr(cls, "_fields", hints))
-        fields.update({name: self.compile(hints.get(name, Any)) for name in names})
+        fields.update({n: self.compile(hints.get(n, Any)) for n in names if n not in late})
+        reported = len(self.unsupported)
+        fields.update({name: self.compile(hints.get(name, Any)) for name in late})
+        del self.unsupported[reported:]
         return self._records[cls]

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from ._signature import arguments_of
 
 
 def _ignore_progress(percent: int, note: str | None) -> None:
+    pass
+
+
+def _no_timeout() -> None:
     pass
 
 
@@ -32,18 +40,35 @@ class Context:
     _report_progress: Callable[[int, str | None], None] = field(
         default=_ignore_progress, repr=False
     )
+    failure: str | None = None
+    """In a task that `on_failure` started: the error of the first step that failed."""
+    _timeout_error: Callable[[], str | None] = field(default=_no_timeout, repr=False)
+    _payload: bytes = field(default=b"", repr=False)
+    _stored_meta: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """The submitted arguments by name, as JSON values."""
+        return arguments_of(self._payload)
 
     def cancelled(self) -> bool:
         """Whether the attempt was cancelled, timed out or moved to another worker."""
         return self._is_cancelled()
 
     def progress(self, percent: float, note: str | None = None) -> None:
-        """Reports progress from 0 to 100, without blocking. Only the latest value is sent."""
-        if not isinstance(percent, (int, float)) or not 0 <= percent <= 100:
+        """Reports progress, limited to 0 to 100, without blocking. Only the latest is sent."""
+        if not isinstance(percent, (int, float)):
             raise ValueError(f"invalid percent {percent!r}: expected a number from 0 to 100")
         if not isinstance(note, (str, type(None))):
             raise TypeError(f"invalid note {note!r}: expected a string")
-        self._report_progress(int(percent), note and note.encode(errors="replace").decode())
+        whole = 0 if math.isnan(percent) else int(min(max(percent, 0), 100))
+        self._report_progress(whole, note and note.encode(errors="replace").decode())
+
+    def _detached(self) -> Context:
+        """Returns a copy that can be sent to another process."""
+        return replace(
+            self, _is_cancelled=bool, _report_progress=_ignore_progress, _timeout_error=_no_timeout
+        )
 
 
 active: ContextVar[Context | None] = ContextVar("raftq.current", default=None)

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from . import _core
-from ._options import Duration, milliseconds
+from ._options import Duration, delay_ms
+
+_CONSEQUENCE = re.compile(r"prerequisite ([0-9a-f]{32}) |\d+ of the \d+ jobs of its batch ")
+
+
+def is_consequence(error: str) -> bool:
+    """Whether a job with this error never ran, because an earlier step failed."""
+    return _CONSEQUENCE.match(error) is not None
+
+
+def failed_prerequisite(error: str) -> bytes | None:
+    match = _CONSEQUENCE.match(error)
+    return bytes.fromhex(match[1]) if match and match[1] else None
 
 
 class RetryAfter(_core.RetryAfter):
@@ -16,22 +29,30 @@ class RetryAfter(_core.RetryAfter):
     """
 
     def __init__(self, seconds: Duration, message: str = "", hold_group: bool = False) -> None:
-        super().__init__(milliseconds("delay", seconds) / 1000, message, hold_group)
+        super().__init__(delay_ms("delay", seconds) / 1000, message, hold_group)
 
 
 class JobFailed(Exception):
-    """A job finished without a result. `logs` has the log and traceback of its last attempt."""
+    """A job finished without a result. `logs` has the log and traceback of its last attempt.
+
+    If an earlier step of a workflow failed, `cause` is the failure of that step.
+    """
 
     _status = "failed"
 
-    def __init__(self, job_id: str, error: str, logs: str = "") -> None:
-        super().__init__(f"job {job_id} {self._status}: {error}")
-        self.job_id, self.error, self.logs = job_id, error, logs
+    def __init__(
+        self, job_id: str, error: str, logs: str = "", cause: JobFailed | None = None
+    ) -> None:
+        because = f", because {cause}" if cause else ""
+        super().__init__(f"job {job_id} {self._status}: {error}{because}")
+        self.job_id, self.error, self.logs, self.cause = job_id, error, logs, cause
+        if cause:
+            self.__cause__ = cause
         if logs:
             self.__notes__ = [f"Log of the job:\n{logs.rstrip()}"]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.job_id, self.error, self.logs)
+        return type(self), (self.job_id, self.error, self.logs, self.cause)
 
 
 class JobCancelled(JobFailed):

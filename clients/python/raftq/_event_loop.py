@@ -7,7 +7,9 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-# How often a waiting slot checks whether its attempt was cancelled.
+from ._core import log
+
+# How often running attempts are checked for a cancellation.
 CANCEL_CHECK_S = 0.05
 
 # How long background coroutines have to finish when the loop is closed.
@@ -21,13 +23,15 @@ class EventLoop:
         self._loop = borrowed
         self._thread: threading.Thread | None = None
         self._lock = threading.Lock()
+        # Only the loop's thread uses these. One timer serves all attempts.
+        self._watched: dict[asyncio.Task[None], Callable[[], bool]] = {}
+        self._is_checking = False
 
     def run(self, coroutine: Awaitable[Any], is_cancelled: Callable[[], bool]) -> Any:
         """Runs a coroutine in a copy of the caller's context, and blocks until it has finished."""
         results: list[Any] = []
         errors: list[BaseException] = []
         done = threading.Event()
-        tasks: list[asyncio.Task[None]] = []
 
         async def guarded() -> None:
             try:
@@ -35,16 +39,21 @@ class EventLoop:
             except BaseException as error:  # SystemExit would otherwise stop the loop.
                 errors.append(error)
 
-        def create() -> None:
-            tasks.append(loop.create_task(guarded()))
-            tasks[0].add_done_callback(lambda _: done.set())
+        def finish(task: asyncio.Task[None]) -> None:
+            self._watched.pop(task, None)
+            done.set()
 
-        loop, was_cancelled = self._running_loop(), False
+        def create() -> None:
+            task = loop.create_task(guarded())
+            task.add_done_callback(finish)
+            self._watched[task] = is_cancelled
+            if not self._is_checking:
+                self._is_checking = True
+                loop.call_later(CANCEL_CHECK_S, self._check, loop)
+
+        loop = self._running_loop()
         loop.call_soon_threadsafe(create)
-        while not done.wait(CANCEL_CHECK_S):
-            if not was_cancelled and is_cancelled():
-                was_cancelled = True
-                loop.call_soon_threadsafe(lambda: tasks[0].cancel())
+        done.wait()
         if not results:
             raise errors.pop() if errors else asyncio.CancelledError
         return results[0]
@@ -54,6 +63,14 @@ class EventLoop:
         if self._thread and self._loop:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join(2 * CLOSE_S)
+
+    def _check(self, loop: asyncio.AbstractEventLoop) -> None:
+        for task in [task for task, is_cancelled in self._watched.items() if is_cancelled()]:
+            del self._watched[task]
+            task.cancel()
+        self._is_checking = bool(self._watched)
+        if self._is_checking:
+            loop.call_later(CANCEL_CHECK_S, self._check, loop)
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:
@@ -67,7 +84,13 @@ class EventLoop:
 
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
     asyncio.set_event_loop(loop)
-    loop.run_forever()
+    while True:
+        try:
+            loop.run_forever()
+            break
+        except (SystemExit, KeyboardInterrupt) as error:
+            # asyncio lets these escape from any task. Whoever awaits that task also gets them.
+            log.warning("a coroutine raised %r; the event loop continues", error)
     if remaining := asyncio.all_tasks(loop):
         for task in remaining:
             task.cancel()

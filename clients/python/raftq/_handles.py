@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
 
+from ._backend import WAIT_GRACE_S, request_limit
 from ._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
-from ._errors import JobCancelled, JobFailed, ResultTimeout
-from ._options import Duration, milliseconds
+from ._errors import JobCancelled, JobFailed, ResultTimeout, failed_prerequisite, is_consequence
+from ._meta import visible
+from ._options import Duration, delay_ms
+from ._signature import arguments_of
 
 if TYPE_CHECKING:
     from ._app import App
 
 R = TypeVar("R", covariant=True)
 Status = Literal["pending", "running", "completed", "failed", "cancelled"]
+_UNSUCCESSFUL = ("failed", "cancelled")
+
+# How long a failed workflow is searched for the step that failed first.
+CAUSE_SEARCH_S = 1.0
 
 
 class Progress(NamedTuple):
@@ -39,6 +49,16 @@ class JobInfo:
     """The log and traceback of the last finished attempt."""
     group: str | None
     meta: Mapping[str, str]
+    arguments: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    """The submitted arguments by name, as JSON values."""
+    submitted_at: datetime | None = None
+    started_at: datetime | None = None
+    """The start of the last attempt."""
+    finished_at: datetime | None = None
+
+
+def _time(ms: int | None) -> datetime | None:
+    return None if ms is None else datetime.fromtimestamp(ms / 1000, timezone.utc)
 
 
 def _info(job: Map) -> JobInfo:
@@ -55,12 +75,56 @@ def _info(job: Map) -> JobInfo:
         error=job.get("error") or (past[-1]["error"] if past else None),
         logs=job["stderr"].decode(errors="replace"),
         group=options.get("group"),
-        meta=meta,
+        meta=visible(meta),
+        arguments=arguments_of((job.get("body") or {}).get("payload", b"")),
+        submitted_at=_time(job.get("created_ms")),
+        started_at=_time(job.get("started_ms")),
+        finished_at=_time(job.get("finished_ms")),
     )
 
 
+def _failure(info: JobInfo, cause: JobFailed | None = None) -> JobFailed:
+    kind = JobCancelled if info.status == "cancelled" else JobFailed
+    return kind(info.id, info.error or "no reason was recorded", info.logs, cause)
+
+
+def _first_failure(app: App, jobs: list[Map]) -> JobFailed | None:
+    """Returns the error of the first job that has not completed, with the step that caused it."""
+    failed = next((_info(job) for job in jobs if job["status"] != "completed"), None)
+    if failed is None:
+        return None
+    backend, first = app._backend(), failed
+    deadline = backend.now() + CAUSE_SEARCH_S
+    with contextlib.suppress(RaftqError):  # The step may be purged, or in another token's queue.
+        while first.error and is_consequence(first.error):
+            with request_limit(deadline - backend.now()):
+                step = failed_prerequisite(first.error)
+                step = step or backend.failed_member(bytes.fromhex(first.id))
+                if step is None or (job := backend.get(step))["status"] not in _UNSUCCESSFUL:
+                    break
+                first = _info(job)
+    return _failure(failed, None if first is failed else _failure(first))
+
+
+def _check_completed(app: App, jobs: list[Map] | None) -> None:
+    if failure := _first_failure(app, jobs or []):
+        raise failure
+
+
+async def _acheck_completed(app: App, jobs: list[Map] | None) -> None:
+    """Like `_check_completed`, which blocks only if a job failed because of an earlier step."""
+    if jobs and any(is_consequence(job.get("error") or "") for job in jobs):
+        await asyncio.to_thread(_check_completed, app, jobs)
+    else:
+        _check_completed(app, jobs)
+
+
 def _seconds(timeout: Duration | None) -> float | None:
-    return None if timeout is None else milliseconds("timeout", timeout) / 1000
+    return None if timeout is None else delay_ms("timeout", timeout) / 1000
+
+
+def _left(seconds: float | None, elapsed: float) -> float | None:
+    return None if seconds is None else max(0.0, seconds - elapsed)
 
 
 class JobHandle(Generic[R]):
@@ -81,14 +145,26 @@ class JobHandle(Generic[R]):
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits for the job and returns its result. Raises JobFailed or ResultTimeout."""
-        self._check_task()
-        return self._result(self._app._backend().wait([self._id], _seconds(timeout)), timeout)
+        backend, seconds = self._app._backend(), _seconds(timeout)
+        started = backend.now()
+        if self._task:
+            self._check_task_within(seconds)
+        jobs = backend.wait([self._id], _left(seconds, backend.now() - started))
+        _check_completed(self._app, jobs)
+        return self._result(jobs, timeout)
 
     async def aresult(self, timeout: Duration | None = None) -> R:
         """Like `result`, without blocking the event loop."""
+        backend, seconds = self._app._backend(), _seconds(timeout)
+        started = backend.now()
         if self._task:
-            await self.ainfo()
-        jobs = await self._app._backend().await_jobs([self._id], _seconds(timeout))
+            check = backend.offload(lambda: self._check_task_within(seconds))
+            try:
+                await asyncio.wait_for(check, None if seconds is None else seconds + WAIT_GRACE_S)
+            except asyncio.TimeoutError as error:
+                raise self._timed_out(seconds) from error.__cause__
+        jobs = await backend.await_jobs([self._id], _left(seconds, backend.now() - started))
+        await _acheck_completed(self._app, jobs)
         return self._result(jobs, timeout)
 
     def info(self) -> JobInfo:
@@ -124,24 +200,34 @@ class JobHandle(Generic[R]):
         if self._task:
             self.info()
 
+    def _check_task_within(self, seconds: float | None) -> None:
+        if seconds is None or seconds + WAIT_GRACE_S >= self._app._timeout:
+            return self._check_task()
+        try:
+            with request_limit(seconds + WAIT_GRACE_S):
+                self._check_task()
+        except RaftqError as error:
+            if error.is_final():
+                raise
+            raise self._timed_out(seconds) from error
+
+    def _timed_out(self, seconds: float | None) -> ResultTimeout:
+        return ResultTimeout(
+            f"job {self.id} did not finish within {seconds:g} s: "
+            f"`python -m raftq why {self.id}` shows the reason"
+        )
+
     def _result(self, jobs: list[Map] | None, timeout: Duration | None) -> R:
         if jobs is None:
-            raise ResultTimeout(
-                f"job {self.id} did not finish within {_seconds(timeout):g} s: "
-                f"`raftq why {self.id}` shows the reason"
-            )
+            raise self._timed_out(_seconds(timeout))
         (job,) = jobs
-        info = _info(job)
-        if info.status != "completed":
-            failure = JobCancelled if info.status == "cancelled" else JobFailed
-            raise failure(self.id, info.error or "no reason was recorded", info.logs)
         if is_stdout_cut(job):
             raise RaftqError(f"the result of job {self.id} was truncated")
         try:
             value = json.loads(job["stdout"] or b"null")
         except ValueError as error:
             raise ValueError(f"the result of job {self.id} is not JSON: {error}") from None
-        task = self._app.tasks.get(info.task or "")
+        task = self._app.tasks.get(((job.get("options") or {}).get("meta") or {}).get("task", ""))
         decode = self._decode or (task._signature.decode_result if task else None)
         result: R = decode(value) if decode else value
         return result
@@ -166,13 +252,17 @@ class JobList(Sequence[JobHandle[R]]):
 
     def result(self, timeout: Duration | None = None) -> list[R]:
         """Waits for all jobs and returns their results in order, or raises the first failure."""
-        jobs = self[0]._app._backend().wait(self._ids, _seconds(timeout)) if self else []
+        if not self:
+            return []
+        jobs = self[0]._app._backend().wait(self._ids, _seconds(timeout))
+        _check_completed(self[0]._app, jobs)
         return self._results(jobs, timeout)
 
     async def aresult(self, timeout: Duration | None = None) -> list[R]:
         if not self:
             return []
         jobs = await self[0]._app._backend().await_jobs(self._ids, _seconds(timeout))
+        await _acheck_completed(self[0]._app, jobs)
         return self._results(jobs, timeout)
 
     def cancel(self) -> int:

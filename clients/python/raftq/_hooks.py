@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import inspect
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar, Union
+from dataclasses import dataclass, field
+from typing import Any, Generic, Literal, TypeVar, Union
+
+from ._signature import arguments_of
 
 T = TypeVar("T")
 Hook = Callable[[T], Union[Iterator[object], contextlib.AbstractContextManager[Any]]]
@@ -23,6 +25,23 @@ class Submission:
     job_ids: list[str]
     meta: dict[str, str]
     """Initially empty. What a hook adds before it yields becomes metadata of every job."""
+    _payload: bytes = field(default=b"", repr=False)
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """The arguments of the last job by name, as JSON values."""
+        return arguments_of(self._payload)
+
+
+@dataclass(frozen=True)
+class AttemptOutcome:
+    """How an attempt ended."""
+
+    status: Literal["completed", "retrying", "failed", "interrupted"]
+    """`interrupted` means that the job was cancelled, or that its worker stopped or lost it."""
+    result: Any = None
+    """The result of a completed attempt, as a JSON value."""
+    error: str | None = None
 
 
 class Hooks(Generic[T]):

@@ -11,6 +11,7 @@ from typing import Any, Literal, TypedDict, Union
 from uuid import UUID
 
 from ._core import Map, _checked_kill_after, _checked_lease, _milliseconds, parse_job_id
+from ._meta import ORIGIN, POSITIONAL
 
 Duration = Union[float, str, timedelta]
 """Seconds, a `timedelta`, or text such as "500ms", "10m" or "1h 30m"."""
@@ -57,7 +58,11 @@ class TaskOptions(SharedOptions, total=False):
 
     name: str
     final_on: type[BaseException] | tuple[type[BaseException], ...]
+    retry_on: type[BaseException] | tuple[type[BaseException], ...]
     process: bool
+    ignore_result: bool
+    hints: bool
+    injected: Sequence[str]
     limit: int
     rate: str
     limit_per_group: int
@@ -72,6 +77,17 @@ def _invalid(option: str, value: object, expected: str) -> ValueError:
 def milliseconds(option: str, value: object) -> int:
     """Converts a `Duration`, rounding up."""
     return _milliseconds(option, value)
+
+
+def delay_ms(option: str, value: object) -> int:
+    """Like `milliseconds`, but a computed delay may be negative once its time has passed."""
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    is_past = isinstance(seconds, (int, float)) and -math.inf < seconds < 0
+    return 0 if is_past else milliseconds(option, value)
+
+
+def positive_or_none(option: str, value: object) -> int | None:
+    return None if value is None else _integer(1, 2**63)(option, value)
 
 
 def _lease(option: str, value: object) -> str:
@@ -115,6 +131,13 @@ def _tags(option: str, value: object) -> list[str]:
     raise _invalid(option, value, 'a list of tags, such as ["gpu"]')
 
 
+def _names(option: str, value: object) -> list[str]:
+    if isinstance(value, Collection) and not isinstance(value, str):
+        if all(isinstance(name, str) for name in value):
+            return list(value)
+    raise _invalid(option, value, 'a list of parameters, such as ["session"]')
+
+
 def label(option: str, value: object) -> str:
     """Converts a `Label`."""
     if isinstance(value, str) and value:
@@ -141,7 +164,7 @@ def checked_meta(option: str, value: object) -> dict[str, str]:
     for name, text in value.items():
         if not isinstance(name, str) or not isinstance(text, str):
             raise _invalid(f"{option}[{name!r}]", text, "a string with a string as its name")
-        if name.lower() in ("task", "task_input"):
+        if name.lower() in ("task", "task_input", ORIGIN, POSITIONAL):
             raise ValueError(f"invalid {option}: the name {name!r} is reserved")
     return dict(value)
 
@@ -197,13 +220,17 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "unique_for": ("unique_for_ms", _positive_ms),
     "unique_until": ("unique_until", _unique_until),
     "meta": ("meta", checked_meta),
-    "delay": ("delay_ms", milliseconds),
+    "delay": ("delay_ms", delay_ms),
     "at": ("at_ms", _instant),
     "job_id": ("job_id", binary_id),
     "replace": ("replace", _flag),
     "name": ("name", checked_name),
     "final_on": ("final_on", _exceptions),
+    "retry_on": ("retry_on", _exceptions),
     "process": ("process", _flag),
+    "ignore_result": ("ignore_result", _flag),
+    "hints": ("hints", _flag),
+    "injected": ("injected", _names),
     "limit": ("limit", _integer(1, _COUNT_MAX)),
     "rate": ("rate", _rate),
     "limit_per_group": ("limit_per_group", _integer(1, _COUNT_MAX)),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import importlib
 import logging
 import multiprocessing
@@ -12,12 +11,14 @@ import signal
 import sys
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any
 
 from ._attempt import Outcome, run_attempt
 from ._context import Context
+from ._core import _StopSignals, log
 from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._logs import FORMAT, TAIL_BYTES, capturing
 from ._task import BaseTask
@@ -28,6 +29,11 @@ if TYPE_CHECKING:
 # Processes that are kept for later jobs. The worker's slots bound the number of busy processes.
 IDLE_MAX = max(8, os.cpu_count() or 1)
 
+# How long a process without a job has to exit, which includes flushing its traces and logs.
+EXIT_S = 5.0
+
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
 # Lets a child find a task after it has imported the task's module.
 apps: weakref.WeakSet[App] = weakref.WeakSet()
 
@@ -36,101 +42,158 @@ class ProcessPool:
     """Child processes that run one job at a time. They are spawned, because the worker has
     threads whose locks a forked child would inherit."""
 
-    def __init__(self, modules: list[str]) -> None:
-        self._modules = modules
+    def __init__(self, app: App) -> None:
+        self._app = app
         self._lock = threading.Lock()
-        self._idle: list[_Child] = []
-        self._children: set[_Child] = set()
+        self._idle: list[_Child] = []  # Some may still be importing the application.
+        self._busy: set[_Child] = set()
+        self._exiting: list[threading.Thread] = []
         self._is_closed = False
+
+    def start_spare(self) -> None:
+        """Starts a process for the next job, unless one is idle."""
+        with self._lock:
+            if not self._idle and not self._is_closed:
+                try:
+                    self._idle.append(_Child(self._app))
+                except OSError as error:  # The next job tries again.
+                    log.warning("cannot start a process for tasks: %s", error)
 
     def run(
         self,
         task: BaseTask[..., Any],
         context: Context,
-        payload: bytes,
         previous: list[object],
         write_log: Callable[[str], None],
+        untimed: Callable[[], contextlib.AbstractContextManager[None]],
     ) -> Outcome:
-        fields = {f.name: getattr(context, f.name) for f in dataclasses.fields(context) if f.repr}
-        child, is_reusable = self._take(), False
+        """Runs an attempt. Its timeout does not count inside `untimed`."""
+        child, is_intact = self._take(), False
         try:
-            outcome = child.run((_identity(task), fields, payload, previous), context, write_log)
-            is_reusable = child.is_waiting
+            if not child.is_ready:
+                with untimed():
+                    child.receive("ready", context, write_log)
+            child.send((_identity(task), context._detached(), previous))
+            outcome = Outcome(*child.receive("outcome", context, write_log))
+            is_intact = True
             return outcome
+        except _Cancelled:
+            is_intact = not child.is_ready  # It has no job, so its import may continue.
+            return Outcome(error="the task's process was killed, because its attempt ended")
+        except (EOFError, OSError):
+            return Outcome(error=child.cause_of_death())
         finally:
-            with self._lock:
-                if is_reusable and len(self._idle) < IDLE_MAX:
-                    self._idle.append(child)
-                else:
-                    self._discard(child)
+            self._put_back(child, is_intact)
 
     def close(self) -> None:
         with self._lock:
             self._is_closed = True
-            for child in self._children:
+            for child in self._busy:
                 child.kill()
+            while self._idle:
+                self._retire(self._idle.pop())
+        for thread in self._exiting:
+            thread.join()
 
     def _take(self) -> _Child:
         with self._lock:
             if self._is_closed:
                 raise RuntimeError("the worker has stopped")
-            while self._idle:
-                child = self._idle.pop()
-                if not child.has_exited(0):
-                    return child
-                self._discard(child)
-            child = _Child(self._modules)
-            self._children.add(child)
+            self._idle.sort(key=lambda child: child.is_ready)
+            while self._idle and self._idle[-1].has_exited(0):
+                self._idle.pop().discard()
+            child = self._idle.pop() if self._idle else _Child(self._app)
+            self._busy.add(child)
             return child
 
-    def _discard(self, child: _Child) -> None:
-        child.kill()
-        child.connection.close()
-        self._children.remove(child)
+    def _put_back(self, child: _Child, is_intact: bool) -> None:
+        with self._lock:
+            self._busy.remove(child)
+            if not is_intact or self._is_closed:
+                child.discard()
+            elif self._is_worn(child) or len(self._idle) >= IDLE_MAX:
+                self._retire(child)
+            else:
+                self._idle.append(child)
+        self.start_spare()
+
+    def _is_worn(self, child: _Child) -> bool:
+        jobs, memory = self._app._max_jobs_per_process, self._app._max_process_memory
+        return bool(jobs and child.jobs >= jobs or memory and child.memory_bytes > memory)
+
+    def _retire(self, child: _Child) -> None:
+        """Lets a child exit normally, without delaying the caller."""
+        thread = threading.Thread(target=child.exit, daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # No thread can be started.
+            return child.exit()
+        self._exiting = [*filter(threading.Thread.is_alive, self._exiting), thread]
+
+
+class _Cancelled(Exception):
+    """The attempt ended while the worker was waiting for its process."""
 
 
 class _Child:
-    def __init__(self, modules: list[str]) -> None:
+    def __init__(self, app: App) -> None:
         spawn = multiprocessing.get_context("spawn")
-        self.connection, theirs = spawn.Pipe()
+        self._connection, theirs = spawn.Pipe()
         level = logging.getLogger().level
-        self._process = spawn.Process(target=_serve, args=(theirs, modules, level))
-        self._process.start()
+        self._process = spawn.Process(target=_serve, args=(theirs, app._modules(), level))
+        with _stop_signals_blocked():
+            self._process.start()
         theirs.close()
-        self.is_waiting = False  # Whether it has imported the application and has no job.
+        self.is_ready = False  # Whether it has imported the application.
+        self.jobs = self.memory_bytes = 0
         self._is_killed = False
 
-    def run(self, request: object, context: Context, write_log: Callable[[str], None]) -> Outcome:
-        is_sent = False
-        with contextlib.suppress(EOFError, OSError):
-            while not context.cancelled():
-                # A large request would block until the child reads it.
-                if self.is_waiting and not is_sent:
-                    self.is_waiting, is_sent = False, True
-                    self.connection.send(request)
-                if not self.connection.poll(CANCEL_CHECK_S):
-                    if self.has_exited(0) and not self.connection.poll():
-                        break
-                    continue
-                kind, value = self.connection.recv()
-                self.is_waiting = kind in ("ready", "outcome")
-                if kind == "log":
-                    write_log(value)
-                elif kind == "progress":
-                    context.progress(*value)
-                elif kind == "outcome":
-                    return Outcome(*value)
-            else:
-                return Outcome(error="the task's process was killed, because its attempt ended")
+    def send(self, request: object) -> None:
+        self.jobs += 1
+        self._connection.send(request)
+
+    def receive(self, wanted: str, context: Context, write_log: Callable[[str], None]) -> Any:
+        """Handles messages until one of the wanted kind. Raises EOFError if the process dies."""
+        while not context.cancelled():
+            if not self._connection.poll(CANCEL_CHECK_S):
+                if self.has_exited(0) and not self._connection.poll():
+                    raise EOFError
+                continue
+            kind, value = self._connection.recv()
+            self.is_ready = True
+            if kind == wanted:
+                return value
+            if kind == "log":
+                write_log(value)
+            elif kind == "progress":
+                context.progress(*value)
+            elif kind == "memory":
+                self.memory_bytes = value
+        raise _Cancelled
+
+    def cause_of_death(self) -> str:
         self.has_exited(1)
         self.kill()
         code = self._process.exitcode
+        when = "" if self.is_ready else " while it imported the application"
         if code is not None and code < 0:
-            return Outcome(error=f"the task's process was killed by signal {-code}")
-        return Outcome(error=f"the task's process exited with code {code}")
+            return f"the task's process was killed by signal {-code}{when}"
+        return f"the task's process exited with code {code}{when}"
 
     def has_exited(self, timeout: float) -> bool:
         return bool(wait([self._process.sentinel], timeout)) or not self._process.is_alive()
+
+    def exit(self) -> None:
+        """Ends a process that has no job. It runs its hooks and `atexit` functions."""
+        with contextlib.suppress(OSError):
+            self._connection.send(None)
+        if not self.has_exited(EXIT_S):
+            log.warning("killing a task process, because it did not exit within %g s", EXIT_S)
+        self.discard()
+
+    def discard(self) -> None:
+        self.kill()
+        self._connection.close()
 
     def kill(self) -> None:
         """Kills the process and its descendants, and waits for it."""
@@ -143,6 +206,20 @@ class _Child:
         self._process.join()
 
 
+@contextlib.contextmanager
+def _stop_signals_blocked() -> Iterator[None]:
+    """A child inherits the mask, which protects it until it has installed its handlers."""
+    if sys.platform == "win32":
+        yield
+        return
+    resource_tracker.ensure_running()  # Starting it would unblock the signals.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
 def _identity(task: BaseTask[..., Any]) -> tuple[str, str, str]:
     module = task.function.__module__.replace("__mp_main__", "__main__")
     return module, task.function.__qualname__, task.name
@@ -151,9 +228,16 @@ def _identity(task: BaseTask[..., Any]) -> tuple[str, str, str]:
 def _serve(connection: Connection, modules: list[str], log_level: int) -> None:
     """The main function of a child."""
     _exit_with_parent()
+    # A service manager signals every process, but only the worker decides when a job stops.
+    _StopSignals(lambda: None).install()
+    if sys.platform != "win32":
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
     for module in modules:
         importlib.import_module(module)
+        for app in list(apps):
+            app._load()
     logging.basicConfig(level=log_level, format=FORMAT)
+    log.disabled = False
     loop, lock = EventLoop(), threading.RLock()
     pid = os.getpid()
 
@@ -166,19 +250,41 @@ def _serve(connection: Connection, modules: list[str], log_level: int) -> None:
         for start in range(0, len(text), TAIL_BYTES):
             send("log", text[start : start + TAIL_BYTES])
 
-    with capturing(), contextlib.suppress(EOFError):
+    with contextlib.ExitStack() as stack:
+        for app in list(apps):
+            if any(task._in_process for task in app.tasks.values()):
+                stack.enter_context(app._process_hooks.around(app))
+        stack.callback(loop.close)
+        stack.enter_context(capturing())
+        stack.enter_context(contextlib.suppress(EOFError))
         send("ready", None)
-        while True:
-            identity, fields, payload, previous = connection.recv()
-            context = Context(**fields, _report_progress=lambda *value: send("progress", value))
+        while request := connection.recv():
+            identity, context, previous = request
+            context._report_progress = lambda *value: send("progress", value)
             tasks = [t for app in apps for t in app.tasks.values() if _identity(t) == identity]
             if tasks:
-                outcome, _ = run_attempt(tasks[0], context, payload, previous, loop, write_log)
+                outcome, _ = run_attempt(tasks[0], context, previous, loop, write_log)
             else:
                 outcome = Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
             for stream in filter(None, (sys.stdout, sys.stderr)):
                 stream.flush()
+            if tasks and tasks[0].app._max_process_memory:
+                send("memory", _resident_bytes())
             send("outcome", tuple(outcome))
+
+
+def _resident_bytes() -> int:
+    """Returns the memory of this process, or its peak on a system other than Linux."""
+    if sys.platform == "win32":
+        return 0
+    import resource
+
+    try:
+        with open("/proc/self/statm", "rb") as file:
+            return int(file.read().split()[1]) * resource.getpagesize()
+    except OSError:
+        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return peak if sys.platform == "darwin" else peak * 1024
 
 
 def _exit_with_parent() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from ._core import Client, Job, RaftqError, log
+from ._core import Client, Job, RaftqError, _warn
 
 # Each report is an entry in the replicated log, so a job sends at most one in this interval.
 INTERVAL_S = 1.0
@@ -49,7 +49,8 @@ class ProgressReporter:
                     self._client.progress(self._job.id, self._job.fence, *latest, timeout=TIMEOUT_S)
                     sent = latest
                 except RaftqError as error:
-                    log.debug("cannot report the progress of job %s: %s", self._job.id.hex(), error)
+                    job_id = self._job.id.hex()
+                    _warn("progress", f"cannot report the progress of job {job_id}: {error}")
             if is_last:
                 return
             closed.wait(INTERVAL_S)

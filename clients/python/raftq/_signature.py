@@ -3,31 +3,54 @@
 from __future__ import annotations
 
 import inspect
+import itertools
 import json
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
-from ._codec import Convert, Mismatch, Mode, UnknownField, convert_at, converter, dumps
+from ._codec import Codec, Mismatch, UnknownField, dumps
 from ._core import Map
+from ._hints import signature, type_hints
 
 _Parameter = inspect.Parameter
 _POSITIONAL = (_Parameter.POSITIONAL_ONLY, _Parameter.POSITIONAL_OR_KEYWORD)
+_KEYWORD = (_Parameter.POSITIONAL_OR_KEYWORD, _Parameter.KEYWORD_ONLY)
 _VARIADIC = (_Parameter.VAR_POSITIONAL, _Parameter.VAR_KEYWORD)
+
+# Starts the payload of a job that runs only if a prerequisite has failed. Metadata would not do:
+# a worker that lacks the feature must postpone the job, as it does for an unknown parameter.
+ON_FAILURE = b'{"$on_failure":true'
 
 
 class Signature:
     """The parameters and result of a task. A payload is an object of the arguments by name."""
 
-    def __init__(self, task: str, function: Callable[..., Any]) -> None:
+    def __init__(
+        self,
+        task: str,
+        function: Callable[..., Any],
+        injected: Collection[str] = (),
+        uses_hints: bool = True,
+        ignores_result: bool = False,
+    ) -> None:
         self._task, self._function = task, function
-        self._signature = inspect.signature(function)
+        self._uses_hints, self._ignores_result = uses_hints, ignores_result
+        declared = signature(function).parameters
+        for name in injected:
+            if name not in declared:
+                raise ValueError(f"invalid injected: {task} has no parameter {name!r}")
+        self._signature = inspect.Signature([p for n, p in declared.items() if n not in injected])
         self.parameters = self._signature.parameters
-        kinds = [each.kind for each in self.parameters.values()]
+        kinds = {name: each.kind for name, each in self.parameters.items()}
+        self._positional = [name for name, kind in kinds.items() if kind in _POSITIONAL]
+        self._keywords = {name for name, kind in kinds.items() if kind in _KEYWORD}
+        self._extras = next((n for n, k in kinds.items() if k is _Parameter.VAR_KEYWORD), None)
         # The parameter that receives the result of a previous step.
-        self.input = next(iter(self.parameters)) if kinds and kinds[0] in _POSITIONAL else None
-        self._takes_keywords = not {_Parameter.POSITIONAL_ONLY, *_VARIADIC} & set(kinds)
+        self.input = next(iter(self._positional), None)
+        # A decorator can tell positional arguments from keywords.
+        self.is_decorated = hasattr(function, "__wrapped__")
         self._required = [
             name
             for name, each in self.parameters.items()
@@ -35,86 +58,116 @@ class Signature:
         ]
 
     @cached_property
-    def _converters(self) -> dict[tuple[str, Mode], Convert]:
+    def _codecs(self) -> dict[str, Codec]:
         """Built at first use, because a hint may name a class that is defined after the task."""
         try:
-            hints = typing.get_type_hints(self._function)
+            hints = type_hints(self._function) if self._uses_hints else {}
+            codecs = {name: Codec(name, self._hint(name, hints)) for name in self.parameters}
+            hint = Any if self._ignores_result else hints.get("return", Any)
+            return {**codecs, "return": Codec("result", hint, is_result=True)}
         except (NameError, TypeError) as error:
             raise TypeError(f"cannot evaluate the type hints of {self._task}: {error}") from error
-        converters = {}
-        modes: tuple[Mode, ...] = ("encode", "decode", "decode_known")
-        for name in (*self.parameters, "return"):
-            hint, parameter = hints.get(name, Any), self.parameters.get(name)
-            if parameter and parameter.kind is _Parameter.VAR_POSITIONAL:
-                hint = tuple[hint, ...]  # type: ignore[valid-type]
-            elif parameter and parameter.kind is _Parameter.VAR_KEYWORD:
-                hint = dict[str, hint]  # type: ignore[valid-type]
-            elif parameter and parameter.default is None:
-                hint = typing.Optional[hint]
-            try:
-                converters.update({(name, mode): converter(hint, mode) for mode in modes})
-            except (NameError, TypeError) as error:
-                raise TypeError(f"invalid type hint for {name} of {self._task}: {error}") from None
-        return converters
+
+    def _hint(self, name: str, hints: Map) -> Any:
+        hint, parameter = hints.get(name, Any), self.parameters[name]
+        if parameter.kind is _Parameter.VAR_POSITIONAL:
+            return tuple[hint, ...]  # type: ignore[valid-type]
+        if parameter.kind is _Parameter.VAR_KEYWORD:
+            return dict[str, hint]  # type: ignore[valid-type]
+        return typing.Optional[hint] if parameter.default is None else hint
 
     def check_hints(self) -> None:
-        """Raises TypeError if JSON cannot represent a parameter or the result."""
-        _ = self._converters
+        """Raises TypeError if a job could fail after its work, because of its result's hint."""
+        for hint in self._codecs["return"].unsupported:
+            raise TypeError(
+                f"invalid type hint for the result of {self._task}: JSON cannot represent "
+                f"{hint!r}. Return an id, or set ignore_result=True"
+            )
 
     def bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Map:
         """Returns the given arguments by name."""
         try:
             return self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            raise TypeError(f"invalid call of {self._task}: {error}") from None
+            advice = ". If a decorator supplies it, set injected=" if self.is_decorated else ""
+            advice = advice if "missing" in str(error) else ""
+            raise TypeError(f"invalid call of {self._task}: {error}{advice}") from None
 
     def with_defaults(self, arguments: Map) -> Map:
         defaults = {n: p.default for n, p in self.parameters.items() if p.default is not p.empty}
         return {**defaults, **arguments}
 
     def encode_arguments(self, arguments: Map) -> bytes:
+        self.check_hints()
         try:
-            return dumps({name: self._convert(name, "encode", v) for name, v in arguments.items()})
+            return dumps({name: self._codecs[name].encode(v) for name, v in arguments.items()})
         except Mismatch as error:
             raise TypeError(f"invalid argument of {self._task}: {error}") from None
 
     def decode_arguments(self, payload: bytes) -> Map:
-        try:
-            values = json.loads(payload.decode("utf-8-sig") or "{}")
-        except (ValueError, RecursionError) as error:
-            raise Mismatch(f"not JSON: {error}").at("payload") from None
-        if values is None:  # Node.js and Rust submit a job without arguments as `null`.
-            return {}
-        if not isinstance(values, dict):
-            raise Mismatch("expected a JSON object of the arguments by name").at("payload")
-        for name in values:
-            if name not in self.parameters:
+        values = self._regroup(parse_arguments(payload))
+        return {name: self._codecs[name].decode(value) for name, value in values.items()}
+
+    def _regroup(self, values: Map) -> Map:
+        """Moves keywords into or out of `**kwargs`, which a payload has as one object. The version
+        that submitted the job may have had other parameters."""
+        extras = values.pop(self._extras, {}) if self._extras else {}
+        if not isinstance(extras, dict):
+            extras = {self._extras: extras}
+        for name in [name for name in extras if name in self._keywords and name not in values]:
+            values[name] = extras.pop(name)
+        for name in [name for name in values if name not in self.parameters]:
+            if self._extras is None:
                 raise UnknownField("the task has no such parameter").at(name)
-        return {name: self._convert(name, "decode", value) for name, value in values.items()}
+            extras[name] = values.pop(name)
+        return {**values, self._extras: extras} if self._extras and extras else values
 
     def decode_input(self, value: object) -> Map:
         """Returns the argument for the result, or the results, of the previous step."""
         if self.input is None:
             raise Mismatch("the task has no parameter for the previous result").at("input")
-        return {self.input: self._convert(self.input, "decode_known", value)}
+        return {self.input: self._codecs[self.input].decode_known(value)}
 
-    def to_call(self, arguments: Map) -> tuple[Sequence[object], Map]:
-        """Returns the positional and keyword arguments."""
+    def check_complete(self, names: Collection[str | None]) -> None:
         for name in self._required:
-            if name not in arguments:
+            if name not in names:
                 raise Mismatch("the argument is missing").at(name)
-        if self._takes_keywords:
-            return (), arguments
+
+    def to_call(self, arguments: Map, positional: int) -> tuple[Sequence[object], Map]:
+        """Returns `args` and `kwargs`. The submit passed `positional` arguments by position."""
+        if len(self._keywords) == len(self.parameters):
+            kwargs = dict(arguments)
+            names = itertools.takewhile(arguments.__contains__, self._positional[:positional])
+            return [kwargs.pop(name) for name in names], kwargs
         bound = self._signature.bind_partial()
         bound.arguments.update(arguments)
         bound.apply_defaults()
         return bound.args, bound.kwargs
 
     def encode_result(self, value: object) -> bytes:
-        return dumps(convert_at("result", self._converters["return", "encode"], value))
+        return dumps(None if self._ignores_result else self._codecs["return"].encode(value))
 
     def decode_result(self, value: object) -> Any:
-        return convert_at("result", self._converters["return", "decode_known"], value)
+        return self._codecs["return"].decode_known(value)
 
-    def _convert(self, name: str, mode: Mode, value: object) -> Any:
-        return convert_at(name, self._converters[name, mode], value)
+
+def parse_arguments(payload: bytes) -> Map:
+    """Returns the arguments by name, as JSON values."""
+    try:
+        values = json.loads(payload.decode("utf-8-sig") or "{}")
+    except (ValueError, RecursionError) as error:
+        raise Mismatch(f"not JSON: {error}").at("payload") from None
+    if values is None:  # Node.js and Rust submit a job without arguments as `null`.
+        return {}
+    if not isinstance(values, dict):
+        raise Mismatch("expected a JSON object of the arguments by name").at("payload")
+    values.pop("$on_failure", None)
+    return values
+
+
+def arguments_of(payload: bytes) -> Map:
+    """Like `parse_arguments`, but a payload in another format has no arguments."""
+    try:
+        return parse_arguments(payload)
+    except Mismatch:
+        return {}

@@ -13,6 +13,7 @@ from uuid import UUID
 from ._context import Context, activated, active
 from ._core import JOB_BYTES_MAX, Map, _check_at_most_once, new_job_id
 from ._handles import JobHandle
+from ._meta import ORIGIN, POSITIONAL
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, JobOptions, binary_id, convert_options, label
 from ._signature import Signature
 from ._workflow import Parallel, Step
@@ -60,10 +61,18 @@ class BaseTask(Generic[P, R]):
     def __init__(self, app: App, function: Callable[..., Any], name: str, options: Map) -> None:
         functools.update_wrapper(cast(Any, self), function, updated=())
         self.app, self.name, self.function = app, name, function
-        self._signature = Signature(name, function)
+        self._signature = Signature(
+            name,
+            function,
+            injected=options.pop("injected", ()),
+            uses_hints=options.pop("hints", True),
+            ignores_result=options.pop("ignore_result", False),
+        )
+        self._retry_on: tuple[type[BaseException], ...] = options.pop("retry_on", (BaseException,))
         self._final_on: tuple[type[BaseException], ...] = options.pop("final_on", ())
         self._in_process: bool = options.pop("process", False)
-        self._options: Map = {}
+        self._options: Map = {"queue": app._queue}
+        self._shares_queue = app._shares_queue
         self._set_options(options)
         for option in ("group", "unique"):
             value = options.get(option)
@@ -115,7 +124,11 @@ class BaseTask(Generic[P, R]):
         decode = self._signature.decode_result
         return JobHandle(self.app, binary_id("job_id", job_id), decode, self.name)
 
+    def _is_final(self, error: BaseException) -> bool:
+        return isinstance(error, self._final_on) or not isinstance(error, self._retry_on)
+
     def _set_options(self, changes: Map) -> None:
+        self._shares_queue = self._shares_queue and "queue" not in changes
         meta = {**self._options.get("meta", {}), **changes.get("meta", {}), "task": self.name}
         options = {**self._options, **changes, "meta": meta, "keep_output": KEEP_OUTPUT_BYTES}
         options = {k: v for k, v in options.items() if v is not None and v is not False}
@@ -144,6 +157,9 @@ class BaseTask(Generic[P, R]):
         supplied_later = signature.input if source else None
         arguments.pop(supplied_later or "", None)
         job = {**self._options, "payload": signature.encode_arguments(arguments)}
+        job["meta"] = {**job["meta"], ORIGIN: self.app._identity.origin(self._shares_queue)}
+        if signature.is_decorated and (args or source):
+            job["meta"][POSITIONAL] = str(len(args) + bool(source))
         if len(job["payload"]) > JOB_BYTES_MAX:
             raise ValueError(
                 f"the arguments of {self.name} have {len(job['payload'])} bytes, and the limit is "

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import heapq
 import itertools
-import json
 import math
 import threading
 import time
@@ -14,15 +13,17 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._attempt import Outcome, failure, find_task, previous_results, run_attempt, without_retry
+from ._attempt import Outcome, conclude, find_task, read_inputs, run_attempt, without_retry
 from ._backend import check_same_task
 from ._context import Context
-from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, Final, Map, Refused
+from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, Map, Refused
 from ._errors import JobFailed
 from ._event_loop import EventLoop
 from ._handles import JobHandle
 from ._logs import JobLog, capturing, sink
+from ._meta import visible
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY, Duration, milliseconds
+from ._signature import arguments_of
 
 if TYPE_CHECKING:
     from ._app import App
@@ -97,10 +98,10 @@ class MemoryQueue:
         return [
             SubmittedJob(
                 task=job.request["meta"]["task"],
-                arguments=json.loads(job.request["payload"]),
+                arguments=arguments_of(job.request["payload"]),
                 queue=job.request["queue"],
                 group=job.request.get("group"),
-                meta=job.request["meta"],
+                meta=visible(job.request["meta"]),
                 handle=self._app.job(job_id.hex()),
             )
             for job_id, job in list(self._jobs.items())
@@ -170,7 +171,7 @@ class MemoryQueue:
                 elif self._held_until_ms.get(job.group, 0) > self._now_ms:
                     self._schedule(job, self._held_until_ms[job.group])
                 else:
-                    job.state.update(status="running", progress=None)
+                    job.state.update(status="running", progress=None, started_ms=self._now_ms)
                     return job
             return None
 
@@ -184,23 +185,27 @@ class MemoryQueue:
             retries_left=request.get("retries", 0) - job.failures,
             fence=next(self._fences),
             group=request.get("group"),
-            meta=request["meta"],
+            meta=visible(request["meta"]),
+            _payload=request["payload"],
+            _stored_meta=request["meta"],
             _is_cancelled=lambda: job.status == "cancelled",
             _report_progress=lambda p, note: job.state.update(
                 progress={"percent": p, "note": note}
             ),
         )
-        task, kind = find_task(self._app, context), request["meta"].get("task_input")
+        task = find_task(self._app, context)
         assert not isinstance(task, Outcome), "only the application's own tasks can be submitted"
-        try:
-            inputs = ({**each.state, "result": each.state["stdout"]} for each in job.inputs)
-            previous = previous_results(kind, inputs) if kind else []
-            outcome, job.exception = run_attempt(
-                task, context, request["payload"], previous, loop, log.write
-            )
-        except Final as error:
-            outcome, job.exception = failure(error), error
+        previous = read_inputs(
+            context, lambda: [{**each.state, "result": each.state["stdout"]} for each in job.inputs]
+        )
+        if isinstance(previous, Outcome):
+            outcome, job.exception = previous, None
+        else:
+            outcome, job.exception = run_attempt(task, context, previous, loop, log.write)
+        if request.get("at_most_once"):
+            outcome = without_retry(outcome)
         log.write(outcome.traceback)
+        conclude(self._app, context, outcome, job.exception, in_test=True)
         with self._lock:
             if job.status == "running":
                 job.state.update(stdout=outcome.result, stderr=log.contents())
@@ -210,8 +215,6 @@ class MemoryQueue:
 
     def _record(self, job: _Job, outcome: Outcome) -> None:
         request = job.request
-        if request.get("at_most_once"):
-            outcome = without_retry(outcome)
         if outcome.error is None:
             return self._finish(job, "completed", None)
         if outcome.retry_after_ms is not None and job.postponements < POSTPONEMENTS_MAX:
@@ -233,15 +236,20 @@ class MemoryQueue:
         heapq.heappush(self._delayed, (due_ms, job.number, job))
 
     def _finish(self, job: _Job, status: str, error: str | None) -> None:
-        job.state.update(status=status, error=error)
-        for dependent in job.dependents:
-            dependent.waits_for -= 1
-            if dependent.status != "pending":
-                continue
-            if status != "completed":
-                self._finish(dependent, "failed", f"prerequisite {job.state['id'].hex()} {status}")
-            elif not dependent.waits_for:
-                self._schedule(dependent, dependent.due_ms)
+        job.state.update(status=status, error=error, finished_ms=self._now_ms)
+        finished = [job]
+        while finished:
+            job = finished.pop()
+            for dependent in job.dependents:
+                dependent.waits_for -= 1
+                if dependent.status != "pending":
+                    continue
+                if job.status != "completed" and dependent.request.get("after_failed") != "run":
+                    error = f"prerequisite {job.state['id'].hex()} {job.status}"
+                    dependent.state.update(status="failed", error=error, finished_ms=self._now_ms)
+                    finished.append(dependent)
+                elif not dependent.waits_for:
+                    self._schedule(dependent, dependent.due_ms)
 
     def _close(self) -> None:
         self._loop.close()
@@ -260,6 +268,9 @@ class MemoryQueue:
                 if not job.waits_for:
                     self._schedule(job, job.due_ms)
             return [job.state["id"] if job else new["job_id"] for new, job in zip(jobs, existing)]
+
+    async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
+        return self.submit(jobs, given_ids)
 
     def _existing(self, request: Map) -> _Job | None:
         """Returns the job that makes this submit a duplicate."""
@@ -291,6 +302,7 @@ class MemoryQueue:
     def _add(self, request: Map) -> _Job:
         state = {"id": request["job_id"], "queue": request["queue"], "options": request}
         state.update(status="pending", attempt=1, stdout=b"", stderr=b"")
+        state.update(body={"payload": request["payload"]}, created_ms=self._now_ms)
         due_ms = max(self._now_ms + request.get("delay_ms", 0), request.get("at_ms", 0))
         job = _Job(request, len(self._jobs), due_ms, self._now_ms, state)
         self._jobs[request["job_id"]] = job
@@ -311,6 +323,13 @@ class MemoryQueue:
 
     def get(self, job_id: bytes) -> Map:
         return dict(self._find(job_id).state)
+
+    def failed_member(self, callback: bytes) -> bytes | None:
+        failed = (job for job in self._find(callback).inputs if job.status in FINAL[1:])
+        return next((job.state["id"] for job in failed), None)
+
+    def now(self) -> float:
+        return self.elapsed
 
     def cancel(self, ids: Sequence[bytes]) -> int:
         with self._lock:

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import logging
+import sys
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from ._attempt import Outcome, failure, find_task, previous_results, run_attempt, without_retry
+from ._attempt import Outcome, conclude, failure, find_task, read_inputs, run_attempt, without_retry
 from ._context import Context
 from ._core import (
     FAILED_PRECONDITION,
     Client,
     Final,
     Job,
+    Map,
     RaftqError,
     Report,
     RetryAfter,
@@ -22,6 +24,7 @@ from ._core import (
 )
 from ._event_loop import EventLoop
 from ._logs import FORMAT, JobLog, capturing
+from ._meta import SHARED_QUEUE, visible
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
 
@@ -32,36 +35,58 @@ if TYPE_CHECKING:
 INPUTS_DELAY_S = 1.0
 
 
+class _Worker(Worker):
+    def _run_handlers(self) -> None:
+        """Django keeps a connection for each thread, and only the garbage collector would close
+        that of a thread that has exited."""
+        try:
+            super()._run_handlers()
+        finally:
+            if database := sys.modules.get("django.db"):
+                if sys.modules["django.conf"].settings.configured:
+                    database.connections.close_all()
+
+
 class TaskWorker:
     def __init__(self, app: App, queues: Sequence[str] | None, **settings: Any) -> None:
-        known = sorted({task.queue for task in app.tasks.values()})
-        if not known:
+        known = sorted(app._queues())
+        if not app.tasks:
             raise ValueError("the application has no tasks: import the modules that define them")
         if isinstance(queues, str):
             raise TypeError(f"invalid queues {queues!r}: expected a list, not a string")
+        log.disabled = False  # `dictConfig` disables the loggers that exist before it.
+        self._app, self._queues = app, list(dict.fromkeys(queues or known))
         for task in app.tasks.values():
             task._signature.check_hints()
-        self._app, self._queues = app, list(dict.fromkeys(queues or known))
-        self._worker = Worker(app._addresses(), **settings)
+        self._worker = _Worker(app._addresses(), **settings)
         for queue in self._queues:
             self._worker.task(queue)(self._handle)
             if queue not in known:
                 log.warning("no task declares the queue %s; they use %s", queue, ", ".join(known))
         self._client = Client(app._addresses())
         self._loop = EventLoop()
-        self._processes = ProcessPool(app._modules())
+        self._processes = ProcessPool(app)
 
     def run(self) -> None:
         logging.basicConfig(level=logging.INFO, format=FORMAT)
-        worker, queues = self._worker, ", ".join(self._queues)
-        log.info("worker %s serves %s with %d slots", worker.name, queues, worker.slots)
-        try:
-            with capturing():
-                worker.run()
-        finally:
-            self._processes.close()
-            self._loop.close()
-            self._client.close()
+        app, worker, queues = self._app, self._worker, ", ".join(self._queues)
+        with app._process_hooks.around(app):
+            log.info("worker %s serves %s with %d slots", worker.name, queues, worker.slots)
+            if SHARED_QUEUE in self._queues and app._shares_queue and not app._identity.labels:
+                log.warning(
+                    "this application has no name, so it runs the jobs that other applications "
+                    "submit to the queue %s: set App(name=...) if several share the cluster",
+                    SHARED_QUEUE,
+                )
+            try:
+                if any(t._in_process and t.queue in self._queues for t in app.tasks.values()):
+                    self._processes.start_spare()
+                with capturing():
+                    worker.run()
+            finally:
+                self._processes.close()
+                self._loop.close()
+                self._client.close()
         log.info("worker %s stopped after %d attempts", worker.name, worker.finished)
 
     def _handle(self, job: Job) -> Report:
@@ -75,12 +100,15 @@ class TaskWorker:
             retries_left=job.retries_left,
             fence=job.fence,
             group=job.group,
-            meta=job.meta,
+            meta=visible(job.meta),
             _is_cancelled=job.cancelled,
             _report_progress=progress.report,
+            _timeout_error=job._timeout_error,
+            _payload=job.payload,
+            _stored_meta=job.meta,
         )
         try:
-            outcome = self._attempt(job, context, job_log)
+            outcome, error = self._attempt(job, context, job_log)
         finally:
             progress.close()
         if job.at_most_once:
@@ -93,11 +121,7 @@ class TaskWorker:
             )
         if outcome.error is not None:
             job_log.write(outcome.traceback or outcome.error + "\n")
-            level = logging.WARNING if outcome.retry_after_ms is None else logging.INFO
-            reason = outcome.traceback.rstrip() or outcome.error
-            log.log(
-                level, "%s, job %s, attempt %d: %s", context.task, context.id, job.attempt, reason
-            )
+        conclude(self._app, context, outcome, error)
         return Report(
             stdout=outcome.result,
             stderr=job_log.contents(),
@@ -107,25 +131,26 @@ class TaskWorker:
             hold_group=outcome.hold_group and job.group is not None,
         )
 
-    def _attempt(self, job: Job, context: Context, job_log: JobLog) -> Outcome:
+    def _attempt(
+        self, job: Job, context: Context, job_log: JobLog
+    ) -> tuple[Outcome, BaseException | None]:
         task = find_task(self._app, context)
         if isinstance(task, Outcome):
-            return task
+            return task, None
+        previous = read_inputs(context, lambda: self._inputs(job))
+        if isinstance(previous, Outcome):
+            return previous, None
+        if not task._in_process:
+            return run_attempt(task, context, previous, self._loop, job_log.write)
         try:
-            previous = self._previous_results(job)
-        except (Final, RetryAfter) as error:
-            return failure(error)
-        if task._in_process:
-            return self._processes.run(task, context, job.payload, previous, job_log.write)
-        return run_attempt(task, context, job.payload, previous, self._loop, job_log.write)[0]
+            return self._processes.run(task, context, previous, job_log.write, job._untimed), None
+        except (OSError, RuntimeError) as error:  # No process can be started.
+            return failure(error), error
 
-    def _previous_results(self, job: Job) -> list[object]:
-        if "task_input" not in job.meta:
-            return []
+    def _inputs(self, job: Job) -> list[Map]:
         while True:
             try:
-                inputs = self._client.inputs(job.id, job.fence)
-                return previous_results(job.meta["task_input"], inputs)
+                return list(self._client.inputs(job.id, job.fence))
             except RaftqError as error:
                 if error.code == FAILED_PRECONDITION:
                     raise Final(f"cannot read the results of the previous step: {error}") from None

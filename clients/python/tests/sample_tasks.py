@@ -5,6 +5,7 @@ import logging
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextvars import ContextVar
@@ -111,3 +112,11 @@ def added_later(number: int) -> int:
 
 if os.environ.get("VERSION") != "old":
     app.task(added_later, retries=5)
+
+
+@app.task
+async def exit_in_subtask() -> None:
+    async def parse_arguments() -> None:
+        sys.exit(2)
+
+    await asyncio.gather(parse_arguments())

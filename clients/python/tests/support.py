@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib.util
 import json
 import os
 import socket
@@ -10,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import unittest
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,19 @@ DEADLINE_S = 60
 
 # Otherwise urllib sends even loopback requests to the machine's HTTP proxy.
 os.environ["no_proxy"] = "*"
+
+
+def missing(tool: str) -> Exception:
+    """Returns the exception that skips a test, or that fails it in the gate."""
+    if os.environ.get("RAFTQ_REQUIRE_TOOLS"):
+        return AssertionError(f"{tool} is missing: run .ci/install")
+    return unittest.SkipTest(f"{tool} is missing")
+
+
+def require(*modules: str) -> None:
+    for module in modules:
+        if importlib.util.find_spec(module) is None:
+            raise missing(module)
 
 
 def until(condition: Callable[[], object], what: str) -> None:
@@ -52,7 +67,8 @@ class Cluster(contextlib.ExitStack):
         try:
             for node in range(1, nodes + 1):
                 self.start_node(node)
-            self.cli("--timeout", f"{DEADLINE_S}s", "cluster", "ready", "--wait")
+            if nodes:
+                self.cli("--timeout", f"{DEADLINE_S}s", "cluster", "ready", "--wait")
         except BaseException:
             self.close()
             raise

@@ -44,7 +44,7 @@ class Declarations(Case):
             (lambda: task(other, limit=1), "whole queue"),
             (lambda: task(other, ordered=True), "needs the option limit_per_group"),
             (lambda: task(other, process=True), "can be imported"),
-            (lambda: task(other).submit("c", None), "type hint for connection of other"),
+            (lambda: task(other).submit("c", None), "connection: JSON cannot represent"),
             (lambda: self.app.cron("@daily", name="daily")(add.function), "argument: 'a'"),
             (lambda: add.submit(1, b="2"), "argument of add: b: expected int, got str"),
             (lambda: add.submit(1, c=2), "'c'"),

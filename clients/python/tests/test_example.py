@@ -1,6 +1,5 @@
 """Runs the example application and the other programs of docs/python.md."""
 
-import importlib.util
 import json
 import os
 import re
@@ -13,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from support import DEADLINE_S, TESTS, Cluster, free_ports, until
+from support import DEADLINE_S, TESTS, Cluster, free_ports, require, until
 
 EXAMPLE = TESTS.parent / "example"
 PAGE = (TESTS.parents[2] / "docs/python.md").read_text()
@@ -67,10 +66,7 @@ class Example(unittest.TestCase):
         scope["test_add"]()
 
     def test_the_shop(self):
-        if not all(map(importlib.util.find_spec, ("fastapi", "uvicorn"))):
-            if not os.environ.get("RAFTQ_REQUIRE_TOOLS"):
-                self.skipTest("fastapi or uvicorn is missing")
-            self.fail("fastapi or uvicorn is missing: run .ci/install")
+        require("fastapi", "uvicorn")
         with Cluster(os.environ["RAFTQ"]) as cluster, Gateway() as gateway:
             threading.Thread(target=gateway.serve_forever, args=(0.02,)).start()
             try:

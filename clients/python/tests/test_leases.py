@@ -122,7 +122,11 @@ class Leases(Case):
     def test_leased_jobs_survive_with_heartbeats_from_a_thread(self):
         worker = self.start_worker()
         jobs = self.start(tasks.in_thread, lease="2m")
-        (heartbeats,) = descendants(worker.pid)
+        (heartbeats,) = (
+            pid
+            for pid in descendants(worker.pid)
+            if "heartbeats of" in Path(f"/proc/{pid}/cmdline").read_text()
+        )
         os.kill(heartbeats, signal.SIGKILL)
         self.until_logged("so a thread sends them")
         self.lose_contact()

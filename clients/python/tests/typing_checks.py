@@ -38,6 +38,8 @@ async def accepted() -> None:
     assert_type(describe.map([1], "m").submit().result(), list[str])
     assert_type(length.map(["a"]).then(total).submit().result(), float)
     assert_type(raftq.gather(length.prepare("a")).then(total), raftq.Step[float])
+    assert_type(length.prepare("a").then(total.prepare([1])), raftq.Step[float])
+    assert_type(length.prepare("a").on_failure(total.prepare([])), raftq.Step[int])
     assert_type(raftq.Client("host:1").submit(payload=b""), bytes)
     raise raftq.RetryAfter("1m", hold_group=True)
 
@@ -52,5 +54,6 @@ def rejected() -> None:
     length.prepare("a").then(total)  # type: ignore[call-overload]
     length.prepare("a").then(describe, 1)  # type: ignore[call-overload]
     describe.map([1], "m").then(total)  # type: ignore[call-overload]
+    raftq.App(defaults={"retries": "3"})  # type: ignore[arg-type]
     app.task(retrys=3)  # type: ignore[call-overload]
     raftq.Ap()  # type: ignore[attr-defined]

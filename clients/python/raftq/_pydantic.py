@@ -1,0 +1,185 @@
+"""Converts Pydantic's models and types, without depending on Pydantic."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import json
+import typing
+from collections.abc import Callable, Iterator
+from decimal import Decimal
+from typing import Any
+
+from ._mismatch import Mismatch, UnknownField, is_model, model_class
+
+# The errors that a field or a member of a newer version causes.
+_UNKNOWN_ERRORS = {
+    "enum",
+    "extra_forbidden",
+    "literal_error",
+    "unexpected_keyword_argument",
+    "union_tag_invalid",
+}
+
+_CONSTANTS = (type(None), int, float, str, bytes, Decimal, enum.Enum)
+_CONTAINERS = (list, tuple, dict, set, frozenset)
+
+
+def is_pydantic(cls: type) -> bool:
+    """Whether a class is a model, or a type such as `HttpUrl`."""
+    if hasattr(cls, "model_validate_json"):
+        return True
+    is_url = cls.__module__.startswith("pydantic_core")  # before Pydantic 2.10
+    is_type = is_url or hasattr(cls, "__get_pydantic_core_schema__")
+    return is_type and not dataclasses.is_dataclass(cls)
+
+
+class PydanticType:
+    def __init__(self, cls: Any) -> None:
+        self._cls = cls
+        self._is_model = hasattr(cls, "model_validate_json")
+        self._validate: Callable[[str], Any]
+        if self._is_model:
+            self._validate = cls.model_validate_json
+        else:
+            from pydantic import TypeAdapter
+
+            self._adapter = TypeAdapter[Any](cls)
+            self._validate = self._adapter.validate_json
+
+    def encode(self, value: Any, omits_unset: bool) -> Any:
+        if not self._is_model:
+            return self._adapter.dump_python(value, mode="json", warnings=False)
+        if model_class(type(value)) is not model_class(self._cls):  # A subclass would lose fields.
+            raise Mismatch(f"expected {self._cls.__name__}, got {type(value).__name__}")
+        data = value.model_dump(mode="json", by_alias=True, round_trip=True)
+        for _, model, fields in _objects(value, data):
+            if is_model(model):
+                if omits_unset:
+                    _omit_unset(model, fields)
+                _add_input_keys(model, fields)
+        return data
+
+    def decode(self, data: Any, skips_unknown: bool) -> Any:
+        text = json.dumps(data)
+        value = self._validated(text)
+        data = json.loads(text)  # a copy, because a union may try the original again
+        # Release 0.2.0 stored only the serialization alias, which validation ignores.
+        if sum(_add_input_keys(v, fields) for _, v, fields in _objects(value, data) if is_model(v)):
+            value = self._validated(json.dumps(data))
+        if not skips_unknown:
+            for path, each, fields in _objects(value, data):
+                if ignored := _ignored_keys(each, fields):
+                    message = f"{type(each).__name__} has no field {ignored[0]!r}"
+                    raise UnknownField(message).at(path)
+        return value
+
+    def _validated(self, text: str) -> Any:
+        try:
+            return self._validate(text)
+        except ValueError as error:
+            # Pydantic's own message has several lines, and shows the values.
+            errors: list[Any] = getattr(error, "errors", list)()
+            details = "; ".join(
+                f"{'.'.join(map(str, each['loc']))}: {each['msg']}".removeprefix(": ")
+                for each in errors
+            )
+            is_unknown = any(each["type"] in _UNKNOWN_ERRORS for each in errors)
+            kind = UnknownField if is_unknown else Mismatch
+            raise kind(f"invalid {self._cls.__name__}: {details or error}") from None
+
+
+def _objects(value: Any, data: Any, path: str = "") -> Iterator[tuple[str, Any, dict[str, Any]]]:
+    """Yields each model, dataclass and dict in a value with its path and its JSON object."""
+    parts: list[tuple[str, Any, Any]] = []
+    if is_model(value) and value.__pydantic_root_model__:
+        parts = [("", value.root, data)]
+    elif isinstance(data, list):
+        if isinstance(value, (list, tuple)) and len(value) == len(data):
+            parts = [(f"[{index}]", *pair) for index, pair in enumerate(zip(value, data))]
+    elif not isinstance(data, dict):
+        return
+    elif isinstance(value, dict):
+        yield path, value, data
+        if value.keys() <= data.keys():
+            parts = [(f"[{key!r}]", item, data[key]) for key, item in value.items()]
+        elif len(value) == len(data):  # JSON has converted the keys.
+            parts = [(f"[{key!r}]", value[key], item) for key, item in zip(value, data.values())]
+    elif is_model(value) or dataclasses.is_dataclass(value):
+        yield path, value, data
+        for name, keys in _keys(value).items():
+            parts += [(f".{name}", getattr(value, name, None), data[k]) for k in keys if k in data]
+    for step, part, item in parts:
+        if isinstance(item, (list, dict)):
+            yield from _objects(part, item, path + step)
+
+
+def _keys(value: Any) -> dict[str, set[str]]:
+    """Returns the keys under which each field can appear in JSON."""
+    cls = type(value)
+    fields = cls.model_fields if is_model(value) else getattr(cls, "__pydantic_fields__", None)
+    if fields is None:
+        return {field.name: {field.name} for field in dataclasses.fields(value)}
+    return {
+        name: {name, field.serialization_alias or name, *(path[0] for path in _paths(field))}
+        for name, field in fields.items()
+    }
+
+
+def _paths(field: Any) -> list[list[Any]]:
+    """Returns the places where validation looks for a field that has an alias."""
+    alias = field.validation_alias
+    choices = getattr(alias, "choices", [alias] if alias else [])
+    return [getattr(choice, "path", [choice]) for choice in choices]
+
+
+def _omit_unset(model: Any, data: dict[str, Any]) -> None:
+    """Removes the fields that were not set, so that they arrive unset. A generated default must
+    be sent, and so must a Literal, which can select the member of a union."""
+    for name, field in type(model).model_fields.items():
+        if name in model.model_fields_set or typing.get_origin(field.annotation) is typing.Literal:
+            continue
+        value = vars(model).get(name)
+        default = field.default_factory() if field.default_factory in _CONTAINERS else field.default
+        is_constant = isinstance(value, _CONSTANTS) or type(value) in _CONTAINERS
+        if is_constant and type(value) is type(default) and value == default:
+            data.pop(field.serialization_alias or name, None)
+
+
+def _add_input_keys(model: Any, data: dict[str, Any]) -> bool:
+    """Copies each field from where serialization writes it to where validation reads it. Returns
+    whether there was such a field."""
+    config, is_changed = model.model_config, False
+    for name, field in type(model).model_fields.items():
+        written = field.serialization_alias or name
+        paths = _paths(field) if config.get("validate_by_alias", True) else []
+        read = [path[0] for path in paths if len(path) == 1]
+        if not paths or config.get("validate_by_name") or config.get("populate_by_name"):
+            read.append(name)
+        if read and written in data and not any(key in data for key in read):
+            # A task in another language may expect the serialization alias.
+            is_ignored = config.get("extra", "ignore") == "ignore"
+            data[read[0]] = data[written] if is_ignored else data.pop(written)
+            is_changed = True
+    return is_changed
+
+
+def _ignored_keys(value: Any, data: dict[str, Any]) -> list[str]:
+    """Returns the keys that validation has dropped, unless the model asks for that."""
+    if isinstance(value, dict):  # a TypedDict
+        return sorted(data.keys() - value.keys()) if value.keys() < data.keys() else []
+    unknown = sorted(data.keys() - set[str]().union(*_keys(value).values()))
+    if not is_model(value):  # The enclosing model may have generated aliases for a dataclass.
+        return unknown if len(data) > len(dataclasses.fields(value)) else []
+    if not unknown or "extra" in value.model_config:
+        return []
+    validators = value.__pydantic_decorators__.model_validators.values()
+    if all(each.info.mode == "after" for each in validators):
+        return unknown
+    try:  # A validator may have consumed the keys.
+        value.model_validate_json(json.dumps(data), extra="forbid")
+    except (TypeError, ValueError) as error:  # TypeError: `extra` needs Pydantic 2.12.
+        errors: list[Any] = getattr(error, "errors", list)()
+        forbidden = [each["loc"] for each in errors if each["type"] == "extra_forbidden"]
+        return [key for key in unknown if (key,) in forbidden]
+    return []

@@ -1,0 +1,246 @@
+"""Jobs that meet another version of their application, or another application."""
+
+import os
+import sys
+import tarfile
+import unittest
+
+import raftq
+from support import DEADLINE_S, TESTS, Cluster, require, until
+
+require("pydantic")
+
+# A line that ends in `# new` or `# old` exists only in that version.
+SOURCE = """
+import enum
+from dataclasses import dataclass
+from typing import Literal, Optional, Union
+import pydantic, raftq
+
+app = raftq.App(ADDRS)
+
+class Colour(enum.Enum):
+    RED = "red"
+    BLUE = "blue"  # new
+
+class Refund(pydantic.BaseModel):
+    order: int
+    colour: Optional[Colour] = None
+    cents: int = 0  # new
+
+class Strict(Refund, extra="forbid"): ...
+class Lenient(Refund, extra="ignore"): ...
+
+class Prepared(Refund):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def prepare(cls, data): return data
+
+@dataclass
+class Row:
+    id: int
+    note: str = ""  # new
+
+class Nested(pydantic.BaseModel):
+    refunds: dict[int, list[Refund]] = {}
+    row: Optional[Row] = None
+
+for hint in Refund, Strict, Lenient, Prepared, Nested, Colour, Union[Row, str]:
+    def show(value: hint): return repr(value)
+    app.task(show, name=hint.__name__ if isinstance(hint, type) else "Union")
+
+@app.task
+def widened(value: int): return repr(value)  # old
+def widened(value: Optional[int]): return repr(value)  # new
+
+@app.task
+def shortened(a: int, b: int): return "old"  # old
+def shortened(a: int): return "new"  # new
+
+@app.task
+def moved(gone: int = 0, **kwargs): ...  # old
+def moved(force: bool = False, **kwargs): return [force, kwargs]  # new
+
+class Aliased(pydantic.BaseModel):
+    dry_run: bool = pydantic.Field(False, serialization_alias="dryRun")
+
+@app.task
+def aliased(value: Aliased): return value.dry_run
+"""
+
+SHOP = """
+import raftq
+app = raftq.App({options})
+
+@app.task
+def delete_user(): return "{name}"
+
+app.cron("@daily", name="{name}")(lambda: None)
+"""
+
+SCHEDULES = """
+app.schedule("nightly", "30 2 * * *", delete_user.prepare(), tz="Europe/Berlin")
+app.schedule("hourly", "@hourly", delete_user.options(queue="other").prepare())
+"""
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.cluster = Cluster(os.environ["RAFTQ"])
+        self.addCleanup(self.cluster.close)
+        self.client = self.cluster.enter_context(raftq.Client(self.cluster.addrs))
+
+    def install(self, directory, source):
+        """Writes `tasks.py`, and returns its globals."""
+        path = self.cluster.folder / directory / "tasks.py"
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(source.replace("ADDRS", repr(self.cluster.addrs)))
+        names = {"__name__": "tasks", "__file__": str(path)}
+        exec(path.read_text(), names)
+        self.cluster.callback(names["app"].client.close)
+        return names
+
+    def start(self, directory, **env):
+        return self.cluster.start_worker(
+            directory, "tasks", cwd=self.cluster.folder / directory, **env
+        )
+
+    def assert_waits(self, job, reason):
+        until(lambda: job.info().error or job.status == "completed", "the first attempt")
+        self.assertRegex(f"{job.status}: {job.info().error}", f"^(pending|running): .*{reason}")
+
+    def result(self, job):
+        self.client.run_now([bytes.fromhex(job.id)])
+        return job.result(DEADLINE_S)
+
+
+class Versions(Case):
+    def version(self, name):
+        other = "# old" if name == "new" else "# new"
+        lines = [line for line in SOURCE.splitlines() if not line.endswith(other)]
+        return self.install(name, "\n".join(lines))
+
+    def released_package(self):
+        with tarfile.open(TESTS.parents[2] / "tests/released/8e84b4f/packages.tar.gz") as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(self.cluster.folder)
+        return {"PYTHONPATH": str(self.cluster.folder / "python")}
+
+    def test_a_new_value_waits_for_a_new_worker(self):
+        new, _ = self.version("new"), self.version("old")
+        tasks, refund = new["app"].tasks, new["Refund"](order=1, cents=5)
+        values = [
+            ("Refund", refund),
+            ("Refund", new["Refund"](order=1, colour=new["Colour"].BLUE)),
+            ("Strict", new["Strict"](order=1, cents=5)),
+            ("Prepared", new["Prepared"](order=1, cents=5)),
+            ("Nested", new["Nested"](refunds={1: [refund]})),
+            ("Nested", new["Nested"](row=new["Row"](1, "note"))),
+            ("Colour", new["Colour"].BLUE),
+            ("Union", new["Row"](1, "note")),
+        ]
+        jobs = {}
+        for name, value in values:
+            jobs[tasks[name].submit(value)] = repr(value)
+            # Other languages and release 0.2.0 send only the payload and the task's name.
+            payload = tasks[name].prepare(value)._job["payload"]
+            job_id = self.client.submit(payload=payload, queue="tasks", meta={"task": name})
+            jobs[new["app"].job(job_id.hex())] = repr(value)
+        jobs.update({tasks["widened"].submit(None): "None", tasks["shortened"].submit(1): "new"})
+        understood = [tasks["Refund"].submit(new["Refund"](order=1))]
+        understood.append(tasks["Lenient"].submit(new["Lenient"](order=1, cents=5)))
+
+        old = self.start("old")
+        for job, expected in jobs.items():
+            with self.subTest(expected):
+                self.assert_waits(job, "waiting for another version")
+        for job in understood:
+            self.assertIn("(order=1, colour=None)", job.result(DEADLINE_S))
+        self.assertRegex(self.cluster.log("old"), "WARNING.*has no field 'cents'")
+        old.terminate()
+        old.wait(DEADLINE_S)
+        self.start("new")
+        self.assertEqual([self.result(job) for job in jobs], list(jobs.values()))
+
+    def test_jobs_of_the_released_package_run_in_a_changed_task(self):
+        new, _ = self.version("new"), self.version("old")
+        program = (
+            "from tasks import *\n"
+            "print(moved.submit(1, force=True).id, aliased.submit(Aliased(dry_run=True)).id)"
+        )
+        folder, env = self.cluster.folder / "old", self.released_package()
+        ids = self.cluster.run(sys.executable, "-c", program, cwd=folder, **env).split()
+        self.start("new")
+        results = [new["app"].job(job_id).result(DEADLINE_S) for job_id in ids]
+        self.assertEqual(results, [[True, {"gone": 1}], True])
+
+    def test_a_released_worker_gets_aliases_right_and_postpones_failure_handlers(self):
+        new = self.version("new")
+        self.start("new", **self.released_package())
+        aliased = new["aliased"].prepare(new["Aliased"](dry_run=True))
+        handler = new["shortened"].options(job_id="1" * 32).prepare(1)
+        self.assertIs(aliased.on_failure(handler).submit().result(DEADLINE_S), True)
+        self.assert_waits(new["app"].job("1" * 32), "waiting for another version")
+
+
+class Applications(Case):
+    def shop(self, name, options="", project=None):
+        if project:
+            (self.cluster.folder / name).mkdir()
+            text = f'[build-system]\nname = "no"\n[project]\nversion = "1"\nname = "{project}"\n'
+            (self.cluster.folder / name / "pyproject.toml").write_text(text)
+        return self.install(name, SHOP.format(name=name, options=f"ADDRS, {options}"))
+
+    def crons(self):
+        return [cron["name"] for cron in self.client.crons()]
+
+    def check_apart(self, billing, crm):
+        billing["app"].apply()
+        crm["app"].apply(prune=True)
+        self.assertEqual(self.crons(), ["billing", "crm"])
+        self.start("crm")
+        job = billing["delete_user"].submit()
+        self.assert_waits(job, "another application .*billing")
+        self.assertEqual(crm["delete_user"].submit().result(DEADLINE_S), "crm")
+        stub = billing["delete_user"].options(queue="tasks").submit()
+        self.assertEqual(stub.result(DEADLINE_S), "crm")
+
+    def test_default_applications_differ_by_their_projects(self):
+        self.check_apart(self.shop("billing", project="billing"), self.shop("crm", project="crm"))
+
+    def test_a_named_application_is_safe_from_an_unnamed_one(self):
+        self.check_apart(self.shop("billing", "name='billing'"), self.shop("crm"))
+        self.assertIn("this application has no name", self.cluster.log("crm"))
+
+    def test_a_project_keeps_its_jobs_and_crons_in_a_new_directory(self):
+        first = self.shop("v1", project="shop")
+        second = self.shop("v2", "name='tasks'", project="shop")
+        first["app"].apply()
+        self.shop("v3", project="shop")["app"].apply()
+        self.assertEqual(self.crons(), ["v3"])
+        self.start("v2")
+        for names in (first, second):
+            self.assertEqual(names["delete_user"].submit().result(DEADLINE_S), "v2")
+
+    def test_an_unnamed_application_removes_crons_only_with_prune(self):
+        billing, crm = self.shop("billing")["app"], self.shop("crm")["app"]
+        billing.apply()
+        with self.assertLogs("raftq") as logs:
+            crm.apply()
+        self.assertIn("keeping the cron billing", logs.output[0])
+        self.assertEqual(self.crons(), ["billing", "crm"])
+        crm.apply(prune=True)
+        self.assertEqual(self.crons(), ["crm"])
+
+    def test_an_existing_task_can_have_schedules(self):
+        source = SHOP.format(name="shop", options="ADDRS, name='shop'") + SCHEDULES
+        shop = self.install("shop", source)
+        app, task = shop["app"], shop["delete_user"]
+        self.assertEqual((len(app.apply()), app.apply()), (3, []))
+        self.assertRaisesRegex(
+            ValueError, "already", app.schedule, "shop", "@daily", task.prepare()
+        )
+        self.start("shop")
+        for name in ("nightly", "hourly"):
+            job_id = self.cluster.cli("cron", "trigger", name).strip()
+            self.assertEqual(task.job(job_id).result(DEADLINE_S), "shop")

@@ -1,0 +1,219 @@
+"""What a worker tells its monitoring, and how it treats its processes."""
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import sys
+import time
+import unittest
+from pathlib import Path
+
+import raftq
+from support import DEADLINE_S, Cluster, require, until
+
+GREEN = """
+from gevent import monkey
+monkey.patch_all()
+import raftq
+app = raftq.App()
+app.task(lambda: "green", name="colour")
+"""
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.cluster = Cluster(os.environ["RAFTQ"])
+        self.addCleanup(self.cluster.close)
+        self.app = raftq.App(self.cluster.addrs)
+        self.client = self.cluster.enter_context(self.app.client)
+
+    def submit(self, task, arguments=None, **options):
+        payload = json.dumps(arguments).encode()
+        job_id = self.client.submit(payload=payload, queue="tasks", meta={"task": task}, **options)
+        return self.app.job(job_id.hex())
+
+    def assert_fails(self, job, message):
+        self.assertRaisesRegex(raftq.JobFailed, message, job.result, DEADLINE_S)
+
+    def stop(self, worker):
+        worker.terminate()
+        self.assertEqual(worker.wait(DEADLINE_S), 0)
+
+
+class Monitored(Case):
+    def start(self, **env):
+        require("sentry_sdk", "opentelemetry.sdk")
+        self.path = self.cluster.folder / "events"
+        self.path.touch()
+        return self.cluster.start_worker("worker", "monitored_tasks", EVENTS=str(self.path), **env)
+
+    def events(self, kind):
+        lines = self.path.read_text().rpartition("\n")[0].splitlines()
+        return [event[1:] for event in map(json.loads, lines) if event[0] == kind]
+
+    def test_every_failure_reaches_the_log_sentry_traces_and_hooks(self):
+        worker = self.start()
+        self.assert_fails(self.submit("divide", retries=1, backoff_ms=0), "ZeroDivisionError")
+        self.assert_fails(self.submit("overrun", timeout_ms=100, kill_after_ms=60_000), "timed out")
+        self.assert_fails(self.submit("crash"), "exited with code 3")
+        self.assert_fails(self.submit("fail_in_process"), "KeyError")
+        self.stop(worker)
+
+        log = self.cluster.log("worker")
+        self.assertRegex(log, "WARNING raftq: divide, .* attempt 1: ZeroDivisionError")
+        self.assertRegex(log, "ERROR raftq: divide, .* attempt 2: ZeroDivisionError")
+        self.assertEqual(log.count("timed out after 0.1 s\nTimeoutError"), 1, log)
+        causes = ["ZeroDivision", "overrun timed out", "code 3", r'(?s)raise KeyError\("in a']
+        self.assertEqual(len(self.events("sentry")), len(causes), self.events("sentry"))
+        for (event,), cause in zip(self.events("sentry"), causes):
+            self.assertRegex(event, cause)
+        spans = dict(self.events("span"))
+        self.assertIn("ZeroDivisionError", spans["divide"])
+        self.assertIn("timed out", spans["overrun"])
+        self.assertIn("KeyError", spans["fail_in_process"])  # flushed when its process exited
+        self.assertEqual(
+            [f"{task} {status}" for task, status, _ in self.events("outcome")],
+            ["divide retrying"]
+            + [f"{task} failed" for task in ("divide", "overrun", "crash", "fail_in_process")],
+        )
+
+    def test_sentry_gets_one_event_without_credentials_although_it_reads_the_log(self):
+        worker = self.start(SENTRY_LOGS="1")
+        self.assert_fails(self.submit("divide"), "ZeroDivisionError")
+        self.assert_fails(self.submit("leak", {"key": "hunter2"}), "502")
+        self.stop(worker)
+        _, (leak,) = self.events("sentry")
+        self.assertIn("api_key=(hidden)", leak)
+        self.assertNotIn("hunter2", leak + self.cluster.log("worker"))
+
+    def test_sigterm_to_every_process_lets_a_process_task_finish(self):
+        worker, release = self.start(), self.cluster.folder / "release"
+        job = self.submit("pid", {"wait_for": str(release)})
+        until(lambda: self.events("running"), "the task to start")
+        ((child,),) = self.events("running")
+        for pid in (child, worker.pid):
+            os.kill(pid, signal.SIGTERM)
+        release.touch()
+        self.assertEqual((job.result(DEADLINE_S), worker.wait(DEADLINE_S)), (child, 0))
+        self.assertEqual(self.events("stop"), [[child], [worker.pid]])
+
+    def test_a_slow_import_uses_no_timeout_and_survives_a_cancellation(self):
+        gate = self.cluster.folder / "gate"
+        self.start(IMPORT_GATE=str(gate))
+        until(lambda: self.events("importing"), "a process to start before any job")
+        cancelled = self.submit("pid")
+        self.assert_fails(self.submit("divide"), "ZeroDivision")  # It starts after the first job.
+        cancelled.cancel()
+        until(lambda: len(self.events("outcome")) == 2, "the cancellation")
+        job = self.submit("pid", timeout_ms=2000, kill_after_ms=60_000)
+        until(lambda: job.info().started_at, "the second job")
+        until(lambda: time.time() > job.info().started_at.timestamp() + 2.5, "its timeout")
+        gate.touch()
+        self.assertEqual([[job.result(DEADLINE_S)]], self.events("importing"))
+
+    def test_a_process_is_replaced_by_count_and_by_memory(self):
+        options = {"max_jobs_per_process": 2, "max_process_memory": 200 << 20}
+        self.start(OPTIONS=json.dumps(options))
+        pids = [self.submit("pid", {"megabytes": m}).result(DEADLINE_S) for m in (0, 0, 200, 0)]
+        self.assertEqual([pids.index(pid) for pid in pids], [0, 0, 2, 3])
+        until(lambda: len(self.events("stop")) == 2, "both processes to exit normally")
+
+
+class Hangs(Case):
+    def test_sys_exit_in_a_subtask_fails_only_its_job(self):
+        self.cluster.start_worker("worker", "sample_tasks")
+        self.assert_fails(self.submit("exit_in_subtask"), "SystemExit: 2")
+        self.assertEqual(self.submit("negate", {"number": 1}).result(DEADLINE_S), -1)
+
+    def test_a_worker_runs_and_stops_under_gevent(self):
+        require("gevent")
+        (self.cluster.folder / "green.py").write_text(GREEN)
+        worker = self.cluster.start_worker("worker", "green", cwd=self.cluster.folder)
+        self.assertEqual(self.submit("colour").result(DEADLINE_S), "green")
+        self.stop(worker)
+
+    def test_waiting_coroutines_do_not_wake_their_threads(self):
+        worker = self.cluster.start_worker("worker", "sample_tasks", "--slots", "100")
+        jobs = [self.submit("hang") for _ in range(100)]
+
+        def switches():
+            paths = Path(f"/proc/{worker.pid}/task").glob("*/status")
+            counts = (path.read_text().split("\nvoluntary_ctxt_switches:")[1] for path in paths)
+            return [int(text.split()[0]) for text in counts]
+
+        # The threads that keep time wake 20 times a second.
+        until(lambda: jobs[-1].status == "running" and len(switches()) > 100, "the jobs to start")
+        before = switches()
+        until(lambda: switches()[0] > before[0] + 20, "a second to pass")
+        woken = [after - count >= 10 for count, after in zip(before, switches())]
+        self.assertLess(sum(woken), 50)
+
+
+class Outages(Case):
+    def closed_port(self):
+        """Returns an address that refuses connections, and that no other process can take."""
+        unused = self.cluster.enter_context(socket.socket())
+        unused.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{unused.getsockname()[1]}"
+
+    def test_a_worker_says_that_it_cannot_connect(self):
+        address = self.closed_port()
+        self.cluster.start_worker("worker", "sample_tasks", "--addrs", address)
+        warning = f"WARNING raftq: worker worker cannot connect to the cluster at {address}"
+        until(lambda: warning in self.cluster.log("worker"), "the warning")
+
+    def test_a_worker_names_the_results_that_it_could_not_report(self):
+        worker = self.cluster.start_worker("worker", "sample_tasks", "--grace", "0")
+        release = self.cluster.folder / "release"
+        job = self.submit("wait_for", {"path": str(release)}, lease="10m")
+        until(lambda: job.progress, "the task to start")
+        self.cluster.nodes[1].kill()
+        release.touch()
+        until(lambda: "no heartbeat response" in self.cluster.log("worker"), "the outage")
+        self.stop(worker)
+        self.assertRegex(self.cluster.log("worker"), f"without having reported 1 .*{job.id}")
+
+    def test_timeouts_count_from_the_call(self):
+        app = raftq.App(self.closed_port(), timeout=1)
+        task = app.task(lambda: None, name="task")
+
+        async def call_all():
+            calls = [task.asubmit() for _ in range(400)]
+            calls += [app.job("1" * 32).ainfo() for _ in range(400)]
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+        started = time.monotonic()
+        errors = asyncio.run(call_all())
+        self.assertLess(time.monotonic() - started, 15)  # One after the other, they take 45 s.
+        self.assertEqual(
+            {(error.name, error.unknown) for error in errors}, {("UNAVAILABLE", False)}
+        )
+
+        app = raftq.App(self.closed_port(), timeout=2 * DEADLINE_S)
+        job = app.task(lambda: None, name="task").job("1" * 32)
+        self.assertRaises(raftq.ResultTimeout, job.result, 0)
+        self.assertRaises(raftq.ResultTimeout, asyncio.run, job.aresult(0))
+
+    def test_concurrent_submits_get_their_own_ids_and_errors(self):
+        self.client.change_queue("closed", "drain")
+        task = self.app.task(lambda number: None, name="task")
+
+        async def submit_all():
+            queues = ["closed" if number % 100 == 7 else "open" for number in range(1000)]
+            calls = [task.options(queue=q, unique=n // 2).asubmit(n) for n, q in enumerate(queues)]
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+        jobs = asyncio.run(submit_all())
+        refused = [n for n, job in enumerate(jobs) if isinstance(job, raftq.Refused)]
+        self.assertEqual(refused, list(range(7, 1000, 100)))
+        self.assertEqual(len({job.id for job in jobs if isinstance(job, raftq.JobHandle)}), 500)
+        self.assertEqual(jobs[998].id, jobs[999].id)
+        self.assertIn(jobs[998].info().arguments["number"], (998, 999))
+
+    def test_the_advice_after_a_timeout_works(self):
+        with self.assertRaises(raftq.ResultTimeout) as caught:
+            self.submit("unserved").result(0)
+        _python, *words = str(caught.exception).split("`")[1].split()
+        self.assertIn("worker", self.cluster.run(sys.executable, *words))

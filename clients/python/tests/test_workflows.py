@@ -1,0 +1,141 @@
+"""Failure handlers, independent steps, defaults and hooks, in memory and in a cluster."""
+
+import asyncio
+import os
+import pickle
+import sys
+import unittest
+from datetime import timedelta
+from unittest import mock
+
+import raftq
+import workflow_tasks as tasks
+from support import DEADLINE_S, Cluster
+
+
+class InMemory(unittest.TestCase):
+    def setUp(self):
+        testing = tasks.app.testing()
+        self.jobs = testing.__enter__()
+        self.addCleanup(testing.__exit__, None, None, None)
+
+    def handled(self, step):
+        """Returns the workflow's job, and the result of its failure handler."""
+        handler = tasks.report.options(job_id=raftq.new_job_id().hex()).prepare("failed")
+        job = step.on_failure(handler).submit()
+        return job, tasks.app.job(handler._job["job_id"].hex()).result(DEADLINE_S)
+
+    def test_a_failure_handler_runs_only_after_a_failure(self):
+        job, report = self.handled(tasks.invert.prepare(2).then(tasks.invert))
+        self.assertEqual((job.result(DEADLINE_S), report), (2, None))
+        for count in (1, 70):
+            fan_in = tasks.invert.map([*[1] * count, 0]).then(tasks.total).then(tasks.invert)
+            job, report = self.handled(fan_in)
+            self.assertRegex(report, "^failed: ZeroDivisionError")
+            with self.assertRaisesRegex(raftq.JobFailed, "because .* ZeroDivisionError") as caught:
+                job.result(DEADLINE_S)
+            self.assertIn(
+                "return 1 / number", pickle.loads(pickle.dumps(caught.exception)).cause.logs
+            )
+            self.assertRaisesRegex(raftq.JobFailed, "ZeroDivision", asyncio.run, job.aresult())
+
+    def test_a_prepared_step_waits_but_ignores_the_result(self):
+        last = tasks.invert.prepare(4)
+        for first in (tasks.invert.prepare, lambda n: tasks.invert.map([1, n])):
+            self.assertEqual(first(2).then(last).submit().result(DEADLINE_S), 0.25)
+            self.assertRaises(raftq.JobFailed, first(0).then(last).submit().result, DEADLINE_S)
+        self.assertRaisesRegex(TypeError, "one task.prepare", last.then, last.then(last))
+
+    def test_a_chain_can_exceed_the_recursion_limit(self):
+        step = tasks.invert.options(delay="1h").prepare(1)
+        for _ in range(1200):
+            step = step.then(tasks.invert)
+        self.assertEqual(step.submit().status, "pending")
+
+    def test_a_job_shows_its_arguments_and_times_but_no_internal_metadata(self):
+        job = tasks.invert.options(delay=timedelta(seconds=-1)).submit(2)
+        job.result(DEADLINE_S)
+        info = job.info()
+        self.assertEqual((info.arguments, info.meta), ({"number": 2}, {"task": "invert"}))
+        self.assertTrue(info.submitted_at <= info.started_at <= info.finished_at)
+
+    def test_large_baggage_does_not_fail_the_submit(self):
+        def inject(submission):
+            submission.meta.update(traceparent="00-1", baggage="b" * 2300)
+            yield
+
+        self.addCleanup(tasks.app._submit_hooks._hooks.clear)
+        tasks.app.around_submit(inject)
+        with mock.patch.dict(raftq._warned, clear=True), self.assertLogs("raftq") as logs:
+            job = tasks.invert.submit(1)
+        self.assertEqual(job.info().meta, {"task": "invert", "traceparent": "00-1"})
+        self.assertIn("without baggage", logs.output[0])
+
+
+class InCluster(InMemory):
+    @classmethod
+    def setUpClass(cls):
+        cluster = Cluster(os.environ["RAFTQ"])
+        cls.addClassCleanup(cluster.close)
+        cluster.start_worker("worker", "workflow_tasks", RAFTQ_TOKEN=cluster.token("worker"))
+        environment = {**cluster.env, "RAFTQ_TOKEN": cluster.token("submitter", "tasks")}
+        cluster.enter_context(mock.patch.dict(os.environ, environment, clear=True))
+        cluster.callback(tasks.app.client.close)
+
+    def setUp(self):
+        pass
+
+
+class Declarations(unittest.TestCase):
+    def outcomes(self, app, step):
+        seen = []
+        app.after_run(lambda job, outcome: seen.append((job.arguments, outcome)))
+        with app.testing() as jobs:
+            step.submit()
+            jobs.run(check=False)
+        app._after_hooks.clear()
+        return seen
+
+    def test_defaults_retry_on_and_the_hook_after_each_attempt(self):
+        app = raftq.App(defaults={"retries": 1, "retry_on": OSError})
+
+        @app.task
+        def run(error: str) -> int:
+            if error:
+                raise {"os": OSError, "key": KeyError}[error]()
+            return 7
+
+        for error, expected in [
+            ("", [("completed", 7, None)]),
+            ("os", [("retrying", None, "OSError"), ("failed", None, "OSError")]),
+            ("key", [("failed", None, "KeyError")]),
+        ]:
+            expected = [({"error": error}, raftq.AttemptOutcome(*each)) for each in expected]
+            self.assertEqual(self.outcomes(app, run.prepare(error)), expected)
+        once = app.task(run.function, name="once", at_most_once=True)
+        self.assertEqual(len(self.outcomes(app, once.prepare("os"))), 1)
+        self.assertRaisesRegex(TypeError, "unknown option", raftq.App, defaults={"name": "a"})
+
+    def test_progress_is_limited_instead_of_failing_the_job(self):
+        app = raftq.App()
+        task = app.task(lambda text: raftq.current().progress(float(text)), name="report")
+        with app.testing():
+            for text, percent in [("100.00000000000001", 100), ("nan", 0), ("-1", 0), ("inf", 100)]:
+                job = task.submit(text)
+                job.result()
+                self.assertEqual(job.progress.percent, percent)
+
+    @unittest.skipIf(sys.version_info < (3, 11), "TaskGroup needs Python 3.11")
+    def test_a_task_group_does_not_hide_its_exception(self):
+        app = raftq.App()
+
+        async def refuse():
+            raise raftq.Final("no such address")
+
+        @app.task(retries=3)
+        async def run() -> None:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(refuse())
+
+        ((_, outcome),) = self.outcomes(app, run.prepare())
+        self.assertEqual((outcome.status, outcome.error), ("failed", "no such address"))
