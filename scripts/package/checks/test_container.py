@@ -161,6 +161,21 @@ class Container(Case):
         run(*check)
         self.assertIn("--tls", run(*check, "--listen", "0.0.0.0:7101", code=2))
 
+    def test_the_node_of_the_compose_file_needs_a_token_but_no_certificate(self) -> None:
+        service = yaml.safe_load((PACKAGE / "container/compose.yaml").read_text())["services"]["raftq"]
+        self.assertEqual(service["ports"], ["127.0.0.1:7101:7101"])
+        address, config = free_address(), self.root / "raftq.toml"
+        text = (PACKAGE / "container/raftq.toml").read_text().replace("127.0.0.1:7101", address)
+        config.write_text(text.replace('"/data', f'"{self.root}').replace('"/work', f'"{self.root}'))
+        command = [str(config) if word == "/etc/raftq/raftq.toml" else word for word in service["command"]]
+        run(RAFTQ, "config", "check", config, "--", *command[3:], env=IMAGE_ENV)
+        self.start([RAFTQ, *(word.replace("0.0.0.0:7101", address) for word in command)], IMAGE_ENV, address)
+        env = {"RAFTQ_ADDRS": address}
+        token = re.search(r"^\S+$", run(RAFTQ, "token", "add", "dev", "--role", "admin", env=IMAGE_ENV | env), re.MULTILINE)
+        assert token
+        run(RAFTQ, "list", env=env, code=7)
+        run(RAFTQ, "list", env=env | {"RAFTQ_TOKEN": token[0]})
+
     def start_worker(self, voter: str, token: str) -> subprocess.Popen[bytes]:
         """Starts the container of a worker pod, which is stopped after the test."""
         home = self.root / "worker"
