@@ -1,6 +1,6 @@
 // Installs an app's queue rules and crons. Workers never do this, so an old one cannot revert them.
 
-import { cronBody } from './cluster/job-format.js';
+import { cronBody, rulesBody } from './cluster/job-format.js';
 import type { Transport } from './cluster/transport.js';
 import { RaftqError } from './errors.js';
 import type { CheckedRules } from './options.js';
@@ -11,15 +11,6 @@ export interface Applied {
   action: 'set' | 'remove';
   kind: 'queue' | 'cron';
   name: string;
-}
-
-function rulesBody(rules: CheckedRules): Record<string, unknown> {
-  const { limit, rate, limitPerGroup, ratePerGroup, ordered = false } = rules;
-  const order = limitPerGroup ? { ordered } : {};
-  const perGroup = { limit_per_group: limitPerGroup, ...order, rate_per_group: ratePerGroup };
-  const { count, age, failedCount, failedAge } = rules.retain ?? {};
-  const retain = { count, age_ms: age, dead_count: failedCount, dead_age_ms: failedAge };
-  return { limit, rate, ...perGroup, retain: rules.retain && retain };
 }
 
 /** A rule among a task's options is easily mistaken for a rule of that task alone. */

@@ -1,6 +1,6 @@
 // What tasks and job handles need from a queue. A cluster and the test queue both provide it.
 
-import type { CheckedSubmit } from './options.js';
+import type { CheckedRules, CheckedSubmit } from './options.js';
 
 /** Maximum size of an argument, and of a result and its log together. */
 export const DATA_BYTES_MAX = 1 << 20;
@@ -119,6 +119,7 @@ export interface Backend {
   why(id: string): Promise<string[]>;
   counts(queue: string): Promise<QueueCounts>;
   setPaused(queue: string, isPaused: boolean): Promise<void>;
+  setRules(queue: string, rules: CheckedRules): Promise<void>;
   /** Returns all crons, or only the one with this name. */
   crons(name?: string): Promise<StoredCron[]>;
   putCron(cron: Cron): Promise<void>;

@@ -2,7 +2,7 @@
 
 import type { Backend, JobInfo, QueueCounts } from './backend.js';
 import { checked } from './check.js';
-import { LIST, type ListOptions } from './options.js';
+import { LIST, type ListOptions, type QueueRules, RULES } from './options.js';
 
 export class Queue {
   readonly name: string;
@@ -23,6 +23,15 @@ export class Queue {
   async *jobs(options?: ListOptions): AsyncGenerator<JobInfo, void, undefined> {
     const filter = { ...checked('queue.jobs', options, LIST), queue: this.name };
     for await (const job of this.#backend().list(filter)) yield job.info;
+  }
+
+  /** Changes rules now. `apply()` resets those that the app declares. Needs an admin's token. */
+  async update(rules: QueueRules): Promise<void> {
+    const changes = checked('queue.update', rules, RULES);
+    if (changes.ordered && !changes.limitPerGroup) {
+      throw new TypeError('queue.update: `ordered` needs `limitPerGroup`');
+    }
+    await this.#backend().setRules(this.name, changes);
   }
 
   /** Stops starting the queue's jobs, on all workers. Needs an admin's token. */

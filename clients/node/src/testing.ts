@@ -198,6 +198,11 @@ export class MemoryQueue implements Backend, TestQueue {
     return Promise.resolve();
   }
 
+  /** The test queue ignores limits and rates, and keeps all jobs. */
+  setRules(): Promise<void> {
+    return Promise.resolve();
+  }
+
   crons(only?: string): Promise<StoredCron[]> {
     const crons = [...this.#crons.values()].filter(({ name }) => (only ?? name) === name);
     return Promise.resolve(crons.map(({ name, schedule, tz, job }) => (

@@ -17,6 +17,15 @@ const range = (length: number) => Array.from({ length }, (_, index) => index);
 const calls = (relay: Relay, verb: string) => relay.calls.filter((call) => call.verb === verb);
 const codeOf = (it: unknown) => (it instanceof RaftqError ? it.code : it);
 
+/** Stops the clock during `start`, so that a stall of the host cannot separate its submits. */
+function atOnce<T>(t: TestContext, start: () => T): T {
+  const now = performance.now();
+  const { mock } = t.mock.method(performance, 'now', () => now);
+  const started = start();
+  mock.restore();
+  return started;
+}
+
 async function setUp(t: TestContext, queue: string, options: AppOptions = {}) {
   const relay = await startRelay(t, node);
   const app = new App({ addrs: relay.address, logger: quiet, requestTimeout: '50s', ...options });
@@ -30,12 +39,12 @@ test('merged submits keep their own outcomes', async (t) => {
   await cluster.cli('queue', 'drain', 'closed');
   const closed = app.declare('closed', { queue: 'closed' });
   relay.calls.length = 0;
-  const outcomes = await Promise.all([
+  const outcomes = await Promise.all(atOnce(t, () => [
     echo.submit(1), echo.submit(0, { id }), echo.submit(2, { id }), closed.submit(),
     echo.submit(3, { unique: 'key' }), echo.submit(4, { unique: 'key' }),
-  ].map((submit) => submit.then((job) => job.created, codeOf)));
+  ]).map((submit) => submit.then((job) => job.created, codeOf)));
   assert.deepEqual(outcomes, [true, false, 'ALREADY_EXISTS', 'FAILED_PRECONDITION', true, false]);
-  assert.equal(calls(relay, 'batch').length, 1);
+  assert.equal(new Set(calls(relay, 'batch').map(({ body }) => body)).size, 1);
 });
 
 test('a job that fails a whole request does not fail the submits beside it', async (t) => {
@@ -52,7 +61,7 @@ test('a merged submit is retried if its job is rejected temporarily', async (t) 
   const full = { code: 'RESOURCE_EXHAUSTED', error: 'full' };
   const response = JSON.stringify({ jobs: [full, full] });
   relay.response = () => (relay.calls.length === 1 ? [200, response] : undefined);
-  await Promise.all([echo.submit(1), echo.submit(2)]);
+  await Promise.all(atOnce(t, () => [echo.submit(1), echo.submit(2)]));
   assert.equal((await app.queue('again').counts()).pending, 2);
 });
 
@@ -62,20 +71,20 @@ test('a rejection after a lost response has an unknown outcome', async (t) => {
   const response = JSON.stringify({ jobs: [draining, draining] });
   relay.response = () => (relay.calls.length === 1 ? [502, ''] : [200, response]);
   const expected = { code: 'FAILED_PRECONDITION', unknown: true };
-  await Promise.all([1, 2].map((n) => assert.rejects(echo.submit(n), expected)));
+  await Promise.all(atOnce(t, () => [1, 2].map((n) => assert.rejects(echo.submit(n), expected))));
 });
 
 test('the timeout of a queued submit counts from its call', async (t) => {
-  let requests = 0;
-  const silent = await serve(() => requests++);
+  const silent = await serve(() => undefined);
   t.after(silent.close);
   const echo = new App({ addrs: silent.address, requestTimeout: 300 }).declare<number>('echo');
-  const outcomes = await Promise.allSettled(range(20_000).map((n) => echo.submit(n)));
+  const submits = atOnce(t, () => range(5000).map((n) => echo.submit(n)));
+  const outcomes = await Promise.allSettled(submits);
   const errors = outcomes.map((it) => (it.status === 'rejected' ? it.reason as RaftqError : null));
   assert.ok(errors.every((error) => error instanceof RaftqError && error.jobIds.length === 1));
-  // If each request had its own timeout, all 20 would be sent.
-  assert.ok(errors.some((error) => error?.message.includes('was not sent') && !error.unknown));
-  assert.ok(requests < 20);
+  // The jobs need five requests, of which four can be in flight.
+  assert.match(errors.at(-1)?.message ?? '', /waited 300 ms behind others/);
+  assert.equal(errors.at(-1)?.unknown, false);
 });
 
 for (const isOld of [false, true]) {

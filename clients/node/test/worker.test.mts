@@ -168,6 +168,15 @@ void describe('a worker', { concurrency: 6 }, () => {
     assert.deepEqual(retain, { ...retain, count: 7, dead_age_ms: 86_400_000 });
   });
 
+  test('changes the rules of a queue at run time', async () => {
+    const queue = newApp().queue('updated', { limit: 5 });
+    await queue.update({ limit: 2, rate: '5/s' });
+    await queue.update({ rate: null });
+    const rules = JSON.parse(await cluster.get('queues/updated')) as Record<string, unknown>;
+    assert.deepEqual([rules.limit, rules.rate], [2, null]);
+    await assert.rejects(queue.update({ ordered: true }), /needs `limitPerGroup`/);
+  });
+
   test('kills its process if the event loop stays blocked after a timeout', async () => {
     const worker = Process.node([BLOCKING_APP, 'hang']);
     const { error, logs } = await failure(await hang.submit());

@@ -5,8 +5,9 @@ import type {
   StoredJob,
 } from '../backend.js';
 import { RaftqError } from '../errors.js';
+import type { CheckedRules } from '../options.js';
 import { watchFailures } from './failures.js';
-import { type JobBody, cronBody, jobLine, stored } from './job-format.js';
+import { type JobBody, cronBody, jobLine, rulesBody, stored } from './job-format.js';
 import { SubmitQueue } from './submit-queue.js';
 import type { Transport } from './transport.js';
 import { Waiters } from './waiters.js';
@@ -111,6 +112,10 @@ export class HttpBackend implements Backend {
 
   async setPaused(queue: string, paused: boolean): Promise<void> {
     await this.#transport.request('PATCH', `queues/${queue}`, { body: { paused } });
+  }
+
+  async setRules(queue: string, rules: CheckedRules): Promise<void> {
+    await this.#transport.request('PATCH', `queues/${queue}`, { body: rulesBody(rules) });
   }
 
   async crons(name?: string): Promise<StoredCron[]> {

@@ -1,8 +1,9 @@
-// Converts jobs to and from the JSON of the HTTP API.
+// Converts jobs, crons and rules to and from the JSON of the HTTP API.
 
 import {
   type Cron, DATA_BYTES_MAX, type JobStatus, type NewJob, type StoredJob,
 } from '../backend.js';
+import type { CheckedRules } from '../options.js';
 
 export interface JobBody {
   id: string;
@@ -82,4 +83,13 @@ export function stored(job: JobBody): StoredJob {
 
 export function cronBody({ schedule, tz, missed, job }: Cron): Record<string, unknown> {
   return { ...jobLine(job), spec: schedule, tz, missed, replace: true };
+}
+
+export function rulesBody(rules: CheckedRules): Record<string, unknown> {
+  const { limit, rate, limitPerGroup, ratePerGroup, ordered = false } = rules;
+  const order = limitPerGroup ? { ordered } : {};
+  const perGroup = { limit_per_group: limitPerGroup, ...order, rate_per_group: ratePerGroup };
+  const { count, age, failedCount, failedAge } = rules.retain ?? {};
+  const retain = { count, age_ms: age, dead_count: failedCount, dead_age_ms: failedAge };
+  return { limit, rate, ...perGroup, retain: rules.retain && retain };
 }

@@ -23,6 +23,9 @@ const QUEUED_BYTES_MAX = 1 << 30;
 /** The memory of a waiting submit, apart from its job. */
 const SUBMIT_BYTES = 2048;
 
+/** With less time left, a request would only turn a certain failure into an unknown outcome. */
+const SEND_MS_MIN = 20;
+
 const RETRY_MS = 100;
 
 interface Entry {
@@ -95,7 +98,7 @@ export class SubmitQueue {
   /** Settles every entry. */
   async #deliver(batch: Entry[]): Promise<void> {
     const timeoutMs = (batch.at(-1)?.deadline ?? 0) - performance.now();
-    if (timeoutMs <= 0) {
+    if (timeoutMs < Math.min(SEND_MS_MIN, this.#transport.requestMs / 10)) {
       const message = `the submit waited ${this.#transport.requestMs} ms behind others of this ` +
         'process, and was not sent: check the cluster, or raise `requestTimeout`';
       for (const it of batch) it.reject(it.error ?? record(it, 'RESOURCE_EXHAUSTED', message));
