@@ -1,0 +1,84 @@
+#!/usr/bin/env python3
+"""Runs the worker scenarios against the Python, Node.js and Rust task libraries.
+
+Run it with a Python that has msgpack, after `cargo build --bins --example scenario_worker` and
+`npm ci && npm run build` in clients/node.
+"""
+
+import argparse
+import contextlib
+import sys
+import tempfile
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from scenarios import TABLE
+from world import Library, World
+
+HERE = Path(__file__).resolve().parent
+CLIENTS = HERE.parent.parent / "clients"
+LOG_LINES_MAX = 15
+
+
+def existing(path: Path) -> str:
+    if not path.exists():
+        sys.exit(f"{path} does not exist: see --help for how to build it")
+    return str(path.resolve())
+
+
+def library(name: str, options: argparse.Namespace) -> Library:
+    if name == "rust":
+        worker = options.rust_worker or options.raftq.parent / "examples/scenario_worker"
+        return Library(name, [existing(worker), "{grace}"], {})
+    if name == "python":
+        command = [sys.executable, "-m", "raftq", "worker", "tasks:app", "--grace", "{grace}s"]
+        return Library(name, command, {"PYTHONPATH": f"{CLIENTS / 'python'}:{HERE}"})
+    cli = existing(options.node_package / "dist/cli.js")
+    command = ["node", cli, "worker", str(HERE / "tasks.mjs"), "--grace", "{grace}s"]
+    return Library(name, command, {"SCENARIO_NODE_PACKAGE": existing(options.node_package)})
+
+
+def run(binary: str, scenario: str, library: Library) -> bool:
+    started, report = time.monotonic(), ""
+    with contextlib.ExitStack() as exits:
+        dir = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="raftq-scenario-")))
+        try:
+            TABLE[scenario](World(binary, library, dir, exits))
+        except Exception:
+            report = traceback.format_exc()
+            for log in sorted([*dir.glob("*.log"), *dir.glob("*.events")]):
+                lines = log.read_text(errors="replace").splitlines()[-LOG_LINES_MAX:]
+                report += "".join(f"  {log.name}: {line:.300}\n" for line in lines)
+    verdict, seconds = "FAILED" if report else "ok", time.monotonic() - started
+    sys.stdout.write(f"{verdict:6} {seconds:4.1f} s  {library.name}/{scenario}\n{report}")
+    sys.stdout.flush()
+    return not report
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("raftq", type=Path, help="the server's binary")
+    parser.add_argument("filters", nargs="*", help="parts of names, such as node/ or signals/")
+    parser.add_argument("--jobs", type=int, default=8, help="concurrent scenarios (default 8)")
+    parser.add_argument("--rust-worker", type=Path, help="default: in examples/, beside the server")
+    parser.add_argument("--node-package", type=Path, default=CLIENTS / "node")
+    options = parser.parse_intermixed_args()
+    binary = existing(options.raftq)
+    runs = [
+        (scenario, library(name, options))
+        for scenario in TABLE
+        for name in ("python", "node", "rust")
+        if any(part in f"{name}/{scenario}" for part in options.filters or [""])
+    ]
+    if not runs:
+        parser.error("no scenario matches")
+    with ThreadPoolExecutor(options.jobs) as pool:
+        passed = sum(pool.map(lambda each: run(binary, *each), runs))
+    print(f"{passed} of {len(runs)} scenarios passed")
+    return int(passed < len(runs))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

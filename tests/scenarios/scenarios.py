@@ -1,0 +1,248 @@
+"""The table of worker scenarios. Every row runs against the Python, Node.js and Rust libraries.
+
+Each library implements the same tasks, in `tasks.py`, `tasks.mjs` and `worker.rs`:
+
+    hold {name, obeys}   runs until the file NAME.release exists, and returns its pid. It appends
+                         `start`, `notified` (its attempt was abandoned) and `end` to NAME.events.
+                         If it obeys, it cleans up for 50 ms after the notice, and ends.
+    fail {url}           fails with "cannot charge", caused by "no route to URL"
+    crash {}             ends the worker's process
+    quotes {count}       returns that many quotation marks
+    ship {speed}         returns the speed: "standard" or, in the new version only, "express"
+    added {}             exists in the new version only, and returns "added"
+"""
+
+import json
+from collections.abc import Callable
+from functools import partial
+from signal import SIGCONT, SIGINT, SIGSTOP, SIGTERM
+
+from world import Proxy, World, expect, until
+
+RAN_ONCE = ["start", "end"]
+
+
+def stop_lets_a_job_finish(world: World, signals: list[int]) -> None:
+    world.cluster()
+    worker = world.worker()
+    job = world.hold()
+    for number in signals:
+        worker.signal(number)
+    later = world.submit("quotes", {"count": 1}, "--in", "1h")
+    why = f"jobs/{later.id}/why"
+    until("the leader learns of the stop", lambda: "workers_stopping" in str(world.get(why)))
+    world.raftq("run-now", later.id)
+    job.release()
+    expect(job.result(), worker.pid)
+    expect(worker.exit_code(), 0)
+    expect(job.events(), RAN_ONCE)
+    expect(later.info()["status"], "pending")
+
+
+def end_of_grace_allows_cleanup_and_costs_no_attempt(world: World) -> None:
+    world.cluster()
+    worker = world.worker(grace=1)
+    job = world.hold()
+    worker.signal(SIGTERM)
+    expect(worker.exit_code(), 0)
+    expect(job.events(), ["start", "notified", "end"])
+    job.release()
+    successor = world.worker()
+    expect(job.result(attempt=1), successor.pid)
+
+
+def cancellation_reaches_the_handler(world: World) -> None:
+    world.cluster()
+    world.worker()
+    job = world.hold()
+    world.raftq("cancel", job.id)
+    job.wait_for_event("end")
+    expect(job.events(), ["start", "notified", "end"])
+    expect(job.finished()["status"], "cancelled")
+    world.round_trip()
+
+
+def killed_worker_costs_an_attempt(world: World) -> None:
+    world.cluster()
+    worker = world.worker()
+    job = world.hold(lease="3s")
+    worker.kill()
+    job.release()
+    successor = world.worker()
+    expect(job.result(attempt=None), successor.pid)
+    assert job.info()["attempt"] > 1, job.info()
+
+
+def frozen_worker_cannot_overwrite_a_result(world: World) -> None:
+    world.cluster()
+    frozen = world.worker()
+    job = world.hold(lease="3s", obeys=False)
+    frozen.signal(SIGSTOP)
+    successor = world.worker()
+    job.wait_for_event("start", count=2)
+    job.release()
+    expect(job.result(attempt=None), successor.pid)
+    successor.signal(SIGTERM)
+    expect(successor.exit_code(), 0)
+    frozen.signal(SIGCONT)
+    job.wait_for_event("end", count=2)
+    world.round_trip()
+    expect(job.result(attempt=None), successor.pid)
+
+
+def crashing_job_spares_its_neighbour(world: World) -> None:
+    world.cluster()
+    worker = world.worker()
+    neighbour = world.hold(lease="3s")
+    culprit = world.submit("crash", {}, lease="3s")
+
+    def restart_until_decided() -> bool:
+        nonlocal worker
+        if worker.has_exited():
+            worker = world.worker()
+        # Until its last attempt, the neighbour keeps running beside the culprit.
+        if neighbour.info()["attempt"] >= 3:
+            neighbour.release()
+        return "failed" in (culprit.info()["status"], neighbour.info()["status"])
+
+    until("one of the jobs fails", restart_until_decided)
+    assert "lost" in culprit.error(), culprit.error()
+    neighbour.release()
+    world.worker()
+    neighbour.result(attempt=None)
+
+
+def failure_reaches_the_log_with_its_cause(world: World) -> None:
+    world.cluster()
+    worker = world.worker()
+    job = world.submit("fail", {"url": "redis://:hunter2@cache.test"})
+    assert "cannot charge" in job.error(), job.error()
+    stored = job.error() + world.raftq("logs", job.id)
+    assert "no route to" in stored and "hunter2" not in stored, stored
+    for text in (job.id, "cannot charge", "no route to"):
+        worker.wait_for_log(text)
+
+
+def timeout_reaches_the_log(world: World) -> None:
+    world.cluster()
+    worker = world.worker()
+    job = world.hold("--job-timeout", "1s")
+    assert "timed out" in job.error(), job.error()
+    worker.wait_for_log(job.id)
+
+
+def oversized_result_fails_its_job(world: World) -> None:
+    world.cluster()
+    world.worker()
+    job = world.submit("quotes", {"count": 1 << 19}, "--retries", "3")
+    assert "result" in job.error(), job.error()
+    expect(job.info()["attempt"], 1)
+    world.round_trip()
+
+
+def worker_without_a_cluster_warns_and_waits(world: World) -> None:
+    world.reserve()
+    worker = world.worker()
+    until("a warning", lambda: world.addresses[0] in worker.log() and "cannot" in worker.log())
+    world.node()
+    world.round_trip()
+
+
+def result_outlasts_a_restart_of_the_cluster(world: World) -> None:
+    [node] = world.cluster()
+    worker = world.worker()
+    job = world.hold()
+    node.kill()
+    job.release()
+    job.wait_for_event("end")
+    world.node()
+    expect(job.result(), worker.pid)
+    expect(job.events(), RAN_ONCE)
+
+
+def job_outlasts_its_leader(world: World) -> None:
+    nodes = world.cluster(3)
+    worker = world.worker()
+    job = world.hold()
+    nodes[json.loads(world.raftq("cluster", "status", "--json"))["leader"] - 1].kill()
+    world.round_trip()
+    job.release()
+    expect(job.result(), worker.pid)
+    expect(job.events(), RAN_ONCE)
+
+
+def rerun_waits_for_the_abandoned_handler(world: World) -> None:
+    [node] = world.cluster()
+    world.worker()
+    job = world.hold(lease="3s", obeys=False)
+    fence = job.info()["fence"]
+    node.signal(SIGSTOP)
+    job.wait_for_event("notified")
+    node.signal(SIGCONT)
+    job.wait_for("a new assignment", lambda it: it["fence"] != fence and it["status"] == "running")
+    # Jobs reach a worker in order, so the worker has now received the new assignment.
+    world.round_trip()
+    job.release()
+    job.result(attempt=None)
+    expect(job.events()[:4], ["start", "notified", "end", "start"])
+
+
+def job_outlasts_a_proxy_fault(world: World, fault: Callable[[Proxy], None]) -> None:
+    proxy = world.proxied_node()
+    worker = world.worker()
+    job = world.hold()
+    fault(proxy)
+    job.release()
+    expect(job.result(), worker.pid)
+    expect(job.events(), RAN_ONCE)
+    world.round_trip()
+
+
+def largest_result_passes_a_proxy(world: World) -> None:
+    world.proxied_node()
+    world.worker()
+    count = (1 << 19) - 1
+    expect(world.submit("quotes", {"count": count}).result(), '"' * count)
+
+
+def job_waits_for_a_new_worker(world: World, task: str, argument: object, result: str) -> None:
+    world.cluster()
+    old = world.worker("old")
+    # Python waits for a newer worker only if the submitter has checked the argument.
+    job = world.submit(task, argument, "--meta", "task_origin=python")
+    returned = job.wait_for("the old worker tries", lambda it: it["attempt"] > 1 or it["error"])
+    assert returned["status"] != "failed", returned["error"]
+    expect(world.submit("ship", {"speed": "standard"}).result(), "standard")
+    world.worker("new")
+    old.signal(SIGTERM)
+    expect(old.exit_code(), 0)
+    expect(job.result(attempt=None), result)
+
+
+# The slowest rows come first, so that they overlap with the others.
+TABLE: dict[str, Callable[[World], None]] = {
+    "crashes/culprit": crashing_job_spares_its_neighbour,
+    "crashes/killed": killed_worker_costs_an_attempt,
+    "crashes/frozen": frozen_worker_cannot_overwrite_a_result,
+    "proxies/silence": partial(job_outlasts_a_proxy_fault, fault=Proxy.silence),
+    "proxies/disconnect": partial(job_outlasts_a_proxy_fault, fault=Proxy.disconnect),
+    "proxies/largest-result": largest_result_passes_a_proxy,
+    "outages/no-cluster": worker_without_a_cluster_warns_and_waits,
+    "outages/no-overlap": rerun_waits_for_the_abandoned_handler,
+    "outages/restart": result_outlasts_a_restart_of_the_cluster,
+    "outages/leader-killed": job_outlasts_its_leader,
+    "deploys/new-task": partial(
+        job_waits_for_a_new_worker, task="added", argument={}, result="added"
+    ),
+    "deploys/new-value": partial(
+        job_waits_for_a_new_worker, task="ship", argument={"speed": "express"}, result="express"
+    ),
+    "signals/sigterm": partial(stop_lets_a_job_finish, signals=[SIGTERM]),
+    # A launcher such as npm forwards the Ctrl-C that the worker has already received.
+    "signals/repeated-sigint": partial(stop_lets_a_job_finish, signals=[SIGINT, SIGINT]),
+    "signals/end-of-grace": end_of_grace_allows_cleanup_and_costs_no_attempt,
+    "failures/error": failure_reaches_the_log_with_its_cause,
+    "failures/timeout": timeout_reaches_the_log,
+    "failures/cancelled": cancellation_reaches_the_handler,
+    "failures/oversized-result": oversized_result_fails_its_job,
+}

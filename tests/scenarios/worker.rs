@@ -1,0 +1,117 @@
+//! The tasks of the scenarios, in Rust, and their worker. `scenarios.py` specifies them.
+
+use std::error::Error;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+use std::{env, process, thread};
+
+use raftq::{Client, Context, Failure, Task, Worker};
+use serde::{Deserialize, Serialize};
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Deserialize)]
+struct Hold {
+    name: String,
+    obeys: bool,
+}
+
+#[derive(Deserialize)]
+struct Fail {
+    url: String,
+}
+
+#[derive(Deserialize)]
+struct Quotes {
+    count: usize,
+}
+
+#[derive(Deserialize)]
+struct Order<S> {
+    speed: S,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum OldSpeed {
+    Standard,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum NewSpeed {
+    Standard,
+    Express,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot charge")]
+struct ChargeError(#[source] io::Error);
+
+fn record(name: &str, event: &str) -> io::Result<()> {
+    let mut file = File::options().create(true).append(true).open(format!("{name}.events"))?;
+    file.write_all(format!("{event}\n").as_bytes())
+}
+
+fn hold(job: Context, Hold { name, obeys }: Hold) -> Result<u32, Failure> {
+    record(&name, "start")?;
+    let mut is_notified = false;
+    while !Path::new(&format!("{name}.release")).exists() {
+        if job.is_abandoned() && !is_notified {
+            is_notified = true;
+            record(&name, "notified")?;
+            if obeys {
+                thread::sleep(Duration::from_millis(50));
+                break;
+            }
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    record(&name, "end")?;
+    Ok(process::id())
+}
+
+fn fail(_: Context, Fail { url }: Fail) -> Result<(), Failure> {
+    Err(ChargeError(io::Error::other(format!("no route to {url}"))).into())
+}
+
+fn crash(_: Context, (): ()) -> Result<(), Failure> {
+    process::exit(70)
+}
+
+fn quotes(_: Context, Quotes { count }: Quotes) -> Result<String, Failure> {
+    Ok("\"".repeat(count))
+}
+
+async fn ship<S>(_: Context, order: Order<S>) -> Result<S, Failure> {
+    Ok(order.speed)
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::Builder::new().filter_level(log::LevelFilter::Warn).init();
+    let grace = env::args().nth(1).ok_or("usage: scenario_worker GRACE_SECONDS")?.parse()?;
+    let worker = Worker::new(&Client::from_env()?)
+        .grace(Duration::from_secs(grace))
+        .register_blocking(Task::new("hold"), hold)
+        .register_blocking(Task::new("fail"), fail)
+        .register_blocking(Task::new("crash"), crash)
+        .register_blocking(Task::new("quotes"), quotes);
+    let worker = match env::var("SCENARIO_VERSION")? == "new" {
+        true => worker
+            .register(Task::new("ship"), ship::<NewSpeed>)
+            .register(Task::new("added"), async |_, ()| Ok("added")),
+        false => worker.register(Task::new("ship"), ship::<OldSpeed>),
+    };
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let stop = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    worker.run(stop).await?;
+    Ok(())
+}
