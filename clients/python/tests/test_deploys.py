@@ -3,6 +3,7 @@
 import os
 import sys
 import tarfile
+import types
 import unittest
 
 import raftq
@@ -95,7 +96,10 @@ class Case(unittest.TestCase):
         path = self.cluster.folder / directory / "tasks.py"
         path.parent.mkdir(exist_ok=True)
         path.write_text(source.replace("ADDRS", repr(self.cluster.addrs)))
-        names = {"__name__": "tasks", "__file__": str(path)}
+        module = types.ModuleType("tasks")
+        module.__file__, names = str(path), vars(module)
+        self.addCleanup(sys.modules.pop, "tasks", None)
+        sys.modules["tasks"] = module
         exec(path.read_text(), names)
         self.cluster.callback(names["app"].client.close)
         return names
