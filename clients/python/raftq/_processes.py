@@ -186,9 +186,10 @@ class _Child:
     def exit(self) -> None:
         """Ends a process that has no job. It runs its hooks and `atexit` functions."""
         with contextlib.suppress(OSError):
-            self._connection.send(None)
-        if not self.has_exited(EXIT_S):
-            log.warning("killing a task process, because it did not exit within %g s", EXIT_S)
+            if self.is_ready or self._connection.poll():  # Otherwise it is still importing.
+                self._connection.send(None)
+                if not self.has_exited(EXIT_S):
+                    log.warning("killing a task process that did not exit within %g s", EXIT_S)
         self.discard()
 
     def discard(self) -> None:

@@ -1,6 +1,7 @@
 """What a worker tells its monitoring, and how it treats its processes."""
 
 import asyncio
+import contextlib
 import json
 import os
 import signal
@@ -139,15 +140,18 @@ class Hangs(Case):
         jobs = [self.submit("hang") for _ in range(100)]
 
         def switches():
-            paths = Path(f"/proc/{worker.pid}/task").glob("*/status")
-            counts = (path.read_text().split("\nvoluntary_ctxt_switches:")[1] for path in paths)
-            return [int(text.split()[0]) for text in counts]
+            counts = {}
+            for path in Path(f"/proc/{worker.pid}/task").iterdir():
+                with contextlib.suppress(OSError):  # The thread has exited.
+                    text = (path / "status").read_text().split("\nvoluntary_ctxt_switches:")[1]
+                    counts[int(path.name)] = int(text.split()[0])
+            return counts
 
-        # The threads that keep time wake 20 times a second.
         until(lambda: jobs[-1].status == "running" and len(switches()) > 100, "the jobs to start")
         before = switches()
-        until(lambda: switches()[0] > before[0] + 20, "a second to pass")
-        woken = [after - count >= 10 for count, after in zip(before, switches())]
+        # The main thread wakes 20 times a second.
+        until(lambda: switches()[worker.pid] > before[worker.pid] + 20, "a second to pass")
+        woken = [count - before.get(thread, count) >= 10 for thread, count in switches().items()]
         self.assertLess(sum(woken), 50)
 
 
