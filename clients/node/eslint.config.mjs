@@ -26,6 +26,8 @@ export default ts.config(
       '@typescript-eslint/no-invalid-void-type': 'off',
       '@typescript-eslint/restrict-template-expressions': ['error', { allowNumber: true }],
       '@typescript-eslint/switch-exhaustiveness-check': 'error',
+      // Overloads can differ only in being deprecated.
+      '@typescript-eslint/unified-signatures': 'off',
     },
   },
 );

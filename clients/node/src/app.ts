@@ -13,7 +13,7 @@ import { Flow, Parallel } from './flow.js';
 import type { RunHook, SubmitHook } from './hooks.js';
 import { jobId } from './ids.js';
 import { Job } from './job.js';
-import type { Converted, IfAffected, IsJson, TaskWhoseArgumentOrResultIsNotJson } from './json.js';
+import type { IfAffected } from './json.js';
 import { type ErrorHook, Monitor } from './monitor.js';
 import * as options from './options.js';
 import type {
@@ -28,9 +28,6 @@ import { work } from './worker/runner.js';
 
 const QUEUE_DEFAULT = 'tasks';
 const REQUEST_MS_DEFAULT = 15_000;
-
-type AffectedTask<A, R> =
-  IsJson<A, R> extends true ? Task<A, Converted<R>> : TaskWhoseArgumentOrResultIsNotJson;
 
 const toStderr = (message: string) => console.error(`raftq: ${message}`);
 
@@ -50,23 +47,31 @@ export class App {
     if (this.#options.addrs !== undefined) findAddresses(this.#options.addrs);
   }
 
+  /**
+   * @deprecated JSON rejects or changes the argument or the result. A `Date` result arrives as a
+   * string, as the types of `app.declare()` show. If nothing reads the result, set `discardResult`.
+   */
   task<A = void, R = void>(
     name: string,
     handler: Handler<A, R>,
     ...onlyIf: IfAffected<A, R>
-  ): AffectedTask<A, R>;
+  ): Task<A, R>;
   /** Declares a task whose result is not stored. */
   task<A = void>(
     name: string,
     taskOptions: TaskOptions<A> & { discardResult: true },
     handler: Handler<A, unknown>,
   ): Task<A, void>;
+  /**
+   * @deprecated JSON rejects or changes the argument or the result. A `Date` result arrives as a
+   * string, as the types of `app.declare()` show. If nothing reads the result, set `discardResult`.
+   */
   task<A = void, R = void>(
     name: string,
     taskOptions: TaskOptions<A>,
     handler: Handler<A, R>,
     ...onlyIf: IfAffected<A, R>
-  ): AffectedTask<A, R>;
+  ): Task<A, R>;
   /** Declares a task. The handler's types become those of `submit()` and `result()`. */
   task<A = void, R = void>(name: string, handler: Handler<A, R>): Task<A, R>;
   task<A = void, R = void>(
@@ -95,12 +100,13 @@ export class App {
     cronOptions: CronOptions & { discardResult: true },
     handler: (job: JobContext) => unknown,
   ): Task<void, void>;
+  /** @deprecated JSON rejects or changes the result. If nothing reads it, set `discardResult`. */
   cron<R = void>(
     name: string,
     cronOptions: CronOptions,
     handler: (job: JobContext) => R | PromiseLike<R>,
     ...onlyIf: IfAffected<void, R>
-  ): AffectedTask<void, R>;
+  ): Task<void, R>;
   /** Declares a task that runs on a schedule. `apply()` installs the schedule. */
   cron<R = void>(
     name: string,

@@ -9,8 +9,8 @@ import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
 import { around } from './hooks.js';
 import { fromJson, toJson } from './json.js';
 import { formatLog } from './log-format.js';
+import { META_VERSION, readInternal, visibleMeta } from './meta.js';
 import type { FailedAttempt } from './monitor.js';
-import { META_APP, META_VERSION } from './options.js';
 import type { Declaration, Registry } from './registry.js';
 import { conform } from './schema.js';
 
@@ -142,7 +142,8 @@ export function isFailure(job: Assignment, outcome: Outcome): boolean {
 }
 
 export function failedAttempt(job: Assignment, outcome?: Outcome): FailedAttempt {
-  const { id, queue, attempt, meta = {}, retries_left } = job;
+  const { id, queue, attempt, retries_left } = job;
+  const meta = visibleMeta(job.meta);
   const isFinal = retries_left === 0 || (outcome !== undefined && 'final' in outcome);
   return { id, task: meta.task ?? null, queue, attempt, meta, isFinal };
 }
@@ -159,14 +160,11 @@ type Served = Declaration & Required<Pick<Declaration, 'handler'>>;
 
 /** Returns the job's task, or throws unless this worker understands the job's metadata. */
 function taskOf(app: Registry, { meta = {} }: Assignment): Served {
-  const { task: name, task_input: input = 'result', [META_VERSION]: version = '1' } = meta;
+  const { task: name, task_input: input = 'result' } = meta;
   if (name === undefined) throw new Final('the job names no task: submit it with --meta task=NAME');
   const task = app.tasks.get(name);
   if (!task?.handler) throw new Declined(`this worker does not know the task ${name}`);
-  const owner = meta[META_APP];
-  if (owner !== undefined && task.app !== undefined && owner !== task.app) {
-    throw new Declined(`the job belongs to the app ${owner}: give each app its own \`queue\``);
-  }
+  const version = readInternal(meta, META_VERSION) ?? '1';
   if (!(Number(version) <= task.version)) {
     throw new Declined(`the job needs version ${version} of ${name}, not ${task.version}`);
   }
@@ -207,7 +205,7 @@ function newContext(job: Assignment, task: string, host: Host): JobContext {
     attempt: job.attempt,
     isLastAttempt: job.retries_left === 0,
     fence: BigInt(job.fence),
-    meta: { ...job.meta },
+    meta: visibleMeta(job.meta),
     slot: job.slot_ms === undefined ? null : new Date(job.slot_ms),
     signal: host.signal,
     throwIfAborted: () => {

@@ -126,6 +126,8 @@ export interface Backend {
   removeCron(name: string): Promise<void>;
   /** Resolves once the watch has started. `done` resolves after its signal has aborted. */
   watchFailures(watch: FailureWatch): Promise<{ done: Promise<void> }>;
+  /** Passes a warning to the app's logger and hooks. */
+  warn(message: string): void;
 }
 
 export function isFinished(status: JobStatus): boolean {

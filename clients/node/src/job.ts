@@ -78,20 +78,31 @@ export class Job<R = unknown> {
     return this.#backend.why(this.id);
   }
 
-  /**
-   * Cancels the job and the unfinished steps before it, and aborts their `job.signal`. Returns
-   * false if the job had completed or failed.
-   */
+  /** Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. */
   async cancel(): Promise<boolean> {
-    const steps = await incompleteSteps(this.#backend, await this.#get());
-    await this.#backend.act('cancel', steps.map((step) => step.id));
-    const { status } = await this.info();
-    if (isFinished(status)) return status === 'cancelled';
-    throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
+    await this.#checkTask();
+    return this.#cancel([this.id]);
   }
 
-  /** Runs a failed or cancelled job again, after the failed and cancelled steps before it. */
+  /** Like `cancel()`, but also cancels the unfinished steps before the job. */
+  async cancelFlow(): Promise<boolean> {
+    const steps = await incompleteSteps(this.#backend, await this.#get());
+    return this.#cancel(steps.map((step) => step.id));
+  }
+
+  /** Runs a failed or cancelled job again. After an earlier step has failed, use `retryFlow()`. */
   async retry(): Promise<void> {
+    const cause = await firstFailure(this.#backend, await this.#get()).catch(() => undefined);
+    throwIfRejected(await this.#backend.act('retry', [this.id]));
+    if (!cause) return;
+    this.#backend.warn(
+      `job ${this.id} waits until its ${cause.status} step ${cause.id} is retried too: ` +
+        'use retryFlow() to retry all steps',
+    );
+  }
+
+  /** Like `retry()`, but also retries the failed and cancelled steps before the job. */
+  async retryFlow(): Promise<void> {
     const steps = await incompleteSteps(this.#backend, await this.#get());
     const ids = steps.filter((step) => isFinished(step.status)).map((step) => step.id);
     // If nothing can be retried, the cluster explains why.
@@ -102,6 +113,13 @@ export class Job<R = unknown> {
   async runNow(): Promise<void> {
     await this.#checkTask();
     throwIfRejected(await this.#backend.act('run-now', [this.id]));
+  }
+
+  async #cancel(ids: string[]): Promise<boolean> {
+    await this.#backend.act('cancel', ids);
+    const { status } = await this.info();
+    if (isFinished(status)) return status === 'cancelled';
+    throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
   }
 
   async #get(signal?: AbortSignal): Promise<StoredJob> {

@@ -34,19 +34,14 @@ type MayBeJson<T, Also, Depth extends unknown[] = []> =
   }[keyof T] ? false : true;
 
 /** False only if no value of one of the types can be stored. */
-export type IsJson<A, R> =
+type IsJson<A, R> =
   [true, true] extends [MayBeJson<A, never>, MayBeJson<R, HasToJson>] ? true : false;
 
 /**
  * Rest parameters with which an overload matches only if JSON would reject or change a task's
- * values. It never matches while `A` or `R` is generic, so wrappers keep their plain types.
+ * values. Such an overload is only deprecated, because programs for release 0.2.0 must compile.
  */
 export type IfAffected<A, R> = [IsJson<A, R>, Converted<R>] extends [true, R] ? [never] : [];
-
-/** Replaces a task whose argument or result has a type such as `Map` or `Response`. */
-export interface TaskWhoseArgumentOrResultIsNotJson {
-  readonly advice: 'use plain objects, arrays and scalars, or set `discardResult`';
-}
 
 /** Also accepts objects from another realm, such as a test runner's sandbox. */
 export function isPlainObject(value: unknown): value is Record<string, unknown> {
@@ -73,8 +68,8 @@ function describe(value: unknown): string {
 }
 
 /** Reads every property once, so that a getter cannot change a value after its check. */
-function encode(given: unknown, parents: object[], usesToJson: boolean): string {
-  const value = usesToJson ? converted(given) : given;
+function encode(given: unknown, parents: object[], isResult: boolean): string {
+  const value = isResult ? converted(given) : given;
   if (value === null || typeof value === 'string' || typeof value === 'boolean') {
     return JSON.stringify(value);
   }
@@ -89,17 +84,13 @@ function encode(given: unknown, parents: object[], usesToJson: boolean): string 
   if (Object.getOwnPropertySymbols(value).some(isEnumerable)) {
     throw new Fault('an object with a symbol as a key: use a string');
   }
-  const prototype = Reflect.getPrototypeOf(value) ?? Object.prototype;
-  if (!isArray && prototype !== Object.prototype && Object.keys(prototype).length > 0) {
-    throw new Fault('an object with inherited properties: use a plain object');
-  }
   parents.push(value);
   const parts: string[] = [];
-  for (const [key, item] of isArray ? value.entries() : Object.entries(value)) {
+  for (const [key, item] of isArray ? value.entries() : properties(value, isResult)) {
     // A missing property reads as undefined, so omitting it changes nothing.
     if (item === undefined && !isArray) continue;
     try {
-      const json = encode(item, parents, usesToJson);
+      const json = encode(item, parents, isResult);
       parts.push(isArray ? json : `${JSON.stringify(key)}:${json}`);
     } catch (error) {
       if (error instanceof Fault) error.path = (isArray ? `[${key}]` : `.${key}`) + error.path;
@@ -110,7 +101,22 @@ function encode(given: unknown, parents: object[], usesToJson: boolean): string 
   if (isArray && Object.keys(value).length > value.length) {
     throw new Fault('an array with named properties: copy it with [...array]');
   }
+  // Only a hidden `toJSON()` passes the checks. It is deliberate, and may omit a secret.
+  if (!isResult && typeof Reflect.get(value, 'toJSON') === 'function') return JSON.stringify(value);
   return isArray ? `[${parts.join()}]` : `{${parts.join()}}`;
+}
+
+/** An argument includes its inherited data, which the handler would otherwise miss. */
+function properties(value: Record<string, unknown>, isResult: boolean): [string, unknown][] {
+  const entries = Object.entries(value);
+  const prototype = Reflect.getPrototypeOf(value);
+  if (isResult || prototype === null || prototype === Object.prototype) return entries;
+  const inherited = Object.keys(prototype).filter((key) => !Object.hasOwn(value, key));
+  for (const key of inherited) {
+    const item = value[key];
+    if (typeof item !== 'function') entries.push([key, item]);
+  }
+  return entries;
 }
 
 function converted(value: unknown): unknown {
@@ -123,7 +129,8 @@ function converted(value: unknown): unknown {
 /**
  * Serializes a value. `undefined` becomes `null`. An error names the faulty part of `name`.
  *
- * Only a result uses `toJSON()`. An argument must arrive with the type that its handler declares.
+ * Only a result may have class instances with `toJSON()`. An argument must arrive with the type
+ * that its handler declares.
  */
 export function toJson(
   value: unknown,

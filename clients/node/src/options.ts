@@ -25,7 +25,7 @@ export interface Logger {
 }
 
 export type AppOptions = Optional<{
-  /** Tells the app's crons, and its jobs in the default queue, from those of other apps. */
+  /** Owns the app's crons, so that `apply` can remove those that are no longer declared. */
   name: string;
   /** Options for all tasks, which each task can override. */
   defaults: JobOptions & { queue?: string | undefined };
@@ -174,12 +174,6 @@ export type WorkOptions = Optional<{
 /** One check for each option. The compiler reports a missing or extra check. */
 type Checks<T> = Record<keyof T, Check<unknown>>;
 
-/** The metadata entry with a task's `version`, if that is above 1. */
-export const META_VERSION = 'raftq.version';
-
-/** The metadata entry with the app's name, if the job is in the queue that all apps share. */
-export const META_APP = 'raftq.app';
-
 const META_ENTRIES_MAX = 16;
 const META_BYTES_MAX = 2048;
 const GROUP_BYTES_MAX = 256;
@@ -251,7 +245,7 @@ export function metaExcess(entries: Record<string, string>): string | undefined 
 }
 
 const metaValue = matching(/^[^\0\p{Cs}]*$/u, 'a string of valid Unicode without a zero byte');
-const RESERVED_META = ['task', 'task_input', META_VERSION, META_APP];
+const RESERVED_META = ['task', 'task_input'];
 
 /** Checks the names and values of metadata, but not its size. */
 export const metaEntries: Check<Record<string, string>> = (value, option) => {

@@ -36,7 +36,7 @@ export async function incompleteSteps(backend: Backend, last: StoredJob): Promis
 export async function firstFailure(
   backend: Backend,
   last: StoredJob,
-  signal: AbortSignal,
+  signal?: AbortSignal,
 ): Promise<JobInfo | undefined> {
   const failedInput = async (step: StoredJob) => {
     if (step.info.status !== 'failed') return undefined;

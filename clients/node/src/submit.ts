@@ -7,9 +7,10 @@ import { type Submission, around } from './hooks.js';
 import { newJobId } from './ids.js';
 import { Job } from './job.js';
 import { toJson } from './json.js';
+import { META_APP, META_VERSION, internalValue, readInternal } from './meta.js';
 import {
-  type CheckedSchedule, type CheckedSubmit, META_APP, META_VERSION, checkCombination, groupName,
-  metaEntries, metaExcess, uniqueKey,
+  type CheckedSchedule, type CheckedSubmit, checkCombination, groupName, metaEntries, metaExcess,
+  uniqueKey,
 } from './options.js';
 import type { Declaration, Registry } from './registry.js';
 import { conform } from './schema.js';
@@ -22,7 +23,7 @@ const REQUEST_JOBS_MAX = 1024;
 const REQUEST_BYTES_MAX = 1536 << 10;
 
 /** What a job can do without, in the order of dropping. The W3C allows it for these headers. */
-const OPTIONAL_META = ['baggage', 'tracestate', META_APP];
+const OPTIONAL_META = ['baggage', 'tracestate'];
 
 /** A job without its id and prerequisites, so that a flow can be submitted more than once. */
 export interface Step {
@@ -53,8 +54,8 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
   // `Object.assign` is several times faster than a spread that further properties follow.
   const job: Step['job'] =
     Object.assign({}, task.defaults, own, { queue: task.queue, payload, meta });
-  if (task.version > 1) job.meta[META_VERSION] = String(task.version);
-  if (task.app !== undefined) job.meta[META_APP] = task.app;
+  if (task.version > 1) job.meta[META_VERSION] = internalValue(task.version);
+  if (task.app !== undefined) job.meta[META_APP] ??= internalValue(task.app);
   for (const [key, check] of [['group', groupName], ['unique', uniqueKey]] as const) {
     const declared = task[key];
     if (own[key] !== undefined || declared === undefined) continue;
@@ -81,6 +82,11 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
   return { task: task.name, job, from };
 }
 
+/** Removes the app's name, which must not take the room of the application's entries. */
+function dropAppName(meta: Record<string, string>): boolean {
+  return readInternal(meta, META_APP) !== undefined && Reflect.deleteProperty(meta, META_APP);
+}
+
 /** Validates a schedule and the job that it submits. */
 export function newCron(
   call: string,
@@ -91,6 +97,7 @@ export function newCron(
 ): Cron {
   if (!schedule) throw wrong(`${call}: \`schedule\``, schedule, "for example '30 2 * * *'");
   const { job } = newStep(call, task, { value, name: 'argument' }, own);
+  if (metaExcess(job.meta)) dropAppName(job.meta);
   return { name, schedule, tz, missed, job };
 }
 
@@ -210,6 +217,7 @@ export class Submitter {
   /** A caller's large tracing headers must not fail a submit. */
   #fitted(meta: Record<string, string>): Record<string, string> {
     for (let excess; (excess = metaExcess(meta));) {
+      if (dropAppName(meta)) continue;
       const key = OPTIONAL_META.find((each) => each in meta);
       if (key === undefined) throw new TypeError(`submit: \`meta\` ${excess}`);
       Reflect.deleteProperty(meta, key);

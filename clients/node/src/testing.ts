@@ -15,6 +15,7 @@ import {
 import { type Duration, durationMs } from './duration.js';
 import { Aborted, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';
+import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
 import type { Registry } from './registry.js';
 
@@ -157,6 +158,10 @@ export class MemoryQueue implements Backend, TestQueue {
     yield* entries.filter(fits).map(stored);
   }
 
+  warn(message: string): void {
+    this.#app.monitor.warn(message);
+  }
+
   async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
     await Promise.resolve();
     return ids.map((id) => {
@@ -242,7 +247,8 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   #add(job: NewJob, isOpenBatch: boolean): Accepted {
-    const { id, queue, meta } = job;
+    const { id, queue } = job;
+    const meta = visibleMeta(job.meta);
     if (this.#entries.has(id)) return { id, created: false };
     const holder = this.#keyHolder(job);
     if (holder) {

@@ -247,7 +247,8 @@ export const CASES: Record<string, Case> = {
 
   'a result is converted with toJSON(), or discarded': (app, queue) => {
     const price = { cents: 5n, toJSON: () => ({ euros: 0.05 }) };
-    const row = app.task('row', { queue }, (ms: number | null) => [new Date(ms ?? NaN), price]);
+    const row = app.declare<number | null, unknown[]>('row', { queue });
+    row.handle((ms) => [new Date(ms ?? NaN), price]);
     const post = app.task('post', { queue, discardResult: true }, () => new Response());
     return async () => {
       const expected = ['1970-01-01T00:00:00.000Z', { euros: 0.05 }];
@@ -279,7 +280,7 @@ export const CASES: Record<string, Case> = {
     };
   },
 
-  'a failed flow names its cause, and retry() repeats the failed steps': (app, queue) => {
+  'a failed flow names its cause, and retryFlow() repeats the failed steps': (app, queue) => {
     const runs: number[] = [];
     let isBroken = true;
     const label = app.task('label', { queue }, (n: number) => {
@@ -299,21 +300,39 @@ export const CASES: Record<string, Case> = {
         assert.equal(error.cause?.job.error, 'Final: no such address');
         assert.match(error.message, /\(text\) failed.*\(label\) failed: Final: no such address/);
         isBroken = false;
-        await job.retry();
+        await job.retryFlow();
         assert.equal(await job.result({ timeout: '1m' }), `${length} labels`);
         assert.deepEqual([0, 1].map((n) => runs.filter((it) => it === n).length), [1, 2]);
       }
     };
   },
 
-  'cancel() cancels every unfinished step of a flow': (app, queue) => {
+  'cancel() and retry() affect only their own job': (app, queue) => {
+    const warnings: string[] = [];
+    app.onError((error) => warnings.push(String(error)));
+    const echo = app.task('echo', { queue }, (value: unknown) => value);
+    return async () => {
+      const first = app.job(randomUUID());
+      const last = await echo.with(1, { id: first.id, delay: '1d' }).pipe(echo).submit();
+      await last.cancel();
+      assert.equal((await first.info()).status, 'pending');
+      await last.retry();
+      await first.cancel();
+      await failure(last);
+      await last.retry();
+      assert.match(warnings.join(), new RegExp(`cancelled step ${first.id}.*retryFlow`));
+      await first.retry();
+    };
+  },
+
+  'cancelFlow() cancels every unfinished step of a flow': (app, queue) => {
     const echo = app.task('echo', { queue }, (value: unknown) => value);
     return async () => {
       const other = await echo.submit('other', { delay: '1d' });
       const fanIn = (length: number) =>
         echo.map(new Array<number>(length).keys(), { delay: '1d' }).pipe(echo);
       const job = await app.all([fanIn(2), fanIn(65)]).pipe(echo).pipe(echo).submit();
-      assert.equal(await job.cancel(), true);
+      assert.equal(await job.cancelFlow(), true);
       assert.equal((await other.info()).status, 'pending');
       const { pending, cancelled, failed } = await app.queue(queue).counts();
       assert.deepEqual([pending, cancelled, failed], [1, 71, 0]);

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
-import { request as forward } from 'node:http';
+import http, { request as forward } from 'node:http';
 import { createServer } from 'node:https';
 import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
@@ -80,6 +80,12 @@ test('an https URL is verified by its host name, and may have a path', async (t)
   await assert.rejects(new App({ addrs }).declare('any').submit(), /TLS failure/);
   const misnamed = new App({ addrs: await listen('127.0.0.2'), caFile });
   await assert.rejects(misnamed.declare('any').submit(), /TLS failure.*does not match/);
+});
+
+test('instrumentation that patches http.request sees the requests', async (t) => {
+  const { mock } = t.mock.method(http, 'request');
+  await new App({ addrs: node }).declare('any', { queue: 'patched' }).submit();
+  assert.ok(mock.callCount() > 0);
 });
 
 for (const order of ['nock,raftq', 'raftq,nock']) {

@@ -41,7 +41,7 @@ export async function calls(app: App): Promise<unknown[]> {
   // @ts-expect-error: misspelled option
   await length.submit('a', { retrys: 3 });
   // @ts-expect-error: misspelled option
-  app.task('a', { retrys: 3 }, () => 1);
+  app.task('a', { retrys: 3 }, () => 1); // eslint-disable-line @typescript-eslint/no-deprecated
   // @ts-expect-error: the result is a number
   const text: string = await (await length.submit('a')).result();
   // @ts-expect-error: a number is not a string
@@ -67,8 +67,6 @@ export async function run<A, R>(task: Task<A, R>, argument: A): Promise<R | null
 type Json = string | number | boolean | null | Json[] | { [key: string]: Json };
 
 export async function values(app: App, schema: Schema<{ id: number }>): Promise<unknown[]> {
-  const row = app.task('row', (id: number) => ({ id, times: [{ at: new Date() }] }));
-  const at: string | undefined = (await (await row.submit(1)).result()).times[0]?.at;
   const post = app.task('post', { discardResult: true }, (url: string) => fetch(url));
   const none: null = await (await post.submit('url')).result();
   const tree = app.task('tree', (json: Json) => json);
@@ -80,20 +78,24 @@ export async function values(app: App, schema: Schema<{ id: number }>): Promise<
   const declared = app.declare<number, { at: Date }>('declared');
   declared.handle((ms) => ({ at: new Date(ms) }));
   const time: string = (await (await declared.submit(1)).result()).at;
-  const nightly = app.cron('nightly', { schedule: '@daily' }, () => new Date());
-  const night: string = await (await nightly.submit()).result();
 
   // @ts-expect-error: wrong result
   declared.handle(() => 1);
-  const tasks: Pick<Task<never, unknown>, 'submit'>[] = [
-    // @ts-expect-error: the argument would arrive as a string
+  return [none, json, id, time];
+}
+
+/** These compiled with 0.2.0. ESLint fails unless each is deprecated. */
+export function deprecated(app: App): [
+  Task<void, { at: Date }>, Task<{ at: Date }, number>, Task<string, Response>, Task<void, bigint>,
+] {
+  return [
+    // eslint-disable-next-line @typescript-eslint/no-deprecated
+    app.task('row', () => JSON.parse('{"at":"2026-01-01"}') as { at: Date }),
+    // eslint-disable-next-line @typescript-eslint/no-deprecated
     app.task('date', (order: { at: Date }) => order.at.getTime()),
-    // @ts-expect-error: a Response cannot be stored
+    // eslint-disable-next-line @typescript-eslint/no-deprecated
     app.task('response', { retries: 1 }, (url: string) => fetch(url)),
-    // @ts-expect-error: a Map cannot be stored
-    app.task('map', () => [{ all: new Map<string, number>() }]),
-    // @ts-expect-error: a bigint cannot be stored
+    // eslint-disable-next-line @typescript-eslint/no-deprecated
     app.cron('bigint', { schedule: '@daily' }, () => 1n),
   ];
-  return [at, none, json, id, time, night, tasks];
 }

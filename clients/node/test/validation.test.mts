@@ -38,7 +38,6 @@ test('an argument that JSON would change is rejected with its path', async () =>
     [{ toJSON: () => 1 }, /argument\.toJSON, a function/],
     [{ [Symbol()]: 1 }, /symbol/],
     [{ user: Promise.resolve() }, /await it/],
-    [Object.create(Object.assign(Object.create(null) as object, { a: 1 })), /inherited/],
     [cycle, /circular/],
     ['x'.repeat((1 << 20) - 1), /1048577 bytes/],
   ];
@@ -149,4 +148,19 @@ test("a task's options override the app's defaults", async () => {
   const runs = queue.jobs.map((job) => [job.queue, job.attempt]);
   assert.deepEqual(runs, [['shop', 3], ['other', 2], ['shop', 1]]);
   assert.deepEqual(queue.jobs[0]?.meta, { a: '1', b: '2', task: 'plain' });
+});
+
+test("the package's metadata is hidden, and leaves names and room to the app", async () => {
+  const app = new App({ name: 'shop' });
+  app.testing();
+  const versioned = await app.task('new', { version: 2 }, (_, job) => job.meta).submit();
+  assert.deepEqual(await versioned.result(), { task: 'new' });
+  assert.deepEqual((await versioned.info()).meta, { task: 'new' });
+  const task = app.task('meta', (_, job) => job.meta);
+  const filler = Object.fromEntries(Array.from({ length: 14 }, (_, n) => [`k${n}`, 'v']));
+  const full = { ...filler, baggage: 'b' };
+  for (const meta of [{ 'raftq.app': 'a', 'raftq.version': '0.2.0' }, full]) {
+    const job = await task.submit(undefined, { meta });
+    assert.deepEqual(await job.result(), { ...meta, task: 'meta' });
+  }
 });

@@ -15,11 +15,7 @@ const seed = Number(process.env.SEED ?? 1);
 class Point {
   x = 1;
 }
-class Disguised extends Array<unknown> {
-  toJSON(): string {
-    return 'something else';
-  }
-}
+class List extends Array<unknown> {}
 
 const strings = fc.oneof(
   fc.string({ unit: 'binary' }),
@@ -35,10 +31,9 @@ const anything = fc.letrec((tie) => ({
       withTypedArray: true,
     }),
     strings, fc.double(), fc.constantFrom(new Point(), Symbol(), () => 1, new Error('e'), /a/),
-    fc.tuple(tie('value')).map((items) => Disguised.from(items)),
+    fc.tuple(tie('value')).map((items) => List.from(items)),
     fc.tuple(strings, tie('value')).map((entry) => Object.fromEntries([entry])),
-    tie('value').map((a) => Object.defineProperty({ a }, 'toJSON', { value: () => 'hidden' })),
-    tie('value').map((a) => ({ __proto__: { __proto__: null, a } })),
+    tie('value').map((a) => ({ __proto__: { __proto__: null, a: [a] } })),
   ),
 })).value;
 
@@ -120,6 +115,16 @@ test('a schema never passes on less than was submitted', async () => {
     assert.ok(isEqual(refund, await job.result()));
   }), { seed, numRuns: 300 });
   assert.ok(accepted > 10);
+});
+
+test('an argument may inherit methods, or have a hidden toJSON()', async () => {
+  const app = new App();
+  app.testing();
+  const echo = app.task('echo', (value: unknown) => value);
+  const row = { __proto__: { __proto__: null, a: 0, b: 2, save: () => 1 }, a: 1 };
+  assert.deepEqual(await (await echo.submit(row)).result(), { a: 1, b: 2 });
+  const user = Object.defineProperty({ id: 1, secret: 2 }, 'toJSON', { value: () => ({ id: 1 }) });
+  assert.deepEqual(await (await echo.submit(user)).result(), { id: 1 });
 });
 
 test('a getter is read once', async () => {

@@ -1,7 +1,7 @@
 // Opens connections to nodes, with TLS if a CA is configured.
 
 import { once } from 'node:events';
-import { Agent, ClientRequest, type ClientRequestArgs, OutgoingMessage } from 'node:http';
+import { Agent, ClientRequest, type ClientRequestArgs, OutgoingMessage, request } from 'node:http';
 import * as net from 'node:net';
 import type { Duplex } from 'node:stream';
 import * as tls from 'node:tls';
@@ -25,16 +25,25 @@ class HandshakeClosed extends Error {
   }
 }
 
-/**
- * Node.js's own class. Mocking libraries such as nock and msw replace `http.request` and
- * `http.ClientRequest`, and cannot handle an agent that connects asynchronously.
- */
-export const OriginalRequest = (() => {
+/** Node.js's own class. nock replaces `http.ClientRequest`. */
+const OriginalRequest = (() => {
   for (let it: object | null = ClientRequest.prototype; it; it = Reflect.getPrototypeOf(it)) {
     if (Reflect.getPrototypeOf(it) === OutgoingMessage.prototype) return it.constructor;
   }
   return ClientRequest;
 })() as typeof ClientRequest;
+
+/**
+ * Calls `http.request`, so that instrumentation sees the request. nock and msw are bypassed: they
+ * wrap the agent, and crash if it connects asynchronously.
+ */
+export function newRequest(options: ClientRequestArgs): ClientRequest {
+  const patched = request(options);
+  const { agent } = patched as { agent?: { customAgent?: unknown } };
+  if (agent?.customAgent !== options.agent) return patched;
+  patched.on('error', () => undefined).destroy();
+  return new OriginalRequest(options);
+}
 
 /** The TCP socket below each TLS socket. */
 const carriers = new WeakMap<net.Socket, net.Socket>();

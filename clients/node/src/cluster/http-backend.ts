@@ -32,11 +32,13 @@ function storedCron({ name, spec, tz, next_ms, source, options }: CronBody): Sto
 }
 
 export class HttpBackend implements Backend {
+  readonly warn: (message: string) => void;
   readonly #transport: Transport;
   readonly #submits: SubmitQueue;
   readonly #waiters: Waiters;
 
   constructor(transport: Transport) {
+    this.warn = transport.warn;
     this.#transport = transport;
     this.#submits = new SubmitQueue(transport);
     this.#waiters = new Waiters(transport);

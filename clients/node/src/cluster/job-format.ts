@@ -3,6 +3,7 @@
 import {
   type Cron, DATA_BYTES_MAX, type JobStatus, type NewJob, type StoredJob,
 } from '../backend.js';
+import { visibleMeta } from '../meta.js';
 import type { CheckedRules } from '../options.js';
 
 export interface JobBody {
@@ -69,7 +70,7 @@ export function stored(job: JobBody): StoredJob {
     info: {
       id, task: meta.task ?? null, queue, group: job.group ?? null, status, attempt, error,
       progress: progress ? { percent: progress.percent, note: progress.note } : null,
-      meta, logs,
+      meta: visibleMeta(meta), logs,
       createdAt: new Date(job.created_ms),
       startedAt: date(job.started_ms),
       finishedAt: date(job.finished_ms),

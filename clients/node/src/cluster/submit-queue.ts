@@ -21,7 +21,7 @@ const DEADLINE_SPREAD_MS = 100;
 const QUEUED_BYTES_MAX = 1 << 30;
 
 /** The memory of a waiting submit, apart from its job. */
-const SUBMIT_BYTES = 2048;
+const SUBMIT_BYTES = 4096;
 
 /** With less time left, a request would only turn a certain failure into an unknown outcome. */
 const SEND_MS_MIN = 20;

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { RaftqError, messageOf } from '../errors.js';
 import type { Address } from './addresses.js';
 import {
-  NodeAgent, OriginalRequest, TlsFailure, connectToNode, connectToUrl, isPrivate, reset,
+  NodeAgent, TlsFailure, connectToNode, connectToUrl, isPrivate, newRequest, reset,
 } from './connect.js';
 import { type CredentialOptions, Credentials } from './credentials.js';
 import { prefetch } from './resolver.js';
@@ -130,6 +130,7 @@ function interpret(exchange: Exchange): Record<string, unknown> | RaftqError {
 export class Transport {
   /** Resolves once every node's host name has been looked up. */
   readonly resolved: Promise<void>;
+  readonly warn: (message: string) => void;
   readonly #connection: Connection;
   readonly #credentials: Credentials;
   readonly #nodeAgent: NodeAgent;
@@ -139,6 +140,7 @@ export class Transport {
   #current = 0;
 
   constructor(connection: Connection, warn: (message: string) => void) {
+    this.warn = warn;
     this.#connection = connection;
     this.#credentials = new Credentials(connection.credentials, warn);
     this.#nodeAgent = new NodeAgent(connectToNode, this.#credentials);
@@ -238,7 +240,7 @@ export class Transport {
     return new Promise((resolve) => {
       const body = encodeBody();
       const state = { isSent: false, isSettled: false, isTokenWithheld: false };
-      const request = new OriginalRequest({
+      const request = newRequest({
         host, port, method, path: `${prefix ?? ''}/api/v1/${path}`,
         agent: prefix === undefined ? this.#nodeAgent : this.#urlAgent,
         defaultPort: prefix === undefined ? 80 : 443,

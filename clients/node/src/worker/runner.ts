@@ -13,6 +13,7 @@ import {
 } from '../attempt.js';
 import { type Connection, Transport, isTemporary } from '../cluster/transport.js';
 import { Aborted, Final, RaftqError } from '../errors.js';
+import { META_APP, readInternal } from '../meta.js';
 import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
 import type { Registry } from '../registry.js';
 import {
@@ -28,8 +29,8 @@ const STUCK_MS_DEFAULT = 60_000;
 /** Maximum size of the results that one fan-in receives. They are all held in memory. */
 const INPUT_BYTES_MAX = 256 << 20;
 
-/** Maximum number of distinct reasons for declining jobs that are logged. */
-const DECLINE_REASONS_MAX = 100;
+/** Maximum number of distinct warnings about declined jobs and jobs of other apps. */
+const WARNINGS_MAX = 100;
 
 /** npm and other wrappers forward a signal that the whole process group has already received. */
 const REPEATED_SIGNAL_MS = 1000;
@@ -63,7 +64,7 @@ class Runner {
   readonly #transport: Transport;
   readonly #channel = new MessageChannel();
   readonly #aborts = new Map<string, AbortController>();
-  readonly #declineReasons = new Set<string>();
+  readonly #warnings = new Set<string>();
   #isPulseScheduled = false;
   #finish: (error?: Error) => void = () => undefined;
 
@@ -164,6 +165,7 @@ class Runner {
       return { error: reason };
     }
     if (signal.aborted) return { error: 'not started' };
+    this.#noteOtherApp(job);
     this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
     const outcome = await runAttempt(this.#app, job, {
@@ -192,12 +194,26 @@ class Runner {
   }
 
   #noteDeclined({ meta: { task = '' } = {} }: Assignment, reason: string): void {
-    const reasons = this.#declineReasons;
-    if (reasons.has(reason) || reasons.size >= DECLINE_REASONS_MAX) return;
-    reasons.add(reason);
     const isKnown = this.#app.tasks.get(task)?.handler !== undefined;
     const what = isKnown ? reason : `unknown task ${JSON.stringify(task)}`;
-    this.#app.monitor.warn(`${what}; such jobs wait for another worker`);
+    this.#warnOnce(`${what}; such jobs wait for another worker`);
+  }
+
+  /** The job still runs, because one application may name its submitter and worker differently. */
+  #noteOtherApp({ meta }: Assignment): void {
+    const owner = readInternal(meta, META_APP);
+    const task = this.#app.tasks.get(meta?.task ?? '');
+    if (owner === undefined || !task?.handler || (task.app ?? owner) === owner) return;
+    this.#warnOnce(
+      `this worker runs ${task.name} for the app ${owner}: give each app its own \`queue\`, or ` +
+        'set the same `queue` in both if they share the task',
+    );
+  }
+
+  #warnOnce(message: string): void {
+    if (this.#warnings.has(message) || this.#warnings.size >= WARNINGS_MAX) return;
+    this.#warnings.add(message);
+    this.#app.monitor.warn(message);
   }
 
   /** Retries until the attempt is aborted, so that an outage does not use up the attempt. */
