@@ -169,9 +169,13 @@ class Cluster:
         for submit, result in zip(submits, results):
             if isinstance(result, dict):
                 submit.future.set_result(result["id"])
-        for submit, result in zip(submits, results):
-            if not isinstance(result, dict):
+            elif len(submits) == 1:
                 self._send_alone(submit, result)
+            else:
+                try:  # A job that waits for room in a full queue must not delay the others.
+                    self._threads.submit(self._send_alone, submit, result)
+                except RuntimeError:  # The interpreter is exiting.
+                    self._send_alone(submit, result)
 
     def _send_alone(self, submit: _Submit, earlier: RaftqError | None) -> None:
         """Gives a job its own retries and its own error, within what is left of its timeout."""
