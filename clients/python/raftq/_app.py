@@ -20,7 +20,7 @@ from ._context import Context
 from ._core import Client, Map
 from ._handles import JobHandle
 from ._hooks import AttemptOutcome, Hook, Hooks, Submission
-from ._meta import SHARED_QUEUE, Identity, fitted, project_of
+from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, project_of
 from ._options import (
     Duration,
     TaskOptions,
@@ -73,6 +73,10 @@ class App:
     submit further jobs. A task process is replaced after `max_jobs_per_process` jobs, or once it
     uses more than `max_process_memory` bytes.
     """
+
+    # A worker cannot tell another application from a submitter that only has another name, and
+    # release 0.2.0 ran the jobs of both.
+    _postpones_foreign_jobs = False
 
     def __init__(
         self,
@@ -173,7 +177,10 @@ class App:
             raise ValueError(f"the cron {name} cannot have the options job_id, at and replace")
         if checked_name("cron name", name) in self._crons:
             raise ValueError(f"the application already has a cron named {name}")
-        job = {**step._job, "meta": fitted(step._job["meta"])}
+        meta = dict(step._job["meta"])
+        if is_checked(meta):  # `apply` needs the label in any queue.
+            meta[ORIGIN] = self._identity.origin(has_label=True)
+        job = {**step._job, "meta": fitted(meta)}
         self._crons[name] = Cron(schedule, tz, missed, job)
 
     def job(self, job_id: str | UUID) -> JobHandle[Any]:

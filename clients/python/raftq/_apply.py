@@ -6,8 +6,8 @@ import functools
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from ._core import Client, Map, RaftqError, checked_options, log
-from ._meta import label_of
+from ._core import Client, Map, RaftqError, checked_options
+from ._meta import ORIGIN, is_checked, label_of
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def apply(app: App, dry_run: bool, prune: bool) -> Iterator[str]:
         raise RuntimeError("apply changes a real cluster, so it cannot run inside app.testing()")
     app._load()
     client = app.client
-    changes = [*_rule_changes(client, app._rules, prune), *_cron_changes(client, app, prune)]
+    changes = [*_rule_changes(client, app._rules, prune), *_cron_changes(client, app)]
     for change in changes:
         if not dry_run:
             try:
@@ -97,7 +97,7 @@ def _set_rule(client: Client, queue: str, rule: str, value: object, is_ordered: 
         client.change_queue(queue, {rule: value})
 
 
-def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
+def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
     source = f"python.{app.name}"[:64]
     installed = {cron["name"]: cron for cron in client.crons()}
     for name, cron in app._crons.items():
@@ -109,13 +109,13 @@ def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
             )
         if old:
             old = client.cron(name)
+            if _is_installed(cron, old):
+                continue
             if app._identity.is_foreign(label := _label(old)):
                 raise ValueError(
                     f"the cron {name} belongs to another application ({label}): rename it with "
                     f"name=, or run `raftq cron remove {name}`"
                 )
-            if _is_installed(cron, old):
-                continue
         job: Map = {**cron.job, "tz": cron.tz, "missed": cron.missed, "replace": bool(old)}
         yield _Change(
             f"cron {name}: {'replace' if old else 'add'} {cron.spec} ({cron.tz})",
@@ -124,15 +124,7 @@ def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
     for name, old in installed.items():
         if old.get("source") == source and name not in app._crons:
             # A default name is no proof of ownership: many applications are called `tasks`.
-            label = _label(client.cron(name))
-            if app._identity.is_foreign(label):
-                continue
-            if not (app._identity.name or label in app._identity.labels or prune):
-                log.warning(
-                    "keeping the cron %s, which may belong to another application called %s: to "
-                    "remove it, set App(name=%r) or use --prune",
-                    *(name, app.name, app.name),
-                )
+            if app._identity.is_foreign(_label(client.cron(name))):
                 continue
             remove = functools.partial(client.change_cron, name, "remove")
             yield _Change(f"cron {name}: remove {old['spec']} ({old['tz']})", remove)
@@ -151,4 +143,7 @@ def _is_installed(cron: Cron, installed: Map) -> bool:
 
 
 def _normalized(job: Map) -> Map:
-    return {**_DEFAULTS, **job, "tags": sorted(set(job.get("tags", ())))}
+    meta = dict(job.get("meta", {}))
+    if is_checked(meta):  # The crons of release 0.2.0 lack this, and need no replacement.
+        del meta[ORIGIN]
+    return {**_DEFAULTS, **job, "tags": sorted(set(job.get("tags", ()))), "meta": meta}

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._codec import Mismatch, UnknownField
 from ._context import Context, activated, active
-from ._core import Final, Map, RetryAfter, _redact, error_text, log
+from ._core import Final, Map, RetryAfter, _redact, _warn, error_text, log
 from ._errors import is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
 from ._logs import sink
-from ._meta import ORIGIN, POSITIONAL, label_of
+from ._meta import POSITIONAL, SHARED_QUEUE, UNSET, is_checked, label_of
 from ._signature import ON_FAILURE
 from ._task import KEEP_OUTPUT_BYTES, BaseTask
 
@@ -56,14 +56,20 @@ def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
     """Returns the job's task, or the outcome if there is none."""
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
-    label = label_of(context._stored_meta)
-    if app._identity.is_foreign(label):
+    task, label = app.tasks.get(context.task), label_of(context._stored_meta)
+    if context.queue == SHARED_QUEUE and app._identity.is_foreign(label):
         error = f"the job belongs to another application ({label}): give each its own App(queue=)"
-    elif task := app.tasks.get(context.task):
-        return task
-    else:
-        error = f"this worker does not know the task {context.task!r}{_WAITING}"
-    return Outcome(error=error, retry_after_ms=UNKNOWN_TASK_DELAY_MS)
+        if not task or app._postpones_foreign_jobs:
+            return Outcome(error=error, retry_after_ms=UNKNOWN_TASK_DELAY_MS)
+        _warn(
+            f"origin of {task.name}",
+            f"running {task.name} for another application ({label}): give each its own "
+            "App(queue=), or if this is intended, declare the submitter's task with queue=",
+        )
+    return task or Outcome(
+        error=f"this worker does not know the task {context.task!r}{_WAITING}",
+        retry_after_ms=UNKNOWN_TASK_DELAY_MS,
+    )
 
 
 def read_inputs(context: Context, read: Callable[[], list[Map]]) -> list[object] | Outcome:
@@ -150,9 +156,9 @@ def _arguments(
 ) -> tuple[Sequence[object], Map]:
     signature, meta = task._signature, context._stored_meta
     # This package checks arguments at the submit, so only a change of the task can make them wrong.
-    was_checked = ORIGIN in meta
+    was_checked = is_checked(meta)
     try:
-        arguments = signature.decode_arguments(context._payload)
+        arguments = signature.decode_arguments(context._payload, meta.get(UNSET), was_checked)
         signature.check_complete([*arguments, signature.input] if previous else arguments)
         was_checked = False
         for value in previous:

@@ -63,7 +63,7 @@ def _parser() -> argparse.ArgumentParser:
     help_text = "install queue rules and crons; needs an admin token"
     add = commands.add_parser("apply", parents=[remote], help=help_text).add_argument
     add("--dry-run", action="store_true", help="only print the changes")
-    add("--prune", action="store_true", help="also remove undeclared rules and crons")
+    add("--prune", action="store_true", help="also remove undeclared rules of the tasks' queues")
     return top
 
 

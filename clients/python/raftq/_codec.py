@@ -1,6 +1,6 @@
 """Converts between Python values and JSON, according to type hints.
 
-`Codec.encode` fails unless the receiver would get an equal value.
+An argument is rejected unless the receiver would get an equal value.
 """
 
 from __future__ import annotations
@@ -21,17 +21,27 @@ from pathlib import PurePath
 from typing import Any, Callable, Literal, TypeVar, Union
 from uuid import UUID
 
+from ._core import _redact, _warn
 from ._hints import Unresolved, type_hints
 from ._mismatch import Mismatch as Mismatch
 from ._mismatch import UnknownField as UnknownField
 from ._mismatch import check_equal
 from ._pydantic import PydanticType, is_pydantic
+from ._unset import UnsetKey
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]
-Mode = Literal["encode", "encode_all", "decode", "decode_known"]
-"""Results use `encode_all`, which keeps the unset fields of models for readers in other languages,
-and `decode_known`, which skips the fields that a newer worker may have added."""
+Mode = Literal["encode", "encode_result", "decode", "decode_set", "decode_lenient", "decode_known"]
+"""`decode` rejects every unknown field. `decode_set` skips those that were unset in a model, and
+`decode_lenient` all those of a model. Results use `decode_known`, which skips those of any class,
+because a newer worker may have added them."""
+
+# The keys that a model may lack in each mode.
+_SKIPPED: dict[Mode, type[str]] = {
+    "decode_set": UnsetKey,
+    "decode_lenient": str,
+    "decode_known": str,
+}
 
 _NONE = type(None)
 _UNIONS = (Union, getattr(types, "UnionType", Union))
@@ -59,32 +69,54 @@ def register_type(cls: type[T], encode: Callable[[T], Any], decode: Callable[[An
 class Codec:
     """The conversions of one parameter, or of a result."""
 
-    def __init__(self, name: str, hint: Any, is_result: bool = False) -> None:
-        self._name, self._hint = name, hint
-        compiler = _Compiler("encode_all" if is_result else "encode")
-        self._encode, self._decode = compiler.compile(hint), converter(hint, "decode")
+    def __init__(self, task: str, name: str, hint: Any, is_result: bool = False) -> None:
+        self._task, self._name, self._hint, self._is_result = task, name, hint, is_result
+        compiler = _Compiler("encode_result" if is_result else "encode")
+        self._encode = compiler.compile(hint)
+        self._decoders: dict[Mode, Convert] = {}
         # The parts of the hint that JSON cannot represent. Their values are rejected.
         self.unsupported = compiler.unsupported
+        self.has_models = compiler.has_models
 
     def encode(self, value: object) -> Any:
-        return convert_at(self._name, self._encode_checked, value)
+        data = convert_at(self._name, self._encode, value)
+        try:
+            convert_at(self._name, functools.partial(self._check, value), data)
+        except Exception as error:
+            if not self._is_result:
+                raise
+            # The task has done its work, and perhaps nothing reads the result.
+            self._warn("stores a result that may not arrive as it was returned", error)
+        return data
 
-    def decode(self, data: object) -> Any:
-        return convert_at(self._name, self._decode, data)
+    def decode(self, data: object, is_strict: bool) -> Any:
+        """Unless `is_strict`, a model drops unknown fields, as Pydantic does by default."""
+        try:
+            return convert_at(self._name, self._decoder("decode"), data)
+        except UnknownField as error:
+            if not self.has_models:
+                raise
+            mode: Mode = "decode_set" if is_strict else "decode_lenient"
+            value = convert_at(self._name, self._decoder(mode), data)
+            if not is_strict:
+                self._warn("ignores a field of a job", error)
+            return value
 
     def decode_known(self, data: object) -> Any:
-        return convert_at(self._name, self._decode_known, data)
+        return convert_at(self._name, self._decoder("decode_known"), data)
 
-    @functools.cached_property
-    def _decode_known(self) -> Convert:
-        return converter(self._hint, "decode_known")
+    def _decoder(self, mode: Mode) -> Convert:
+        if mode not in self._decoders:
+            self._decoders[mode] = converter(self._hint, mode)
+        return self._decoders[mode]
 
-    def _encode_checked(self, value: object) -> Any:
-        data = self._encode(value)
+    def _check(self, value: object, data: Any) -> None:
         # Only containers and unpaired surrogates can change on the way through JSON text.
         is_stable = isinstance(data, (int, float)) or isinstance(data, str) and data.isascii()
-        check_equal(value, self._decode(data if is_stable else json.loads(dumps(data))))
-        return data
+        check_equal(value, self._decoder("decode")(data if is_stable else json.loads(dumps(data))))
+
+    def _warn(self, text: str, error: Exception) -> None:
+        _warn(f"{self._name} of {self._task}", _redact(f"{self._task} {text}: {error}"))
 
 
 def dumps(value: object) -> bytes:
@@ -189,7 +221,7 @@ def _text_form(cls: Any) -> tuple[Convert, Convert] | None:
     """Returns the encoder and decoder of a class that JSON represents as a string."""
     if cls is datetime or cls is time:
         # JavaScript writes UTC as Z, which Python parses only from 3.11.
-        return _iso_format, lambda text: cls.fromisoformat(text.replace("Z", "+00:00"))
+        return cls.isoformat, lambda text: cls.fromisoformat(text.replace("Z", "+00:00"))
     if cls is date:
         return lambda day: date.fromisoformat(day.isoformat()).isoformat(), date.fromisoformat
     if cls is bytes:
@@ -197,10 +229,10 @@ def _text_form(cls: Any) -> tuple[Convert, Convert] | None:
     return (str, cls) if issubclass(cls, (UUID, Decimal, PurePath)) else None
 
 
-def _iso_format(value: datetime | time) -> str:
+def _time_with_zone(value: time) -> str:
     if value.tzinfo and value.utcoffset() is None:
         raise ValueError("its time zone would be lost: use a datetime or a fixed offset")
-    return datetime.isoformat(value) if isinstance(value, datetime) else time.isoformat(value)
+    return time.isoformat(value)
 
 
 def _from_base64(text: str) -> bytes:
@@ -213,6 +245,7 @@ class _Compiler:
     def __init__(self, mode: Mode) -> None:
         self._mode, self._encodes = mode, mode.startswith("encode")
         self.unsupported: list[Any] = []
+        self.has_models = False
         self._records: dict[type, Convert] = {}  # lets a class refer to itself
 
     def compile(self, hint: Any) -> Convert:
@@ -261,13 +294,15 @@ class _Compiler:
             if self._encodes:
                 return _checked(cls, name, lambda member: _plain(member.value))
             return _guarded(functools.partial(_member, cls), name)
+        if cls is time and self._mode == "encode":
+            return _checked(cls, name, _time_with_zone)
         if form := _text_form(cls):
             return _checked(cls, name, form[0]) if self._encodes else _checked(str, name, form[1])
         if is_pydantic(cls):
-            codec, mode = PydanticType(cls), self._mode
+            codec, mode, self.has_models = PydanticType(cls), self._mode, True
             if self._encodes:
                 return _guarded(lambda value: _plain(codec.encode(value, mode == "encode")), name)
-            return _guarded(lambda data: codec.decode(data, mode == "decode_known"), name)
+            return _guarded(lambda data: codec.decode(data, _SKIPPED.get(mode)), name)
         if dataclasses.is_dataclass(cls) or hasattr(cls, "_fields") or hasattr(cls, "__total__"):
             return self._records.get(cls) or self._record(cls)
         return None
@@ -298,7 +333,7 @@ class _Compiler:
         hints = tuple(sorted(hints, key=lambda hint: hint is float))
         names = " | ".join(getattr(hint, "__name__", str(hint)) for hint in hints)
         decoders = [converter(h, "decode") if self._encodes else self.compile(h) for h in hints]
-        if self._mode == "decode_known":  # An exact match takes precedence.
+        if self._mode in _SKIPPED:  # An exact match takes precedence.
             decoders = [converter(hint, "decode") for hint in hints] + decoders
         encoders = [self.compile(hint) for hint in hints] if self._encodes else []
 
@@ -374,6 +409,7 @@ class _Compiler:
         is_dict = issubclass(cls, dict)
         fields: dict[str, Convert] = {}
         late: list[str] = []  # the fields with `init=False`
+        decoder = functools.cache(lambda: converter(cls, "decode"))
 
         def convert_fields(value: Any) -> Any:
             unknown = [name for name in value if name not in fields]
@@ -388,10 +424,18 @@ class _Compiler:
             if type(value) is not cls:  # A subclass would lose its own fields.
                 raise Mismatch(f"expected {cls.__name__}, got {type(value).__name__}")
             data = convert_fields({n: getattr(value, n) for n in fields if n not in late})
-            for name in late:
-                # The worker creates such a field itself if it is, for example, a lock.
+            if not late:
+                return data
+            # A worker of 0.2.0 postpones a job with such a field, so it is sent only if needed.
+            rebuilt = None
+            with contextlib.suppress(Exception):  # `Codec` reports this.
+                rebuilt = decoder()(json.loads(dumps(data)))
+            for name in (n for n in late if cls.__dataclass_fields__[n].compare):
+                # The worker creates the field itself if it is, for example, a lock.
                 with contextlib.suppress(Mismatch, AttributeError):
-                    data[name] = fields[name](getattr(value, name))
+                    encoded = fields[name](getattr(value, name))
+                    if not hasattr(rebuilt, name) or getattr(rebuilt, name) != getattr(value, name):
+                        data[name] = encoded
             return data
 
         def build(data: Any) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from ._core import Map, _warn
@@ -13,11 +14,14 @@ from ._core import Map, _warn
 COUNT_MAX, BYTES_MAX = 16, 2048
 
 # "python", which says that the arguments matched the submitter's hints. In the shared queue, the
-# application's label follows after a space.
+# application's label follows after a space. So it does in a cron.
 ORIGIN = "task_origin"
 
-# The number of positional arguments of a call, if the task has a decorator.
+# The number of positional arguments of a call, if the task has the option `positional`.
 POSITIONAL = "task_positional"
+
+# The unset fields of the arguments: see `_unset`.
+UNSET = "task_unset"
 
 # The queue of every application that has not chosen one.
 SHARED_QUEUE = "tasks"
@@ -26,23 +30,37 @@ SHARED_QUEUE = "tasks"
 _EXPENDABLE = ("baggage", "tracestate")
 
 
+def is_checked(meta: Mapping[str, str]) -> bool:
+    """Whether this package has set `ORIGIN`. An application may use that name for itself."""
+    return meta.get(ORIGIN, "").partition(" ")[0] == "python"
+
+
 def visible(meta: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in meta.items() if name not in (ORIGIN, POSITIONAL)}
+    hidden = (POSITIONAL, UNSET, ORIGIN) if is_checked(meta) else (POSITIONAL, UNSET)
+    return {name: value for name, value in meta.items() if name not in hidden}
 
 
-def fitted(meta: Mapping[str, str]) -> dict[str, str]:
-    """Drops the entries that a job can do without, until the cluster accepts the metadata."""
-    kept = dict(meta)
-    for name in (*_EXPENDABLE, POSITIONAL, ORIGIN):
-        size = len("".join([*kept, *kept.values()]).encode(errors="replace"))
-        if len(kept) <= COUNT_MAX and size <= BYTES_MAX:
-            break
-        if kept.pop(name, None) is not None:
-            limits = f"{COUNT_MAX} entries and {BYTES_MAX} bytes"
-            _warn(
-                name, f"{meta['task']} is submitted without {name}: metadata is limited to {limits}"
-            )
+def fitted(meta: dict[str, str]) -> dict[str, str]:
+    """Drops the entries that a job can do without, until the cluster accepts the metadata. The
+    entries of this package never displace those of the application."""
+    if _fits(meta):
+        return meta
+    kept = visible(meta)
+    for name in _EXPENDABLE:
+        if not _fits(kept):
+            kept.pop(name, None)
+    for name in (POSITIONAL, UNSET, ORIGIN):
+        if name in meta and _fits({**kept, name: meta[name]}):
+            kept[name] = meta[name]
+    for name in meta.keys() - kept.keys():
+        text = f"{meta['task']} is submitted without {name}"
+        _warn(text, f"{text}: metadata is limited to {COUNT_MAX} entries and {BYTES_MAX} bytes")
     return kept
+
+
+def _fits(meta: Mapping[str, str]) -> bool:
+    size = len("".join([*meta, *meta.values()]).encode(errors="replace"))
+    return len(meta) <= COUNT_MAX and size <= BYTES_MAX
 
 
 @dataclass(frozen=True)
@@ -53,14 +71,14 @@ class Identity:
     name: str | None
     project: str | None
 
-    @property
+    @cached_property
     def labels(self) -> list[str]:
         """The first goes into new jobs. Queued jobs can have the other."""
         labels = {"name": self.name, "project": self.project}
         return [f"{kind}={value}" for kind, value in labels.items() if value]
 
-    def origin(self, is_shared: bool) -> str:
-        return " ".join(["python", *self.labels[:1]]) if is_shared else "python"
+    def origin(self, has_label: bool) -> str:
+        return " ".join(["python", *self.labels[:1]]) if has_label else "python"
 
     def is_foreign(self, label: str) -> bool:
         if not self.labels:  # The worker may be deployed without its pyproject.toml.
@@ -70,7 +88,7 @@ class Identity:
 
 def label_of(meta: Mapping[str, str]) -> str:
     """Returns the label of the application that submitted a job, or an empty string."""
-    return meta.get(ORIGIN, "").partition(" ")[2]
+    return meta[ORIGIN].partition(" ")[2] if is_checked(meta) else ""
 
 
 def project_of(module: Map) -> str | None:

@@ -40,17 +40,24 @@ def model_class(cls: Any) -> Any:
 def check_equal(sent: Any, received: Any) -> None:
     """Raises Mismatch unless two values are equal. The message shows neither, as one may be secret.
 
-    The hint decides the kind of a collection, so a tuple may arrive as a list.
+    The hint decides the kind of a collection, so a tuple may arrive as a list. Of a model, only the
+    fields count, and neither its private attributes nor its exact class.
     """
     if (sent == received) is True:
         return
     parts: dict[Any, Any]
     others: dict[Any, Any]
-    if model_class(type(sent)) is model_class(type(received)) and (fields := _fields(sent)):
-        parts, others = fields, _fields(received)
-        step = ".{}"
+    if is_model(received) and isinstance(sent, model_class(type(received))):
+        parts, others, step = _fields(sent), _fields(received), ".{}"
+        # Pydantic does not validate a default, so `path: Path = "."` has always arrived as a Path.
+        for name, field in type(sent).model_fields.items():
+            if name in others and not field.exclude and name not in sent.model_fields_set:
+                if parts[name] is field.default and type(parts[name]) is not type(others[name]):
+                    parts[name] = others[name]
+    elif type(sent) is type(received) and (fields := _fields(sent)):
+        parts, others, step = fields, _fields(received), ".{}"
     elif isinstance(sent, Mapping) and isinstance(received, Mapping):
-        parts, others, step = dict(sent), dict(received), "[{!r}]"
+        parts, others, step = dict(sent.items()), dict(received), "[{!r}]"
     elif isinstance(sent, (list, tuple, range)) and isinstance(received, (list, tuple)):
         parts, others, step = dict(enumerate(sent)), dict(enumerate(received)), "[{}]"
     elif _is_equivalent(sent, received):
@@ -74,7 +81,7 @@ def check_equal(sent: Any, received: Any) -> None:
 def _fields(value: Any) -> dict[str, Any]:
     if is_model(value):
         fields = {name: vars(value).get(name) for name in type(value).model_fields}
-        return {**fields, **(value.__pydantic_extra__ or {}), **(value.__pydantic_private__ or {})}
+        return {**fields, **(value.__pydantic_extra__ or {})}
     if dataclasses.is_dataclass(value):
         names = [each.name for each in dataclasses.fields(value) if each.init or each.compare]
         return {name: getattr(value, name, None) for name in names}

@@ -11,7 +11,7 @@ from typing import Any, Literal, TypedDict, Union
 from uuid import UUID
 
 from ._core import Map, _checked_kill_after, _checked_lease, _milliseconds, parse_job_id
-from ._meta import ORIGIN, POSITIONAL
+from ._meta import POSITIONAL, UNSET
 
 Duration = Union[float, str, timedelta]
 """Seconds, a `timedelta`, or text such as "500ms", "10m" or "1h 30m"."""
@@ -63,6 +63,7 @@ class TaskOptions(SharedOptions, total=False):
     ignore_result: bool
     hints: bool
     injected: Sequence[str]
+    positional: bool
     limit: int
     rate: str
     limit_per_group: int
@@ -164,7 +165,7 @@ def checked_meta(option: str, value: object) -> dict[str, str]:
     for name, text in value.items():
         if not isinstance(name, str) or not isinstance(text, str):
             raise _invalid(f"{option}[{name!r}]", text, "a string with a string as its name")
-        if name.lower() in ("task", "task_input", ORIGIN, POSITIONAL):
+        if name.lower() in ("task", "task_input", POSITIONAL, UNSET):
             raise ValueError(f"invalid {option}: the name {name!r} is reserved")
     return dict(value)
 
@@ -231,6 +232,7 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "ignore_result": ("ignore_result", _flag),
     "hints": ("hints", _flag),
     "injected": ("injected", _names),
+    "positional": ("positional", _flag),
     "limit": ("limit", _integer(1, _COUNT_MAX)),
     "rate": ("rate", _rate),
     "limit_per_group": ("limit_per_group", _integer(1, _COUNT_MAX)),

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
-import enum
 import json
-import typing
 from collections.abc import Callable, Iterator
-from decimal import Decimal
 from typing import Any
 
 from ._mismatch import Mismatch, UnknownField, is_model, model_class
+from ._unset import UnsetKey, mark
 
 # The errors that a field or a member of a newer version causes.
 _UNKNOWN_ERRORS = {
@@ -20,9 +19,6 @@ _UNKNOWN_ERRORS = {
     "unexpected_keyword_argument",
     "union_tag_invalid",
 }
-
-_CONSTANTS = (type(None), int, float, str, bytes, Decimal, enum.Enum)
-_CONTAINERS = (list, tuple, dict, set, frozenset)
 
 
 def is_pydantic(cls: type) -> bool:
@@ -47,31 +43,35 @@ class PydanticType:
             self._adapter = TypeAdapter[Any](cls)
             self._validate = self._adapter.validate_json
 
-    def encode(self, value: Any, omits_unset: bool) -> Any:
+    def encode(self, value: Any, is_argument: bool) -> Any:
         if not self._is_model:
             return self._adapter.dump_python(value, mode="json", warnings=False)
-        if model_class(type(value)) is not model_class(self._cls):  # A subclass would lose fields.
+        if not isinstance(value, model_class(self._cls)):
             raise Mismatch(f"expected {self._cls.__name__}, got {type(value).__name__}")
         data = value.model_dump(mode="json", by_alias=True, round_trip=True)
         for _, model, fields in _objects(value, data):
-            if is_model(model):
-                if omits_unset:
-                    _omit_unset(model, fields)
+            if is_model(model) and (is_argument or _ignores_extras(model)):
                 _add_input_keys(model, fields)
+            if is_model(model) and is_argument:
+                keys = _keys(model)
+                mark(fields, {k for n in keys.keys() - model.model_fields_set for k in keys[n]})
         return data
 
-    def decode(self, data: Any, skips_unknown: bool) -> Any:
-        text = json.dumps(data)
-        value = self._validated(text)
-        data = json.loads(text)  # a copy, because a union may try the original again
+    def decode(self, data: Any, skips: type[str] | None) -> Any:
+        """Raises UnknownField for a key that the model lacks, unless it has the class `skips`."""
+        value = self._validated(json.dumps(data))
+        data = copy.deepcopy(data)  # A union may try the original again.
         # Release 0.2.0 stored only the serialization alias, which validation ignores.
         if sum(_add_input_keys(v, fields) for _, v, fields in _objects(value, data) if is_model(v)):
             value = self._validated(json.dumps(data))
-        if not skips_unknown:
-            for path, each, fields in _objects(value, data):
-                if ignored := _ignored_keys(each, fields):
-                    message = f"{type(each).__name__} has no field {ignored[0]!r}"
-                    raise UnknownField(message).at(path)
+        for path, each, fields in _objects(value, data):
+            for key in () if skips is str else _ignored_keys(each, fields):
+                if not (skips and isinstance(key, skips)):
+                    raise UnknownField(f"{type(each).__name__} has no field {key!r}").at(path)
+            if is_model(each) and (unset := {key for key in fields if isinstance(key, UnsetKey)}):
+                each.model_fields_set.difference_update(
+                    name for name, keys in _keys(each).items() if keys & unset
+                )
         return value
 
     def _validated(self, text: str) -> Any:
@@ -133,17 +133,8 @@ def _paths(field: Any) -> list[list[Any]]:
     return [getattr(choice, "path", [choice]) for choice in choices]
 
 
-def _omit_unset(model: Any, data: dict[str, Any]) -> None:
-    """Removes the fields that were not set, so that they arrive unset. A generated default must
-    be sent, and so must a Literal, which can select the member of a union."""
-    for name, field in type(model).model_fields.items():
-        if name in model.model_fields_set or typing.get_origin(field.annotation) is typing.Literal:
-            continue
-        value = vars(model).get(name)
-        default = field.default_factory() if field.default_factory in _CONTAINERS else field.default
-        is_constant = isinstance(value, _CONSTANTS) or type(value) in _CONTAINERS
-        if is_constant and type(value) is type(default) and value == default:
-            data.pop(field.serialization_alias or name, None)
+def _ignores_extras(model: Any) -> bool:
+    return model.model_config.get("extra") in (None, "ignore")
 
 
 def _add_input_keys(model: Any, data: dict[str, Any]) -> bool:
@@ -158,8 +149,7 @@ def _add_input_keys(model: Any, data: dict[str, Any]) -> bool:
             read.append(name)
         if read and written in data and not any(key in data for key in read):
             # A task in another language may expect the serialization alias.
-            is_ignored = config.get("extra", "ignore") == "ignore"
-            data[read[0]] = data[written] if is_ignored else data.pop(written)
+            data[read[0]] = data[written] if _ignores_extras(model) else data.pop(written)
             is_changed = True
     return is_changed
 
@@ -168,11 +158,15 @@ def _ignored_keys(value: Any, data: dict[str, Any]) -> list[str]:
     """Returns the keys that validation has dropped, unless the model asks for that."""
     if isinstance(value, dict):  # a TypedDict
         return sorted(data.keys() - value.keys()) if value.keys() < data.keys() else []
-    unknown = sorted(data.keys() - set[str]().union(*_keys(value).values()))
+    known = set[str]().union(*_keys(value).values())
+    unknown = [key for key in data if key not in known]
     if not is_model(value):  # The enclosing model may have generated aliases for a dataclass.
         return unknown if len(data) > len(dataclasses.fields(value)) else []
     if not unknown or "extra" in value.model_config:
         return []
+    # A serializer or a computed field can add keys.
+    written = value.model_dump(mode="json", by_alias=True, warnings=False)
+    unknown = [key for key in unknown if not isinstance(written, dict) or key not in written]
     validators = value.__pydantic_decorators__.model_validators.values()
     if all(each.info.mode == "after" for each in validators):
         return unknown

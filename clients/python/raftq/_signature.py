@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
+from . import _unset
 from ._codec import Codec, Mismatch, UnknownField, dumps
 from ._core import Map
 from ._hints import signature, type_hints
@@ -49,7 +50,6 @@ class Signature:
         self._extras = next((n for n, k in kinds.items() if k is _Parameter.VAR_KEYWORD), None)
         # The parameter that receives the result of a previous step.
         self.input = next(iter(self._positional), None)
-        # A decorator can tell positional arguments from keywords.
         self.is_decorated = hasattr(function, "__wrapped__")
         self._required = [
             name
@@ -62,9 +62,9 @@ class Signature:
         """Built at first use, because a hint may name a class that is defined after the task."""
         try:
             hints = type_hints(self._function) if self._uses_hints else {}
-            codecs = {name: Codec(name, self._hint(name, hints)) for name in self.parameters}
+            codecs = {n: Codec(self._task, n, self._hint(n, hints)) for n in self.parameters}
             hint = Any if self._ignores_result else hints.get("return", Any)
-            return {**codecs, "return": Codec("result", hint, is_result=True)}
+            return {**codecs, "return": Codec(self._task, "result", hint, is_result=True)}
         except (NameError, TypeError) as error:
             raise TypeError(f"cannot evaluate the type hints of {self._task}: {error}") from error
 
@@ -97,16 +97,24 @@ class Signature:
         defaults = {n: p.default for n, p in self.parameters.items() if p.default is not p.empty}
         return {**defaults, **arguments}
 
-    def encode_arguments(self, arguments: Map) -> bytes:
+    def encode_arguments(self, arguments: Map) -> tuple[bytes, str | None]:
+        """Returns the payload, and a description of the unset fields of its models."""
         self.check_hints()
+        codecs = self._codecs
         try:
-            return dumps({name: self._codecs[name].encode(v) for name, v in arguments.items()})
+            data = {name: codecs[name].encode(value) for name, value in arguments.items()}
         except Mismatch as error:
             raise TypeError(f"invalid argument of {self._task}: {error}") from None
+        models = {name: item for name, item in data.items() if codecs[name].has_models}
+        unset = models and _unset.describe(models)
+        return dumps(data), json.dumps(unset, separators=(",", ":")) if unset else None
 
-    def decode_arguments(self, payload: bytes) -> Map:
-        values = self._regroup(parse_arguments(payload))
-        return {name: self._codecs[name].decode(value) for name, value in values.items()}
+    def decode_arguments(self, payload: bytes, unset: str | None, is_strict: bool) -> Map:
+        values = parse_arguments(payload)
+        if unset:
+            _unset.restore(values, json.loads(unset))
+        values = self._regroup(values)
+        return {name: self._codecs[name].decode(value, is_strict) for name, value in values.items()}
 
     def _regroup(self, values: Map) -> Map:
         """Moves keywords into or out of `**kwargs`, which a payload has as one object. The version

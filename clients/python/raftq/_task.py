@@ -13,7 +13,7 @@ from uuid import UUID
 from ._context import Context, activated, active
 from ._core import JOB_BYTES_MAX, Map, _check_at_most_once, new_job_id
 from ._handles import JobHandle
-from ._meta import ORIGIN, POSITIONAL
+from ._meta import ORIGIN, POSITIONAL, UNSET
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, JobOptions, binary_id, convert_options, label
 from ._signature import Signature
 from ._workflow import Parallel, Step
@@ -70,6 +70,7 @@ class BaseTask(Generic[P, R]):
         )
         self._retry_on: tuple[type[BaseException], ...] = options.pop("retry_on", (BaseException,))
         self._final_on: tuple[type[BaseException], ...] = options.pop("final_on", ())
+        self._keeps_positions: bool = options.pop("positional", False)
         self._in_process: bool = options.pop("process", False)
         self._options: Map = {"queue": app._queue}
         self._shares_queue = app._shares_queue
@@ -156,10 +157,13 @@ class BaseTask(Generic[P, R]):
         arguments = signature.bind((None, *args) if source else args, kwargs)
         supplied_later = signature.input if source else None
         arguments.pop(supplied_later or "", None)
-        job = {**self._options, "payload": signature.encode_arguments(arguments)}
-        job["meta"] = {**job["meta"], ORIGIN: self.app._identity.origin(self._shares_queue)}
-        if signature.is_decorated and (args or source):
-            job["meta"][POSITIONAL] = str(len(args) + bool(source))
+        payload, unset = signature.encode_arguments(arguments)
+        meta = {ORIGIN: self.app._identity.origin(self._shares_queue), **self._options["meta"]}
+        if unset:
+            meta[UNSET] = unset
+        if self._keeps_positions and (args or source):
+            meta[POSITIONAL] = str(len(args) + bool(source))
+        job = {**self._options, "payload": payload, "meta": meta}
         if len(job["payload"]) > JOB_BYTES_MAX:
             raise ValueError(
                 f"the arguments of {self.name} have {len(job['payload'])} bytes, and the limit is "

@@ -74,8 +74,8 @@ class TaskWorker:
             log.info("worker %s serves %s with %d slots", worker.name, queues, worker.slots)
             if SHARED_QUEUE in self._queues and app._shares_queue and not app._identity.labels:
                 log.warning(
-                    "this application has no name, so it runs the jobs that other applications "
-                    "submit to the queue %s: set App(name=...) if several share the cluster",
+                    "this application has no name, and runs any job in the queue %s: set "
+                    "App(name=..., queue=...) if several applications share the cluster",
                     SHARED_QUEUE,
                 )
             try:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from ._core import Map, new_job_id
 from ._handles import JobHandle, JobList
 from ._hooks import Submission
-from ._meta import fitted
+from ._meta import fitted, visible
 from ._options import checked_meta
 from ._signature import ON_FAILURE
 
@@ -218,7 +218,8 @@ class _Request:
         with self._app._submit_hooks.around(submission):
             meta = checked_meta("meta", submission.meta)
             for job in self._jobs:
-                job["meta"] = fitted({**meta, **job["meta"]})
+                own = job["meta"]
+                job["meta"] = fitted({**own, **meta, **visible(own)} if meta else dict(own))
             yield
 
     def _handles(self, ids: list[bytes]) -> list[JobHandle[Any]]:

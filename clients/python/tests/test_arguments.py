@@ -7,10 +7,12 @@ import os
 import sys
 import threading
 import unittest
+import warnings
 from dataclasses import dataclass, field
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Literal, Optional, Union
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -135,7 +137,46 @@ class Examples(unittest.TestCase):
         patch.tags.append("changed in place")
         (received,) = deliver(list[Patch], [patch])
         self.assertEqual(received, patch)
-        self.assertEqual(received.model_fields_set, {"name", "kind", "id", "tags"})
+        self.assertEqual(received.model_fields_set, {"name"})
+        for patches in [Patch(active=True)] * 500, [Patch(name="Ann"), Patch(), Patch(tags=[])]:
+            sets = [each.model_fields_set for each in deliver(list[Patch], patches)]
+            self.assertEqual(sets, [each.model_fields_set for each in patches])
+        camel = deliver(Camel, Camel(rows=[Aliased(max=0)]))
+        self.assertEqual(camel.model_dump(exclude_unset=True), {"rows": [{"limit": 0}]})
+
+    def test_unset_fields_that_exceed_the_metadata_arrive_with_a_warning(self):
+        patches = [Patch(), Patch(name="Ann")] * 100
+        with self.assertLogs("raftq") as logs:
+            self.assertEqual(deliver(list[Patch], patches), patches)
+        self.assertIn("without task_unset", logs.output[0])
+
+    def test_values_that_lose_no_field_are_accepted(self):
+        class Renamed(Event):
+            pass
+
+        class Tagged(BaseModel):
+            path: Path = "unvalidated"
+            _created: UUID = pydantic.PrivateAttr(default_factory=uuid4)
+
+            @pydantic.model_serializer(mode="wrap")
+            def tag(self, serialize):
+                return {**serialize(self), "type": "tagged"}
+
+        self.assertEqual(deliver(Event, Renamed(id=1)), Event(id=1))
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            self.assertEqual(deliver(Tagged, Tagged()).path, Path("unvalidated"))
+
+    def test_a_result_that_would_change_completes_with_a_warning(self):
+        app = raftq.App()
+
+        @app.task
+        def refund() -> Event:
+            return Refund(id=1, cents=5)
+
+        with app.testing(), self.assertLogs("raftq") as logs:
+            self.assertEqual(refund.submit().result(), Event(id=1))
+        self.assertIn("result: Event has no field 'cents'", logs.output[0])
 
     def test_a_result_keeps_its_unset_fields_for_other_languages(self):
         app = raftq.App()
@@ -324,6 +365,14 @@ class Signatures(unittest.TestCase):
         self.assertRaisesRegex(TypeError, "ignore_result", self.app.task(run).submit)
         self.assertIsNone(self.app.task(run, name="a", ignore_result=True).submit().result())
 
+    def test_a_decorator_sees_keywords_by_default(self):
+        @self.app.task
+        @functools.wraps(lambda user: None, assigned=())
+        def run(**kwargs):
+            return kwargs["user"]
+
+        self.assertEqual(run.submit(7).result(), 7)
+
     def test_a_decorator_sees_the_call_as_it_was_made(self):
         calls = []
 
@@ -340,6 +389,6 @@ class Signatures(unittest.TestCase):
             return f"{session} {a} {b}"
 
         self.assertRaisesRegex(TypeError, "set injected=", self.app.task(run).submit, 1, 2)
-        task = self.app.task(run, name="injected", injected=["session"])
+        task = self.app.task(run, name="injected", injected=["session"], positional=True)
         self.assertEqual(task.submit(1, b=2).result(), "session 1 2")
         self.assertEqual(calls, [((1,), {"b": 2})])

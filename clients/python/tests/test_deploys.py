@@ -14,7 +14,7 @@ require("pydantic")
 # A line that ends in `# new` or `# old` exists only in that version.
 SOURCE = """
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, Optional, Union
 import pydantic, raftq
 
@@ -67,6 +67,17 @@ class Aliased(pydantic.BaseModel):
 
 @app.task
 def aliased(value: Aliased): return value.dry_run
+
+@dataclass
+class Square:
+    side: int
+    area: int = field(init=False)
+    def __post_init__(self): self.area = self.side ** 2
+
+@app.task
+def measure(square: Square, refund: Refund): return square.area
+
+app.cron("@daily", name="nightly")(lambda: None)
 """
 
 SHOP = """
@@ -143,13 +154,17 @@ class Versions(Case):
             ("Colour", new["Colour"].BLUE),
             ("Union", new["Row"](1, "note")),
         ]
-        jobs = {}
+        jobs, unmarked = {}, []
         for name, value in values:
             jobs[tasks[name].submit(value)] = repr(value)
             # Other languages and release 0.2.0 send only the payload and the task's name.
             payload = tasks[name].prepare(value)._job["payload"]
             job_id = self.client.submit(payload=payload, queue="tasks", meta={"task": name})
-            jobs[new["app"].job(job_id.hex())] = repr(value)
+            job = new["app"].job(job_id.hex())
+            if name in ("Prepared", "Nested") or value is refund:
+                unmarked.append(job)
+            else:
+                jobs[job] = repr(value)
         jobs.update({tasks["widened"].submit(None): "None", tasks["shortened"].submit(1): "new"})
         understood = [tasks["Refund"].submit(new["Refund"](order=1))]
         understood.append(tasks["Lenient"].submit(new["Lenient"](order=1, cents=5)))
@@ -160,7 +175,10 @@ class Versions(Case):
                 self.assert_waits(job, "waiting for another version")
         for job in understood:
             self.assertIn("(order=1, colour=None)", job.result(DEADLINE_S))
-        self.assertRegex(self.cluster.log("old"), "WARNING.*has no field 'cents'")
+        for job in unmarked:
+            self.assertNotRegex(job.result(DEADLINE_S), "cents|note")
+        self.assertRegex(self.cluster.log("old"), "WARNING.*ignores a field.*has no field 'cents'")
+        self.assertRegex(self.cluster.log("old"), "WARNING.*has no field 'cents': waiting")
         old.terminate()
         old.wait(DEADLINE_S)
         self.start("new")
@@ -177,6 +195,20 @@ class Versions(Case):
         self.start("new")
         results = [new["app"].job(job_id).result(DEADLINE_S) for job_id in ids]
         self.assertEqual(results, [[True, {"gone": 1}], True])
+
+    def test_a_submit_and_an_apply_of_the_released_package_can_be_repeated(self):
+        new, env = self.version("new"), self.released_package()
+        submit = "measure.options(job_id='2' * 32).submit(Square(3), Refund(order=1))"
+        program = f"from tasks import *; app.apply(); {submit}"
+        self.cluster.run(sys.executable, "-c", program, cwd=self.cluster.folder / "new", **env)
+        self.assertEqual((eval(submit, new).id, new["app"].apply()), ("2" * 32, []))
+
+    def test_the_applications_metadata_takes_precedence(self):
+        new = self.version("new")
+        full = {f"name{number}": "" for number in range(14)} | {"baggage": "kept"}
+        for meta in full, {"baggage": "x" * 2030}, {"task_origin": "api"}:
+            job = new["measure"].options(meta=meta).submit(new["Square"](1), new["Refund"](order=1))
+            self.assertEqual(job.info().meta, {**meta, "task": "measure"})
 
     def test_a_released_worker_gets_aliases_right_and_postpones_failure_handlers(self):
         new = self.version("new")
@@ -203,16 +235,16 @@ class Applications(Case):
         crm["app"].apply(prune=True)
         self.assertEqual(self.crons(), ["billing", "crm"])
         self.start("crm")
-        job = billing["delete_user"].submit()
-        self.assert_waits(job, "another application .*billing")
-        self.assertEqual(crm["delete_user"].submit().result(DEADLINE_S), "crm")
         stub = billing["delete_user"].options(queue="tasks").submit()
         self.assertEqual(stub.result(DEADLINE_S), "crm")
+        self.assertNotIn("for another application", self.cluster.log("crm"))
+        self.assertEqual(billing["delete_user"].submit().result(DEADLINE_S), "crm")
+        self.assertRegex(self.cluster.log("crm"), "WARNING.*for another application .*billing")
 
     def test_default_applications_differ_by_their_projects(self):
         self.check_apart(self.shop("billing", project="billing"), self.shop("crm", project="crm"))
 
-    def test_a_named_application_is_safe_from_an_unnamed_one(self):
+    def test_a_named_application_differs_from_an_unnamed_one(self):
         self.check_apart(self.shop("billing", "name='billing'"), self.shop("crm"))
         self.assertIn("this application has no name", self.cluster.log("crm"))
 
@@ -226,15 +258,22 @@ class Applications(Case):
         for names in (first, second):
             self.assertEqual(names["delete_user"].submit().result(DEADLINE_S), "v2")
 
-    def test_an_unnamed_application_removes_crons_only_with_prune(self):
-        billing, crm = self.shop("billing")["app"], self.shop("crm")["app"]
-        billing.apply()
-        with self.assertLogs("raftq") as logs:
-            crm.apply()
-        self.assertIn("keeping the cron billing", logs.output[0])
+    def test_an_application_can_postpone_the_jobs_of_another(self):
+        source = SHOP.format(name="crm", options="ADDRS, name='crm'")
+        self.install("crm", source + "app._postpones_foreign_jobs = True  # as in raftq.django")
+        self.start("crm")
+        job = self.shop("billing", "name='billing'")["delete_user"].submit()
+        self.assert_waits(job, "another application .*billing")
+
+    def test_an_unnamed_application_removes_its_former_crons(self):
+        self.shop("v1")["app"].apply()
+        self.shop("v2")["app"].apply()
+        self.assertEqual(self.crons(), ["v2"])
+
+    def test_crons_in_other_queues_have_an_owner(self):
+        self.shop("billing", "queue='billing'", project="billing")["app"].apply()
+        self.shop("crm", "queue='crm'", project="crm")["app"].apply()
         self.assertEqual(self.crons(), ["billing", "crm"])
-        crm.apply(prune=True)
-        self.assertEqual(self.crons(), ["crm"])
 
     def test_an_existing_task_can_have_schedules(self):
         source = SHOP.format(name="shop", options="ADDRS, name='shop'") + SCHEDULES

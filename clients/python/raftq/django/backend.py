@@ -59,6 +59,7 @@ class RaftqBackend(_BaseBackend):  # type: ignore[misc]
             app.task(
                 _wrap(task),
                 name=name,
+                positional=True,
                 hints=False,  # Django's tasks take plain JSON.
                 injected=["context"] if task.takes_context else [],
                 **_queue_of(task),
