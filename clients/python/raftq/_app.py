@@ -20,7 +20,7 @@ from ._context import Context
 from ._core import Client, Map
 from ._handles import JobHandle
 from ._hooks import AttemptOutcome, Hook, Hooks, Submission
-from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, project_of
+from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, project_of, root_of
 from ._options import (
     Duration,
     TaskOptions,
@@ -74,10 +74,6 @@ class App:
     uses more than `max_process_memory` bytes.
     """
 
-    # A worker cannot tell another application from a submitter that only has another name, and
-    # release 0.2.0 ran the jobs of both.
-    _postpones_foreign_jobs = False
-
     def __init__(
         self,
         addrs: str | Sequence[str] | None = None,
@@ -94,7 +90,8 @@ class App:
         self._module = str(caller.get("__name__", "__main__"))
         self.name = _default_name(caller) if name is None else checked_name("name", name)
         self._addrs = None if addrs is None else checked_addresses("addrs", addrs)
-        self._identity = Identity(name, project_of(caller))
+        root = root_of(caller)
+        self._identity = Identity(name, project_of(root), root)
         self._shares_queue, self._token = queue is None, token
         self._queue = SHARED_QUEUE if queue is None else checked_name("queue", queue)
         self._defaults = convert_options(defaults or {}, _DEFAULTABLE)

@@ -6,8 +6,8 @@ import functools
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from ._core import Client, Map, RaftqError, checked_options
-from ._meta import ORIGIN, is_checked, label_of
+from ._core import Client, Map, RaftqError, checked_options, log
+from ._meta import DIRECTORY, ORIGIN, is_checked, label_of
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def apply(app: App, dry_run: bool, prune: bool) -> Iterator[str]:
         raise RuntimeError("apply changes a real cluster, so it cannot run inside app.testing()")
     app._load()
     client = app.client
-    changes = [*_rule_changes(client, app._rules, prune), *_cron_changes(client, app)]
+    changes = [*_rule_changes(client, app._rules, prune), *_cron_changes(client, app, prune)]
     for change in changes:
         if not dry_run:
             try:
@@ -97,7 +97,7 @@ def _set_rule(client: Client, queue: str, rule: str, value: object, is_ordered: 
         client.change_queue(queue, {rule: value})
 
 
-def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
+def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
     source = f"python.{app.name}"[:64]
     installed = {cron["name"]: cron for cron in client.crons()}
     for name, cron in app._crons.items():
@@ -124,7 +124,14 @@ def _cron_changes(client: Client, app: App) -> Iterator[_Change]:
     for name, old in installed.items():
         if old.get("source") == source and name not in app._crons:
             # A default name is no proof of ownership: many applications are called `tasks`.
-            if app._identity.is_foreign(_label(client.cron(name))):
+            if app._identity.is_foreign(label := _label(client.cron(name))):
+                continue
+            if label.startswith(DIRECTORY) and label != app._identity.directory and not prune:
+                log.warning(
+                    "keeping the cron %s, which an application without a name installed from "
+                    "another directory: remove it with --prune, and set App(name=...)",
+                    name,
+                )
                 continue
             remove = functools.partial(client.change_cron, name, "remove")
             yield _Change(f"cron {name}: remove {old['spec']} ({old['tz']})", remove)

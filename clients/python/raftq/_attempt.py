@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._codec import Mismatch, UnknownField
 from ._context import Context, activated, active
-from ._core import Final, Map, RetryAfter, _redact, _warn, error_text, log
+from ._core import Final, Map, RetryAfter, _redact, error_text, log
 from ._errors import is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
@@ -58,18 +58,19 @@ def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
     task, label = app.tasks.get(context.task), label_of(context._stored_meta)
     if context.queue == SHARED_QUEUE and app._identity.is_foreign(label):
-        error = f"the job belongs to another application ({label}): give each its own App(queue=)"
-        if not task or app._postpones_foreign_jobs:
-            return Outcome(error=error, retry_after_ms=UNKNOWN_TASK_DELAY_MS)
-        _warn(
-            f"origin of {task.name}",
-            f"running {task.name} for another application ({label}): give each its own "
-            "App(queue=), or if this is intended, declare the submitter's task with queue=",
-        )
+        return foreign_outcome(label, UNKNOWN_TASK_DELAY_MS)
     return task or Outcome(
         error=f"this worker does not know the task {context.task!r}{_WAITING}",
         retry_after_ms=UNKNOWN_TASK_DELAY_MS,
     )
+
+
+def foreign_outcome(label: str, delay_ms: int) -> Outcome:
+    error = (
+        f"the job belongs to another application ({label}): give each its own App(queue=), or if "
+        "this worker should run it, declare the submitter's task with queue="
+    )
+    return Outcome(error=error, retry_after_ms=delay_ms)
 
 
 def read_inputs(context: Context, read: Callable[[], list[Map]]) -> list[object] | Outcome:

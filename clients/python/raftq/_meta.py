@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -25,6 +26,9 @@ UNSET = "task_unset"
 
 # The queue of every application that has not chosen one.
 SHARED_QUEUE = "tasks"
+
+# Starts the label of an application that has neither a name nor a project.
+DIRECTORY = "dir="
 
 # W3C Trace Context and Baggage allow these to be dropped.
 _EXPENDABLE = ("baggage", "tracestate")
@@ -70,6 +74,14 @@ class Identity:
 
     name: str | None
     project: str | None
+    root: Path | None = None
+
+    @cached_property
+    def directory(self) -> str:
+        """The label that stands in for the others: see `_neighbours`."""
+        if self.labels or not self.root:
+            return ""
+        return f"{DIRECTORY}{zlib.crc32(bytes(self.root)):08x}"
 
     @cached_property
     def labels(self) -> list[str]:
@@ -78,12 +90,13 @@ class Identity:
         return [f"{kind}={value}" for kind, value in labels.items() if value]
 
     def origin(self, has_label: bool) -> str:
-        return " ".join(["python", *self.labels[:1]]) if has_label else "python"
+        label = self.labels[0] if self.labels else self.directory
+        return f"python {label}" if has_label and label else "python"
 
     def is_foreign(self, label: str) -> bool:
         if not self.labels:  # The worker may be deployed without its pyproject.toml.
             return label.startswith("name=")
-        return bool(label) and label not in self.labels
+        return bool(label) and not label.startswith(DIRECTORY) and label not in self.labels
 
 
 def label_of(meta: Mapping[str, str]) -> str:
@@ -91,13 +104,20 @@ def label_of(meta: Mapping[str, str]) -> str:
     return meta[ORIGIN].partition(" ")[2] if is_checked(meta) else ""
 
 
-def project_of(module: Map) -> str | None:
-    """Returns the name in the pyproject.toml next to a module's top-level package, or to `src`."""
+def root_of(module: Map) -> Path | None:
+    """Returns the directory that holds a module's top-level package."""
     if not module.get("__file__"):
         return None
     root = Path(module["__file__"]).resolve().parent
     for _ in filter(None, (module.get("__package__") or "").split(".")):
         root = root.parent
+    return root
+
+
+def project_of(root: Path | None) -> str | None:
+    """Returns the name in the pyproject.toml in this directory, or next to it if it is `src`."""
+    if not root:
+        return None
     try:
         text = ((root.parent if root.name == "src" else root) / "pyproject.toml").read_bytes()
     except OSError:

@@ -8,7 +8,16 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from ._attempt import Outcome, conclude, failure, find_task, read_inputs, run_attempt, without_retry
+from ._attempt import (
+    Outcome,
+    conclude,
+    failure,
+    find_task,
+    foreign_outcome,
+    read_inputs,
+    run_attempt,
+    without_retry,
+)
 from ._context import Context
 from ._core import (
     FAILED_PRECONDITION,
@@ -24,7 +33,8 @@ from ._core import (
 )
 from ._event_loop import EventLoop
 from ._logs import FORMAT, JobLog, capturing
-from ._meta import SHARED_QUEUE, visible
+from ._meta import SHARED_QUEUE, label_of, visible
+from ._neighbours import Neighbours, with_directory
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
 
@@ -33,6 +43,9 @@ if TYPE_CHECKING:
 
 # The delay before a job whose inputs could not be read is tried again.
 INPUTS_DELAY_S = 1.0
+
+# The delay before a job that another application's worker should run is offered again.
+NEIGHBOUR_DELAY_MS = 500
 
 
 class _Worker(Worker):
@@ -58,12 +71,15 @@ class TaskWorker:
         self._app, self._queues = app, list(dict.fromkeys(queues or known))
         for task in app.tasks.values():
             task._signature.check_hints()
-        self._worker = _Worker(app._addresses(), **settings)
+        tags = settings.pop("tags", ())
+        label = app._identity.directory if SHARED_QUEUE in self._queues else ""
+        self._worker = _Worker(app._addresses(), tags=with_directory(tags, label), **settings)
         for queue in self._queues:
             self._worker.task(queue)(self._handle)
             if queue not in known:
                 log.warning("no task declares the queue %s; they use %s", queue, ", ".join(known))
         self._client = Client(app._addresses())
+        self._neighbours = Neighbours(self._client, label, tags)
         self._loop = EventLoop()
         self._processes = ProcessPool(app)
 
@@ -74,7 +90,7 @@ class TaskWorker:
             log.info("worker %s serves %s with %d slots", worker.name, queues, worker.slots)
             if SHARED_QUEUE in self._queues and app._shares_queue and not app._identity.labels:
                 log.warning(
-                    "this application has no name, and runs any job in the queue %s: set "
+                    "this application has no name, and may run any job in the queue %s: set "
                     "App(name=..., queue=...) if several applications share the cluster",
                     SHARED_QUEUE,
                 )
@@ -134,6 +150,9 @@ class TaskWorker:
     def _attempt(
         self, job: Job, context: Context, job_log: JobLog
     ) -> tuple[Outcome, BaseException | None]:
+        label = label_of(job.meta)
+        if job.queue == SHARED_QUEUE and self._neighbours.has_worker(label):
+            return foreign_outcome(label, NEIGHBOUR_DELAY_MS), None
         task = find_task(self._app, context)
         if isinstance(task, Outcome):
             return task, None

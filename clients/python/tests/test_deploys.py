@@ -3,6 +3,7 @@
 import os
 import sys
 import tarfile
+import time
 import types
 import unittest
 
@@ -237,9 +238,7 @@ class Applications(Case):
         self.start("crm")
         stub = billing["delete_user"].options(queue="tasks").submit()
         self.assertEqual(stub.result(DEADLINE_S), "crm")
-        self.assertNotIn("for another application", self.cluster.log("crm"))
-        self.assertEqual(billing["delete_user"].submit().result(DEADLINE_S), "crm")
-        self.assertRegex(self.cluster.log("crm"), "WARNING.*for another application .*billing")
+        self.assert_waits(billing["delete_user"].submit(), "another application .*billing")
 
     def test_default_applications_differ_by_their_projects(self):
         self.check_apart(self.shop("billing", project="billing"), self.shop("crm", project="crm"))
@@ -258,17 +257,28 @@ class Applications(Case):
         for names in (first, second):
             self.assertEqual(names["delete_user"].submit().result(DEADLINE_S), "v2")
 
-    def test_an_application_can_postpone_the_jobs_of_another(self):
-        source = SHOP.format(name="crm", options="ADDRS, name='crm'")
-        self.install("crm", source + "app._postpones_foreign_jobs = True  # as in raftq.django")
+    def test_unnamed_applications_keep_their_jobs_while_each_has_a_worker(self):
+        apps = {name: self.shop(name) for name in ("billing", "crm")}
         self.start("crm")
-        job = self.shop("billing", "name='billing'")["delete_user"].submit()
-        self.assert_waits(job, "another application .*billing")
+        # This could also be an earlier release of the same application.
+        self.assertEqual(apps["billing"]["delete_user"].submit().result(DEADLINE_S), "crm")
+        self.start("billing")
+        until(lambda: sum("tags" in each for each in self.client.workers()) == 2, "both workers")
+        time.sleep(1)  # The first worker may use its list of workers for this long.
+        jobs = [(name, apps[name]["delete_user"].submit()) for name in apps for _ in range(10)]
+        for name, job in jobs:
+            self.assertEqual(job.result(DEADLINE_S), name)
 
-    def test_an_unnamed_application_removes_its_former_crons(self):
-        self.shop("v1")["app"].apply()
-        self.shop("v2")["app"].apply()
-        self.assertEqual(self.crons(), ["v2"])
+    def test_an_unnamed_application_prunes_crons_from_other_directories_on_request(self):
+        self.shop("billing")["app"].apply()
+        crm = self.shop("crm")["app"]
+        with self.assertLogs("raftq", "WARNING"):
+            crm.apply()
+        self.assertEqual(self.crons(), ["billing", "crm"])
+        self.install("crm", "import raftq; app = raftq.App(ADDRS)")["app"].apply()
+        self.assertEqual(self.crons(), ["billing"])
+        crm.apply(prune=True)
+        self.assertEqual(self.crons(), ["crm"])
 
     def test_crons_in_other_queues_have_an_owner(self):
         self.shop("billing", "queue='billing'", project="billing")["app"].apply()

@@ -32,8 +32,6 @@ __all__ = ["app", "submit_on_commit"]
 
 
 class _DjangoApp(App):
-    _postpones_foreign_jobs = True
-
     def __init__(self, imports: tuple[str, ...] = (), **options: Any) -> None:
         super().__init__(**options)
         if isinstance(imports, str):
