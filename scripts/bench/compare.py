@@ -82,7 +82,7 @@ clients with a connection each; 100 jobs a request with 16 in flight (raftq, etc
 floor); the whole cycle of a job with 4 workers; and how soon a job is acknowledged and delivered while workers are
 idle. The floor is no product: a leader and two followers that write, sync and count a majority, and nothing else.
 In submit-tasks, raftq's jobs have metadata, keep_output and retries, as those of the task libraries do. In the other
-cells they have no options, so the client merges concurrent submits.
+cells they have no options. The client merges concurrent submits with equal options.
 
 The system `before` is release 0.2.0 with its own Python and Node.js code. Its binary comes from --before or $RAFTQ_OLD_8e84b4f, or is
 built from its commit.
