@@ -78,11 +78,14 @@ impl<A, R> Task<A, R> {
     /// Creates a job that runs the task with `argument`.
     ///
     /// # Errors
-    /// [`Error::Invalid`], which names the field that cannot be serialized.
+    /// [`Error::Invalid`], which names the field that cannot be serialized. JSON has no NaN and no
+    /// infinity.
     pub fn job(&self, argument: &A) -> Result<Job, Error>
     where
         A: Serialize,
     {
+        super::json::finite_floats::check(argument)
+            .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
         Ok(self.configure(Job::json(self.queue, argument)?))
     }
 
@@ -173,5 +176,17 @@ impl Worker {
     {
         panic_trace::install_hook();
         self.task_blocking(task.queue, task.name, handler)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn argument_that_would_arrive_as_null_is_rejected() {
+        let task = Task::<Option<f64>, ()>::new("scale");
+        assert!(task.job(&Some(1.5)).is_ok());
+        assert!(matches!(task.job(&Some(f64::NAN)), Err(Error::Invalid(_))));
     }
 }

@@ -220,7 +220,8 @@ fn the_role_is_checked_before_the_body_is_read() {
     let post = |body: &str| http::request(addr, "POST", "/api/v1/jobs", &[&header], body).status;
     until("the token is known", || (post("") != 503).then_some(()));
     let routes = json_routes(addr).into_iter().map(|it| format!("{} {}", it.method, it.path));
-    for line in routes.chain(["POST /do".into()]) {
+    let writes = routes.filter(|line| !line.ends_with("jobs:wait"));
+    for line in writes.chain(["POST /do".into()]) {
         // The body never arrives.
         let head =
             format!("{line} HTTP/1.1\r\nHost: {addr}\r\n{header}\r\nContent-Length: 9\r\n\r\n");

@@ -50,6 +50,7 @@ impl LocalNode {
             .arg("--data")
             .arg(Path::new(".").join(data))
             .env("RUST_LOG", env::var_os("RUST_LOG").unwrap_or_else(|| LOG_DEFAULT.into()))
+            .env_remove("RAFTQ_REQUIRE_TOKEN")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             // Ctrl-C must not stop the node while the command still needs it.

@@ -1,6 +1,6 @@
 //! Submits JSON payloads and reads JSON results, in the format of the Python and Node.js packages.
 
-mod finite_floats;
+pub(super) mod finite_floats;
 
 use std::time::Duration;
 
@@ -25,8 +25,7 @@ pub(super) const CHAIN: &str = "result";
 pub(super) const FAN_IN: &str = "results";
 
 /// How serde's errors for an unknown field or variant start. `serde_json` keeps only their text.
-const UNKNOWN_VALUE_ERRORS: [&str; 3] =
-    ["unknown field", "unknown variant", "data did not match any variant"];
+const UNKNOWN_VALUE_ERRORS: [&str; 2] = ["unknown field", "unknown variant"];
 
 /// Why a job's result is not available as the requested type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,14 +55,12 @@ impl Job {
     /// Its result may have up to 1 MiB. Requires cluster level 7.
     ///
     /// # Errors
-    /// [`Error::Invalid`], which names the field that cannot be serialized. JSON has no NaN and no
-    /// infinity.
+    /// [`Error::Invalid`], which names the field that cannot be serialized.
     pub fn json<T>(queue: impl Into<String>, value: &T) -> Result<Self, Error>
     where
         T: Serialize + ?Sized,
     {
-        let payload = finite_floats::check(value)
-            .and_then(|()| encode(value))
+        let payload = encode(value)
             .map_err(|why| Error::Invalid(format!("cannot serialize the payload: {why}")))?;
         Ok(Self::encoded(queue, payload))
     }
@@ -198,7 +195,8 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         let random = std::iter::repeat_with(|| f64::from_bits(rng.u64(..))).take(10_000);
         for number in random.chain([f64::NAN, f64::INFINITY, -0.0]) {
-            assert_eq!(Job::json("q", &Some(number)).is_ok(), number.is_finite(), "{number}");
+            let checked = finite_floats::check(&Some(number));
+            assert_eq!(checked.is_ok(), number.is_finite(), "{number}");
             if number.is_finite() {
                 let arrived: f64 = decode(&encode(&number).unwrap()).unwrap();
                 assert_eq!(arrived.to_bits(), number.to_bits(), "{number:e}");

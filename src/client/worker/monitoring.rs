@@ -51,7 +51,7 @@ impl OutageWarnings {
             return None;
         }
         self.quiet_until = now.after(WARNING_INTERVAL);
-        let action = if is_report { "report its results" } else { "connect to the cluster" };
+        let action = if is_report { "report its results" } else { "reach the cluster" };
         Some(format!("the worker cannot {action}, and keeps trying: {error}"))
     }
 }
