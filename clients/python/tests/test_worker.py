@@ -165,7 +165,7 @@ class Outages(Case):
     def test_a_worker_says_that_it_cannot_connect(self):
         address = self.closed_port()
         self.cluster.start_worker("worker", "sample_tasks", "--addrs", address)
-        warning = f"WARNING raftq: worker worker cannot connect to the cluster at {address}"
+        warning = f"WARNING raftq: worker worker cannot reach the cluster at {address}"
         until(lambda: warning in self.cluster.log("worker"), "the warning")
 
     def test_a_worker_names_the_results_that_it_could_not_report(self):

@@ -104,11 +104,14 @@ def _read_secret(path: str) -> bytes:
 _warned: Dict[str, float] = {}  # when each address or directory was last warned about
 
 
+def _has_warned(about: str) -> bool:
+    return about in _warned and time.monotonic() - _warned[about] < WARNING_SECONDS
+
+
 def _warn(about: str, text: str) -> None:
     """Logs a warning, at most one in WARNING_SECONDS about the same thing."""
-    now = time.monotonic()
-    if about not in _warned or now - _warned[about] >= WARNING_SECONDS:
-        _warned[about] = now
+    if not _has_warned(about):
+        _warned[about] = time.monotonic()
         log.warning("%s", text)
 
 

@@ -34,8 +34,8 @@ from ._base import (
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
 from ._frames import (
-    Report, _next_step, _redact, _token, _unstarted_body, _warn, _without_next_step, addresses, error_text,
-    heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
+    Report, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn, _without_next_step, addresses,
+    error_text, heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
 from ._client import Client, _detours
 from ._heartbeats import ADDRS, Board, NEWS, ORDERS, SOURCE, TIMEOUTS, WORDS, is_open, keep_beating, timeout_body
 
@@ -820,8 +820,9 @@ class Worker:
         elif error.is_final() and not is_taking_over:
             self._fault = error
         else:
-            _warn(f"registration of {self.name}", f"worker {self.name} cannot connect to the cluster at "
-                                                  f"{','.join(self.addrs)}, and keeps trying: {error}")
+            if not any(map(_has_warned, self.addrs)):  # else the log already has the cause
+                _warn(f"registration of {self.name}", f"worker {self.name} cannot reach the cluster at "
+                                                      f"{','.join(self.addrs)}, and keeps trying: {error}")
             self._failures += 1
             pause = min(WORKER_PAUSE_MAX, PAUSE_FIRST * 2 ** min(self._failures, 10))
             self._due = clock() + random.uniform(0.5, 1.0) * pause
