@@ -121,10 +121,22 @@ pub enum Bug {
     LeaseIgnored,
     /// An at-most-once job is requeued when its worker is lost.
     AtMostOnceRequeued,
+    /// An election times out while its votes are being synced, and late votes are ignored.
+    ElectionIgnoresSyncs,
+    /// Heartbeats wait behind the entries on a slow link.
+    HeartbeatsQueue,
+    /// One follower's full disk stops all submits.
+    ShortageOfOneStopsAll,
+    /// The health check overlooks full disks.
+    ShortageUnreported,
+    /// The log clock follows a jump of the wall clocks, so durations end early.
+    DurationsFollowJumps,
+    /// The cluster's time never returns to corrected wall clocks.
+    TimeStaysAhead,
 }
 
 impl Bug {
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 58] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -177,6 +189,12 @@ impl Bug {
         Self::LeaseBeforeCommit,
         Self::LeaseIgnored,
         Self::AtMostOnceRequeued,
+        Self::ElectionIgnoresSyncs,
+        Self::HeartbeatsQueue,
+        Self::ShortageOfOneStopsAll,
+        Self::ShortageUnreported,
+        Self::DurationsFollowJumps,
+        Self::TimeStaysAhead,
     ];
 
     #[must_use]
@@ -234,6 +252,12 @@ impl Bug {
             Self::LeaseBeforeCommit => "lease-before-commit",
             Self::LeaseIgnored => "lease-ignored",
             Self::AtMostOnceRequeued => "at-most-once-requeued",
+            Self::ElectionIgnoresSyncs => "election-ignores-syncs",
+            Self::HeartbeatsQueue => "heartbeats-queue",
+            Self::ShortageOfOneStopsAll => "shortage-of-one-stops-all",
+            Self::ShortageUnreported => "shortage-unreported",
+            Self::DurationsFollowJumps => "durations-follow-jumps",
+            Self::TimeStaysAhead => "time-stays-ahead",
         }
     }
 }

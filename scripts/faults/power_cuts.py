@@ -268,7 +268,7 @@ class Run:
         return f"no room on {', '.join(map(str, victims))}"
 
     def has_told(self, node):
-        return "the disk is nearly full" in self.cluster.log_since(node, self.filled[node])
+        return f"disk of node {node} is nearly full" in self.cluster.log_since(node, self.filled[node])
 
     def expect_no_room(self, node):
         """A node that has ended did so for want of room, and said so."""

@@ -11,6 +11,8 @@ use crate::cli::support::exit::{Exit, Failure, Outcome, narrate};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::format::display::{or_nothing, plain};
 use crate::format::number::Number;
+use crate::node::memory::look_at_disk;
+use crate::replica::capacity::disk::FREE_BYTES_MIN;
 use crate::storage::disk::read_only::ReadOnly;
 use crate::storage::doctor::log_inspection::{Segment, SegmentState};
 use crate::storage::doctor::{Advice, Finding, Foreign, Report, SnapshotView, examine};
@@ -26,9 +28,9 @@ const SHOWN_MAX: usize = 20;
 const AFTER_HELP: &str = "\
 This command changes nothing, and does not need a running cluster.
 
-Exit codes: 0 if the directory is healthy, 5 if it is damaged, 3 if it is missing or is not a data \
-directory, 1 if it cannot be read. An incomplete (torn) last write is not damage, because it was \
-never acknowledged.";
+Exit codes: 0 if the directory is healthy, 5 if it is damaged or its disk is too full, 3 if it is \
+missing or is not a data directory, 1 if it cannot be read. An incomplete (torn) last write is not \
+damage, because it was never acknowledged.";
 
 /// Options of `doctor`.
 #[derive(Clone, Debug, Args)]
@@ -53,7 +55,8 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
     let report = examine(&disk)
         .map_err(|error| Failure::other(format!("{} cannot be read: {error}", path.display())))?;
     let report = report.map_err(|foreign| is_foreign(path, foreign))?;
-    let patient = InspectedDirectory { path, is_running, report: &report };
+    let free_bytes = look_at_disk(path).map(|space| space.free_bytes);
+    let patient = InspectedDirectory { path, is_running, free_bytes, report: &report };
     if json {
         out.json(&patient.shape())?;
     } else {
@@ -69,7 +72,7 @@ pub fn run(args: &DoctorArgs, json: bool, out: &mut Out) -> Outcome {
              private when it starts",
         );
     }
-    Ok(if report.is_healthy() { Exit::Ok } else { Exit::Unhealthy })
+    Ok(if patient.is_healthy() { Exit::Ok } else { Exit::Unhealthy })
 }
 
 fn open(path: &Path) -> Result<ReadOnly, Failure> {
@@ -107,10 +110,30 @@ struct InspectedDirectory<'a> {
     path: &'a Path,
     /// Whether a node is running in the directory, or `None` if unknown.
     is_running: Option<bool>,
+    /// The free space of the directory's file system, if the system reports it.
+    free_bytes: Option<u64>,
     report: &'a Report,
 }
 
 impl InspectedDirectory<'_> {
+    fn is_healthy(&self) -> bool {
+        self.report.is_healthy() && self.lack_of_space().is_none()
+    }
+
+    /// Returns advice if the node would reject all jobs, because its next snapshot does not fit.
+    fn lack_of_space(&self) -> Option<String> {
+        let newest = self.report.snapshots.iter().max_by_key(|snapshot| snapshot.index);
+        let needed = FREE_BYTES_MIN + newest.map_or(0, |snapshot| snapshot.bytes);
+        let free = self.free_bytes.filter(|free| *free < needed)?;
+        Some(format!(
+            "nothing is broken, but only {} MiB are free, and the next snapshot and the log need \
+             about {} MiB. Free or add space, but delete nothing in this directory. The node \
+             starts anyway, so that `raftq dead purge` and `raftq queue retain` can remove jobs.",
+            free >> 20,
+            needed >> 20
+        ))
+    }
+
     fn write(&self, out: &mut Out) -> Result<(), Failure> {
         self.write_head(out)?;
         self.write_files(out)?;
@@ -221,10 +244,17 @@ impl InspectedDirectory<'_> {
     }
 
     fn verdict(&self) -> &'static str {
-        if self.report.is_healthy() { "HEALTHY" } else { "DAMAGED" }
+        match (self.report.is_healthy(), self.is_healthy()) {
+            (true, true) => "HEALTHY",
+            (true, false) => "FULL",
+            (false, _) => "DAMAGED",
+        }
     }
 
     fn advice(&self) -> String {
+        if let Some(advice) = self.lack_of_space().filter(|_| self.report.is_healthy()) {
+            return advice;
+        }
         let node = self.report.identity.map_or("N".into(), |identity| identity.node.to_string());
         let heal = format!(
             "keep a copy of the directory, and start the node with `raftq node --id {node} ... \
@@ -289,7 +319,8 @@ impl InspectedDirectory<'_> {
         };
         DoctorShape {
             data: self.path.display().to_string(),
-            healthy: report.is_healthy(),
+            healthy: self.is_healthy(),
+            free_bytes: self.free_bytes.map(Number),
             starts: report.starts,
             torn: report.torn().next().is_some(),
             running: self.is_running,
@@ -374,6 +405,7 @@ fn advice_name(advice: Advice) -> &'static str {
 struct DoctorShape<'a> {
     data: String,
     healthy: bool,
+    free_bytes: Option<Number>,
     starts: bool,
     torn: bool,
     running: Option<bool>,

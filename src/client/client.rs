@@ -29,7 +29,8 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::queue_rules::QueueChange;
 use crate::transport::dns::Names;
 use crate::transport::tls::Connector;
-use crate::types::{JobId, QueueName, WorkerId};
+use crate::types::{JobId, Level, QueueName, WorkerId};
+use crate::wire::health::Health;
 use crate::wire::message::{
     ClusterStatus, Code, Filter, QueueChanged, QueueFilter, QueueView, Refusal, Reply, Request,
     Submitted, WAIT_MS_MAX, WorkerView,
@@ -545,16 +546,21 @@ impl Client {
     /// # Errors
     /// Fails if no node is reachable.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
+        Ok(self.cluster_health(false).await?.status)
+    }
+
+    /// Like [`Client::cluster_status`]. Only `with_findings` asks the node for its own findings.
+    pub(crate) async fn cluster_health(&self, with_findings: bool) -> Result<Health, Error> {
         let began = clock::now();
         let end = began.after(self.request_timeout);
         let sought = began.after(LEADER_SOUGHT.min(self.request_timeout / 2));
-        let mut best: Option<ClusterStatus> = None;
+        let mut best: Option<Health> = None;
         let mut interval = PollInterval::up_to(STATUS_PAUSE_MAX);
         let mut failed = None;
         while clock::now() < sought {
-            match self.status(None, sought).await {
-                Ok(status) if status.from_leader => return Ok(status),
-                Ok(status) => best = newer(best, status),
+            match self.health(with_findings, None, sought).await {
+                Ok(health) if health.status.from_leader => return Ok(health),
+                Ok(health) => best = newer(best, health),
                 Err(error) => failed = Some(error),
             }
             // A node without a leader responds immediately. Allow time for an election.
@@ -567,12 +573,12 @@ impl Client {
             let addrs = self.pool.cluster().addrs();
             let own_views = addrs.into_iter().map(|addr| {
                 let until = clock::now().after(LEADER_SOUGHT).min(end);
-                self.status(Some(addr), until)
+                self.health(with_findings, Some(addr), until)
             });
             for view in join_all(own_views).await {
                 match view {
-                    Ok(status) if status.from_leader => return Ok(status),
-                    Ok(status) => best = newer(best, status),
+                    Ok(health) if health.status.from_leader => return Ok(health),
+                    Ok(health) => best = newer(best, health),
                     Err(error) => failed = failed.or(Some(error)),
                 }
             }
@@ -584,12 +590,22 @@ impl Client {
     }
 
     /// Requests the leader's view of the cluster, or the local view of `node`.
-    async fn status(&self, node: Option<Addr>, until: Moment) -> Result<ClusterStatus, Error> {
-        let request = Request::GetClusterStatus { local: node.is_some() };
-        let Reply::ClusterStatus(status) = self.call_until(request, node, until).await? else {
-            return Err(misplaced());
+    async fn health(
+        &self,
+        with_findings: bool,
+        node: Option<Addr>,
+        until: Moment,
+    ) -> Result<Health, Error> {
+        let local = node.is_some();
+        let ask = async |request| {
+            let reply = self.call_until(request, node.clone(), until).await?;
+            Health::of_reply(reply).ok_or_else(misplaced)
         };
-        Ok(*status)
+        let health = ask(Request::GetClusterStatus { local }).await?;
+        match with_findings && health.status.level_max >= Level::RESILIENCE {
+            true => ask(Request::GetHealth { local }).await,
+            false => Ok(health),
+        }
     }
 
     /// Sends any request to a node that can serve it, and retries until the timeout. Never returns
@@ -616,7 +632,7 @@ impl Client {
 
     /// Returns whether an open connection was told that the cluster has at least this level.
     #[cfg(feature = "server")]
-    pub(crate) fn has_seen_level(&self, level: crate::types::Level) -> bool {
+    pub(crate) fn has_seen_level(&self, level: Level) -> bool {
         self.addrs().iter().filter_map(|addr| self.pool.up(addr)).any(|it| it.level() >= level)
     }
 
@@ -628,9 +644,8 @@ impl Client {
 
     /// Returns a client for the same cluster with its own connections.
     pub(crate) fn sibling(&self) -> Self {
-        let cluster = self.pool.cluster().sibling();
         let (request_timeout, pass) = (self.request_timeout, self.pass.clone());
-        Self { pool: self.pool.sibling(cluster), request_timeout, pass }
+        Self { pool: self.pool.sibling(), request_timeout, pass }
     }
 
     /// Returns a client that acts for the holder of `pass`. Both clients share their connections.
@@ -716,8 +731,8 @@ fn failed_precondition(text: String) -> Error {
     Error::Refused { refusal, story: Box::<Story>::default() }
 }
 
-fn newer(best: Option<ClusterStatus>, status: ClusterStatus) -> Option<ClusterStatus> {
-    best.into_iter().chain([status]).max_by_key(|status| (status.term, status.commit_index))
+fn newer(best: Option<Health>, health: Health) -> Option<Health> {
+    best.into_iter().chain([health]).max_by_key(|it| (it.status.term, it.status.commit_index))
 }
 
 /// The error for a response of the wrong type. It never occurs, because [`Call::answered`] rejects

@@ -22,6 +22,7 @@ use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
 use crate::jobs::queue_rules::{Rate, Retain};
 use crate::types::JobId;
+use crate::wire::health::Finding;
 use crate::wire::message::{ClusterStatus, LogLine, NodeStatus, QueueView, Submitted, WorkerView};
 
 /// A job, as `get`, `list`, `wait` and `submit --wait` print it.
@@ -594,6 +595,22 @@ pub struct ClusterShape {
     /// The previous voters, while a membership change is uncommitted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     committed_voters: Vec<Number>,
+    /// What is wrong with the cluster, problems first.
+    findings: Vec<FindingShape>,
+}
+
+/// Something that is wrong with the cluster.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Finding")]
+struct FindingShape {
+    /// Such as `disk_full`. Later versions may add kinds.
+    kind: String,
+    /// `problem` if work or fault tolerance is impaired, otherwise `warning`.
+    severity: &'static str,
+    /// The node that it concerns, if any.
+    node: Option<Number>,
+    cause: String,
+    remedy: String,
 }
 
 /// The status of a node.
@@ -619,6 +636,17 @@ pub struct NodeShape {
 }
 
 impl ClusterShape {
+    pub(crate) fn with_findings(self, findings: &[Finding]) -> Self {
+        let shape = |it: &Finding| FindingShape {
+            kind: it.kind.clone(),
+            severity: it.severity(),
+            node: it.node.map(|id| Number(id.0)),
+            cause: it.cause.clone(),
+            remedy: it.remedy.clone(),
+        };
+        Self { findings: findings.iter().map(shape).collect(), ..self }
+    }
+
     /// If the responding node knows of no leader, `from_leader` is `false`. The status is then that
     /// node's own view, which may be stale.
     #[must_use]
@@ -639,6 +667,7 @@ impl ClusterShape {
             nodes: status.nodes.iter().map(node).collect(),
             answered_by: Number(status.node.0),
             from_leader: status.from_leader,
+            findings: Vec::new(),
             level: status.level.0,
             level_max: status.level_max.0,
             level_held: status.level_is_held,

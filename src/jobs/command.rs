@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
+use crate::jobs::clock_change::{ClockChange, CronMove};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
 use crate::jobs::groups::GroupRuleChange;
@@ -172,6 +173,9 @@ commands! {
         ExpireLeases(attempts: Vec<(JobId, Index)>) = 45 as List,
         /// Ends the attempts that are detached from a worker, without waiting for their leases.
         ForgetWorker(worker: WorkerId) = 46,
+        ChangeClock(change: ClockChange) = 47,
+        /// Corrects the next slots of crons after a step of the wall clocks.
+        MoveCrons(moves: Vec<CronMove>) = 48 as List,
     }
 }
 
@@ -218,6 +222,8 @@ impl Command {
             | Self::NoteAttempt(_)
             | Self::GrowLeases(_)
             | Self::ExpireLeases(_)
+            | Self::ChangeClock(_)
+            | Self::MoveCrons(_)
             | Self::By(..) => false,
         }
     }
@@ -254,6 +260,8 @@ impl Command {
             | Self::RegisterProcess(..)
             | Self::GrowLeases(_)
             | Self::ExpireLeases(_)
+            | Self::ChangeClock(_)
+            | Self::MoveCrons(_)
             | Self::ForgetWorker(_) => Level::RESILIENCE,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
@@ -329,6 +337,8 @@ impl Command {
             }
             Self::ExpireLeases(attempts) => describe_list(attempts, |(job, _)| job),
             Self::ForgetWorker(worker) => worker.to_string(),
+            Self::ChangeClock(change) => change.in_words(),
+            Self::MoveCrons(moves) => describe_list(moves, |it| &it.name),
             Self::UpdateJobStatus(update) => update.job.to_string(),
             Self::BatchUpdateJobStatus(updates) => describe_list(updates, |update| update.job),
             Self::ReleaseJob(release) => format!("{} of {}", release.jobs.len(), release.worker),

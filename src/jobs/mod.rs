@@ -3,6 +3,7 @@
 pub mod access;
 pub(crate) mod bulk;
 pub mod change;
+pub(crate) mod clock_change;
 pub mod command;
 pub mod command_setup;
 pub mod cron;

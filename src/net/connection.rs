@@ -31,7 +31,7 @@ use crate::transport::frame_reader::poll_frame;
 use crate::transport::local_auth;
 use crate::transport::stream::Stream;
 use crate::transport::tls::node_in;
-use crate::types::{DirId, NodeId};
+use crate::types::{DirId, Level, NodeId};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameError, HELLO_BYTES_MAX, PREAMBLE};
 use crate::wire::hello::{Greeting, Reject};
 use crate::wire::hello::{Hello, Role};
@@ -480,18 +480,38 @@ pub struct Called {
 
 /// Connects to another node and performs the handshake.
 pub async fn call(ctx: &Ctx, to: NodeId, addr: &str, role: Role) -> Result<Called, CallError> {
-    call_with(ctx, to, addr, handshake::hello(&ctx.config, &ctx.shared.view.load(), role, to)).await
+    // Snapshot data may stay unacknowledged while the receiver waits for its disk.
+    let unacked = if role == Role::Bulk { ctx.config.patience.bulk } else { PEER_UNACKED };
+    Ok(call_with(ctx, to, addr, hello(ctx, role, to), unacked).await?.0)
+}
+
+/// Opens the main link, and also returns the highest level that the other node supports.
+pub(super) async fn call_raft(
+    ctx: &Ctx,
+    to: NodeId,
+    addr: &str,
+) -> Result<(Called, Level), CallError> {
+    call_with(ctx, to, addr, hello(ctx, Role::Raft, to), PEER_UNACKED).await
+}
+
+/// Opens a control link, which is a bulk connection that starts with a condition.
+pub(super) async fn call_control(ctx: &Ctx, to: NodeId, addr: &str) -> Result<Called, CallError> {
+    Ok(call_with(ctx, to, addr, hello(ctx, Role::Bulk, to), PEER_UNACKED).await?.0)
+}
+
+fn hello(ctx: &Ctx, role: Role, to: NodeId) -> Hello {
+    handshake::hello(&ctx.config, &ctx.shared.view.load(), role, to)
 }
 
 /// Notifies another node that this node lacks memory or disk space for more jobs. An older node
 /// treats the notification as an interrupted snapshot offer.
 pub async fn tell_short(ctx: &Ctx, to: NodeId, addr: &str, of: Scarce) -> Result<(), CallError> {
-    let mut hello = handshake::hello(&ctx.config, &ctx.shared.view.load(), Role::Bulk, to);
+    let mut hello = hello(ctx, Role::Bulk, to);
     if let Some(peer) = &mut hello.peer {
         peer.short_of_memory = of == Scarce::Memory;
         peer.short_of_disk = of == Scarce::Disk;
     }
-    call_with(ctx, to, addr, hello).await.map(drop)
+    call_with(ctx, to, addr, hello, PEER_UNACKED).await.map(drop)
 }
 
 async fn call_with(
@@ -499,11 +519,9 @@ async fn call_with(
     to: NodeId,
     addr: &str,
     mut hello: Hello,
-) -> Result<Called, CallError> {
+    unacked: Duration,
+) -> Result<(Called, Level), CallError> {
     hello.peer.iter_mut().for_each(|peer| peer.dialled = Some(addr.to_owned()));
-    let patience = &ctx.config.patience;
-    // Snapshot data may stay unacknowledged while the receiver waits for its disk.
-    let unacked = if hello.role == Role::Bulk { patience.bulk } else { PEER_UNACKED };
     let (stream, second) = connect(ctx, addr, unacked).await?;
     let at = stream.socket().peer_addr()?;
     let proven = stream.proven().unwrap_or_default().iter().find_map(|name| node_in(name));
@@ -518,7 +536,7 @@ async fn call_with(
         // The node may be reachable at another address of the same name.
         ctx.names.failed(addr, at);
     }
-    greeted.map(|(frames, dir)| Called { frames, socket: second, dir })
+    greeted.map(|(frames, dir, level_max)| (Called { frames, socket: second, dir }, level_max))
 }
 
 async fn send_hello(
@@ -527,7 +545,7 @@ async fn send_hello(
     addr: &str,
     hello: &Hello,
     mut frames: Frames,
-) -> Result<(Frames, DirId), CallError> {
+) -> Result<(Frames, DirId, Level), CallError> {
     let patience = &ctx.config.patience;
     frames.write_buffer_mut().extend_from_slice(&PREAMBLE);
     write(&mut frames, [hello.to_frame(0)], patience.write).await?;
@@ -560,7 +578,7 @@ async fn send_hello(
                 .map_err(CallError::Refused)?;
             frames.codec_mut().set_body_bytes_max(BODY_BYTES_MAX);
             frames.codec_mut().trust();
-            Ok((frames, welcome.dir))
+            Ok((frames, welcome.dir, welcome.level_max))
         }
         Ok(Greeting::Reject(reject)) => Err(CallError::Refused(reject.message)),
         Err(error) => Err(CallError::Refused(error.to_string())),

@@ -21,6 +21,7 @@ use crate::types::{DirId, Incarnation, Index, NodeId, Term, Ticks, WorkerId};
 use crate::wire::calls::Lane;
 use crate::wire::message::Request;
 use crate::wire::peer::PeerMessage;
+use crate::wire::peer::condition::Condition;
 
 /// Maximum number of pending proposals, and the capacity of their lane. Further proposals are
 /// rejected immediately with `RESOURCE_EXHAUSTED`.
@@ -44,6 +45,9 @@ pub const READS_MAX: usize = 1024;
 
 /// Maximum queued peer messages. Further messages are dropped, since Raft tolerates loss.
 pub const PEER_MESSAGES_MAX: usize = 4096;
+
+/// Maximum queued conditions. Each peer sends about one per second.
+const CONDITIONS_MAX: usize = 256;
 
 /// A lane of this length wakes the Raft thread without waiting for the next poll.
 const BATCH_REQUESTS_MAX: usize = 64;
@@ -302,6 +306,7 @@ pub struct Inbox {
     reads: Sender<Ask>,
     peers: Sender<PeerEvent>,
     events: Sender<PeerEvent>,
+    conditions: Sender<(NodeId, DirId, Condition)>,
     notifier: Notifier,
     pending: Arc<AtomicUsize>,
     inline: Arc<OnceLock<Box<dyn InlineRunner>>>,
@@ -322,6 +327,8 @@ pub struct Outlets {
     pub proposals: Receiver<Ask>,
     /// Signals that a report, control request or proposal is waiting.
     pub rung: Receiver<()>,
+    /// The peers' reports about their hosts.
+    pub(crate) conditions: Receiver<(NodeId, DirId, Condition)>,
     notifier: Notifier,
 }
 
@@ -380,6 +387,7 @@ pub fn lanes() -> (Inbox, Outlets) {
     let (reads, reads_out) = bounded(READS_MAX);
     let (peers, peers_out) = bounded(PEER_MESSAGES_MAX);
     let (events, events_out) = bounded(PEER_MESSAGES_MAX);
+    let (conditions, conditions_out) = bounded(CONDITIONS_MAX);
     let (ring, rung) = bounded(1);
     let calls = Arc::new(AtomicU8::new(Calls::All as u8));
     let notifier = Notifier { ring, calls, waker: Arc::default() };
@@ -391,6 +399,7 @@ pub fn lanes() -> (Inbox, Outlets) {
             reads,
             peers,
             events,
+            conditions,
             notifier: notifier.clone(),
             pending: Arc::default(),
             inline: Arc::default(),
@@ -403,6 +412,7 @@ pub fn lanes() -> (Inbox, Outlets) {
             controls: controls_out,
             proposals: proposals_out,
             rung,
+            conditions: conditions_out,
             notifier,
         },
     )
@@ -454,6 +464,11 @@ impl Inbox {
     #[must_use]
     pub fn peer_event(&self, event: PeerEvent) -> bool {
         self.send_urgent(&self.events, event)
+    }
+
+    /// Enqueues a peer's condition for the next turn, or drops it if the Raft thread has stalled.
+    pub(super) fn condition(&self, from: NodeId, dir: DirId, condition: Condition) {
+        let _is_full = self.conditions.try_send((from, dir, condition)).is_err();
     }
 
     /// Wakes the Raft thread for a message on a channel other than the lanes.

@@ -17,6 +17,7 @@ use crate::net::connection;
 use crate::net::executors;
 use crate::net::inbox::PeerEvent;
 use crate::net::listener;
+use crate::net::peer::control::ControlQueue;
 use crate::net::peer::outgoing;
 use crate::net::peer::outgoing::PeerQueue;
 use crate::net::peer::shortage;
@@ -28,6 +29,7 @@ use crate::tasks;
 use crate::transport::dns::Names;
 use crate::types::{Index, NodeId, Term};
 use crate::wire::peer::PeerMessage;
+use crate::wire::peer::condition::Condition;
 
 /// Time for sessions to write their pending responses at shutdown.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -53,6 +55,7 @@ pub struct Net {
 struct Link {
     target: Arc<Target>,
     queue: PeerQueue,
+    control: ControlQueue,
 }
 
 /// Binds the port, and starts the accept loop and a link to each other node.
@@ -136,7 +139,9 @@ impl Net {
                 let (target, (queue, outbox)) = (Arc::new(Target::new(wanted)), outgoing::queue());
                 let link = outgoing::keep_link(Arc::clone(ctx), id, Arc::clone(&target), outbox);
                 spawn(ctx, &alive, link);
-                Link { target, queue }
+                let (control, task) = ControlQueue::new(Arc::clone(ctx), id, Arc::clone(&target));
+                spawn(ctx, &alive, task);
+                Link { target, queue, control }
             });
             links.insert(id, link);
         }
@@ -169,6 +174,20 @@ impl Net {
             false => self.ctx.metrics().peer_messages_dropped.raise(),
         }
         is_sent
+    }
+
+    /// Sends a message past the queued entries if possible, and otherwise like [`Net::send`].
+    pub(crate) fn send_urgent(&self, to: NodeId, message: PeerMessage) -> bool {
+        if self.links().get(&to).is_some_and(|link| link.control.send(&message)) {
+            self.ctx.metrics().peer_messages_sent.raise();
+            return true;
+        }
+        self.send(to, message)
+    }
+
+    /// Sends this node's condition to every peer that supports it.
+    pub(crate) fn report_condition(&self, condition: Condition) {
+        self.links().values().for_each(|link| link.control.report(condition));
     }
 
     /// Starts notifying the leader of a shortage, until the metrics show that it has ended.

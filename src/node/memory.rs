@@ -22,6 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// submits can allocate 100 MB/s.
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The polling interval while a second of writes could fill the disk.
+const SMALL_DISK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const SMALL_DISK_BYTES: u64 = 512 << 20;
+
 /// The log window may use 1/16 of memory, and entries in flight may use another 1/16. With 1 GiB of
 /// memory, these shares equal the defaults of [`RaftConfig::new`].
 const WINDOW_PART: u64 = 16;
@@ -164,7 +168,7 @@ pub(super) struct ResourceSample {
 
 /// Measures a directory's file system (`statvfs(3)`). Blocks reserved for root do not count as
 /// free.
-pub(super) fn look_at_disk(directory: &Path) -> Option<DiskSpace> {
+pub(crate) fn look_at_disk(directory: &Path) -> Option<DiskSpace> {
     let found = rustix::fs::statvfs(directory).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     Some(DiskSpace {
@@ -190,8 +194,13 @@ pub(super) fn watch(
             }
             let is_close =
                 look.memory.is_some_and(|it| it.free_bytes < it.reserve_bytes().saturating_mul(2));
+            let is_small = look.disk.is_some_and(|it| it.free_bytes < SMALL_DISK_BYTES);
             lookout.follow();
-            std::thread::sleep(if is_close { FAST_POLL_INTERVAL } else { POLL_INTERVAL });
+            std::thread::sleep(match (is_close, is_small) {
+                (true, _) => FAST_POLL_INTERVAL,
+                (false, true) => SMALL_DISK_POLL_INTERVAL,
+                (false, false) => POLL_INTERVAL,
+            });
         }
     };
     spawn("memory", look)?;

@@ -17,6 +17,8 @@ use crate::worker::runner::Host;
 
 pub(super) struct NodeHost {
     client: Client,
+    /// See [`Request::is_bulky`].
+    bulk_client: Client,
     shared: Arc<Shared>,
     /// Set when the node is removed. A removed node has no leader, but its commands may still
     /// finish.
@@ -36,7 +38,7 @@ impl NodeHost {
             .local_auth(true)
             .build()
             .map_err(|error| error.to_string())?;
-        Ok(Self { client, shared, is_retired: Arc::default() })
+        Ok(Self { bulk_client: client.sibling(), client, shared, is_retired: Arc::default() })
     }
 
     /// Notifies the replica when the worker registers a new incarnation. Returns whether the
@@ -62,7 +64,7 @@ impl Host for NodeHost {
         if must_wait || !self.announce(&request) {
             return ready(Err(not_ready(&request))).boxed();
         }
-        let client = self.client.clone();
+        let client = if request.is_bulky() { &self.bulk_client } else { &self.client }.clone();
         async move { client.call(request, CallOptions::timeout(timeout)).await }.boxed()
     }
 }

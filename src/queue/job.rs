@@ -440,11 +440,13 @@ impl Job {
         self.extra.as_ref().and_then(|extra| extra.held_ms)
     }
 
-    /// Returns when the job's next timer fires.
+    /// Returns the log time at which the job's next timer fires. The timer for a date is separate,
+    /// and the TTL starts with that date.
     #[must_use]
     pub fn wakes_ms(&self) -> Option<Millis> {
         let extra = self.extra.as_ref()?;
         match self.status {
+            Status::Pending if self.held_until_date().is_some() => extra.blocked_until_ms(),
             Status::Pending => [extra.held_ms, extra.expires_ms, extra.blocked_until_ms()]
                 .into_iter()
                 .flatten()

@@ -35,9 +35,9 @@ const PAST_BYTES: u64 = 96;
 pub struct Extra {
     /// `None` means the defaults.
     pub options: Option<Arc<Options>>,
-    /// A pending job does not start before this time.
+    /// A pending job does not start before this log time, or wall time if it is the job's `at_ms`.
     pub held_ms: Option<Millis>,
-    /// The job fails at this time unless it has started.
+    /// The job fails at this log time unless it has started.
     pub expires_ms: Option<Millis>,
     /// The number of attempts before the last manual retry. These attempts no longer count toward
     /// the retry limit.

@@ -17,6 +17,7 @@ use crate::queue::apply::draining_workers::Draining;
 use crate::queue::apply::job_changes::Before;
 use crate::queue::apply::results::ReaderState;
 use crate::queue::apply::stopping_attempts::Stopping;
+use crate::queue::calendar::Calendar;
 use crate::queue::digest::{Content, DIGEST_EVERY, DIGESTS_KEPT, Digest, Fold};
 use crate::queue::index::bulk_operations::Operations;
 use crate::queue::index::crons::Crons;
@@ -55,7 +56,9 @@ pub struct Machine {
     /// [`Level::COMMANDS`] or above have this default. In an upgraded cluster, jobs and crons may
     /// rely on the environment that they inherit.
     pub(in crate::queue) starts_clean: bool,
+    /// The log time.
     pub(in crate::queue) now: Millis,
+    pub(in crate::queue) calendar: Calendar,
     pub(in crate::queue) limits: Limits,
     /// The next job's position in commit order.
     pub(in crate::queue) next_sequence: u64,
@@ -168,6 +171,7 @@ impl Machine {
             level: Level::FIRST,
             starts_clean: false,
             now: Millis(0),
+            calendar: Calendar::default(),
             limits: Limits::default(),
             next_sequence: 1,
             next_ending: 1,
@@ -203,7 +207,10 @@ impl Machine {
         self.advance(index);
         self.now = self.now.max(command.now);
         let mut events = Vec::new();
-        self.fire(&mut events);
+        // A date must not come due under the offset that this entry corrects.
+        if !matches!(command.command, Command::ChangeClock(_)) {
+            self.fire(&mut events);
+        }
         let outcome = if let Command::By(by, command) = &command.command {
             self.on_behalf_of(Some(by.clone()), |machine| {
                 match command.changed_jobs().iter().find(|id| machine.is_denied_command(**id)) {
@@ -224,7 +231,7 @@ impl Machine {
         self.retain(events.iter().filter(|it| matches!(it, Event::Ended { .. })).count());
         self.take_digest();
         self.assert_invariants();
-        Applied { outcome, events, changes: std::mem::take(&mut self.changes) }
+        Applied { outcome, events, changes: self.take_changes() }
     }
 
     /// Makes a change with a caller's access, and attributes its events to that caller.
@@ -243,6 +250,7 @@ impl Machine {
         result
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm per command")]
     fn carry_out(&mut self, command: &Command, events: &mut Vec<Event>) -> Outcome {
         match command {
             Command::SubmitJob(jobs) => {
@@ -298,6 +306,14 @@ impl Machine {
                 Outcome::LimitsSet
             }
             Command::Tick => Outcome::Ticked,
+            Command::ChangeClock(change) => {
+                self.change_clock(*change);
+                Outcome::Ticked
+            }
+            Command::MoveCrons(moves) => {
+                moves.iter().for_each(|it| self.move_cron(it));
+                Outcome::Ticked
+            }
             Command::ChangeQueue(name, change) => {
                 Outcome::QueueChanged(self.change_queue(name, *change))
             }
@@ -430,7 +446,7 @@ impl Machine {
     /// Returns a job's view, including its body.
     #[must_use]
     pub fn view(&self, id: JobId) -> Option<JobView> {
-        self.jobs.get(&id).map(|job| job.view(true))
+        self.jobs.get(&id).map(|job| self.view_of(job, true))
     }
 
     /// Returns whether the id belongs to an existing job or a remembered purged job.
@@ -573,7 +589,7 @@ impl Machine {
         let sum = sum.wrapping_add(self.dependencies.sum());
         let sum = sum.wrapping_add(self.stopping.sum()).wrapping_add(self.draining.sum());
         let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.sum());
-        let sum = sum.wrapping_add(self.leases.sum());
+        let sum = sum.wrapping_add(self.leases.sum()).wrapping_add(self.calendar.sum());
         Digest(sum.wrapping_add(self.bulk.sum()).wrapping_add(self.scalars_record()))
     }
 
@@ -701,7 +717,7 @@ impl Machine {
         let status = end.status;
         assert!(status.is_final(), "{} is not a final status", status.as_str());
         let order = self.next_ending;
-        let ending = end.at(order, self.now);
+        let ending = end.at(order, self.wall());
         self.next_ending += 1;
         let (mut batch, mut is_of_cron) = (None, false);
         self.change(id, |job| {

@@ -4,6 +4,7 @@
 //! order of the input.
 
 pub mod apply;
+pub(crate) mod calendar;
 pub mod codec;
 mod codec_fast_path;
 pub mod constraints;

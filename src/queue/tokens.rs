@@ -295,7 +295,7 @@ impl Machine {
     }
 
     pub(in crate::queue) fn change_keys(&mut self, change: &KeyChange) -> KeyOutcome {
-        let next = match self.keys.changed(change, self.level, self.now) {
+        let next = match self.keys.changed(change, self.level, self.wall()) {
             Ok(next) => next,
             Err(outcome) => return outcome,
         };

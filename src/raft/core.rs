@@ -1,7 +1,8 @@
 //! The Raft core: it takes messages, ticks and proposals, and returns [`Effects`].
 //!
 //! This file holds the state and the entry points. The protocol is in `election`, `bootstrap`,
-//! `follower`, `replication`, `durability`, `apply`, `read`, `transfer`, `members` and `healing`.
+//! `follower`, `replication`, `flow`, `durability`, `apply`, `read`, `transfer`, `members` and
+//! `healing`.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -13,6 +14,7 @@ use crate::raft::bootstrap::Founding;
 use crate::raft::configuration::{self, Configurations};
 use crate::raft::durability::{Disk, Held};
 use crate::raft::effects::Effects;
+use crate::raft::flow::Flow;
 use crate::raft::follower::FollowerState;
 use crate::raft::healing::Healing;
 use crate::raft::log::Log;
@@ -56,8 +58,13 @@ pub struct Raft {
     /// When the leader's last message arrived.
     pub(super) leader_seen: u64,
     pub(super) election_deadline: u64,
-    /// The votes or pre-votes received, including this node's own.
+    /// The pre-votes received in the current round, including this node's own.
+    pub(super) pre_votes: BTreeMap<NodeId, bool>,
+    /// The votes received as this term's candidate, including this node's own. They outlast the
+    /// election timeout, because a slow disk delays a vote without invalidating it.
     pub(super) votes: BTreeMap<NodeId, bool>,
+    /// Until this time, other nodes may still be syncing their votes of this term.
+    pub(super) votes_due: u64,
     pub(super) log: Log,
     pub(super) configurations: Configurations,
     pub(super) commit_index: Index,
@@ -68,6 +75,7 @@ pub struct Raft {
     pub(super) following: FollowerState,
     pub(super) peers: Vec<Peer>,
     pub(super) leading: LeaderState,
+    pub(super) flow: Flow,
     pub(super) reads: Reads,
     pub(super) applying: ApplyState,
     /// `None` if this node is intact.
@@ -110,7 +118,9 @@ impl Raft {
             leader: None,
             leader_seen: 0,
             election_deadline: 0,
+            pre_votes: BTreeMap::new(),
             votes: BTreeMap::new(),
+            votes_due: 0,
             commit_index: hint.max(boot.applied_index),
             applied_index: boot.applied_index,
             snapshot_index,
@@ -119,6 +129,7 @@ impl Raft {
             following: FollowerState::default(),
             peers: Vec::new(),
             leading: LeaderState::default(),
+            flow: Flow::default(),
             reads: Reads::new(rng.between(0, QUESTION_FIRST_MAX)),
             healing: boot.healing.then(|| Healing::new(rng.between(0, QUESTION_FIRST_MAX))),
             founding: Founding::default(),

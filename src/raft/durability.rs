@@ -8,7 +8,13 @@ use crate::raft::effects::{Offer, Persist};
 use crate::raft::fingerprint::{Names, hash_hard_state, hash_meta};
 use crate::raft::message::{HardState, Message, SnapshotMeta};
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Index, NodeId};
+use crate::types::{Index, NodeId, TICK_MS};
+
+/// A disk counts as slow only after this many slow writes in a row.
+const SYNCS_KEPT: usize = 3;
+
+/// How long the duration of a write says something about an idle disk.
+const SYNCS_VALID_TICKS: u64 = 60_000 / TICK_MS;
 
 /// Output that waits until the term and vote are durable.
 #[derive(Clone, Debug)]
@@ -45,6 +51,9 @@ pub(super) struct Disk {
     reset: Option<SnapshotMeta>,
     outstanding: Option<Outstanding>,
     seq: u64,
+    /// How long the last batches took, and when the last one ended.
+    recent_ticks: [u64; SYNCS_KEPT],
+    synced_at: u64,
 }
 
 impl Disk {
@@ -58,6 +67,8 @@ impl Disk {
             reset: None,
             outstanding: None,
             seq: 0,
+            recent_ticks: [0; SYNCS_KEPT],
+            synced_at: 0,
         }
     }
 
@@ -104,6 +115,8 @@ impl Disk {
             reset,
             outstanding,
             seq: _,
+            recent_ticks: _,
+            synced_at: _,
         } = self;
         hash_hard_state(*durable_hard, names, into);
         hash_hard_state(*written_hard, names, into);
@@ -145,16 +158,28 @@ impl Raft {
         if self.is_hard_durable() {
             self.release_held();
         }
-        match self.role {
-            Role::Leader => self.advance_commit(),
-            Role::Candidate if batch.hard.is_some() && self.is_hard_durable() => {
-                // The vote requests are sent only now, so allow a full timeout for the responses.
-                self.reset_election_timer();
-                self.count_own_vote();
-            }
-            Role::Candidate => {}
-            Role::Follower | Role::PreCandidate => {}
+        let sync_ticks = self.now - batch.since;
+        self.disk.recent_ticks.rotate_left(1);
+        self.disk.recent_ticks[SYNCS_KEPT - 1] = sync_ticks;
+        self.disk.synced_at = self.now;
+        let has_voted = batch.hard.is_some_and(|hard| hard.vote.is_some());
+        if self.role == Role::Leader {
+            self.advance_commit();
+        } else if has_voted && self.is_hard_durable() && self.leader.is_none() {
+            self.vote_synced(sync_ticks);
         }
+    }
+
+    /// Returns how long a write takes: the shortest of the last few, so that one stall does not
+    /// count. Returns 0 if nothing was written for a minute.
+    pub(crate) fn sync_ticks(&self) -> u64 {
+        let is_recent = self.now - self.disk.synced_at < SYNCS_VALID_TICKS;
+        self.disk.recent_ticks.into_iter().min().filter(|_| is_recent).unwrap_or(0)
+    }
+
+    /// Returns how long the current write has been outstanding, or 0.
+    pub(crate) fn writing_ticks(&self) -> u64 {
+        self.disk.outstanding.as_ref().map_or(0, |batch| self.now - batch.since)
     }
 
     /// Returns whether the current term and vote are durable.
@@ -165,8 +190,7 @@ impl Raft {
     /// Returns whether the disk has hung. A node with a hung disk must not lead, because its
     /// heartbeats would hide the failure.
     pub(super) fn is_disk_hung(&self) -> bool {
-        let outstanding = self.disk.outstanding.as_ref();
-        outstanding.is_some_and(|batch| self.now - batch.since > self.config.disk_hung_ticks)
+        self.writing_ticks() > self.config.disk_hung_ticks
     }
 
     /// Sends a message as soon as the current term and vote are durable. Held messages are dropped

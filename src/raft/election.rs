@@ -1,5 +1,7 @@
 //! Elections: timeouts, pre-votes, votes, and the change from one role to another.
 
+use std::collections::BTreeMap;
+
 use crate::raft::core::{Raft, Role};
 use crate::raft::follower::FollowerState;
 use crate::raft::message::{HardState, Message};
@@ -10,10 +12,7 @@ use crate::types::{Index, NodeId, Term};
 impl Raft {
     /// Advances time for a node that is not the leader.
     pub(super) fn tick_election(&mut self) {
-        // A candidate sends no vote requests until its own vote is durable. Starting a new term
-        // would not help, because the new vote would wait for the same disk.
-        let is_unheard = self.role == Role::Candidate && !self.is_hard_durable();
-        if self.now >= self.election_deadline && !is_unheard {
+        if self.now >= self.election_deadline && !self.are_votes_syncing() {
             self.campaign();
         }
         // A voter forgets a dead leader by starting an election. A learner never campaigns, so it
@@ -38,7 +37,28 @@ impl Raft {
         let last_term = self.log.last_term();
         let term = self.hard.term.next();
         self.broadcast(&Message::PreVote { term, last_index, last_term });
-        self.count_vote(self.config.id, true);
+        self.count_pre_vote(self.config.id, true);
+    }
+
+    /// Returns whether this term's election still waits for disks. A new term would not help,
+    /// because its votes would wait for the same disks.
+    fn are_votes_syncing(&self) -> bool {
+        let is_own_syncing = self.hard.vote.is_some() && !self.is_hard_durable();
+        (is_own_syncing || self.now < self.votes_due) && !is_planted(Bug::ElectionIgnoresSyncs)
+    }
+
+    /// Continues an election once this node's vote is durable, after a sync of `sync_ticks`. The
+    /// election timeout starts when other nodes have had as long for their votes.
+    pub(super) fn vote_synced(&mut self, sync_ticks: u64) {
+        self.reset_election_timer();
+        if !is_planted(Bug::ElectionIgnoresSyncs) {
+            let allowance = sync_ticks.min(self.config.disk_hung_ticks / 2);
+            self.votes_due = self.now + allowance;
+            self.election_deadline += allowance;
+        }
+        if self.role == Role::Candidate {
+            self.count_vote(self.config.id, true);
+        }
     }
 
     /// Returns whether this node may campaign. The node must be an intact voter with a responsive
@@ -76,32 +96,34 @@ impl Raft {
             last_term: self.log.last_term(),
             transfer,
         });
-        self.count_own_vote();
     }
 
-    /// Counts a candidate's own vote. Like any other vote, it counts only once it is durable.
-    pub(super) fn count_own_vote(&mut self) {
-        if self.is_hard_durable() {
-            self.count_vote(self.config.id, true);
+    fn count_pre_vote(&mut self, from: NodeId, granted: bool) {
+        self.pre_votes.entry(from).or_insert(granted);
+        match self.tally(&self.pre_votes) {
+            Tally::Won => self.begin_election(false),
+            Tally::Lost => self.role = Role::Follower,
+            Tally::Open => {}
         }
     }
 
+    /// Counts a durable vote. A majority elects this node even after its timeout, as long as it is
+    /// in the same term and has followed no leader since.
     fn count_vote(&mut self, from: NodeId, granted: bool) {
-        if self.peer(from).is_some_and(|peer| !peer.is_voter) {
-            return;
-        }
         self.votes.entry(from).or_insert(granted);
-        let yes = self.votes.values().filter(|granted| **granted).count();
-        let no = self.votes.len() - yes;
-        match (self.role, tally(self.voting_peers().count() + 1, yes, no)) {
-            (Role::PreCandidate, Tally::Won) => self.begin_election(false),
-            (Role::Candidate, Tally::Won) => self.become_leader(),
-            (Role::PreCandidate | Role::Candidate, Tally::Lost) => {
+        match self.tally(&self.votes) {
+            Tally::Won => self.become_leader(),
+            Tally::Lost if self.role == Role::Candidate => {
                 self.become_follower(self.hard.term, None);
             }
-            (Role::PreCandidate | Role::Candidate, Tally::Open)
-            | (Role::Follower | Role::Leader, _) => {}
+            Tally::Lost | Tally::Open => {}
         }
+    }
+
+    fn tally(&self, votes: &BTreeMap<NodeId, bool>) -> Tally {
+        let counted = votes.iter().filter(|(id, _)| self.peer(**id).is_none_or(|it| it.is_voter));
+        let yes = counted.clone().filter(|(_, granted)| **granted).count();
+        tally(self.voting_peers().count() + 1, yes, counted.count() - yes)
     }
 
     /// Responds to a pre-vote, without changing the vote, term or timer (Ongaro thesis §9.6).
@@ -120,6 +142,7 @@ impl Raft {
         let granted = term > self.hard.term
             && self.is_up_to_date(last_index, last_term)
             && !self.hears_leader()
+            && !self.are_votes_syncing()
             && self.may_elect(last_index)
             // A node whose disk has hung would be unable to cast the real vote.
             && !self.is_disk_hung();
@@ -134,7 +157,7 @@ impl Raft {
         if !granted && term > self.hard.term {
             self.become_follower(term, None);
         } else if self.role == Role::PreCandidate && (!granted || term == self.hard.term.next()) {
-            self.count_vote(from, granted);
+            self.count_pre_vote(from, granted);
         }
     }
 
@@ -180,7 +203,7 @@ impl Raft {
     pub(super) fn on_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {
         if term > self.hard.term {
             self.become_follower(term, None);
-        } else if term == self.hard.term && self.role == Role::Candidate {
+        } else if term == self.hard.term && self.votes.contains_key(&self.config.id) {
             self.count_vote(from, granted);
         }
     }
@@ -230,17 +253,23 @@ impl Raft {
         }
         self.role = Role::Follower;
         self.leader = leader;
+        self.pre_votes.clear();
+        self.votes.clear();
     }
 
     fn become_pre_candidate(&mut self) {
         self.fail_reads();
         self.role = Role::PreCandidate;
         self.leader = None;
-        self.votes.clear();
+        self.pre_votes.clear();
+        if is_planted(Bug::ElectionIgnoresSyncs) {
+            self.votes.clear();
+        }
     }
 
     fn become_leader(&mut self) {
         assert!(self.is_hard_durable(), "this node was elected before its vote was durable");
+        self.pre_votes.clear();
         self.votes.clear();
         self.role = Role::Leader;
         self.leader = Some(self.config.id);
@@ -253,6 +282,7 @@ impl Raft {
         self.fail_reads();
         self.hard = HardState { term, vote: None };
         self.leader = None;
+        self.pre_votes.clear();
         self.votes.clear();
         self.held.clear();
         self.following = FollowerState::default();

@@ -118,7 +118,9 @@ impl Raft {
             leader,
             leader_seen: _,
             election_deadline: _,
+            pre_votes,
             votes,
+            votes_due,
             log,
             configurations: _,
             commit_index,
@@ -129,6 +131,7 @@ impl Raft {
             following,
             peers,
             leading,
+            flow: _,
             reads,
             applying,
             healing,
@@ -145,7 +148,7 @@ impl Raft {
         let mark = |sum: u64, (id, granted): (&NodeId, &bool)| {
             sum | (1 + u64::from(*granted)) << (2 * names.node(*id))
         };
-        votes.iter().fold(0, mark).hash(into);
+        (pre_votes.iter().fold(0, mark), votes.iter().fold(0, mark), now < votes_due).hash(into);
         (commit_index, applied_index, snapshot_index).hash(into);
         log.hash_essence(into);
         disk.hash_essence(names, into);

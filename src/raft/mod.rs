@@ -9,6 +9,7 @@ mod durability;
 pub mod effects;
 mod election;
 pub mod fingerprint;
+mod flow;
 mod follower;
 mod healing;
 mod log;

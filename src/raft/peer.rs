@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
+use crate::raft::flow::Lag;
 use crate::raft::status::{PeerState, PeerStatus};
 use crate::types::{DirId, Index, NodeId};
 
@@ -68,7 +69,7 @@ pub(super) struct Peer {
     pub(super) session: u64,
     /// Last index and bytes of each message in flight, oldest first.
     inflight: VecDeque<(Index, usize)>,
-    inflight_bytes: usize,
+    pub(super) inflight_bytes: usize,
     /// The highest commit index that the follower can learn from the messages already sent.
     pub(super) sent_commit: Index,
     /// The newest round that the leader sent, and the newest round that the peer acknowledged.
@@ -82,6 +83,13 @@ pub(super) struct Peer {
     pub(super) healing: Option<u64>,
     /// The peer's last response rejected entries that it had acknowledged earlier.
     pub(super) is_rolled_back: bool,
+    pub(super) lag: Lag,
+    /// The leader's snapshot index when the last transfer began.
+    pub(super) offered_index: Index,
+    /// Transfers that have failed since the peer last received entries.
+    pub(super) failed_transfers: u32,
+    /// The peer gets heartbeats but no entries, because it has no room for them.
+    pub(super) is_paused: bool,
 }
 
 impl Peer {
@@ -105,6 +113,10 @@ impl Peer {
             read: None,
             healing: None,
             is_rolled_back: false,
+            lag: Lag::default(),
+            offered_index: Index(0),
+            failed_transfers: 0,
+            is_paused: false,
         }
     }
 
@@ -154,6 +166,7 @@ impl Peer {
     pub(super) fn stream_after_match(&mut self, session: u64) {
         self.begin_session(ReplicationMode::Replicate, session);
         self.next_index = self.match_index.next();
+        self.failed_transfers = 0;
     }
 
     fn begin_session(&mut self, feed: ReplicationMode, session: u64) {
@@ -218,6 +231,10 @@ impl Peer {
             dir: _,
             is_voter: _,
             is_rolled_back: _,
+            lag: _,
+            offered_index: _,
+            failed_transfers: _,
+            is_paused: _,
             heard: _,
             contact: _,
             feed,

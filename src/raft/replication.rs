@@ -18,6 +18,9 @@ use crate::raft::transfer::LeadershipTransfer;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, NodeId, Term};
 
+/// The pause after a failed snapshot transfer doubles this many times.
+const RETRY_DOUBLINGS_MAX: u32 = 4;
+
 /// The leader's state for its current term.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderState {
@@ -104,8 +107,12 @@ impl Raft {
         self.tick_transfer();
         self.announce_commit();
         for peer in &mut self.peers {
+            peer.lag.measure(peer.match_index, self.log.last_index(), self.now);
             let is_due = match peer.feed {
-                ReplicationMode::Snapshot(Transfer::Paused { until }) => self.now >= until,
+                // A follower that is down gets no further offers.
+                ReplicationMode::Snapshot(Transfer::Paused { until }) => {
+                    self.now >= until && self.now - peer.contact <= self.config.liveness_ticks
+                }
                 ReplicationMode::Snapshot(Transfer::Sent { since, .. }) => {
                     self.now >= since + SNAPSHOT_INSTALL_TICKS
                 }
@@ -134,6 +141,11 @@ impl Raft {
     /// waiting. Otherwise followers learn it with the next entries, or within a tick.
     pub fn announce_commit(&mut self) {
         self.leading.news = self.commit_index;
+    }
+
+    /// Returns whether this leader has entries of earlier terms to apply.
+    pub(crate) fn has_unapplied_history(&self) -> bool {
+        self.applied_index.next() < self.leading.first_index
     }
 
     /// Returns whether a majority has responded recently. Without a majority, this leader cannot
@@ -190,7 +202,9 @@ impl Raft {
         let next = self.commit_index.max(self.leading.first_index).next();
         if next <= index {
             assert!(next >= self.log.window_first(), "uncommitted entries must be in memory");
-            self.leading.uncommitted_bytes -= self.log.weigh(next, index);
+            let bytes = self.log.weigh(next, index);
+            self.leading.uncommitted_bytes -= bytes;
+            self.flow.committed(bytes, self.now);
         }
     }
 
@@ -223,6 +237,11 @@ impl Raft {
             let session = self.number();
             peer.await_snapshot(session);
         }
+        // This copy overtakes the entries in flight, so it refers to index 0, where all logs match.
+        // The ordinary heartbeat still follows them, and detects their loss.
+        if peer.heartbeat && self.flow.is_backed_up(peer) {
+            self.out.send.push((peer.id, self.append_message(peer, Index(0), Vec::new())));
+        }
         let is_asking = match peer.feed {
             ReplicationMode::Probe { asked } => !asked,
             ReplicationMode::Replicate => {
@@ -235,6 +254,7 @@ impl Raft {
                 let (to, term) = (peer.id, self.hard.term);
                 self.out.send_snapshot.push(SendSnapshot { to, term, index_min });
                 peer.feed = ReplicationMode::Snapshot(Transfer::Running);
+                peer.offered_index = self.snapshot_index;
                 false
             }
             ReplicationMode::Snapshot(
@@ -255,6 +275,7 @@ impl Raft {
         let append_bytes_max = self.config.append_bytes_max;
         while peer.next_index <= last_index
             && peer.read.is_none()
+            && !peer.is_paused
             && !peer.is_throttled(entries_max, bytes_max)
         {
             match self.log.slice(peer.next_index, last_index, append_bytes_max) {
@@ -284,18 +305,22 @@ impl Raft {
             ReplicationMode::Replicate => peer.next_index.prev(),
             ReplicationMode::Snapshot(_) => Index(0),
         };
-        let prev_term = if prev_index == Index(0) {
-            Term(0)
-        } else {
-            self.log.term_at(prev_index).expect("the previous entry's term is known")
-        };
         if let Some(last) = entries.last() {
             peer.sent(last.index, entries.iter().map(Entry::weight).sum());
         }
         peer.heartbeat = false;
         peer.sent_commit = self.commit_index;
         peer.sent_round = self.leading.round;
-        let message = Message::AppendEntries {
+        self.out.send.push((peer.id, self.append_message(peer, prev_index, entries)));
+    }
+
+    fn append_message(&self, peer: &Peer, prev_index: Index, entries: Vec<Entry>) -> Message {
+        let prev_term = if prev_index == Index(0) {
+            Term(0)
+        } else {
+            self.log.term_at(prev_index).expect("the previous entry's term is known")
+        };
+        Message::AppendEntries {
             term: self.hard.term,
             prev_index,
             prev_term,
@@ -303,8 +328,7 @@ impl Raft {
             commit_index: self.commit_index,
             session: peer.session,
             round: self.leading.round,
-        };
-        self.out.send.push((peer.id, message));
+        }
     }
 
     pub(super) fn on_append_reply(&mut self, from: NodeId, reply: Reply) {
@@ -486,7 +510,11 @@ impl Raft {
         }
         peer.feed = ReplicationMode::Snapshot(match outcome {
             Ok(index) => Transfer::Sent { index, since: now },
-            Err(SendError) => Transfer::Paused { until: now + SNAPSHOT_RETRY_TICKS },
+            Err(SendError) => {
+                let pause = SNAPSHOT_RETRY_TICKS << peer.failed_transfers;
+                peer.failed_transfers = RETRY_DOUBLINGS_MAX.min(peer.failed_transfers + 1);
+                Transfer::Paused { until: now + pause }
+            }
         });
     }
 

@@ -34,7 +34,9 @@ impl Raft {
             None => self.successor(|_id| true),
         };
         let to = target.ok_or(TransferError::NoTarget)?;
-        let deadline = self.now + self.config.election_ticks_max;
+        // The target syncs the rest of the log, and then its vote.
+        let syncs = (3 * self.sync_ticks()).min(self.config.disk_hung_ticks / 3);
+        let deadline = self.now + self.config.election_ticks_max + syncs;
         self.leading.transfer = Some(LeadershipTransfer { to, deadline, told: None });
         // The target may become leader without this node noticing, so this node can no longer
         // confirm reads.
@@ -51,20 +53,21 @@ impl Raft {
             silence.is_some_and(|ticks| ticks <= self.config.check_quorum_ticks)
                 && peer.feed == ReplicationMode::Replicate
                 && peer.healing.is_none()
+                && !peer.is_paused
         };
         let near = self.voting_peers().filter(is_near);
         let best = near.max_by_key(|peer| (prefers(peer.id), peer.match_index, peer.heard));
         best.map(|peer| peer.id)
     }
 
-    /// Sends `TimeoutNow` to the target once the whole log is durable on both nodes. The message
-    /// may be lost, so the leader resends it at each heartbeat.
+    /// Sends `TimeoutNow` once the target has the whole log, and the log is committed or durable on
+    /// this node too. The message may be lost, so the leader resends it at each heartbeat.
     pub(super) fn drive_transfer(&mut self) {
         let Some(mut handover) = self.leading.transfer else { return };
         let last_index = self.log.last_index();
         let has_all = self.peer(handover.to).is_some_and(|peer| peer.match_index == last_index);
         let is_due = handover.told.is_none_or(|at| self.now >= at + self.config.heartbeat_ticks);
-        if has_all && is_due && self.disk.durable_index() == last_index {
+        if has_all && is_due && self.disk.durable_index().max(self.commit_index) == last_index {
             handover.told = Some(self.now);
             self.leading.transfer = Some(handover);
             self.out.send.push((handover.to, Message::TimeoutNow { term: self.hard.term }));

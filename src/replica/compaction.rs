@@ -12,7 +12,7 @@ use crate::raft::config::WINDOW_ENTRIES_MAX;
 use crate::raft::message::SnapshotMeta;
 use crate::replica::core::Replica;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Index, Term};
+use crate::types::{Index, TICK_MS, Term, Ticks};
 
 /// The default of `--snapshot-at`. A higher value means that the user wants fewer files. The number
 /// of entries then does not trigger a snapshot file.
@@ -33,6 +33,9 @@ const RECLAIM_RATIO: u64 = 8;
 /// A smaller queue is treated as having this size, so that small files are not rewritten to save
 /// space.
 const RECLAIM_BYTES_MIN: u64 = 1 << 20;
+
+/// The pause after a snapshot that did not fit on the disk.
+const RETRY_TICKS: u64 = 5_000 / TICK_MS;
 
 /// Typical record sizes in a snapshot file. The sizes exclude a job's body and a result's output.
 const JOB_RECORD_BYTES: u64 = 48;
@@ -60,6 +63,12 @@ pub(super) struct Compaction {
     is_writing: bool,
     /// Set when a repair needs a new file.
     is_requested: bool,
+    /// The estimated size of the newest file.
+    file_estimate: u64,
+    /// After a file did not fit, no other is started before this time.
+    retry_at: Ticks,
+    /// The last index that storage was allowed to delete.
+    released_index: Index,
 }
 
 impl Compaction {
@@ -75,6 +84,9 @@ impl Compaction {
             held_bytes: machine.stored_bytes(),
             is_writing: false,
             is_requested: false,
+            file_estimate: estimate_file_bytes(machine),
+            retry_at: Ticks(0),
+            released_index: machine.applied_index(),
         }
     }
 
@@ -156,6 +168,41 @@ impl<W> Replica<W> {
         self.compaction.is_writing &= !has_abandoned;
     }
 
+    /// Records that the disk had no space for the file in progress.
+    pub(crate) fn snapshot_did_not_fit(&mut self) {
+        self.request_snapshot(true);
+        self.compaction.retry_at = Ticks(self.now.0 + RETRY_TICKS);
+    }
+
+    /// Returns the last entry that may be deleted. Entries stay for a follower that is catching up,
+    /// unless the disk is short. The follower would otherwise need one snapshot after another.
+    pub(super) fn releasable_index(&self) -> Index {
+        let covered = self.raft.snapshot_index();
+        self.raft
+            .needed_by_followers()
+            .filter(|_| !self.is_disk_short())
+            .map_or(covered, |it| it.min(covered))
+    }
+
+    /// Lets storage delete the entries that have become releasable.
+    pub(super) fn release_entries(&mut self) {
+        let index = self.releasable_index();
+        // The log may not reflect an installed snapshot yet.
+        if index > self.compaction.released_index && index <= self.raft.durable_index() {
+            (self.compaction.released_index, self.out.release) = (index, Some(index));
+        }
+    }
+
+    /// Drops the earlier images of the queue. A deleted file still occupies disk space while an
+    /// image refers to one of the file's payloads.
+    pub(super) fn drop_old_images(&mut self) {
+        let stored_bytes = self.machine.stored_bytes();
+        if self.compaction.held_bytes.max(stored_bytes) > 0 {
+            self.out.discard.extend(self.reads.past.begin_anew(&self.machine));
+            self.compaction.held_bytes = stored_bytes;
+        }
+    }
+
     pub(crate) fn is_writing_snapshot(&self) -> bool {
         self.compaction.is_writing
     }
@@ -189,32 +236,30 @@ impl<W> Replica<W> {
 
     fn begin_file(&mut self) {
         let knows_members = !self.applied.configuration.voters.is_empty();
-        if self.compaction.is_writing || !knows_members {
+        if self.compaction.is_writing || !knows_members || self.now < self.compaction.retry_at {
             return;
         }
         let estimate = estimate_file_bytes(&self.machine);
         let steps = if estimate < STAGGER_BYTES_MIN { 0 } else { self.stagger_steps() };
         let has_shrunk = self.has_shrunk(steps);
-        let on_disk = self.compaction.bytes_in_files().saturating_add(self.compaction.log_bytes);
+        let replaced = self.compaction.file_estimate.saturating_add(self.compaction.log_bytes);
         let is_due = self.compaction.is_requested
             || has_shrunk
             || self.has_grown(estimate, steps)
-            || self.frees_disk(on_disk);
+            || self.frees_disk(estimate, replaced.saturating_sub(estimate));
         if !is_due || !self.fits_on_disk() {
             return;
         }
         let (index, stored_bytes) = (self.machine.applied_index(), self.machine.stored_bytes());
-        let compaction = &mut self.compaction;
-        if has_shrunk && compaction.held_bytes > stored_bytes.saturating_add(RECLAIM_BYTES_MIN) {
-            // A deleted file still occupies disk space while an image refers to one of the file's
-            // payloads.
-            self.out.discard.extend(self.reads.past.begin_anew(&self.machine));
-            compaction.held_bytes = 0;
+        if has_shrunk && self.compaction.held_bytes > stored_bytes.saturating_add(RECLAIM_BYTES_MIN)
+        {
+            self.drop_old_images();
         }
+        let compaction = &mut self.compaction;
         compaction.held_bytes = compaction.held_bytes.max(stored_bytes);
         (compaction.is_writing, compaction.is_requested) = (true, false);
         (compaction.snapshot_index, compaction.file_index) = (index, index);
-        compaction.log_bytes = 0;
+        (compaction.log_bytes, compaction.file_estimate) = (0, estimate);
         self.out.discard.extend(compaction.snapshot.replace(self.machine.clone()));
         let is_termless = is_planted(Bug::SnapshotWithoutTerm);
         let meta = SnapshotMeta {

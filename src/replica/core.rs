@@ -11,10 +11,12 @@ use crate::raft::core::{Boot, ProposeError, Raft, TICK_ELAPSED_MAX};
 use crate::raft::effects::Effects;
 use crate::raft::message::{Configuration, Entry, EntryKind, Message, SnapshotMeta};
 use crate::replica::access::authorization::Callers;
+use crate::replica::backlog::Backlog;
 use crate::replica::capacity::Capacity;
 use crate::replica::capacity::cycle_searches::CycleSearchBudget;
 use crate::replica::compaction::Compaction;
 use crate::replica::drafts::Drafts;
+use crate::replica::health::HealthState;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::leader::crash_attribution::deaths_of;
 use crate::replica::leader::deadlines::Deadlines;
@@ -124,12 +126,14 @@ pub struct Replica<W> {
     pub(super) deadlines: Deadlines,
     pub(super) lease_timers: LeaseTimers,
     pub(super) zones: Zones,
+    pub(super) backlog: Backlog<W>,
     pub(super) drafts: Drafts<W>,
     pub(super) proposal_cache: ProposalCache,
     pub(super) waiters: Waiters<W>,
     pub(super) callers: Callers<W>,
     pub(super) reads: Reads<W>,
     pub(super) capacity: Capacity,
+    pub(super) health: HealthState,
     pub(super) cluster: ClusterKnowledge,
     pub(super) compaction: Compaction,
     pub(super) rates: Rates,
@@ -175,11 +179,13 @@ impl<W> Replica<W> {
             deadlines: Deadlines::default(),
             lease_timers: LeaseTimers::default(),
             zones: Zones::built_in(),
+            backlog: Backlog::default(),
             drafts: Drafts::default(),
             proposal_cache: ProposalCache::default(),
             waiters: Waiters::default(),
             callers: Callers::default(),
             capacity: Capacity::default(),
+            health: HealthState::default(),
             cluster: ClusterKnowledge::default(),
             rates: Rates::default(),
             purge_log: PurgeLog::default(),
@@ -250,6 +256,7 @@ impl<W> Replica<W> {
         if idle > 0 {
             self.raft.tick(Ticks(idle));
         }
+        self.release_backlog();
         for input in inputs {
             self.take(input);
         }
@@ -261,6 +268,7 @@ impl<W> Replica<W> {
     }
 
     fn propose_requests(&mut self) {
+        self.release_backlog();
         self.propose_drafts();
         self.refill_slots();
         self.hand_over();
@@ -292,6 +300,7 @@ impl<W> Replica<W> {
         self.serve_parked();
         self.expire();
         self.compact();
+        self.check_health();
         self.seek_readiness();
         self.log_bootstrap_state();
         self.purge_log.flush(self.now, self.stopping);
@@ -329,6 +338,7 @@ impl<W> Replica<W> {
         let ticks = self.raft.ticks_until_due();
         let is_busy = !self.is_settled()
             || self.stopping
+            || !self.backlog.is_empty()
             || self.leader.is_some() && self.has_timer_within(ticks);
         let at = Ticks(self.now.0 + if is_busy { 1 } else { ticks });
         let next_tick = Ticks(self.now.0 + 1);
@@ -353,6 +363,11 @@ impl<W> Replica<W> {
         &self.raft
     }
 
+    /// See [`Raft::set_window_bytes_min`].
+    pub(crate) fn set_window_bytes_min(&mut self, bytes: usize) {
+        self.raft.set_window_bytes_min(bytes);
+    }
+
     fn take(&mut self, input: Input<W>) {
         self.step.has_new_work |= !matches!(input, Input::Persisted { .. } | Input::Peer { .. });
         match input {
@@ -363,10 +378,10 @@ impl<W> Replica<W> {
                 self.out.discard.extend(self.reads.past.released(first_index));
             }
             Input::SnapshotWritten { meta, bytes } => {
-                self.capacity.disk.written();
                 self.compaction.written(bytes);
                 self.raft.snapshot_written(&meta);
-                self.out.release = Some(meta.index);
+                self.out.release = Some(self.releasable_index().min(meta.index));
+                self.snapshot_took_space();
             }
             Input::Peer { from, dir, message } => self.peer(from, dir, message),
             Input::Met { who, met } => self.meet(who, met),
@@ -393,10 +408,7 @@ impl<W> Replica<W> {
                 self.raft.snapshot_received(from, &meta);
             }
             Input::SnapshotSent { to, outcome } => self.raft.snapshot_sent(to, outcome),
-            Input::Request { request, waiter, arrived } => {
-                self.authorized_request(request, waiter, arrived);
-            }
-            Input::Submits { jobs, arrived } => self.submits(jobs, arrived),
+            Input::Request { .. } | Input::Submits { .. } => self.serve_or_hold(input),
             Input::LocalWorker { worker, incarnation } => {
                 self.local_worker = Some((worker, incarnation));
                 self.notify_held_jobs();
@@ -405,7 +417,7 @@ impl<W> Replica<W> {
             Input::Disk(space) => self.look_at_disk(space),
             Input::PeerShort(id) | Input::PeerDiskShort(id) if !self.votes(id) => {}
             Input::PeerShort(id) => self.capacity.memory.peers.heard(id, self.now),
-            Input::PeerDiskShort(id) => self.capacity.disk.peers.heard(id, self.now),
+            Input::PeerDiskShort(id) => self.capacity.older_full_disks.heard(id, self.now),
             Input::Look { waiter } => {
                 let look = self.look();
                 self.out.answers.push((waiter, crate::replica::view::Answer::Look(Box::new(look))));
@@ -436,6 +448,8 @@ impl<W> Replica<W> {
         } = effects;
         if let Some(batch) = persist {
             assert!(self.out.persist.is_none(), "two batches in one turn: {}", batch.seq);
+            self.capacity.disk.log_bytes +=
+                batch.entries.iter().map(|entry| entry.weight() as u64).sum::<u64>();
             self.out.persist = Some(batch);
         }
         if let Some(meta) = install {
@@ -537,9 +551,11 @@ impl<W> Replica<W> {
                 }
                 changed = applied.changes.len();
                 self.step.has_changed_jobs |= changed > 0;
-                self.rates.note(self.machine.now(), &applied.changes);
+                let wall = self.machine.wall();
+                self.rates.follow_step(wall);
+                self.rates.note(wall, &applied.changes);
                 self.rates.note_stale(stale_reports(&applied.outcome));
-                self.reads.history.push(entry.index, self.machine.now(), applied.changes);
+                self.reads.history.push(entry.index, wall, applied.changes);
                 for event in applied.events {
                     self.note(event);
                 }
@@ -647,8 +663,10 @@ impl<W> Replica<W> {
         let command = self.sign(command);
         let (level, needed) = (self.raft.configuration().level, command.level());
         assert!(needed <= level || is_planted(Bug::BelowLevel), "{needed} is above level {level}");
-        let voters = self.raft.configuration().voters.len();
-        let now = self.clock.stamp(self.wall, self.now, voters);
+        let (now, first) = self.next_stamp();
+        if let Some(first) = first {
+            self.append_command(first)?;
+        }
         let stamped = Stamped { now, command };
         let data = codec::encode(&stamped);
         let bytes = data.len();

@@ -29,6 +29,12 @@ impl<W> Default for Drafts<W> {
     }
 }
 
+impl<W> Drafts<W> {
+    pub(super) fn bytes(&self) -> usize {
+        self.jobs.bytes + self.updates.bytes
+    }
+}
+
 /// The items of a future entry, and the requests that supplied those items.
 #[derive(Debug)]
 struct Draft<T, R> {

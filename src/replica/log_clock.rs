@@ -1,16 +1,28 @@
-//! The clock that timestamps log entries, which tolerates one wrong wall clock.
+//! The clock that timestamps log entries, which tolerates wrong wall clocks.
 
 use std::collections::BTreeMap;
 
+use crate::raft::quorum::majority;
+use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Millis, NodeId, TICK_MS, Ticks};
 use crate::wire::positional::VOTERS_MAX;
 
 /// A reading of a peer's clock is ignored after this many ticks.
 const READING_AGE_MAX: u64 = 500;
 
-/// The leader's source of timestamps, which never decrease. The clock jumps forward if it is behind
-/// the median wall clock of a majority of the nodes. The clock runs at half speed while it is ahead
-/// of that median. One wrong wall clock therefore neither fires timers early nor freezes them.
+/// Clocks that differ by at most this much agree. A larger difference is a step.
+pub(super) const TOLERANCE_MS: u64 = 1000;
+
+/// Downtime of this length may also be a clock that was wrong at boot.
+const LONG_DOWNTIME_MS: u64 = 3_600_000;
+
+/// The leader's source of timestamps, which never decrease.
+///
+/// The clock follows the median wall clock of a majority of the nodes. It jumps forward to the
+/// median, and runs at half speed while it is ahead. One wrong wall clock therefore has no effect.
+///
+/// From [`crate::types::Level::RESILIENCE`] on, it does so only for small differences and for
+/// downtime. It ignores a step of the wall clocks, and the leader changes the calendar instead.
 #[derive(Debug)]
 pub struct LogClock {
     /// The last timestamp issued or observed.
@@ -21,12 +33,35 @@ pub struct LogClock {
     half: u64,
     /// Each peer's wall clock, and when it was read.
     readings: BTreeMap<NodeId, (Millis, Ticks)>,
+    offset: Offset,
+    /// A log time that the wall clocks confirmed. Without one, this process cannot tell downtime
+    /// from a step, and assumes downtime.
+    anchor: Option<(Millis, Ticks)>,
+    has_skipped_downtime: bool,
+}
+
+/// What a replica knows about wall time minus log time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Offset {
+    /// The cluster's level has only one clock.
+    Unsupported,
+    /// An unapplied entry may change the offset.
+    Unknown,
+    Known(i64),
 }
 
 impl LogClock {
     #[must_use]
     pub fn new(stamp: Millis, now: Ticks) -> Self {
-        Self { stamp, at: now, half: 0, readings: BTreeMap::new() }
+        Self {
+            stamp,
+            at: now,
+            half: 0,
+            readings: BTreeMap::new(),
+            offset: Offset::Unsupported,
+            anchor: None,
+            has_skipped_downtime: false,
+        }
     }
 
     /// Records a peer's wall clock.
@@ -43,11 +78,39 @@ impl LogClock {
         }
     }
 
+    pub(super) fn set_offset(&mut self, offset: Offset) {
+        self.offset = offset;
+    }
+
+    /// Returns whether a timestamp issued now could lack the cluster's downtime.
+    pub(super) fn is_unset(&self) -> bool {
+        self.offset == Offset::Unknown && self.anchor.is_none()
+    }
+
     /// Returns the timestamp for an entry proposed now, in a cluster with `voters` voters.
     pub fn stamp(&mut self, wall: Millis, now: Ticks, voters: usize) -> Millis {
+        let steady = running((self.stamp, self.at), now);
         (self.stamp, self.half) = self.next(wall, now, voters);
         self.at = now;
+        self.has_skipped_downtime |= self.stamp.since(steady) >= LONG_DOWNTIME_MS;
+        if self.anchor.is_none() {
+            self.confirm(wall, now, voters);
+        }
         self.stamp
+    }
+
+    /// Remembers the current log time, if a majority of the wall clocks agree with each other.
+    pub(super) fn confirm(&mut self, wall: Millis, now: Ticks, voters: usize) {
+        let range = self.majority_range(wall, now, voters);
+        let is_agreed = range.is_some_and(|(low, high)| high.since(low) <= TOLERANCE_MS);
+        if is_agreed && self.offset != Offset::Unknown {
+            self.anchor = Some((self.peek(wall, now, voters), now));
+        }
+    }
+
+    /// Returns whether a timestamp has skipped a long downtime since the last call.
+    pub(super) fn take_skipped_downtime(&mut self) -> bool {
+        std::mem::take(&mut self.has_skipped_downtime)
     }
 
     /// Returns the timestamp that an entry proposed now would get.
@@ -56,43 +119,92 @@ impl LogClock {
         self.next(wall, now, voters).0
     }
 
-    /// Computes the next timestamp and the new value of `half`.
-    fn next(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
-        let elapsed = now.0.saturating_sub(self.at.0) * TICK_MS;
-        let steady = Millis(self.stamp.0 + elapsed);
-        match self.median(wall, now, voters) {
-            None => (steady, self.half),
-            Some(median) if median >= steady => (median, 0),
-            Some(median) => {
-                let halves = elapsed + self.half;
-                // Do not fall behind the median, or run faster than full speed.
-                let stamp = Millis(self.stamp.0 + halves / 2).max(median.min(steady));
-                (stamp, halves % 2)
-            }
-        }
+    /// Returns how far `time` is ahead of a majority of the wall clocks. The result is negative if
+    /// it is behind them, and 0 if it is within [`TOLERANCE_MS`] or no majority says either.
+    pub(super) fn error_ms(&self, time: Millis, wall: Millis, now: Ticks, voters: usize) -> i64 {
+        let Some((low, high)) = self.majority_range(wall, now, voters) else { return 0 };
+        let error_ms = time.0.wrapping_sub(time.clamp(low, high).0).cast_signed();
+        if error_ms.unsigned_abs() <= TOLERANCE_MS { 0 } else { error_ms }
     }
 
-    /// Returns the lower median of the known clocks. Returns `None` unless this node knows a
-    /// majority of the clocks. The lower median is safer when only two of three clocks are known. A
-    /// fast clock would make the log time jump, but a slow clock only delays the log time.
+    /// Returns how far the clocks disagree if no majority of them agrees, and otherwise about 0.
+    pub(super) fn doubt_ms(&self, wall: Millis, now: Ticks, voters: usize) -> u64 {
+        self.majority_range(wall, now, voters).map_or(0, |(low, high)| high.since(low))
+    }
+
+    /// Returns a peer's wall clock, if it was read recently.
+    pub(super) fn reading(&self, peer: NodeId, now: Ticks) -> Option<Millis> {
+        let reading = self.readings.get(&peer)?;
+        (now.0.saturating_sub(reading.1.0) <= READING_AGE_MAX).then(|| running(*reading, now))
+    }
+
+    /// Computes the next timestamp and the new value of `half`.
+    fn next(&self, wall: Millis, now: Ticks, voters: usize) -> (Millis, u64) {
+        let steady = running((self.stamp, self.at), now);
+        let median = match (self.median(wall, now, voters), self.offset) {
+            (None, _) => return (steady, self.half),
+            (Some(_), Offset::Unknown) => {
+                return (self.anchor.map_or(steady, |it| running(it, now).max(steady)), self.half);
+            }
+            (Some(median), Offset::Unsupported) => median,
+            (Some(median), Offset::Known(offset_ms)) => {
+                let median = Millis(median.0.saturating_add_signed(offset_ms.saturating_neg()));
+                if median.0.abs_diff(steady.0) > TOLERANCE_MS {
+                    let anchor = self.anchor.filter(|_| !is_planted(Bug::DurationsFollowJumps));
+                    let elapsed = anchor.map_or(median, |it| running(it, now).min(median));
+                    return (elapsed.max(steady), self.half);
+                }
+                median
+            }
+        };
+        if median >= steady {
+            return (median, 0);
+        }
+        // Do not fall behind the median.
+        let halves = steady.since(self.stamp) + self.half;
+        (Millis(self.stamp.0 + halves / 2).max(median), halves % 2)
+    }
+
+    /// Returns the lower median of the known clocks. The lower median is safer when only two of
+    /// three clocks are known. A fast clock would make the log time jump, but a slow clock only
+    /// delays the log time.
     fn median(&self, wall: Millis, now: Ticks, voters: usize) -> Option<Millis> {
-        let read = self
-            .readings
-            .values()
-            .filter(|(_, read)| now.0.saturating_sub(read.0) <= READING_AGE_MAX)
-            .map(|(clock, read)| clock.0 + now.0.saturating_sub(read.0) * TICK_MS);
-        let (mut clocks, mut count) = ([0; VOTERS_MAX], 0);
-        for (place, clock) in clocks.iter_mut().zip(std::iter::once(wall.0).chain(read)) {
+        let (clocks, count) = self.sorted_clocks(wall, now, voters)?;
+        clocks.get((count - 1) / 2).copied()
+    }
+
+    /// Returns the latest time that a majority has reached, and the earliest time that a majority
+    /// has not passed. Both are the median if all clocks of an odd number of voters are known.
+    fn majority_range(&self, wall: Millis, now: Ticks, voters: usize) -> Option<(Millis, Millis)> {
+        let (clocks, count) = self.sorted_clocks(wall, now, voters)?;
+        let needed = majority(voters);
+        let (one, other) = (*clocks.get(count - needed)?, *clocks.get(needed - 1)?);
+        Some((one.min(other), one.max(other)))
+    }
+
+    /// Returns the known clocks and their number, unless they are fewer than a majority.
+    fn sorted_clocks(
+        &self,
+        wall: Millis,
+        now: Ticks,
+        voters: usize,
+    ) -> Option<([Millis; VOTERS_MAX], usize)> {
+        let read =
+            self.readings.values().filter(|it| now.0.saturating_sub(it.1.0) <= READING_AGE_MAX);
+        let (mut clocks, mut count) = ([Millis(0); VOTERS_MAX], 0);
+        let all = std::iter::once(wall).chain(read.map(|it| running(*it, now)));
+        for (place, clock) in clocks.iter_mut().zip(all) {
             *place = clock;
             count += 1;
         }
-        if count * 2 <= voters {
-            return None;
-        }
-        let clocks = clocks.get_mut(..count)?;
-        clocks.sort_unstable();
-        clocks.get((count - 1) / 2).copied().map(Millis)
+        clocks.get_mut(..count)?.sort_unstable();
+        (count >= majority(voters)).then_some((clocks, count))
     }
+}
+
+/// Returns what a clock shows now, given what it showed earlier.
+fn running((shown, at): (Millis, Ticks), now: Ticks) -> Millis {
+    Millis(shown.0.saturating_add(now.0.saturating_sub(at.0) * TICK_MS))
 }
 
 #[cfg(test)]
@@ -133,6 +245,34 @@ mod tests {
         let mut clock = clock_with(&[]);
         clock.observe(Millis(500), Ticks(0));
         assert_eq!(clock.stamp(Millis(HOUR), Ticks(10), 3), Millis(600));
+    }
+
+    #[test]
+    fn downtime_counts_but_a_later_step_does_not() {
+        let mut clock = LogClock::new(Millis(HOUR), Ticks(0));
+        clock.set_offset(Offset::Unknown);
+        assert!(clock.is_unset());
+        assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(HOUR));
+        clock.set_offset(Offset::Known(HOUR.cast_signed()));
+        assert_eq!(clock.stamp(Millis(9 * HOUR), Ticks(0), 1), Millis(8 * HOUR));
+        assert!(clock.take_skipped_downtime());
+        assert_eq!(clock.stamp(Millis(99 * HOUR), Ticks(100), 1), Millis(8 * HOUR + 1000));
+        assert_eq!(clock.stamp(Millis(HOUR), Ticks(200), 1), Millis(8 * HOUR + 2000));
+        assert!(!clock.take_skipped_downtime());
+    }
+
+    #[test]
+    fn only_a_majority_can_prove_a_time_wrong() {
+        let error = |readings: &[u64], own| {
+            clock_with(readings).error_ms(Millis(5 * HOUR), Millis(own), Ticks(0), 3)
+        };
+        assert_eq!(clock_with(&[5 * HOUR]).doubt_ms(Millis(HOUR), Ticks(0), 3), 4 * HOUR);
+        assert_eq!(clock_with(&[5 * HOUR, HOUR]).doubt_ms(Millis(HOUR), Ticks(0), 3), 0);
+        assert_eq!(error(&[], HOUR), 0);
+        assert_eq!(error(&[5 * HOUR], HOUR), 0);
+        assert_eq!(error(&[5 * HOUR - TOLERANCE_MS], HOUR), 0);
+        assert_eq!(error(&[4 * HOUR], HOUR), 3_600_000);
+        assert_eq!(error(&[6 * HOUR, 7 * HOUR], HOUR), -3_600_000);
     }
 
     #[test]

@@ -5,10 +5,12 @@
 //! simulator run the same code.
 
 pub(crate) mod access;
+mod backlog;
 pub mod capacity;
 mod compaction;
 pub mod core;
 mod drafts;
+mod health;
 pub mod input;
 pub mod leader;
 pub mod log_clock;

@@ -35,7 +35,8 @@ impl<W> Replica<W> {
         if message.group != 0 || !self.listens_to(from, dir, &message.message) {
             return;
         }
-        if self.votes(from) {
+        // An append may have waited behind entries, so its reading is unreliable.
+        if self.votes(from) && !matches!(message.message, Message::AppendEntries { .. }) {
             self.clock.read(from, message.wall_ms, self.now);
         }
         let facts = self.cluster.peers.entry(from).or_default();

@@ -97,6 +97,9 @@ impl Counts {
     }
 }
 
+/// After a smaller step back in time, new counts are added to the steps that are repeated.
+const STEP_BACK_MS_MAX: u64 = 60_000;
+
 /// The newest steps of one length. Step `n` starts at time `n * length`. Its position in the ring
 /// is `n` modulo the ring's size.
 #[derive(Clone, Debug)]
@@ -199,6 +202,13 @@ impl Rates {
         }
         if total != Counts::default() {
             Arc::make_mut(&mut self.all).add(now, total);
+        }
+    }
+
+    /// Drops the series if their newest step is well after `now`, because time was set back.
+    pub(super) fn follow_step(&mut self, now: Millis) {
+        if self.all.last.since(now) > STEP_BACK_MS_MAX {
+            *self = Self { stale_reports: self.stale_reports, ..Self::default() };
         }
     }
 

@@ -119,7 +119,13 @@ impl<W> Replica<W> {
             Request::ReadAt { consistency, .. } => {
                 self.read_at(consistency, request, waiter, arrived);
             }
-            Request::GetClusterStatus { local } => self.get_cluster_status(local, waiter),
+            Request::GetClusterStatus { local } => self.describe(local, waiter, |replica| {
+                Reply::ClusterStatus(Box::new(replica.cluster_status()))
+            }),
+            Request::GetHealth { local } => self.describe(local, waiter, |replica| {
+                let health = replica.cluster_health();
+                Reply::Health { status: Box::new(health.status), findings: health.findings }
+            }),
             Request::ListLog { from, limit } => self.list_log(from, limit, waiter),
             Request::TransferLeadership { to } => self.transfer(to, waiter),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
@@ -137,10 +143,10 @@ impl<W> Replica<W> {
         }
     }
 
-    fn get_cluster_status(&mut self, local: bool, waiter: W) {
+    /// Responds with this node's view, which must be the leader's unless `local` is set.
+    fn describe(&mut self, local: bool, waiter: W, view: fn(&Self) -> Reply) {
         if local || self.raft.role() == Role::Leader {
-            let status = self.cluster_status();
-            self.answer(waiter, Reply::ClusterStatus(Box::new(status)));
+            self.answer(waiter, view(self));
         } else {
             let refusal = self.not_leader();
             self.refuse(waiter, refusal);

@@ -113,7 +113,7 @@ impl<W> Replica<W> {
             waiting: (self.waiters.len()
                 + self.reads.parked.waiting_count()
                 + self.reads.rounds.open_count()) as u64,
-            log_now: self.machine.now(),
+            log_now: self.machine.wall(),
             rates: self.rates.clone(),
             past_from: self.reads.past.first().unwrap_or(self.machine.applied_index()),
         }

@@ -41,6 +41,7 @@ impl<W> Replica<W> {
         self.below_level(job.level())
             .or_else(|| self.hidden_reference(job))
             .or_else(|| self.no_room_for(job))
+            .or_else(|| self.too_early(job))
     }
 
     pub(super) fn submit(&mut self, job: NewJob, waiter: W, arrived: Ticks) {

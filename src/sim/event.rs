@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::jobs::access::TokenId;
 use crate::raft::effects::ReadLog;
+use crate::replica::capacity::disk::Cleanup;
 use crate::sim::actors::Actor;
 use crate::types::{DirId, Index, NodeId};
 use crate::wire::message::{Reply, Request};
 use crate::wire::peer::PeerMessage;
+use crate::wire::peer::condition::Condition;
 
 /// Identifies a request that awaits a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,12 +25,14 @@ pub(super) enum Caller {
     Actor(Actor),
     /// The token user. The value is the credential of the request's connection.
     TokenUser(Option<TokenId>),
+    /// The client that runs during a lasting condition.
+    Submitter,
 }
 
 impl Asker {
     pub(super) fn credential(&self) -> Option<TokenId> {
         match self.caller {
-            Caller::Actor(_) => None,
+            Caller::Actor(_) | Caller::Submitter => None,
             Caller::TokenUser(credential) => credential,
         }
     }
@@ -58,6 +62,12 @@ pub(super) enum EventKind {
         to_dir: DirId,
         message: Box<PeerMessage>,
     },
+    Condition {
+        name: NodeId,
+        dir: DirId,
+        to: NodeId,
+        condition: Box<Condition>,
+    },
     PeerLost {
         node: NodeId,
         lost: NodeId,
@@ -80,6 +90,11 @@ pub(super) enum EventKind {
         node: NodeId,
         life: u64,
         up_to: Index,
+    },
+    Clean {
+        node: NodeId,
+        life: u64,
+        cleanup: Cleanup,
     },
     Prepare {
         node: NodeId,
@@ -156,6 +171,10 @@ impl Queue {
 
     pub(super) fn next(&mut self) -> Option<(u64, EventKind)> {
         self.events.pop_first().map(|((at, _), what)| (at, what))
+    }
+
+    pub(super) fn next_at(&self) -> Option<u64> {
+        self.events.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Returns the number of events ever scheduled.

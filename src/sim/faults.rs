@@ -21,17 +21,17 @@ impl Nodes {
         Self(1 << rng.u64(0..count))
     }
 
-    fn all(count: u64) -> Self {
+    pub(super) fn all(count: u64) -> Self {
         Self(u8::MAX >> (8 - count))
     }
 
     /// Picks a proper subset of the nodes, unless there is only one node.
-    fn some(rng: &mut Rng, count: u64) -> Self {
+    pub(super) fn some(rng: &mut Rng, count: u64) -> Self {
         let all = Self::all(count);
         if count < 2 { all } else { Self(rng.u8(1..all.0)) }
     }
 
-    fn others(self, count: u64) -> Self {
+    pub(super) fn others(self, count: u64) -> Self {
         Self(Self::all(count).0 & !self.0)
     }
 }

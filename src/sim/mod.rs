@@ -4,7 +4,7 @@
 //!
 //! The [`world`] module runs the [`cluster`] and the [`actors`] outside it, and injects [`faults`].
 //! The [`checks`] module runs after every step. At the end, the [`history`] module checks
-//! linearizability.
+//! linearizability. The `hosts` module then runs a cluster under a condition that does not end.
 
 pub mod actors;
 pub mod checks;
@@ -13,6 +13,7 @@ mod event;
 mod fault_injection;
 pub mod faults;
 pub mod history;
+mod hosts;
 pub mod runner;
 mod settings;
 pub mod shrink;

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::cluster::restores::Restores;
 use crate::sim::faults::{Fault, Groups};
+use crate::sim::hosts::Hosts;
 use crate::sim::shrink::shrink;
 use crate::sim::world::{Broken, Plan, Report, World, mix};
 
@@ -109,16 +110,21 @@ pub fn run(plan: Plan) -> Result<Report, Broken> {
 }
 
 fn run_world(plan: Plan) -> Result<(Report, LeaseCounts), Broken> {
-    let mut world = World::new(plan);
+    let (mut hosts, mut world) = (Hosts::new(&plan), World::new(plan));
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut restores = Restores::new(&world);
         while world.step()? {
             restores.watch(&world);
         }
-        restores.follow(&mut world)
+        restores.follow(&mut world)?;
+        hosts.as_mut().map_or(Ok(()), Hosts::run)
     }));
     match outcome {
-        Ok(Ok(())) => Ok((world.report(), world.lease_counts())),
+        Ok(Ok(())) => {
+            let mut report = world.report();
+            hosts.iter().for_each(|hosts| report.add(&hosts.world.report()));
+            Ok((report, world.lease_counts()))
+        }
         Ok(Err(what)) => Err(world.broken(what)),
         Err(panic) => {
             let what = said(panic.as_ref());

@@ -7,6 +7,12 @@ use crate::raft::core::Config as RaftConfig;
 use crate::storage::log::Options;
 use crate::types::{NodeId, TICK_MS};
 
+/// A log segment of 16 MiB, scaled down.
+pub(super) const SCALED_SEGMENT_BYTES: u64 = 64 << 10;
+
+/// The smallest write window of 512 KiB, scaled down.
+pub(super) const SCALED_WINDOW_BYTES: usize = 16 << 10;
+
 /// The settings for one run of a node's process.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
@@ -29,6 +35,17 @@ pub(super) fn limits(rng: &mut Rng) -> Limits {
 }
 
 impl Settings {
+    /// Returns the production defaults, with smaller files.
+    pub(super) fn scaled(self) -> Self {
+        let segment_bytes = SCALED_SEGMENT_BYTES;
+        Self {
+            raft: RaftConfig::new(self.raft.id),
+            storage: Options { segment_bytes, log_keep_bytes: 4 * segment_bytes },
+            snapshot_bytes_min: 8 * segment_bytes,
+            ..self
+        }
+    }
+
     pub(super) fn draw(id: NodeId, rng: &mut Rng) -> Self {
         let mut raft = RaftConfig { promotion_ticks: 1_000 / TICK_MS, ..RaftConfig::new(id) };
         let small = |rng: &mut Rng| rng.u32(0..3) == 0;

@@ -195,6 +195,10 @@ pub struct World {
     pub(super) sampled: u64,
     /// The highest level that any node has seen.
     pub(super) level: Level,
+    /// Whether the nodes use [`crate::sim::settings::Settings::scaled`].
+    pub(super) is_scaled: bool,
+    /// The responses that [`Caller::Submitter`] has not taken yet.
+    pub(super) submitter_replies: Vec<(u64, Reply)>,
 }
 
 /// Mixes a value into a hash.
@@ -262,6 +266,8 @@ impl World {
             report: Report::default(),
             sampled: 0,
             level: Level::FIRST,
+            is_scaled: false,
+            submitter_replies: Vec::new(),
             plan: Plan { nodes, ..plan },
             rng,
         };
@@ -312,6 +318,14 @@ impl World {
         }
         self.happen(what)?;
         Ok(true)
+    }
+
+    /// Runs the events of the next `ms` milliseconds.
+    pub(super) fn run_for(&mut self, ms: u64) -> Result<(), Violation> {
+        let end = self.now + ms;
+        while self.queue.next_at().is_some_and(|at| at <= end) && self.step()? {}
+        self.now = end;
+        Ok(())
     }
 
     #[must_use]
@@ -391,6 +405,13 @@ impl World {
                 }
                 self.turn(to, Input::Peer { from: name, dir, message: *message })
             }
+            EventKind::Condition { name, dir, to, condition } => {
+                if let Some(node) = self.node(to).filter(|node| node.replica.is_some()) {
+                    node.conditions.insert(name, (dir, *condition));
+                }
+                Ok(())
+            }
+            EventKind::Clean { node, life, cleanup } => self.clean(node, life, cleanup),
             EventKind::PeerLost { node, lost } => self.turn(node, Input::PeerLost(lost)),
             EventKind::Synced { node, life, seq } => self.synced(node, life, seq),
             EventKind::Read { node, life, read } => self.read(node, life, &read),
@@ -460,6 +481,7 @@ impl World {
             (Caller::TokenUser(_), Some(access)) => {
                 access.user.calling.answered(corr, reply, self.now)
             }
+            (Caller::Submitter, _) => self.submitter_replies.push((corr, reply)),
             (Caller::TokenUser(_), None) => unreachable!("this world has no token user"),
         }
         self.wake_actors();
@@ -472,6 +494,7 @@ impl World {
             | EventKind::Read { node, .. }
             | EventKind::SnapshotWritten { node, .. }
             | EventKind::Release { node, .. }
+            | EventKind::Clean { node, .. }
             | EventKind::Prepare { node, .. }
             | EventKind::PeerLost { node, .. }
             | EventKind::SnapshotEnded { from: node, .. }
@@ -479,6 +502,7 @@ impl World {
             | EventKind::Bulk { from: node, .. } => node,
             EventKind::Tick { .. }
             | EventKind::Message { .. }
+            | EventKind::Condition { .. }
             | EventKind::Ask { .. }
             | EventKind::Answered { .. }
             | EventKind::Actors

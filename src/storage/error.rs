@@ -154,6 +154,6 @@ pub(crate) fn advice_without_majority(data: &Path) -> String {
     )
 }
 
-pub(super) fn is_out_of_space(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::raft::message::{Entry, HardState, SnapshotMeta};
 use crate::storage::damage::{Damage, DataFile};
 use crate::storage::disk::stopwatch::now;
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, Hears};
-use crate::storage::error::OpenError;
+use crate::storage::error::{OpenError, is_out_of_space};
 use crate::storage::file_watch::{FileWatch, Watch, Watched};
 use crate::storage::identity::{self, Identity, Keeper, Mark};
 use crate::storage::log::next_segment::Background;
@@ -52,6 +52,9 @@ const TRIM_BYTES_MIN: u64 = 4 << 20;
 /// A read of damaged data returns an empty result after this delay. Raft retries the read
 /// immediately.
 const DAMAGED_READ_PAUSE: Duration = Duration::from_millis(50);
+
+/// The pause between two attempts to write a batch to a full disk.
+const FULL_DISK_PAUSE: Duration = Duration::from_millis(250);
 
 /// The completion of a disk operation.
 #[derive(Debug)]
@@ -151,6 +154,9 @@ enum LogTask<D: Disk> {
         /// The queue has shrunk, so the files of released segments are not kept for reuse.
         trims: bool,
     },
+    /// Deletes the segments up to an index and all spare files, and closes the sent snapshots if
+    /// the flag is set.
+    Clean(Index, bool),
     Retire(u64),
     Watch(Box<dyn Watch<D>>),
     /// Checks all files, and then responds.
@@ -182,6 +188,8 @@ pub struct Storage<D: Disk = Directory> {
     stats: Arc<Stats>,
     log_first: Index,
     keeper: Keeper<D>,
+    /// Set when a snapshot was abandoned for lack of space.
+    lacked_space: Arc<AtomicBool>,
 }
 
 /// A derived implementation would require the files to be `Clone`.
@@ -197,6 +205,7 @@ impl<D: Disk> Clone for Storage<D> {
             stats: Arc::clone(&self.stats),
             log_first: self.log_first,
             keeper: self.keeper.clone(),
+            lacked_space: Arc::clone(&self.lacked_space),
         }
     }
 }
@@ -206,6 +215,8 @@ enum SnapshotTask {
     Write(SnapshotMeta, SourceBox),
     /// The log now starts at this index.
     Forget(Index),
+    /// See [`Snapshots::keep_only_newest`].
+    Clean(bool),
 }
 
 /// Gives a source a `Debug` implementation.
@@ -331,6 +342,7 @@ fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>>
         stats: Arc::clone(&parts.stats),
         life: life.clone(),
         inline: None,
+        blocked: None,
     };
     D::spawn("disk-log", move || writer.run())?;
     let alive = life.clone();
@@ -338,7 +350,9 @@ fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>>
     D::spawn("disk-read", move || read_thread(&shared, salt, &read_tasks, &alive))?;
     let (alive, files) = (life.clone(), parts.snapshots.clone());
     let damage = Arc::clone(lock(&catalogue).alarm.damage());
-    D::spawn("disk-snapshot", move || snapshot_thread(files, &damage, image_tasks, &alive))?;
+    let lacked_space = Arc::<AtomicBool>::default();
+    let lack = Arc::clone(&lacked_space);
+    D::spawn("disk-snapshot", move || snapshot_thread(files, &damage, &lack, image_tasks, &alive))?;
     Ok(Storage {
         log,
         reads,
@@ -349,6 +363,7 @@ fn start<D: Disk>(parts: Parts<D>, life: &ThreadGuard) -> io::Result<Storage<D>>
         stats: parts.stats,
         log_first: parts.log_first,
         keeper: parts.keeper,
+        lacked_space,
     })
 }
 
@@ -438,9 +453,24 @@ impl<D: Disk> Storage<D> {
     pub fn release(&self, up_to: Index) {
         let trims = matches!(self.snapshots.sizes(), [former, newest]
             if former >= TRIM_BYTES_MIN && newest < former / 2);
-        if self.log.try_send(LogTask::Release { up_to, trims }).is_err() {
+        let is_idle = self.log.len() < LOG_WAITING_MAX / 2;
+        if !is_idle || self.log.try_send(LogTask::Release { up_to, trims }).is_err() {
             log::debug!("the log thread is busy; old segments will be released later");
         }
+    }
+
+    /// Deletes the entries up to `up_to` and all spare files, then sends [`Event::Released`].
+    pub(crate) fn clean(&self, up_to: Index, closes_sent_files: bool) {
+        // The request is repeated, and must not take the place of a batch.
+        let is_idle = self.log.len() < LOG_WAITING_MAX / 2;
+        if !is_idle || self.log.try_send(LogTask::Clean(up_to, closes_sent_files)).is_err() {
+            log::debug!("the log thread is busy; spare files will be deleted later");
+        }
+    }
+
+    /// Returns whether a snapshot was abandoned for lack of space since the last call.
+    pub(crate) fn take_lack_of_space(&self) -> bool {
+        self.lacked_space.swap(false, Ordering::Relaxed)
     }
 
     /// Lets the next release remove a damaged segment, regardless of `log_keep_bytes`.
@@ -534,6 +564,8 @@ struct LogThread<D: Disk> {
     watch: Option<Box<dyn Watch<D>>>,
     check_at: Instant,
     inline: Option<InlineHandler>,
+    /// A batch that waits for disk space, and when to try it again.
+    blocked: Option<(Persist, Instant)>,
 }
 
 impl<D: Disk> LogThread<D> {
@@ -550,14 +582,22 @@ impl<D: Disk> LogThread<D> {
         // A release that is waiting for a reader. The release resumes with the first task after the
         // reader finishes.
         let mut deferred = None;
+        let mut cleaning = None;
         loop {
             self.check_if_due()?;
             releasing = releasing.max(deferred.take_if(|_| !self.log.is_held()));
-            let task = if releasing.is_some() || is_trimming {
+            let task = if let Some((batch, _)) = self.blocked.take_if(|(_, at)| *at <= now()) {
+                Some(LogTask::Persist(batch))
+            } else if releasing.is_some() || is_trimming || cleaning.is_some() {
                 match self.tasks.try_recv() {
                     Ok(task) => Some(task),
                     Err(TryRecvError::Empty) => None,
                     Err(TryRecvError::Disconnected) => return Ok(()),
+                }
+            } else if let Some((_, retry_at)) = &self.blocked {
+                match self.tasks.recv_timeout(retry_at.saturating_duration_since(now())) {
+                    Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                    received => received.ok(),
                 }
             } else {
                 match self.next_task()? {
@@ -567,18 +607,19 @@ impl<D: Disk> LogThread<D> {
             };
             match task {
                 Some(LogTask::Persist(batch)) => {
-                    self.persist(&batch)
-                        .map_err(|error| format!("the log cannot be written: {error}"))?;
                     if batch.reset.is_some() {
                         // The snapshot thread may still be writing a snapshot from before the
                         // reset.
-                        (releasing, deferred) = (None, None);
+                        (releasing, deferred, cleaning) = (None, None, None);
                     }
+                    self.persist(batch)
+                        .map_err(|error| format!("the log cannot be written: {error}"))?;
                 }
                 Some(LogTask::Release { up_to, trims }) => {
                     releasing = releasing.max(Some(up_to));
                     is_trimming |= trims;
                 }
+                Some(LogTask::Clean(up_to, closes)) => cleaning = Some((up_to, closes)),
                 Some(LogTask::Retire(number)) => {
                     let retired = self
                         .log
@@ -598,15 +639,16 @@ impl<D: Disk> LogThread<D> {
                 }
                 None => {}
             }
-            if let Some(up_to) = releasing
-                && !self.release_oldest(up_to)?
+            if let Some((up_to, closes_sent_files)) = cleaning {
+                if !self.shrink(|log| log.delete_oldest(up_to))? {
+                    cleaning = None;
+                    self.finish_release(SnapshotTask::Clean(closes_sent_files));
+                }
+            } else if let Some(up_to) = releasing
+                && !self.shrink(|log| log.release_oldest(up_to))?
             {
                 deferred = releasing.take().filter(|_| self.log.is_held());
-                let first_index = self.log.first_index();
-                if self.snapshots.try_send(SnapshotTask::Forget(first_index)).is_err() {
-                    log::debug!("the removal of old snapshots is postponed");
-                }
-                self.life.tell(Event::Released { first_index });
+                self.finish_release(SnapshotTask::Forget(self.log.first_index()));
             } else if is_trimming && releasing.is_none() {
                 let removed = self.log.remove_parked();
                 is_trimming =
@@ -622,6 +664,7 @@ impl<D: Disk> LogThread<D> {
             Err(RecvTimeoutError::Disconnected) => return Ok(None),
             Err(RecvTimeoutError::Timeout) => {}
         }
+        self.check_last_record().map_err(check_failed)?;
         self.log.seal().map_err(|error| format!("the log cannot be sealed: {error}"))?;
         while self.watch.is_some() {
             match self.tasks.recv_timeout(self.check_at.saturating_duration_since(now())) {
@@ -643,14 +686,30 @@ impl<D: Disk> LogThread<D> {
         Ok(())
     }
 
-    /// Returns whether more segments may be ready for release.
-    fn release_oldest(&mut self, up_to: Index) -> Result<bool, String> {
-        let released = self
-            .log
-            .release_oldest(up_to)
+    fn finish_release(&mut self, removal: SnapshotTask) {
+        // One place in the queue stays free for a snapshot.
+        let is_idle = self.snapshots.len() < SNAPSHOTS_WAITING_MAX - 1;
+        if !is_idle || self.snapshots.try_send(removal).is_err() {
+            log::debug!("the removal of old snapshots is postponed");
+        }
+        self.background.forget_failure();
+        self.life.tell(Event::Released { first_index: self.log.first_index() });
+    }
+
+    /// Releases one file. Returns whether more may be ready for release.
+    fn shrink(&mut self, step: impl Fn(&mut Log<D>) -> io::Result<bool>) -> Result<bool, String> {
+        let released = step(&mut self.log)
             .map_err(|error| format!("old log files cannot be removed: {error}"))?;
         self.stats.log_bytes.store(self.log.used_bytes(), Ordering::Relaxed);
         Ok(released)
+    }
+
+    /// Notices an overwritten segment before the next record hides the gap from the checks.
+    fn check_last_record(&mut self) -> io::Result<()> {
+        match self.watch.is_some() && !self.log.has_last_record() {
+            true => self.check_files(true),
+            false => Ok(()),
+        }
     }
 
     /// Ensures that a restart either finds the last record or reports its loss.
@@ -661,9 +720,18 @@ impl<D: Disk> LogThread<D> {
         self.keeper.record_segment(self.log.segment())
     }
 
-    fn persist(&mut self, batch: &Persist) -> io::Result<()> {
-        self.keeper.rise(batch.level())?;
-        let cost = self.log.append(batch, &mut self.background)?;
+    /// Writes a batch. On a full disk, a running node's batch waits while this thread deletes what
+    /// it can. Without a node, no space would be freed, so the write fails.
+    fn persist(&mut self, batch: Persist) -> io::Result<()> {
+        self.check_last_record()?;
+        let risen = self.keeper.rise(batch.level());
+        let cost = match risen.and_then(|()| self.log.append(&batch, &mut self.background)) {
+            Err(error) if is_out_of_space(&error) && self.watch.is_some() => {
+                self.blocked = Some((batch, now() + FULL_DISK_PAUSE));
+                return Ok(());
+            }
+            appended => appended?,
+        };
         self.record_position()?;
         if batch.healed {
             self.keeper.mark(Mark::Whole).map_err(io::Error::other)?;
@@ -744,39 +812,45 @@ pub fn in_background<T: Send + 'static>(
 fn snapshot_thread<D: Disk>(
     snapshots: Snapshots<D>,
     damage: &Damage,
+    lacked_space: &AtomicBool,
     tasks: Receiver<SnapshotTask>,
     life: &ThreadGuard,
 ) {
     lower_priority();
     for task in tasks {
-        let (meta, source) = match task {
-            SnapshotTask::Write(meta, source) => (meta, source),
-            SnapshotTask::Forget(log_first) => match snapshots.forget(log_first) {
-                Ok(()) => continue,
-                Err(error) if error.is_missing() => continue,
-                Err(error) => {
-                    let what = format!("an old snapshot cannot be removed: {error}");
-                    return life.tell(Event::Failed { what });
+        let removed = match task {
+            SnapshotTask::Forget(log_first) => snapshots.forget(log_first),
+            SnapshotTask::Clean(closes_sent_files) => snapshots.keep_only_newest(closes_sent_files),
+            SnapshotTask::Write(meta, source) => {
+                let index = meta.index;
+                match snapshots.write(&meta, source.0) {
+                    Ok(bytes) => {
+                        log::info!("wrote a snapshot at {index}: {bytes} bytes");
+                        life.tell(Event::SnapshotWritten { meta, bytes });
+                    }
+                    Err(error) if error.is_out_of_space() => {
+                        log::warn!("the snapshot at {index} is postponed until it fits: {error}");
+                        lacked_space.store(true, Ordering::Relaxed);
+                    }
+                    Err(error)
+                        if (error.is_abandoned() || error.is_missing())
+                            && damage.abandon_snapshot() =>
+                    {
+                        log::warn!(
+                            "the snapshot at {index} is postponed until damage is repaired: {error}"
+                        );
+                    }
+                    Err(error) => {
+                        let what = format!("a snapshot cannot be written: {error}");
+                        return life.tell(Event::Failed { what });
+                    }
                 }
-            },
+                Ok(())
+            }
         };
-        match snapshots.write(&meta, source.0) {
-            Ok(bytes) => {
-                log::info!("wrote a snapshot at {}: {bytes} bytes", meta.index);
-                life.tell(Event::SnapshotWritten { meta, bytes });
-            }
-            Err(error)
-                if (error.is_abandoned() || error.is_missing()) && damage.abandon_snapshot() =>
-            {
-                log::warn!(
-                    "the snapshot at {} is postponed until damage is repaired: {error}",
-                    meta.index
-                );
-            }
-            Err(error) => {
-                let what = format!("a snapshot cannot be written: {error}");
-                return life.tell(Event::Failed { what });
-            }
+        if let Some(error) = removed.err().filter(|error| !error.is_missing()) {
+            let what = format!("an old snapshot cannot be removed: {error}");
+            return life.tell(Event::Failed { what });
         }
     }
 }

@@ -10,7 +10,8 @@ use crate::clock;
 use crate::net::replica_queries;
 use crate::net::shared::Ctx;
 use crate::web::response::misplaced;
-use crate::wire::message::{ClusterStatus, Refusal, Reply, Request};
+use crate::wire::health::Health;
+use crate::wire::message::{ClusterStatus, Refusal, Request};
 
 /// How long a cached status is used.
 const FRESH: Duration = Duration::from_millis(500);
@@ -19,35 +20,36 @@ const FRESH: Duration = Duration::from_millis(500);
 /// user is waiting.
 const PATIENCE: Duration = Duration::from_millis(800);
 
-/// The last status, and when it was fetched.
+/// The last status with its findings, and when it was fetched.
 #[derive(Debug, Default)]
-pub struct Cluster(Mutex<Option<(Duration, ClusterStatus)>>);
+pub struct Cluster(Mutex<Option<(Duration, Health)>>);
 
 impl Cluster {
     /// Returns the leader's view of the cluster. Falls back to this node's view if no leader
     /// responds in time.
     pub async fn status(&self, client: &Client, ctx: &Ctx) -> Result<ClusterStatus, Refusal> {
+        Ok(self.health(client, ctx).await?.status)
+    }
+
+    /// Like [`Cluster::status`], with the findings.
+    pub(super) async fn health(&self, client: &Client, ctx: &Ctx) -> Result<Health, Refusal> {
         let mut last = self.0.lock().await;
-        if let Some((at, status)) = &*last
+        if let Some((at, health)) = &*last
             && clock::monotonic().saturating_sub(*at) < FRESH
         {
-            return Ok(status.clone());
+            return Ok(health.clone());
         }
-        let request = Request::GetClusterStatus { local: false };
-        let asked = client.call(request, CallOptions::timeout(PATIENCE));
-        let status = match timeout(PATIENCE, asked).await {
-            Ok(Ok(Reply::ClusterStatus(status))) => *status,
-            Ok(_) | Err(_) => {
-                let own = Request::GetClusterStatus { local: true };
-                let Reply::ClusterStatus(status) =
-                    replica_queries::reply(ctx, own, Duration::ZERO).await?
-                else {
-                    return Err(misplaced());
-                };
-                *status
+        let asked =
+            client.call(Request::GetHealth { local: false }, CallOptions::timeout(PATIENCE));
+        let reply = match timeout(PATIENCE, asked).await {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(_)) | Err(_) => {
+                let own = Request::GetHealth { local: true };
+                replica_queries::reply(ctx, own, Duration::ZERO).await?
             }
         };
-        *last = Some((clock::monotonic(), status.clone()));
-        Ok(status)
+        let health = Health::of_reply(reply).ok_or_else(misplaced)?;
+        *last = Some((clock::monotonic(), health.clone()));
+        Ok(health)
     }
 }

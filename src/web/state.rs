@@ -5,6 +5,7 @@ use crate::net::permits::Places;
 use crate::net::shared::Ctx;
 use crate::web::cluster::Cluster;
 use crate::web::origin_check::Hosts;
+use crate::wire::health::Health;
 use crate::wire::message::{ClusterStatus, Refusal};
 
 #[derive(Debug)]
@@ -22,5 +23,10 @@ impl Inner {
     /// Returns the leader's view of the cluster, or this node's if no leader responds in time.
     pub async fn status(&self, ctx: &Ctx) -> Result<ClusterStatus, Refusal> {
         self.cluster.status(&self.client, ctx).await
+    }
+
+    /// Like [`Inner::status`], with the findings.
+    pub(crate) async fn health(&self, ctx: &Ctx) -> Result<Health, Refusal> {
+        self.cluster.health(&self.client, ctx).await
     }
 }

@@ -25,6 +25,7 @@ use crate::types::{Fence, Incarnation, JobId, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
 use crate::wire::error::{WireError, check_count, check_fault, check_header, kind_name};
 use crate::wire::frame::{Frame, FrameCodec, FrameError};
+use crate::wire::health::StatusBody;
 use crate::wire::members::ChangeMembersBody;
 use crate::wire::output::ReadOutput;
 use crate::wire::refusal::cut;
@@ -134,6 +135,7 @@ impl Request {
                 reads::add_pair(&named::encode(asked), &key, out);
             }
             Self::ReadInputs(asked) => named::append(asked, out),
+            &Self::GetHealth { local } => named::append(&StatusBody { local, findings: true }, out),
             derived_request!() => self.write_derived(out),
         }
     }
@@ -196,6 +198,7 @@ impl Request {
                 })
             }
             kind::BATCH_UPDATE_JOB_STATUS => batch_update(name, body),
+            kind::GET_CLUSTER_STATUS => named::decode(name, body).map(StatusBody::into_request),
             kind::WATCH => watch(name, body),
             kind::READ_OUTPUT => read_output(name, body),
             kind::READ_INPUTS => named::decode(name, body).map(Self::ReadInputs),

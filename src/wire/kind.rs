@@ -146,6 +146,8 @@ kinds! {
     READ_INDEX = 0x48,
     /// Raft: read index response.
     READ_INDEX_REPLY = 0x49,
+    /// A node's report about its own host.
+    CONDITION = 0x4a in crate,
 
     /// Bulk: offers a snapshot.
     OFFER = 0x50,
@@ -330,6 +332,7 @@ mod tests {
                 is_repair(kind),
                 is_reply(kind),
                 kind <= NODES,
+                kind == CONDITION,
             ];
             assert_eq!(families.iter().filter(|is| **is).count(), 1, "{name}");
         }

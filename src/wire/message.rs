@@ -94,6 +94,11 @@ pub enum Reply {
     Cancelled(Vec<Result<Status, Refusal>>),
     Workers(Vec<WorkerView>),
     ClusterStatus(Box<ClusterStatus>),
+    /// Like `ClusterStatus`, with the findings.
+    Health {
+        status: Box<ClusterStatus>,
+        findings: Vec<crate::wire::health::finding::Finding>,
+    },
     MembersChanged(MembersChanged),
     Log(Vec<LogLine>),
     /// The transfer to this node has started.

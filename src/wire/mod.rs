@@ -15,6 +15,7 @@ pub mod error;
 mod fast_path;
 pub(crate) mod forward;
 pub mod frame;
+pub(crate) mod health;
 pub mod hello;
 pub mod kind;
 mod lease_replies;

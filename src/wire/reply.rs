@@ -15,6 +15,7 @@ use crate::wire::bodies::{HoldBody, Nothing};
 use crate::wire::crons::CRON_BYTES;
 use crate::wire::error::{WireError, check_count, check_header, kind_name, not};
 use crate::wire::frame::{BODY_BYTES_MAX, Frame, FrameCodec, FrameError};
+use crate::wire::health::Health;
 use crate::wire::lease_replies::{AckBody, LeasesBody, RegisteredBody};
 use crate::wire::message::{
     ATOMIC_JOBS_MAX, Code, LogLine, QueueView, Refusal, Reply, WAIT_JOBS_MAX, WorkerView,
@@ -59,7 +60,7 @@ impl Reply {
             Self::Waited(_) => kind::WAITED,
             Self::Cancelled(_) => kind::CANCELLED,
             Self::Workers(_) => kind::WORKERS,
-            Self::ClusterStatus(_) => kind::CLUSTER_STATUS,
+            Self::ClusterStatus(_) | Self::Health { .. } => kind::CLUSTER_STATUS,
             Self::Log(_) => kind::LOG,
             Self::Transferred { .. } => kind::TRANSFERRED,
             Self::MembersChanged(_) => kind::MEMBERS_CHANGED,
@@ -279,7 +280,7 @@ impl Reply {
             kind::WORKERS => {
                 named::decode(name, body).map(|WorkersBody { workers }| Self::Workers(workers))
             }
-            kind::CLUSTER_STATUS => named::decode(name, body).map(Self::ClusterStatus),
+            kind::CLUSTER_STATUS => Health::decode(name, body),
             kind::LOG => named::decode(name, body).map(|LogBody { entries }| Self::Log(entries)),
             kind::TRANSFERRED => {
                 named::decode(name, body).map(|ToBody { to }| Self::Transferred { to })
@@ -382,6 +383,7 @@ impl Reply {
             }
             Self::Workers(workers) => named::encode(&List { key: "workers", items: workers }),
             Self::ClusterStatus(status) => named::encode(status),
+            Self::Health { status, findings } => Health::encode(status, findings),
             Self::Log(entries) => named::encode(&List { key: "entries", items: entries }),
             Self::Transferred { to } => named::encode(&ToBody { to: *to }),
             Self::MembersChanged(done) => named::encode(done),
@@ -419,6 +421,7 @@ impl Reply {
                 | Self::Workers(_)
                 | Self::Leases { .. }
                 | Self::ClusterStatus(_)
+                | Self::Health { .. }
                 | Self::Log(_)
                 | Self::Queues { .. }
                 | Self::Groups(_)

@@ -66,6 +66,9 @@ pub const RESERVE_JOBS_MAX: usize = 256;
 /// frame size.
 pub const BATCH_BYTES_MAX: usize = 2 << 20;
 
+/// See [`Request::is_bulky`]. This many bytes take 26 ms at 20 Mbit/s.
+const BULKY_BYTES_MIN: usize = 64 << 10;
+
 /// Maximum page size of `ListLog`; a larger limit is capped.
 pub const LIST_LOG_MAX: u32 = 1000;
 
@@ -173,6 +176,9 @@ requests! {
         ReleaseJobs(Release),
         /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
         ListJobs(Box<Filter>),
+        /// Like [`Request::GetClusterStatus`], with the findings: `Reply::Health`. An older node
+        /// responds with `Reply::ClusterStatus`.
+        GetHealth { local: bool },
         /// Lists the workers: `Reply::Workers`. Linearizable on any node.
         ListWorkers,
         /// Adds, replaces or removes a node: `Reply::MembersChanged`. Leader only.
@@ -417,6 +423,24 @@ impl Request {
         }
     }
 
+    /// Returns the total size of the outputs that this request reports.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only reports have outputs")]
+    pub(crate) fn output_bytes(&self) -> usize {
+        let bytes = |update: &StatusUpdate| update.verdict.output.len();
+        match self.plain() {
+            Self::UpdateJobStatus(update) => bytes(update),
+            Self::BatchUpdateJobStatus(updates) => updates.iter().map(bytes).sum(),
+            Self::ReportAttempts(reports) => reports.iter().map(|it| bytes(&it.update)).sum(),
+            _ => 0,
+        }
+    }
+
+    /// Returns whether this request or its response may occupy a slow link for long. A worker sends
+    /// such requests on their own connection, so that they cannot delay its heartbeats.
+    pub(crate) fn is_bulky(&self) -> bool {
+        matches!(self, Self::Reserve { .. }) || self.output_bytes() >= BULKY_BYTES_MIN
+    }
+
     #[must_use]
     #[rustfmt::skip]
     pub fn call(&self) -> &'static Call {
@@ -484,8 +508,8 @@ impl Request {
             Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").since(Level::KEYS) },
             // Nodes.
             Self::Ping => const { &row((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
-            Self::GetClusterStatus { local: false } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
-            Self::GetClusterStatus { local: true } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
+            Self::GetClusterStatus { local: false } | Self::GetHealth { local: false } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
+            Self::GetClusterStatus { local: true } | Self::GetHealth { local: true } => const { &row((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
             Self::ListLog { .. } => const { &row((k::LIST_LOG, k::LOG), Anybody, Reads, Read, 0, "list the log") },
             Self::TransferLeadership { to: Some(_) } => const { &row((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, CHANGES | BEGINS, "transfer leadership to node") },
             // A repeated request would reach the new leader and move leadership again.
@@ -558,6 +582,7 @@ impl Request {
             | Self::ReleaseJobs(_)
             | Self::ListJobs(_)
             | Self::ListWorkers
+            | Self::GetHealth { .. }
             | Self::ChangeMembers(_)
             | Self::HoldLevel { .. }
             | Self::ListQueues(_)
@@ -722,6 +747,7 @@ impl Request {
             | Self::ListJobs(_)
             | Self::ListWorkers
             | Self::GetClusterStatus { .. }
+            | Self::GetHealth { .. }
             | Self::ListLog { .. }
             | Self::ChangeMembers(_)
             | Self::HoldLevel { .. }

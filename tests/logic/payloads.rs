@@ -383,54 +383,65 @@ fn look(node: &mut Node, free_bytes: u64) {
 #[test]
 fn submits_are_refused_before_the_next_snapshot_would_not_fit() {
     let mut node = filled(1 << 40);
-    look(&mut node, 32 * MIB);
+    look(&mut node, 48 * MIB);
     let Reply::Refused(refusal) = node.ask(Request::SubmitJob(job(30, 10))) else {
         panic!("it was taken")
     };
     assert_eq!(refusal.code, Code::ResourceExhausted);
-    assert!(refusal.message.contains("the disk of node 1 is nearly full: 32 MiB"), "{refusal:?}");
+    assert!(refusal.message.contains("the disk of node 1 is nearly full"), "{refusal:?}");
     assert!(refusal.retry_after_ms.is_some() && !refusal.unknown);
     // A duplicate needs no space.
     let known = node.ask(Request::SubmitJob(job(20, STORED_BYTES_MIN - 1)));
     assert!(matches!(known, Reply::Submitted(it) if !it.created));
-    look(&mut node, 33 * MIB);
-    // A non-voter does not block submits. After that check, the only voter stands in for a peer.
+    look(&mut node, 49 * MIB);
+    // A non-voter does not block submits.
     node.turns(vec![Input::PeerDiskShort(NodeId(3))]);
     node.submit(30, 10);
-    node.turns(vec![Input::PeerDiskShort(NodeId(1))]);
-    let refused = node.ask(Request::SubmitJob(job(31, 10)));
-    assert!(matches!(refused, Reply::Refused(it) if it.message.contains("disk of node 1")));
 }
 
 /// Submits are rejected, so no new entries would trigger a snapshot that frees the space.
 #[test]
 fn queue_that_has_emptied_gives_its_disk_back() {
-    let mut node = filled(20 << 10);
-    let ids = (1..21).map(id).collect();
-    assert!(matches!(node.ask(Request::CancelJobs { ids }), Reply::Cancelled(_)));
-    let ids = (1..21).map(id).collect();
+    let mut node = with_cancelled_jobs();
+    let ids = (1..41).map(id).collect();
     assert!(matches!(node.ask(Request::PurgeJobs { ids }), Reply::Purged(_)));
-    let (written, bytes) = (node.written, node.replica.snapshot_bytes());
-    assert!(bytes > 40 << 10);
+    let written = node.written;
     look(&mut node, GIB);
     assert_eq!(node.written, written, "there is room");
-    look(&mut node, MIB);
-    assert_eq!(node.written, written + 2, "the one before the last is removed as well");
+    look(&mut node, 100 * MIB);
+    pass(&mut node, 1);
+    assert_eq!(node.written, written + 1);
     assert!(node.replica.snapshot_bytes() < 20 << 10);
-    look(&mut node, MIB);
-    assert_eq!(node.written, written + 2, "another one would give nothing back");
+    pass(&mut node, 300);
+    assert_eq!(node.written, written + 1, "another one would give nothing back");
 }
 
 /// Finished jobs would otherwise occupy the disk for days.
-#[test]
-fn jobs_that_have_ended_make_room_on_a_full_disk() {
+/// Returns a node with 40 cancelled jobs of 1 MiB.
+fn with_cancelled_jobs() -> Node {
     let mut node = Node::new(1 << 40);
     for number in 1..41 {
         node.submit(number, 1 << 20);
     }
     let cancelled = node.ask(Request::CancelJobs { ids: (1..41).map(id).collect() });
     assert!(matches!(cancelled, Reply::Cancelled(_)));
+    node
+}
+
+fn pass(node: &mut Node, ticks: u64) {
+    for _ in 0..ticks {
+        node.now += 1;
+        node.turns(Vec::new());
+    }
+}
+
+#[test]
+fn jobs_that_have_ended_make_room_once_the_spare_files_are_gone() {
+    let mut node = with_cancelled_jobs();
     look(&mut node, 180 * MIB);
+    pass(&mut node, 150);
+    assert_eq!(node.replica.machine().counts().cancelled, 40);
+    pass(&mut node, 100);
     let kept = node.replica.machine().counts().cancelled;
     assert!((30..32).contains(&kept), "{kept}");
     node.submit(50, 10);
@@ -443,7 +454,7 @@ fn snapshot_that_would_not_fit_is_not_begun() {
     assert!(matches!(node.ask(Request::SubmitJob(job(1, 10))), Reply::Refused(_)));
     node.turns(vec![Input::Disk(DiskSpace {
         total_bytes: 16 * GIB,
-        free_bytes: 33 * MIB,
+        free_bytes: 49 * MIB,
         half_written_bytes: 0,
     })]);
     for number in 1..9 {

@@ -296,6 +296,12 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::LeaseBeforeCommit
         | Bug::LeaseIgnored
         | Bug::AtMostOnceRequeued
+        | Bug::ElectionIgnoresSyncs
+        | Bug::HeartbeatsQueue
+        | Bug::ShortageOfOneStopsAll
+        | Bug::ShortageUnreported
+        | Bug::DurationsFollowJumps
+        | Bug::TimeStaysAhead
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly

@@ -14,7 +14,20 @@ extern crate self as crossbeam_channel;
 pub(crate) use lanes::{
     Receiver, RecvTimeoutError, Sender, TryRecvError, TrySendError, bounded, channel,
 };
-pub(crate) use raftq::{jobs, msgpack, queue, raft, replica, seeded_bugs, types, wire};
+pub(crate) use raftq::{jobs, msgpack, queue, raft, replica, seeded_bugs, types};
+
+/// Adds a stand-in for a private type, which the inbox only passes on.
+mod wire {
+    pub(crate) use raftq::wire::*;
+
+    pub(crate) mod peer {
+        pub(crate) use raftq::wire::peer::*;
+
+        pub(crate) mod condition {
+            pub(crate) type Condition = ();
+        }
+    }
+}
 
 /// Stands in for the library's aliases of old paths.
 mod compat {

@@ -126,7 +126,7 @@ fn inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
             ("cluster_id", json!(head.cluster.to_string())),
             ("members", json!(members)),
             ("taken_ms", json!(Number(head.taken_ms.0))),
-            ("last_entry_ms", json!(Number(machine.now().0))),
+            ("last_entry_ms", json!(Number(machine.wall().0))),
             ("is_stale", json!(head.is_stale)),
         ];
         let numbers = numbers.map(|(key, number)| (key, json!(Number(number))));
@@ -136,7 +136,7 @@ fn inspect(path: &Path, json: bool, out: &mut Out) -> Result<(), Failure> {
         ("cluster", head.cluster.to_string()),
         ("members", plain(&members.join(","))),
         ("taken", when(head.taken_ms)),
-        ("last entry", when(machine.now())),
+        ("last entry", when(machine.wall())),
         ("stale", if head.is_stale { "yes: no leader confirmed it" } else { "no" }.into()),
     ];
     let mut lines = texts.into_iter().chain(numbers.map(|(key, it)| (key, it.to_string())));
@@ -147,7 +147,7 @@ fn restore(args: &RestoreArgs, json: bool, out: &mut Out) -> Result<(), Failure>
     // Check the directory before reading a large file, and create it only once the file is valid.
     DataDir::check_empty(&args.data)?;
     let (Verified { head, .. }, machine) = load(&args.file)?;
-    let rebased = args.new.rebase(machine)?;
+    let rebased = args.new.rebase(machine, head.taken_ms)?;
     let dir = DataDir::create(&args.data)?;
     dir.found(&head, rebased, NodeId(args.id), args.new.advertise.as_deref(), json, out)
 }

@@ -16,7 +16,7 @@ use crate::format::display::{counted_jobs, moment, plain, quote};
 use crate::format::number::Number;
 use crate::format::values;
 use crate::queue::machine::Machine;
-use crate::queue::snapshot::rebase::{Rebase, Rebased};
+use crate::queue::snapshot::rebase::{ENTRIES_PER_MS, Rebase, Rebased};
 use crate::storage::backup::Head;
 use crate::storage::backup::file::parent_of;
 use crate::storage::backup::new_cluster::{self, RETIRED, STAGED};
@@ -50,10 +50,19 @@ pub struct NewClusterArgs {
 }
 
 impl NewClusterArgs {
-    pub(in crate::cli) fn rebase(&self, machine: Machine) -> Result<(Machine, Rebased), Failure> {
-        let fences_above = self.fences_above.map(Fence);
-        let rebased =
-            machine.rebase(Rebase { now: clock::wall(), fences_above, pause: self.paused });
+    /// Moves the state into a new cluster. `taken_ms` is the source's clock when it was saved.
+    pub(in crate::cli) fn rebase(
+        &self,
+        machine: Machine,
+        taken_ms: Millis,
+    ) -> Result<(Machine, Rebased), Failure> {
+        let now = clock::wall();
+        // If the source's own clock agrees with this one, only the time in its log can be ahead.
+        // The new leader corrects that time.
+        let is_clock_right =
+            taken_ms <= now && machine.applied_index().0 / ENTRIES_PER_MS <= taken_ms.0;
+        let fences_above = self.fences_above.or(is_clock_right.then_some(0)).map(Fence);
+        let rebased = machine.rebase(Rebase { now, fences_above, pause: self.paused });
         rebased.map_err(|error| Failure::other(error.to_string()))
     }
 }

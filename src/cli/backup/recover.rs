@@ -118,7 +118,7 @@ pub fn run(args: &RecoverArgs, json: bool, out: &mut Out) -> Outcome {
         Some(survivor) => survivor,
         None => &read(best.dir)?,
     };
-    let rebased = args.new.rebase(survivor.machine.clone())?;
+    let rebased = args.new.rebase(survivor.machine.clone(), best.head.taken_ms)?;
     let addr = args.new.advertise.as_deref().or(own_addr(&best.head));
     best.dir.found(&best.head, rebased, best.head.node, addr, json, out)?;
     out.flush().map(|()| Exit::Ok)
@@ -146,7 +146,8 @@ fn read(dir: &DataDir) -> Result<Survivor<File>, Failure> {
 
 fn look(dir: &DataDir, keeps: bool) -> Result<Found<'_>, Failure> {
     let survivor = read(dir)?;
-    let (head, can_vote) = (survivor.head(), survivor.can_vote());
+    let head = Head { taken_ms: survivor.machine.wall(), ..survivor.head() };
+    let can_vote = survivor.can_vote();
     if head.cluster.is_unknown() {
         return Err(Failure::at(dir.disk.path(), "it contains no cluster data: leave it out"));
     }

@@ -15,9 +15,10 @@ use crate::format::number::Number;
 use crate::format::values;
 use crate::node::membership::even_number;
 use crate::raft::quorum::majority;
-use crate::types::NodeId;
+use crate::types::{Index, NodeId};
+use crate::wire::health::{Health, kinds};
 use crate::wire::members::MembersChanged;
-use crate::wire::message::{ClusterStatus, NodeStatus};
+use crate::wire::message::NodeStatus;
 
 /// Pause between the checks without `--wait`, and the longest pause with it.
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -86,10 +87,16 @@ pub(super) fn may_stop(
 ) -> Outcome {
     let deadline = Deadline::after(session.limit());
     let ids: Vec<NodeId> = args.ids.iter().copied().map(NodeId).collect();
-    let mut looks = 0;
+    let (mut looks, mut goal) = (0, Index(0));
     let mut interval = PollInterval::up_to(POLL_PAUSE);
     let (verdict, keeps_quorum) = loop {
-        let quorum = session.status().and_then(|status| judge(&status, &ids, is_ready));
+        let quorum = session.health(None).and_then(|health| {
+            // The goal stays for a few checks, so that a busy node can reach it.
+            if looks % LOOKS_MIN == 0 {
+                goal = health.status.commit_index;
+            }
+            judge(&health, &ids, goal, is_ready)
+        });
         let keeps_quorum = quorum.as_ref().ok().map(Result::is_ok);
         let verdict = quorum.and_then(|verdict| verdict);
         looks += 1;
@@ -116,10 +123,12 @@ pub(super) fn may_stop(
 }
 
 /// Explains whether the cluster keeps its quorum without these nodes. The outer error is any other
-/// obstacle.
+/// obstacle. A remaining node counts only if it has stored the entries up to `goal`, and has no
+/// problem that would stop submits.
 fn judge(
-    status: &ClusterStatus,
+    Health { status, findings }: &Health,
     ids: &[NodeId],
+    goal: Index,
     is_ready: &dyn Fn(&str) -> bool,
 ) -> Result<Result<String, Failure>, Failure> {
     if !status.from_leader {
@@ -140,9 +149,17 @@ fn judge(
         let no = format!("no: damaged data is not repaired yet on node {}", node.id);
         return Err(Failure::new(Exit::Unhealthy, no).hint("See that node's log for what to do"));
     }
+    let problem = |id| {
+        findings
+            .iter()
+            .find(|it| it.is_problem && it.node == Some(id) && it.kind != kinds::UNREACHABLE)
+    };
     let is_in_sync = |node: &&NodeStatus| match status.in_sync.as_slice() {
         [] => node.is_alive && is_ready(&node.addr),
-        in_sync => in_sync.contains(&node.id),
+        in_sync => {
+            let has_all = node.match_index >= goal || status.leader == Some(node.id);
+            in_sync.contains(&node.id) && has_all && problem(node.id).is_none()
+        }
     };
     let rest = status.voters().filter(|node| !ids.contains(&node.id));
     let (up, down): (Vec<&NodeStatus>, Vec<&NodeStatus>) = rest.partition(is_in_sync);
@@ -158,9 +175,11 @@ fn judge(
     let no = Failure::new(Exit::Unhealthy, format!("no: {count}"));
     Ok(Err(match down.as_slice() {
         [] => no.hint("The cluster would stop accepting jobs, but would not lose any"),
-        down => no.hint(format!(
-            "Down or catching up: node {}",
-            NodeId::list(down.iter().map(|node| node.id))
-        )),
+        down => {
+            let ids = NodeId::list(down.iter().map(|node| node.id));
+            let no = no.hint(format!("Down or catching up: node {ids}"));
+            let problems = down.iter().filter_map(|node| problem(node.id));
+            problems.fold(no, |no, problem| no.hint(problem.to_string()))
+        }
     }))
 }

@@ -28,7 +28,8 @@ use crate::format::json::ClusterShape;
 use crate::format::number::Number;
 use crate::format::values;
 use crate::transport::tls::Connector;
-use crate::types::{Index, Level, NodeId};
+use crate::types::{Level, NodeId};
+use crate::wire::health::{Health, kinds};
 use crate::wire::message::{ClusterStatus, NodeStatus};
 
 /// Longest polling interval of `--wait`.
@@ -56,9 +57,9 @@ pub struct ClusterArgs {
 pub enum ClusterVerb {
     /// Show every node as the leader sees it.
     ///
-    /// If there is no leader, this shows one node's own view and exits with code 4. The exit code
-    /// is 5 if the states of two nodes differ, if a node has damaged data, or if a node is running
-    /// on an older copy of its data directory (role rolled-back).
+    /// Problems and warnings follow the table, each with its remedy. The exit code is 5 for any
+    /// problem other than an unreachable node, such as a full or stalled disk or damaged data. If
+    /// there is no leader, this shows one node's own view and exits with code 4.
     Status(StatusArgs),
     /// Print the leader's id; exit code 4 if there is none.
     Leader,
@@ -166,31 +167,20 @@ pub fn run(args: &ClusterArgs, session: &Session, out: &mut Out) -> Outcome {
 /// Returns the reason why the cluster is unhealthy, or `None` if it is healthy.
 #[must_use]
 pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, String)> {
+    fault_in(&Health::of(status.clone()), alive_min)
+}
+
+/// Like [`fault`], with all findings. An unreachable node counts only towards `alive_min`.
+fn fault_in(health: &Health, alive_min: Option<usize>) -> Option<(Exit, String)> {
+    let Health { status, findings } = health;
     if !status.from_leader {
         let who = status.node;
         let text = format!("there is no leader; this is node {who}'s own view");
         return Some((Exit::Unreachable, text));
     }
-    if let Some((one, other)) = differing(&status.nodes) {
-        let text = format!(
-            "node {} and node {} differ at index {}: their digests do not match",
-            one.id, other.id, one.digest_index
-        );
-        return Some((Exit::Unhealthy, text));
-    }
-    if let Some(NodeStatus { id, .. }) = status.nodes.iter().find(|node| node.role == "rolled-back")
+    if let Some(problem) = findings.iter().find(|it| it.is_problem && it.kind != kinds::UNREACHABLE)
     {
-        let text = format!(
-            "node {id} runs on an older copy of its data directory: stop the node, then start it \
-             on an empty directory with --id {id} --join ADDR --replace"
-        );
-        return Some((Exit::Unhealthy, text));
-    }
-    let damaged = status.nodes.iter().filter(|node| node.role == "damaged");
-    if damaged.clone().next().is_some() {
-        let nodes = NodeId::list(damaged.map(|node| node.id));
-        let text = format!("damaged data is not repaired yet on node {nodes}: see that node's log");
-        return Some((Exit::Unhealthy, text));
+        return Some((Exit::Unhealthy, problem.to_string()));
     }
     let alive = status.nodes.iter().filter(|node| node.is_alive).count();
     let wanted = alive_min.unwrap_or_default();
@@ -207,32 +197,16 @@ pub fn fault(status: &ClusterStatus, alive_min: Option<usize>) -> Option<(Exit, 
     })
 }
 
-/// Finds two nodes whose digests differ at the same index.
-fn differing(nodes: &[NodeStatus]) -> Option<(&NodeStatus, &NodeStatus)> {
-    let known = |node: &&NodeStatus| node.digest_index > Index(0) && !node.digest.is_empty();
-    nodes.iter().filter(known).enumerate().find_map(|(at, one)| {
-        nodes
-            .iter()
-            .filter(known)
-            .skip(at + 1)
-            .find(|other| other.digest_index == one.digest_index && other.digest != one.digest)
-            .map(|other| (one, other))
-    })
-}
-
 fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
     let deadline = Deadline::after(session.limit());
-    let mut last: Option<Result<ClusterStatus, Failure>> = None;
+    let mut last: Option<Result<Health, Failure>> = None;
     let mut interval = PollInterval::up_to(POLL_PAUSE_MAX);
     loop {
-        let seen = match deadline.left() {
-            Some(left) => session.status_within(left),
-            None => session.status(),
-        };
-        let wanted = |status: &ClusterStatus| {
+        let seen = session.health(deadline.left());
+        let wanted = |Health { status, .. }: &Health| {
             if args.wait { Some(args.alive.unwrap_or(status.nodes.len())) } else { args.alive }
         };
-        let is_well = seen.as_ref().is_ok_and(|seen| fault(seen, wanted(seen)).is_none());
+        let is_well = seen.as_ref().is_ok_and(|seen| fault_in(seen, wanted(seen)).is_none());
         let retries = seen.as_ref().is_ok()
             || seen.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable);
         if is_well || !args.wait || !retries || deadline.has_passed() {
@@ -241,7 +215,7 @@ fn status(args: &StatusArgs, session: &Session, out: &mut Out) -> Outcome {
             let seen = seen.map_err(|failure| with_certificate_hints(failure, session))?;
             let (seen, behind) = measure_catch_up(seen, deadline, session);
             let shown = show(&seen, &behind, session, out);
-            return match fault(&seen, wanted(&seen)) {
+            return match fault_in(&seen, wanted(&seen)) {
                 None => shown.map(|()| Exit::Ok),
                 // An unhealthy cluster takes precedence over an output error.
                 Some((exit, why)) => Err(Failure::new(exit, why)),
@@ -271,35 +245,36 @@ struct StatusShape {
 /// Polls again after half a second if a node may lack committed entries. If the entries are still
 /// missing, the node is catching up.
 fn measure_catch_up(
-    first: ClusterStatus,
+    health: Health,
     deadline: Deadline,
     session: &Session,
-) -> (ClusterStatus, Vec<Behind>) {
+) -> (Health, Vec<Behind>) {
+    let first = &health.status;
     let lags = |node: &NodeStatus| {
         node.is_alive && first.commit_index.0.saturating_sub(node.applied_index.0) >= LAG_MIN
     };
     if !first.from_leader || !first.nodes.iter().any(lags) {
-        return (first, Vec::new());
+        return (health, Vec::new());
     }
     std::thread::sleep(deadline.left_at_most(LAG_PAUSE));
-    match session.status_within(deadline.left_at_most(READY_TIME_MAX)) {
+    match session.health(Some(deadline.left_at_most(READY_TIME_MAX))) {
         Ok(second) => {
-            let behind = behind(&first, &second, LAG_PAUSE);
+            let behind = behind(first, &second.status, LAG_PAUSE);
             (second, behind)
         }
-        Err(_) => (first, Vec::new()),
+        Err(_) => (health, Vec::new()),
     }
 }
 
 fn show(
-    status: &ClusterStatus,
+    Health { status, findings }: &Health,
     behind: &[Behind],
     session: &Session,
     out: &mut Out,
 ) -> Result<(), Failure> {
     let certificates = Certificates::inspect(status);
     if session.json() {
-        let cluster = ClusterShape::new(status, behind);
+        let cluster = ClusterShape::new(status, behind).with_findings(findings);
         out.json(&StatusShape { cluster, certificates: certificates.shapes() })?;
         return out.flush();
     }
@@ -347,6 +322,9 @@ fn show(
         out.line(&level_in_words(status))?;
     }
     behind.iter().try_for_each(|behind| out.line(&behind.in_words(status.commit_index)))?;
+    for finding in findings {
+        out.line(&format!("{}: {}", finding.severity(), plain(&finding.to_string())))?;
+    }
     certificates.warnings().iter().try_for_each(|warning| out.line(warning))?;
     out.flush()
 }
@@ -523,7 +501,7 @@ fn judge_ready(status: u16, body: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{ClusterId, Term};
+    use crate::types::{ClusterId, Index, Term};
 
     fn node(id: u64, is_alive: bool, digest_index: u64, digest: &str) -> NodeStatus {
         NodeStatus {

@@ -316,6 +316,9 @@ fn when(at: Option<Millis>) -> String {
     at.map_or_else(|| "-".into(), moment)
 }
 
+/// A slot that has not fired after this long needs an explanation.
+const OVERDUE_MS: u64 = 500;
+
 fn list(session: &Session, out: &mut Out) -> Outcome {
     let crons = session.crons()?;
     if session.json() {
@@ -345,7 +348,12 @@ fn list(session: &Session, out: &mut Out) -> Outcome {
         ]);
     }
     table.write(out, true)?;
-    out.flush().map(|()| Exit::Ok)
+    out.flush()?;
+    let now = crate::clock::wall();
+    if crons.iter().any(|cron| cron.next_ms.is_some_and(|next| now.since(next) > OVERDUE_MS)) {
+        session.narrate_problems();
+    }
+    Ok(Exit::Ok)
 }
 
 fn show(name: &CronName, session: &Session, out: &mut Out) -> Outcome {

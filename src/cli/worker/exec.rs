@@ -68,6 +68,8 @@ pub(crate) fn claim(dir: &Path) -> Result<File, String> {
 
 pub(crate) struct ExecHost {
     client: Client,
+    /// See [`Request::is_bulky`].
+    bulk_client: Client,
     is_verbose: bool,
     /// The job, attempt and start time of each running command, for logging. The map has at most
     /// one entry per slot.
@@ -77,7 +79,7 @@ pub(crate) struct ExecHost {
 impl ExecHost {
     /// With `is_verbose`, logs one line per job to stderr.
     pub(crate) fn new(client: Client, is_verbose: bool) -> Self {
-        Self { client, is_verbose, running: BTreeMap::new() }
+        Self { bulk_client: client.sibling(), client, is_verbose, running: BTreeMap::new() }
     }
 
     pub(super) fn note_start(&mut self, start: &Start) {
@@ -93,7 +95,7 @@ impl Host for ExecHost {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Reply, Error>> {
-        let client = self.client.clone();
+        let client = if request.is_bulky() { &self.bulk_client } else { &self.client }.clone();
         async move { client.call(request, CallOptions::timeout(timeout)).await }.boxed()
     }
 

@@ -121,21 +121,6 @@ impl Cluster {
         self.nodes.iter().filter(counts).map(|node| node.addr.clone()).collect()
     }
 
-    /// Copies this state for another client of the same cluster.
-    pub(crate) fn sibling(&mut self) -> Self {
-        let nodes = self.nodes.iter().map(|node| Node { addr: node.addr.clone(), ..*node });
-        Self {
-            nodes: nodes.collect(),
-            id: self.id,
-            leader: self.leader.clone(),
-            hint: self.hint.clone(),
-            term: self.term,
-            cursor: self.cursor,
-            budget: Budget::default(),
-            rng: self.rng.fork(),
-        }
-    }
-
     pub(crate) fn rng(&mut self) -> fastrand::Rng {
         self.rng.fork()
     }

@@ -34,7 +34,8 @@ pub(crate) struct Pool {
     slots: Mutex<BTreeMap<Addr, Slot>>,
     /// Shared with sibling pools.
     settings: Arc<Settings>,
-    faults: Mutex<DialFaults>,
+    /// Shared with sibling pools, so that a failure is logged once.
+    faults: Arc<Mutex<DialFaults>>,
     forwarding: Mutex<Forwarding>,
     is_closed: AtomicBool,
 }
@@ -50,19 +51,32 @@ type Dial = Shared<oneshot::Receiver<Result<Connection, DialError>>>;
 
 impl Pool {
     pub(crate) fn new(cluster: Cluster, settings: Arc<Settings>) -> Arc<Self> {
+        Self::sharing(Arc::new(Mutex::new(cluster)), settings, Arc::default())
+    }
+
+    fn sharing(
+        cluster: Arc<Mutex<Cluster>>,
+        settings: Arc<Settings>,
+        faults: Arc<Mutex<DialFaults>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            cluster: Arc::new(Mutex::new(cluster)),
+            cluster,
             slots: Mutex::default(),
             settings,
-            faults: Mutex::default(),
+            faults,
             forwarding: Mutex::default(),
             is_closed: AtomicBool::new(false),
         })
     }
 
-    /// Returns a pool with the same settings and no connections.
-    pub(crate) fn sibling(&self, cluster: Cluster) -> Arc<Self> {
-        Self::new(cluster, Arc::clone(&self.settings))
+    /// Returns a pool with its own connections. Both pools learn of a new leader together, so that
+    /// one that only polls for jobs does not stay with a former leader.
+    pub(crate) fn sibling(&self) -> Arc<Self> {
+        Self::sharing(
+            Arc::clone(&self.cluster),
+            Arc::clone(&self.settings),
+            Arc::clone(&self.faults),
+        )
     }
 
     /// Locks the cluster state. Never hold the lock across an await, and never take it while the

@@ -283,12 +283,12 @@ impl Worker {
         let (ended, endings) = mpsc::unbounded();
         let client = self.client.clone();
         let (wake, woken) = mpsc::channel(1);
-        let inputs_client = self.client.sibling();
+        let bulk_client = self.client.sibling();
         let (started, attempts) = mpsc::unbounded();
         let (stop, stopped) = oneshot::channel();
         let shift = WorkerLoop {
             client,
-            inputs_client: inputs_client.clone(),
+            bulk_client: bulk_client.clone(),
             handlers: self.handlers,
             running: BTreeMap::new(),
             abandoned: BTreeMap::new(),
@@ -301,7 +301,7 @@ impl Worker {
         let work = shift.work(protocol, endings, woken, stopped.map(drop)).boxed();
         let report = executor::run(work, attempts, self.spawner, shutdown, stop).await;
         self.client.close().await;
-        inputs_client.close().await;
+        bulk_client.close().await;
         Ok(report)
     }
 }
@@ -326,8 +326,8 @@ impl Drop for Running {
 /// Drives a `WorkerProtocol` and runs the handlers.
 struct WorkerLoop {
     client: Client,
-    /// Connects only when a handler reads its inputs. Large responses thus cannot delay heartbeats.
-    inputs_client: Client,
+    /// Carries jobs, large outputs and inputs, so that they cannot delay heartbeats.
+    bulk_client: Client,
     handlers: Handlers,
     running: BTreeMap<Fence, Running>,
     /// Abandoned handlers that may still be running.
@@ -366,7 +366,9 @@ impl WorkerLoop {
             for order in protocol.step(now) {
                 match order {
                     Order::Call { ask, request, timeout } => {
-                        let client = self.client.clone();
+                        let client =
+                            if request.is_bulky() { &self.bulk_client } else { &self.client };
+                        let client = client.clone();
                         let options = CallOptions::timeout(timeout);
                         calls.push(
                             async move { (ask, client.call(request, options).await) }.boxed(),
@@ -465,7 +467,7 @@ impl WorkerLoop {
         let fence = assignment.fence;
         let (context, hold) = Context::new(
             &assignment,
-            InputSource::Cluster(self.inputs_client.clone()),
+            InputSource::Cluster(self.bulk_client.clone()),
             self.lease.clone(),
             self.wake.clone(),
         );

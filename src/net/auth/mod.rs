@@ -15,6 +15,7 @@ pub(crate) mod job_token;
 pub(crate) mod login;
 pub mod peer_user;
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -88,6 +89,8 @@ pub struct Auth {
     job_tokens: Option<JobTokens>,
     pending: Places,
     state: RwLock<State>,
+    /// How far this node's clock is ahead of a majority of the clocks.
+    clock_error_ms: AtomicI64,
 }
 
 fn unauthenticated(text: impl Into<String>) -> Refusal {
@@ -132,6 +135,7 @@ impl Auth {
             job_tokens: None,
             pending: Places::new(PENDING_MAX),
             state: RwLock::new(state),
+            clock_error_ms: AtomicI64::new(0),
         }
     }
 
@@ -353,7 +357,7 @@ impl Auth {
         }
         let is_isolated = state.freshness == Freshness::Isolated;
         let is_unknown = state.keys.get(&id).is_none() && !state.keys.is_revoked(id);
-        match (by_token(&state.keys, token, id, now), without_token) {
+        match (by_token(&state.keys, token, id, self.corrected(now)), without_token) {
             (Ok(pass), _) => Ok(pass),
             // A token from another cluster is ignored if the caller does not need a token here.
             (Err(_), Some(pass)) if state.keys.is_foreign(id) => Ok(pass),
@@ -363,6 +367,19 @@ impl Auth {
             )),
             (Err(refusal), _) => Err(refusal),
         }
+    }
+
+    pub(crate) fn set_clock_error(&self, error_ms: i64) {
+        self.clock_error_ms.store(error_ms, Ordering::Relaxed);
+    }
+
+    pub(in crate::net) fn clock_error_ms(&self) -> i64 {
+        self.clock_error_ms.load(Ordering::Relaxed)
+    }
+
+    /// Corrects a reading of this node's clock, so that one wrong clock expires no token.
+    fn corrected(&self, now: Millis) -> Millis {
+        Millis(now.0.saturating_add_signed(self.clock_error_ms().saturating_neg()))
     }
 
     /// Returns whether an unknown token might be in a log entry that is not applied yet.
@@ -440,7 +457,7 @@ impl Auth {
                 if !auth.decide(&state, &caller, token.as_ref(), now).is_ok_and(|it| it == *pass) {
                     return;
                 }
-                let left = pass.expires_ms.map_or(u64::MAX, |at| at.0.saturating_sub(now.0));
+                let left = pass.expires_ms.map_or(u64::MAX, |at| at.since(auth.corrected(now)));
                 let expiry = tasks::sleep(Duration::from_millis(left).min(RECHECK));
                 futures::select_biased! {
                     _closed = state.changed.1.recv().fuse() => {}

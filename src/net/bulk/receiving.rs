@@ -13,6 +13,7 @@ use crate::net::bulk::repair;
 use crate::net::connection;
 use crate::net::connection::Frames;
 use crate::net::inbox::PeerEvent;
+use crate::net::peer::control;
 use crate::net::shared::{Ctx, Lane, SnapshotFile};
 use crate::queue::machine::Machine;
 use crate::raft::effects::Offer;
@@ -23,7 +24,11 @@ use crate::wire::error::WireError;
 use crate::wire::frame::Frame;
 use crate::wire::kind;
 use crate::wire::peer::bulk::{BulkMessage, CHUNK_BYTES};
+use crate::wire::peer::condition::Condition;
 use crate::wire::peer::repair::RepairMessage;
+
+/// A received snapshot leaves this much space for elections and purges.
+const FREE_BYTES_KEPT: u64 = 16 << 20;
 
 /// How often the receiver sends a keepalive while it checks and decodes a file.
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
@@ -32,18 +37,20 @@ const ALIVE_EVERY: Duration = Duration::from_secs(1);
 enum Opening {
     Snapshot(BulkMessage),
     Repair(RepairMessage),
+    Control(Condition),
 }
 
 impl Opening {
     fn read(frame: &Frame) -> Result<Self, WireError> {
         match kind::is_repair(frame.kind) {
+            _ if frame.kind == kind::CONDITION => Condition::from_frame(frame).map(Self::Control),
             true => RepairMessage::from_frame(frame).map(Self::Repair),
             false => BulkMessage::from_frame(frame).map(Self::Snapshot),
         }
     }
 }
 
-/// Serves one bulk connection, which carries one snapshot or one repair message.
+/// Serves one bulk connection, which carries one snapshot, one repair message or a control link.
 pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
     let ended = match next_frame(ctx, &mut frames, ctx.config.patience.bulk, Opening::read).await {
         Ok(Opening::Snapshot(first)) => receive(ctx, &mut frames, first, node, dir).await,
@@ -52,6 +59,10 @@ pub async fn serve(ctx: &Ctx, mut frames: Frames, node: NodeId, dir: DirId) {
                 Ok(()) => connection::linger_frames(frames, ctx.config.patience.linger).await,
                 Err(error) => log::info!("a repair request from node {node} failed: {error}"),
             };
+        }
+        Ok(Opening::Control(first)) => {
+            let ended = control::serve(ctx, frames, first, node, dir).await;
+            return log::debug!("the control link from node {node} ended: {ended:?}");
         }
         Err(error) => Err(error),
     };
@@ -149,6 +160,14 @@ async fn take_file(
         }
         Err(reason) => return Ok(Err(reason)),
     };
+    // The free space is 0 until it has been measured.
+    let (free, is_short) =
+        (ctx.metrics().disk_free_bytes.value(), ctx.metrics().disk_is_short.value());
+    if file.bytes - next > free.saturating_sub(FREE_BYTES_KEPT) && (free > 0 || is_short > 0) {
+        return Ok(Err(format!(
+            "the snapshot does not fit into the {free} free bytes of the disk"
+        )));
+    }
     send_message(ctx, frames, &BulkMessage::Accept { id: file.id, offset: next }).await?;
     while next < file.bytes {
         let heard = futures::select_biased! {

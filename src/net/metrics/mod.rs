@@ -113,7 +113,7 @@ metrics! {
         memory_is_short: gauge "memory_is_short",
             "1 if this node is low on memory, otherwise 0. Submits are rejected while it is 1.";
         disk_is_short: gauge "disk_is_short",
-            "1 if the disk has no room for the next snapshot. Submits are rejected while it is 1.";
+            "1 if the disk has no room for the next snapshot. Submits need a majority with room.";
         disk_free_bytes: gauge "disk_free_bytes", "Free bytes on the disk of the data directory.";
         stored_bytes: gauge "stored_payload_bytes",
             "Bytes of payloads that are on disk and not in memory.";

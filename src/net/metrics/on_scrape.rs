@@ -15,7 +15,8 @@ use crate::queue::machine::Machine;
 use crate::raft::quorum::majority;
 use crate::transport::expiry::{Expiry, Validity};
 use crate::types::Millis;
-use crate::wire::message::ClusterStatus;
+use crate::wire::health::Finding;
+use crate::wire::message::{ClusterStatus, Reply, Request};
 
 /// How long a scrape waits for the Raft thread before it omits members and queues. The other
 /// metrics matter most when that thread is stuck.
@@ -44,6 +45,16 @@ pub(in crate::net) async fn render(ctx: &Ctx) -> String {
     page.count("proposals_pending", help, ctx.shared.inbox.proposals_pending());
     if let Some(status) = ctx.shared.snapshots.status() {
         status.render(&mut page);
+    }
+    page.signed(
+        "clock_offset_seconds",
+        "How far this node's clock is ahead of a majority of the clocks; 0 within a second.",
+        ctx.shared.auth.clock_error_ms() / 1000,
+    );
+    let own = replica_queries::reply(ctx, Request::GetHealth { local: true }, Duration::ZERO);
+    let Ok(own) = timeout(QUERY_TIMEOUT, own).await else { return page.text };
+    if let Ok(Reply::Health { findings: found, .. }) = own {
+        findings(&found, &mut page);
     }
     // Only the leader reports members, because no other node is in contact with all of them.
     // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue
@@ -84,6 +95,20 @@ fn certificates(expiry: Option<Expiry>, page: &mut Page) {
         ca.map(|ca| ca.not_after),
     );
     gauge("ca_lifetime_seconds", "Total lifetime of the CA.", ca.map(Validity::lifetime_seconds));
+}
+
+fn findings(findings: &[Finding], page: &mut Page) {
+    let problems = findings.iter().filter(|it| it.is_problem).count();
+    page.count("problems", "Findings that impair work or fault tolerance.", problems);
+    let labels = findings.iter().map(|it| {
+        let member = it.node.map_or(String::new(), |id| id.to_string());
+        format!("kind=\"{}\",severity=\"{}\",member=\"{member}\"", it.kind, it.severity())
+    });
+    page.present(
+        "finding",
+        "1 for each finding of this node, or 0 without labels if it has none.",
+        labels,
+    );
 }
 
 fn members(status: &ClusterStatus, page: &mut Page) {

@@ -39,6 +39,26 @@ impl Page {
         self.value(name, help, count as u64);
     }
 
+    pub(in crate::net) fn signed(&mut self, name: &str, help: &str, value: i64) {
+        self.head(name, help, "gauge");
+        self.line(format_args!("raftq_{name} {value}"));
+    }
+
+    /// Writes a gauge that is 1 for each set of labels, or 0 if there is none.
+    pub(in crate::net) fn present(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: impl Iterator<Item = String>,
+    ) {
+        self.head(name, help, "gauge");
+        let mut rows = rows.peekable();
+        if rows.peek().is_none() {
+            self.line(format_args!("raftq_{name} 0"));
+        }
+        rows.for_each(|labels| self.line(format_args!("raftq_{name}{{{labels}}} 1")));
+    }
+
     /// Writes a gauge with one label, whose values need no escaping.
     pub(in crate::net) fn gauges(
         &mut self,

@@ -18,6 +18,8 @@ pub struct StorageStatus {
     pub(crate) memory_snapshot_index: Number,
     /// Set to 1 while this node has unrepaired damage.
     pub(crate) is_damaged: Number,
+    /// 1 while completed jobs would be purged unless the node gains disk space.
+    pub(crate) needs_space: Number,
     pub(crate) files_damaged: Number,
     pub(crate) files_repaired: Number,
     pub(crate) payloads_fetched: Number,

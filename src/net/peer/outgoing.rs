@@ -23,7 +23,6 @@ use crate::raft::message::Message;
 use crate::transport::tls::tls_failure;
 use crate::types::NodeId;
 use crate::wire::frame::{BODY_BYTES_MAX, FrameCodec, FrameError};
-use crate::wire::hello::Role;
 use crate::wire::peer::PeerMessage;
 
 /// Maximum queued messages per peer, so that a lagging follower cannot fill the leader's memory.
@@ -275,7 +274,8 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
 }
 
 async fn dial(ctx: &Ctx, to: NodeId, addr: &str, target: &Target) -> Result<Called, CallError> {
-    let called = connection::call(ctx, to, addr, Role::Raft).await?;
+    let (called, level_max) = connection::call_raft(ctx, to, addr).await?;
+    target.set_level_max(level_max);
     if target.reach(addr, called.dir) {
         return Ok(called);
     }

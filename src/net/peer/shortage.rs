@@ -9,6 +9,7 @@ use async_std::task;
 use crate::net::connection;
 use crate::net::shared::Ctx;
 use crate::replica::capacity::memory::Scarce;
+use crate::types::Level;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -36,6 +37,8 @@ async fn report_while_short(ctx: &Ctx) {
         let metrics = ctx.metrics();
         let of = match (metrics.memory_is_short.value(), metrics.disk_is_short.value()) {
             (0, 0) => return,
+            // From this level on, every leader reads the conditions on the control link.
+            (0, _) if ctx.shared.view.load().configuration.level >= Level::RESILIENCE => continue,
             (0, _) => Scarce::Disk,
             _ => Scarce::Memory,
         };

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::types::DirId;
+use crate::types::{DirId, Level};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
@@ -21,12 +21,14 @@ pub struct Target(Mutex<State>);
 struct State {
     wanted: Wanted,
     reached: Option<(String, DirId)>,
+    /// The highest level that the connected node supports.
+    level_max: Level,
 }
 
 impl Target {
     #[must_use]
     pub fn new(wanted: Wanted) -> Self {
-        Self(Mutex::new(State { wanted, reached: None }))
+        Self(Mutex::new(State { wanted, reached: None, level_max: Level::FIRST }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -52,6 +54,16 @@ impl Target {
         let is_wanted = state.wanted.dir.is_none_or(|wanted| wanted == dir);
         state.reached = is_wanted.then(|| (addr.to_owned(), dir));
         is_wanted
+    }
+
+    pub(super) fn set_level_max(&self, level: Level) {
+        self.state().level_max = level;
+    }
+
+    /// Returns the connected node's address and directory, if it accepts a control link.
+    pub(in crate::net) fn control_peer(&self) -> Option<(String, DirId)> {
+        let state = self.state();
+        state.reached.clone().filter(|_| state.level_max >= Level::RESILIENCE)
     }
 
     /// Records that the connection has closed.

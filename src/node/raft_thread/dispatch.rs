@@ -7,6 +7,7 @@ use crate::clock;
 use crate::net::inbox::ReplyTo;
 use crate::node::command_credentials;
 use crate::node::raft_thread::{LoopState, RaftThread};
+use crate::replica::capacity::disk::Cleanup;
 use crate::replica::input::Output;
 use crate::replica::view::{Notice, View};
 
@@ -35,7 +36,11 @@ impl RaftThread {
             self.net.follow(&self.shared.view.load());
         }
         for (to, message) in output.send {
-            if !self.net.send(to, message) {
+            let is_sent = match self.replica.raft().is_urgent(to, &message.message) {
+                true => self.net.send_urgent(to, message),
+                false => self.net.send(to, message),
+            };
+            if !is_sent {
                 log::trace!("a message to node {to} was dropped: its link is full or down");
             }
         }
@@ -86,12 +91,24 @@ impl RaftThread {
         self.publish_metrics();
     }
 
+    /// Passes on what the replica's periodic health check has requested.
+    pub(super) fn dispatch_upkeep(&mut self) {
+        if let Some(condition) = self.replica.take_condition() {
+            self.net.report_condition(condition);
+        }
+        if let Some(Cleanup { up_to, closes_sent_files }) = self.replica.take_cleanup() {
+            self.storage.clean(up_to, closes_sent_files);
+        }
+        self.shared.auth.set_clock_error(self.replica.own_clock_error_ms());
+    }
+
     fn publish_metrics(&self) {
         let metrics = &self.shared.metrics;
         metrics.observe(self.replica.raft(), self.replica.machine());
         metrics.memory_is_short.set(u64::from(self.replica.is_short()));
-        metrics.disk_is_short.set(u64::from(self.replica.is_disk_short()));
-        if self.replica.is_short() || self.replica.is_disk_short() {
+        let is_disk_short = self.replica.is_disk_short();
+        metrics.disk_is_short.set(u64::from(is_disk_short));
+        if self.replica.is_short() || is_disk_short {
             self.net.report_shortage();
         }
         metrics.stored_bytes.set(self.replica.machine().stored_bytes());
@@ -99,6 +116,7 @@ impl RaftThread {
         metrics.snapshot_bytes.set(self.replica.snapshot_bytes());
         if let Some(status) = self.shared.snapshots.status() {
             status.memory_snapshot_index.set(self.replica.memory_snapshot_index().0);
+            status.needs_space.set(u64::from(self.replica.needs_disk_space()));
         }
         metrics.log_disk_bytes.set(self.storage.log_bytes());
         let stats = self.storage.stats();

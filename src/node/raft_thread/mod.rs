@@ -69,6 +69,7 @@ impl RaftThread {
             let stopwatch = Stopwatch::start();
             let output = self.step(inputs)?;
             self.dispatch(&mut state, output);
+            self.dispatch_upkeep();
             stopwatch.record(&self.shared.metrics, clock::ticks());
         }
         Ok(())
@@ -78,8 +79,14 @@ impl RaftThread {
     fn step(&mut self, inputs: Vec<Input<ReplyTo>>) -> Result<Output<ReplyTo>, Stop> {
         let replica = &mut self.replica;
         self.repairs.synchronize(replica);
+        if self.storage.take_lack_of_space() {
+            replica.snapshot_did_not_fit();
+        }
         let leader_totals = replica.raft().own_term_applied().then(|| replica.machine().totals());
         let output = replica.turn(Turn { now: clock::ticks(), wall: clock::wall() }, inputs);
+        for (from, dir, condition) in self.outlets.conditions.try_iter() {
+            replica.receive_condition(from, dir, condition);
+        }
         if let Some(before) = leader_totals {
             self.shared.metrics.count_led(before, replica.machine().totals());
         }

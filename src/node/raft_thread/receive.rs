@@ -201,13 +201,7 @@ impl LoopState {
                 Input::SnapshotReceived { from, meta, bytes, machine }
             }
             PeerEvent::Sent { to, outcome } => {
-                let outcome = outcome.map_err(|why| {
-                    if let Some(why) = why {
-                        log::warn!("cannot send a snapshot to node {to}: {why}");
-                    }
-                    SendError
-                });
-                Input::SnapshotSent { to, outcome }
+                Input::SnapshotSent { to, outcome: outcome.map_err(|_logged| SendError) }
             }
         }
     }

@@ -101,8 +101,10 @@ impl Machine {
         for EndedCronJob { id, output } in std::mem::take(&mut self.ended_cron_jobs) {
             let Some(job) = self.jobs.get(&id).map(Arc::clone) else { continue };
             let (Some(origin), Some(ending)) = (&job.options().cron, &job.ending) else { continue };
-            // A cron that is newer than the job only reuses the name.
-            let cron = self.crons.get(&origin.name).filter(|it| it.created_ms <= job.created_ms);
+            // A cron that is newer than the job only reuses the name. A cron from the future was
+            // added before the time was set back.
+            let is_own = |at| at <= job.created_ms || at > self.wall();
+            let cron = self.crons.get(&origin.name).filter(|it| is_own(it.created_ms));
             let Some(mut cron) = cron.map(|cron| Cron::clone(cron)) else { continue };
             let has_health = self.level >= Level::RESILIENCE;
             if origin.failed_job.is_some() {
@@ -165,7 +167,7 @@ impl Machine {
             return;
         }
         // The slot's own time makes an hourly cron independent of jitter.
-        let at = if self.now.since(slot) < ON_TIME_MS { slot } else { self.now };
+        let at = if self.wall().since(slot) < ON_TIME_MS { slot } else { self.wall() };
         let awaited =
             health.awaited.get_or_insert(AwaitedRun { job, since_ms: at, is_stalled: false });
         let waited_ms = at.since(awaited.since_ms);
@@ -191,7 +193,7 @@ impl Machine {
         let text =
             format!("Cron {name} has stalled: no job has finished for {waited}\n\n{cause}\n");
         let incident = Incident {
-            id: JobId::new(self.now, Fold::new(b's').id(&cron.job_id(slot).0).finish()),
+            id: JobId::new(self.wall(), Fold::new(b's').id(&cron.job_id(slot).0).finish()),
             origin: CronOrigin { name, slot_ms: slot, failed_job: Some(job) },
             after: JobIds::default(),
             stdin: text.into(),
@@ -210,7 +212,7 @@ impl Machine {
         let Some(command) = template.on_failure.as_deref() else { return };
         let Incident { id, origin, after, stdin } = incident();
         let has_health = self.level >= Level::RESILIENCE;
-        let waited_ms = self.command_pending_ms(cron).map(|at| self.now.since(at));
+        let waited_ms = self.command_pending_ms(cron).map(|at| self.wall().since(at));
         let health = &mut cron.lost.health;
         let may_expire = !has_health || waited_ms.is_some_and(|ms| ms >= ON_FAILURE_WAIT_MS_MAX);
         let env = template.setup.as_ref().map(|setup| setup.env.clone()).unwrap_or_default();
@@ -235,7 +237,7 @@ impl Machine {
             let why = "its on-failure command was rejected: the queue is full or draining";
             cron.last_error = Some(why.into());
             if has_health {
-                record(&mut health.failure_command, id, Status::Failed, self.now, None);
+                record(&mut health.failure_command, id, Status::Failed, self.wall(), None);
             }
         } else if has_health && waited_ms.is_none() {
             health.watched_command = Some(id);

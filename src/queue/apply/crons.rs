@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::jobs::change::What;
+use crate::jobs::clock_change::CronMove;
 use crate::jobs::command::{
     AddCron, CronAddOutcome, CronChangeOutcome, CronFire, Event, Fired, SubmitOutcome,
 };
@@ -40,7 +41,7 @@ impl Machine {
         }
         let (next_ms, source) = (add.next_ms, add.placing.source.clone());
         let cron =
-            Cron { next_ms, source, ..Cron::new(Arc::clone(&add.cron), self.applied, self.now) };
+            Cron { next_ms, source, ..Cron::new(Arc::clone(&add.cron), self.applied, self.wall()) };
         let weight = self.resident_bytes().saturating_add(cron.weight());
         if weight > self.limits.resident_bytes_max {
             return CronAddOutcome::Exhausted;
@@ -57,7 +58,7 @@ impl Machine {
             // Invalidate any proposed firing, because the proposal computed the next slot from the
             // old schedule.
             cron.created = self.applied;
-            let is_due = cron.next_ms.is_some_and(|slot| slot <= self.now);
+            let is_due = cron.next_ms.is_some_and(|slot| slot <= self.wall());
             if cron.paused_ms.is_none() && !is_due {
                 cron.next_ms = add.next_ms;
             }
@@ -95,7 +96,7 @@ impl Machine {
         match change {
             CronChange::Pause if cron.paused_ms.is_some() => {}
             CronChange::Pause => {
-                (cron.paused_ms, cron.next_ms) = (Some(self.now), None);
+                (cron.paused_ms, cron.next_ms) = (Some(self.wall()), None);
                 self.note_cron(What::CronPaused, &cron, None);
             }
             CronChange::Resume if cron.paused_ms.is_none() => {}
@@ -103,6 +104,10 @@ impl Machine {
             // would never fire.
             CronChange::Resume if next_ms.is_none() => return CronChangeOutcome::NotFound,
             CronChange::Resume => {
+                // If the time was set back meanwhile, the repeated slots need new job ids.
+                if self.level >= Level::RESILIENCE && next_ms <= cron.last_slot_ms {
+                    cron.created = self.applied;
+                }
                 (cron.paused_ms, cron.next_ms, cron.made_up) = (None, next_ms, 0);
                 self.note_cron(What::CronResumed, &cron, None);
             }
@@ -112,7 +117,7 @@ impl Machine {
                 self.note_cron(What::CronRemoved, &cron, None);
                 return CronChangeOutcome::Changed { next_ms: None };
             }
-            CronChange::Trigger(id) => match self.submit_for_cron(&cron, id, self.now, events) {
+            CronChange::Trigger(id) => match self.submit_for_cron(&cron, id, self.wall(), events) {
                 SubmitOutcome::Created => {
                     cron.last_job = Some(id);
                     self.note_fired(&cron, None, Ok(id));
@@ -131,6 +136,15 @@ impl Machine {
         CronChangeOutcome::Changed { next_ms }
     }
 
+    pub(in crate::queue) fn move_cron(&mut self, it: &CronMove) {
+        let Some(known) = self.crons.get(&it.name) else { return };
+        if (known.created, known.next_ms) == (it.created, Some(it.from_ms)) {
+            // A slot that comes round again needs a new job id.
+            let created = if it.to_ms < it.from_ms { self.applied } else { known.created };
+            self.crons.put(Cron { created, next_ms: Some(it.to_ms), ..Cron::clone(known) });
+        }
+    }
+
     /// Fires the cron's next slot when that slot is due. Ignores other slots.
     pub(in crate::queue) fn fire_cron(
         &mut self,
@@ -140,15 +154,15 @@ impl Machine {
         let slot = fire.slot_ms;
         let known = self.crons.get(&fire.name);
         let waits = |cron: &&Arc<Cron>| cron.created == fire.created && cron.next_ms == Some(slot);
-        let Some(cron) = known.filter(waits).filter(|_| slot <= self.now).map(Arc::clone) else {
+        let Some(cron) = known.filter(waits).filter(|_| slot <= self.wall()).map(Arc::clone) else {
             return Fired::Stale;
         };
         let mut cron = Cron::clone(&cron);
         cron.last_slot_ms = Some(slot);
         // The next slot must be later than this slot, or the cron would fire forever.
         cron.next_ms = fire.next_ms.filter(|next| *next > slot);
-        let fired = if cron.submits(slot, self.now) {
-            let is_late = self.now.since(slot) >= ON_TIME_MS;
+        let fired = if cron.submits(slot, self.wall()) {
+            let is_late = self.wall().since(slot) >= ON_TIME_MS;
             cron.made_up = if is_late { cron.made_up + 1 } else { 0 };
             self.submit_of(&mut cron, slot, events)
         } else {

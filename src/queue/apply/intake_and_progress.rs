@@ -40,7 +40,7 @@ impl Machine {
         let progress = Progress {
             percent: report.percent.min(PERCENT_MAX),
             note: cut(&report.note, NOTE_BYTES_MAX).into(),
-            at_ms: self.now,
+            at_ms: self.wall(),
         };
         let said = Said { percent: progress.percent, note: progress.note.clone() };
         self.change(report.job, |job| {

@@ -129,7 +129,7 @@ impl Machine {
             body,
             content,
             sequence,
-            created_ms: self.now,
+            created_ms: self.wall(),
             attempt: 1,
             status: Status::Pending,
             kind,
@@ -153,13 +153,26 @@ impl Machine {
         SubmitOutcome::Created
     }
 
+    /// Returns [`Extra::held_ms`] and [`Extra::expires_ms`] for a job that may start at a log time.
+    pub(super) fn hold_until(
+        &self,
+        start_ms: Option<Millis>,
+        options: &Options,
+    ) -> (Option<Millis>, Option<Millis>) {
+        let start_ms = start_ms.filter(|at| *at > self.now);
+        let begins = start_ms.unwrap_or(self.now).0;
+        let date = options.at_ms.filter(|_| options.delay_ms.is_none());
+        let held_ms = start_ms.map(|at| date.unwrap_or(at));
+        (held_ms, options.ttl_ms.map(|ttl| Millis(begins.saturating_add(ttl))))
+    }
+
     /// Builds a new job's `Extra`, converting its options to absolute times.
     fn extra_of(&self, options: &Arc<Options>, resolved: Option<Prerequisites>) -> Extra {
-        let held_ms = options.start_ms(self.now).filter(|at| *at > self.now);
-        let begins = held_ms.unwrap_or(self.now).0;
+        let start_ms = options.start_ms(self.wall()).map(|at| self.calendar.to_log(at));
+        let (held_ms, expires_ms) = self.hold_until(start_ms, options);
         Extra {
             held_ms,
-            expires_ms: options.ttl_ms.map(|ttl| Millis(begins.saturating_add(ttl))),
+            expires_ms,
             options: Some(Arc::clone(options)),
             waits: resolved.map_or(0, |resolved| resolved.waits),
             members: options.hold.then(Box::default),
@@ -243,7 +256,7 @@ impl Machine {
             worker: worker.id.clone(),
             incarnation: worker.incarnation,
             fence,
-            started_ms: self.now,
+            started_ms: self.wall(),
             chosen: self.chosen(worker, &class),
         })
     }

@@ -1,5 +1,6 @@
 //! Counts the jobs that new retention limits would purge, by running retention on a copy.
 
+use crate::jobs::clock_change::ClockChange;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::{QueueChange, RULE_KEEPS_MS, Retain};
 use crate::queue::index::purged_ids::ForgottenIds;
@@ -20,7 +21,8 @@ impl Machine {
         rule: Option<(&QueueName, Retain)>,
     ) -> ([u64; 3], bool) {
         let mut copy = self.clone();
-        copy.now = self.now.max(now);
+        copy.change_clock(ClockChange::KeepJobs(0));
+        copy.now = self.now.max(self.calendar.to_log(now));
         copy.limits = limits.applied_to(self.limits);
         if let Some((queue, rule)) = rule {
             // A rule spares the newest jobs, but only for a moment.

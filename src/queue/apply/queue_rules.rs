@@ -37,6 +37,8 @@ impl Machine {
             return rejection;
         }
         let (now, next_ending) = (self.now, self.next_ending);
+        let is_date = matches!(change, QueueChange::Pause | QueueChange::Drain);
+        let now = if is_date { self.wall() } else { now };
         let keeps_last_start = self.level >= Level::ORDERING && !is_planted(Bug::RateRestarts);
         self.indexes.change_rules(name, |rules| {
             if keeps_last_start && let QueueChange::Rate(Some(rate)) = change {

@@ -120,7 +120,8 @@ impl Machine {
             let memory_bytes = if is_exact { memory_bytes } else { bytes };
             bytes > bytes_max || memory_bytes > limits.ended_memory_bytes_max()
         };
-        let is_too_old = |at: Millis| self.now.since(at) > limits.finished_age_ms_max;
+        let is_too_old =
+            |order, at| self.now > self.ages_out(order, at, limits.finished_age_ms_max);
         if let Some((order, id)) = indexes.finished().get_min()
             && (indexes.finished().len() as u64 > limits.finished_count_max
                 || is_too_much(
@@ -128,7 +129,7 @@ impl Machine {
                     indexes.finished_memory_bytes(),
                     limits.finished_bytes_max,
                 )
-                || self.finished_ms(*order, *id).is_some_and(is_too_old))
+                || self.finished_ms(*order, *id).is_some_and(|at| is_too_old(*order, at)))
         {
             return Some((*id, false));
         }
@@ -282,7 +283,9 @@ impl Machine {
             let is_first = *order < scanned || scanned == until;
             let is_beyond = is_first && count_max.is_some_and(|most| count > most)
                 || age_ms_max.is_some_and(|age_ms| self.ended_before(*id, age_ms));
-            (is_beyond && self.ended_before(*id, RULE_KEEPS_MS)).then_some((*id, is_dead))
+            let ending = self.jobs.get(id)?.ending.as_ref()?;
+            let is_spared = self.now <= self.outlives(*order, ending.finished_ms, RULE_KEEPS_MS);
+            (is_beyond && !is_spared).then_some((*id, is_dead))
         })
     }
 
@@ -302,8 +305,12 @@ impl Machine {
             let (_, id) = half.get_min()?;
             let ending = self.jobs.get(id)?.ending.as_ref()?;
             let is_one_too_many = count_max.is_some_and(|most| count > most);
-            let kept_ms = if is_one_too_many { 0 } else { age_ms? }.max(RULE_KEEPS_MS);
-            Some(Millis(ending.finished_ms.0.saturating_add(kept_ms).saturating_add(1)))
+            let (order, at) = (ending.order, ending.finished_ms);
+            let kept_until = match is_one_too_many {
+                true => self.outlives(order, at, RULE_KEEPS_MS),
+                false => self.ages_out(order, at, age_ms?.max(RULE_KEEPS_MS)),
+            };
+            Some(Millis(kept_until.0.saturating_add(1)))
         });
         times.min()
     }
@@ -311,7 +318,7 @@ impl Machine {
     /// Returns whether a job finished more than `age_ms` ago.
     fn ended_before(&self, id: JobId, age_ms: u64) -> bool {
         let ending = self.jobs.get(&id).and_then(|job| job.ending.as_ref());
-        ending.is_some_and(|ending| self.now.since(ending.finished_ms) > age_ms)
+        ending.is_some_and(|it| self.now > self.ages_out(it.order, it.finished_ms, age_ms))
     }
 
     /// Purges a finished job, and remembers its id for a while.

@@ -91,7 +91,7 @@ impl Machine {
     /// other jobs and for the rules of its queue.
     pub(in crate::queue) fn run_now(&mut self, id: JobId) -> Result<(), ChangeError> {
         let job = self.pending_job(id, "only a pending job has a delay to skip")?;
-        let is_early = job.start_ms().is_some_and(|at| at > self.now);
+        let is_early = self.start_of(job).is_some_and(|at| at > self.now);
         let (queue, group) = (job.queue.clone(), job.group().cloned());
         // The TTL counts from the start time, which is now.
         let ttl_ms = job.options().ttl_ms.filter(|_| is_early);
@@ -124,11 +124,11 @@ impl Machine {
     /// Requeues a running job for its next attempt. If `held` is set, the job waits until that
     /// time.
     pub(in crate::queue) fn try_again(&mut self, id: JobId, end: &End, held: Option<Millis>) {
-        let now = self.now;
+        let (now, wall) = (self.now, self.wall());
         let may_be_death = !end.reported && self.level >= Level::RESILIENCE;
         self.change(id, |job| {
             let end = (end.reported, end.exit_code, end.error.as_deref());
-            let past = past_of(job, end, now);
+            let past = past_of(job, end, wall);
             job.status = Status::Pending;
             job.attempt = job.attempt.saturating_add(1);
             job.with_extra(|extra| {
@@ -177,7 +177,7 @@ impl Machine {
         why: Option<&str>,
         interrupted: Option<u32>,
     ) {
-        let (now, error) = (self.now, with_cause(GIVEN_BACK, why));
+        let (now, error) = (self.wall(), with_cause(GIVEN_BACK, why));
         self.change(id, |job| {
             let past = past_of(job, (false, None, Some(&error)), now);
             job.status = Status::Pending;
@@ -194,7 +194,7 @@ impl Machine {
         let has_begun = job
             .run
             .as_ref()
-            .is_some_and(|run| self.now.since(run.started_ms) >= INTERRUPTION_MS_MIN);
+            .is_some_and(|run| self.now.since(self.started_at(run)) >= INTERRUPTION_MS_MIN);
         let counts = self.level >= Level::INTERRUPTIONS && has_begun;
         before.saturating_add(u32::from(counts))
     }
@@ -310,10 +310,9 @@ impl Machine {
         let keeps_order = self.level >= Level::ORDERING;
         let keeps_start = keeps_order && !starts_now && !is_planted(Bug::RetryStartsEarly);
         let retried_at = (keeps_order && waits != 0).then_some(self.next_ending);
-        let held_ms = ended.start_ms().filter(|at| keeps_start && *at > self.now);
-        let start = held_ms.unwrap_or(self.now);
+        let start_ms = self.start_of(ended).filter(|_| keeps_start);
+        let (held_ms, expires_ms) = self.hold_until(start_ms, ended.options());
         let output = self.output_after_retry(ended);
-        let expires_ms = ended.options().ttl_ms.map(|ttl| Millis(start.0.saturating_add(ttl)));
         self.change(ended.id, |job| {
             let Some(ending) = job.ending.take() else { return };
             let end = (ending.reported, ending.exit_code, ending.error.as_deref());

@@ -66,7 +66,7 @@ impl Machine {
         });
         let running = self.indexes.deadlines().iter().filter_map(|((deadline_ms, job), ())| {
             let run = self.jobs.get(job)?.run.as_ref()?;
-            let (fence, since_ms) = (run.fence, run.started_ms);
+            let (fence, since_ms) = (run.fence, self.started_at(run));
             Some(Overdue { job: *job, fence, since_ms, deadline_ms: *deadline_ms })
         });
         let is_due = move |attempt: &Overdue| attempt.deadline_ms <= now;

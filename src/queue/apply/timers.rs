@@ -22,20 +22,27 @@ impl Machine {
         {
             return Some(self.now);
         }
-        let timer = self.indexes.timers().get_min().map(|((at, _), ())| *at);
+        let timer = self.first_timer().map(|(at, _)| at);
         let others = [self.groups_wake_ms(), self.cleanup_ms(), self.bulk.wake_ms(self.now)];
         others.into_iter().flatten().chain(timer).min()
+    }
+
+    /// Returns the timer that expires first, and its log time.
+    fn first_timer(&self) -> Option<(Millis, Timer)> {
+        let timer = self.indexes.timers().get_min().map(|(timer, ())| timer.clone());
+        let date = self.indexes.dates().get_min();
+        let date = date.map(|((at, id), ())| (self.calendar.to_log(*at), Timer::Job(*id)));
+        timer.into_iter().chain(date).min()
     }
 
     /// Fires at most [`FIRED_PER_ENTRY_MAX`] due timers of jobs and queues, and as many of groups.
     pub(in crate::queue) fn fire(&mut self, events: &mut Vec<Event>) {
         self.wake_groups();
         for _ in 0..FIRED_PER_ENTRY_MAX {
-            let Some(((at, timer), ())) = self.indexes.timers().get_min() else { break };
-            if *at > self.now {
+            let Some((_, timer)) = self.first_timer().filter(|(at, _)| *at <= self.now) else {
                 break;
-            }
-            match timer.clone() {
+            };
+            match timer {
                 Timer::Job(id) => self.wake(id, events),
                 Timer::Queue(name) => {
                     self.indexes.change_rules(&name, |rules| rules.rests = false);
@@ -51,14 +58,18 @@ impl Machine {
     fn wake(&mut self, id: JobId, events: &mut Vec<Event>) {
         let Some(job) = self.jobs.get(&id) else { return };
         let is_due = |at: Option<Millis>| at.is_some_and(|at| at <= self.now);
+        let expires_ms = self.expires_at(job);
+        let held_ms = job.held_until_date().map(|at| self.calendar.to_log(at)).or(job.held_ms());
         match (job.status, job.extra.as_deref()) {
-            (Status::Pending, Some(extra)) if is_due(extra.expires_ms) => {
+            (Status::Pending, _) if is_due(expires_ms) => {
                 let ttl = job.options().ttl_ms.unwrap_or_default();
                 let reason = format!("not begun within its ttl of {}", in_words(ttl));
                 self.end(id, End::decided(Status::Failed, &reason), events);
             }
-            (Status::Pending, Some(extra)) if is_due(extra.held_ms) => {
-                self.change(id, |job| job.with_extra(|extra| extra.held_ms = None));
+            (Status::Pending, _) if is_due(held_ms) => {
+                self.change(id, |job| {
+                    job.with_extra(|it| (it.held_ms, it.expires_ms) = (None, expires_ms));
+                });
             }
             (Status::Pending, Some(extra)) if is_due(extra.blocked_until_ms()) => {
                 self.update_block(id)

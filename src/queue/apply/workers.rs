@@ -136,8 +136,8 @@ impl Machine {
             tags: new.tags.clone(),
             state: WorkerState::Live,
             intake,
-            registered_ms: self.now,
-            since_ms: self.now,
+            registered_ms: self.wall(),
+            since_ms: self.wall(),
             last_assigned,
             owner: self.by.as_ref().and_then(|by| by.token),
             running: OrdMap::new(),
@@ -235,7 +235,7 @@ impl Machine {
             WorkerState::Lost | WorkerState::Live => What::WorkerLost,
         };
         self.note_worker(what, &worker.id);
-        self.registry.put(Worker { state, since_ms: self.now, ..worker.clone() });
+        self.registry.put(Worker { state, since_ms: self.wall(), ..worker.clone() });
         self.end_incarnation(&worker.id);
     }
 

@@ -46,6 +46,7 @@ pub struct Ended {
 /// - `groups`: the unfinished jobs that have a group. `move_member` updates this index
 ///   in one step, so that a group keeps its state while its only job changes.
 /// - `timers`: the jobs and queues that have a timer.
+/// - `dates`: the jobs that wait for a wall time.
 /// - `deadlines`: the running jobs whose timeout the leader enforces.
 /// - `suspects`: the running jobs that are suspects.
 /// - `finished`: the completed and cancelled jobs, in finish order.
@@ -64,6 +65,7 @@ pub struct Indexes {
     /// See [`GroupLine::new`].
     latest_lane: Memo<Option<Arc<SaltedLane>>>,
     timers: Ordered<(Millis, Timer), ()>,
+    dates: Ordered<(Millis, JobId), ()>,
     deadlines: Ordered<(Millis, JobId), ()>,
     suspects: RunningSuspects,
     finished: Ordered<u64, JobId>,
@@ -112,6 +114,9 @@ impl Indexes {
         }
         if let Some(at) = job.wakes_ms() {
             self.timers.insert((at, Timer::Job(job.id)), ());
+        }
+        if let Some(at) = job.held_until_date() {
+            self.dates.insert((at, job.id), ());
         }
         if let Some(at) = job.deadline_ms() {
             self.deadlines.insert((at, job.id), ());
@@ -236,6 +241,9 @@ impl Indexes {
         if let Some(at) = job.wakes_ms() {
             let timer = (at, Timer::Job(job.id));
             self.timers.remove(&timer).expect("a job's timer is indexed");
+        }
+        if let Some(at) = job.held_until_date() {
+            self.dates.remove(&(at, job.id)).expect("a job's date is indexed");
         }
         if let Some(at) = job.deadline_ms() {
             self.deadlines.remove(&(at, job.id)).expect("an attempt with a deadline is indexed");
@@ -486,6 +494,10 @@ impl Indexes {
     #[must_use]
     pub fn timers(&self) -> &Ordered<(Millis, Timer), ()> {
         &self.timers
+    }
+
+    pub(in crate::queue) fn dates(&self) -> &Ordered<(Millis, JobId), ()> {
+        &self.dates
     }
 
     pub(in crate::queue) fn deadlines(&self) -> &Ordered<(Millis, JobId), ()> {

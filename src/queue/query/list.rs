@@ -189,7 +189,7 @@ impl Machine {
             (Some(Status::Failed), _) => {
                 self.page_of(filter, filter.rest(self.indexes.dead_ids()).map(|(id, ())| *id))
             }
-            _ => page(filter, filter.rest(&self.jobs).map(|(_, job)| &**job)),
+            _ => page(self, filter, filter.rest(&self.jobs).map(|(_, job)| &**job)),
         }
     }
 
@@ -244,7 +244,7 @@ impl Machine {
     }
 
     fn page_of(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> Search {
-        page(filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
+        page(self, filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
     }
 }
 
@@ -255,7 +255,7 @@ fn preview(job: &Job) -> String {
     if is_binary { format!("{} bytes of payload", job.body.len()) } else { start }
 }
 
-fn page<'a>(filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Search {
+fn page<'a>(machine: &Machine, filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Search {
     let (mut page, mut damaged) = (Page::default(), None);
     let (mut bytes, mut looked, mut searched) = (0, 0, 0);
     // The cursor if the page ends here.
@@ -289,7 +289,7 @@ fn page<'a>(filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Search {
             }
             page.jobs.push(JobView {
                 preview: filter.previews.then(|| preview(job)),
-                ..job.view(false)
+                ..machine.view_of(job, false)
             });
         }
         next = Some(job.id);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::jobs::groups::{LIST_GROUPS_MAX, QueueGroups};
+use crate::jobs::groups::{GroupView, LIST_GROUPS_MAX, QueueGroups};
 use crate::jobs::job::Status;
 use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
@@ -53,11 +53,16 @@ impl Machine {
     pub fn groups(&self, queue: &QueueName, limit: usize) -> QueueGroups {
         let groups = self.indexes.groups();
         let busiest = groups.busiest(queue).take(limit.min(LIST_GROUPS_MAX));
+        let in_wall_time = |view: GroupView| GroupView {
+            held_until_ms: view.held_until_ms.map(|at| self.calendar.to_wall(at)),
+            next_start_ms: view.next_start_ms.map(|at| self.calendar.to_wall(at)),
+            ..view
+        };
         QueueGroups {
             queue: queue.clone(),
             rules: self.indexes.group_rules(queue),
             count: groups.count(queue),
-            busiest: busiest.map(|(name, group)| group.view(name)).collect(),
+            busiest: busiest.map(|(name, group)| in_wall_time(group.view(name))).collect(),
         }
     }
 

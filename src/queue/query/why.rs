@@ -11,7 +11,7 @@ use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::why_slots::Shortage;
 use crate::queue::queues::Queue;
-use crate::types::{JobId, Tag};
+use crate::types::{JobId, Millis, Tag};
 
 impl Machine {
     /// Explains a job's state. The result omits what only the leader knows, such as a missed
@@ -42,7 +42,7 @@ impl Machine {
             id,
             queue: job.queue.clone(),
             status: job.status,
-            now_ms: self.now,
+            now_ms: self.wall(),
             index: self.applied,
             reasons: Vec::new(),
         };
@@ -66,7 +66,7 @@ impl Machine {
         let rules = known.and_then(|queue| queue.rules.as_deref()).copied().unwrap_or_default();
         let running = known.map_or(0, Queue::active);
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
-        let rate = rules.wakes_ms().zip(rules.rate);
+        let rate = rules.wakes_ms().map(|at| self.calendar.to_wall(at)).zip(rules.rate);
         let (lack, full) = match self.offer_for(job) {
             Offer::None(reason) => (Some(reason.into()), None),
             Offer::Stopping(workers) => (Some(workers_stopping(workers)), None),
@@ -82,7 +82,7 @@ impl Machine {
         };
         let found = [
             self.deadlock(job),
-            plain(time(job)),
+            plain(time(job, self.calendar.held_until(job))),
             self.prerequisites(job),
             batch(job),
             self.stopping
@@ -112,7 +112,7 @@ impl Machine {
         {
             reasons.push(Reason::Next.into());
         }
-        let expires = job.extra.as_ref().and_then(|extra| extra.expires_ms);
+        let expires = self.expires_at(job).map(|at| self.calendar.to_wall(at));
         reasons.extend(expires.map(|until_ms| Reason::Expires { until_ms }.into()));
         reasons
     }
@@ -211,8 +211,7 @@ fn workers_stopping(workers: u64) -> DetailedReason {
 }
 
 /// Describes a pending retry, or the delay before the first attempt.
-fn time(job: &Job) -> Option<Reason> {
-    let until_ms = job.held_ms();
+fn time(job: &Job, until_ms: Option<Millis>) -> Option<Reason> {
     // A released attempt will run again under the same number.
     let before = job.extra.as_ref().and_then(|extra| extra.past.back());
     match before.filter(|past| past.attempt < job.attempt) {

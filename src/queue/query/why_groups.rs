@@ -20,7 +20,7 @@ const EXAMINED_MAX: usize = 4096;
 
 impl Machine {
     pub(super) fn group_hold(&self, job: &Job) -> Option<DetailedReason> {
-        let until_ms = self.group_of(job)?.state().held_until_ms?;
+        let until_ms = self.calendar.to_wall(self.group_of(job)?.state().held_until_ms?);
         let target = self.job_to_end_hold(job);
         let advice = match target {
             Some(it) if it.held_ms().is_none() => {
@@ -47,7 +47,7 @@ impl Machine {
             let others = ready.chain(lines.order().iter()).take(EXAMINED_MAX);
             std::iter::once(job).chain(others.filter_map(|(_, id)| Some(&**self.jobs.get(id)?)))
         };
-        let is_due = |it: &&Job| it.start_ms().is_none_or(|at| at <= self.now);
+        let is_due = |it: &&Job| self.start_of(it).is_none_or(|at| at <= self.now);
         candidates().find(|it| it.held_ms().is_none()).or_else(|| candidates().find(is_due))
     }
 
@@ -59,7 +59,7 @@ impl Machine {
         }
         let first = self.jobs.get(order.get_min()?.1).filter(|it| it.sequence < job.sequence)?;
         let (ahead, is_all) = order.count_below(&job.sequence, AHEAD_LEAVES_MAX);
-        let waits = match first.held_ms() {
+        let waits = match self.calendar.held_until(first) {
             Some(at) if first.run.is_some() => format!(", which is retried at {}", utc(at)),
             Some(at) => format!(", which is scheduled for {}", utc(at)),
             None if first.is_held() => ", which is waiting for other jobs".into(),
@@ -75,7 +75,7 @@ impl Machine {
             ahead: Some(ahead),
             is_more: Some(!is_all),
             job: Some(first.id),
-            until_ms: first.held_ms(),
+            until_ms: self.calendar.held_until(first),
             ..Details::default()
         };
         about_group(GROUP_ORDER, job, &text, details)
@@ -142,7 +142,7 @@ impl Machine {
     pub(super) fn group_rate(&self, job: &Job) -> Option<DetailedReason> {
         let state =
             self.group_of(job)?.state().under(self.indexes.group_rules(&job.queue), self.now);
-        let (rate, until_ms) = (state.rules.rate?, state.next_start_ms()?);
+        let (rate, until_ms) = (state.rules.rate?, self.calendar.to_wall(state.next_start_ms()?));
         let next = utc(until_ms);
         let text = format!(
             "starts at most {} in {}; the next starts at {next}.",

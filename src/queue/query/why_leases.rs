@@ -53,7 +53,7 @@ impl Machine {
         let run = job.run.as_ref().filter(|run| !self.supports_leases(&run.worker))?;
         let own = job.options().setup.as_ref().and_then(|setup| setup.lease);
         let wanted = own.unwrap_or_else(|| self.default_lease());
-        let age_ms = self.now.since(run.started_ms);
+        let age_ms = self.now.since(self.started_at(run));
         // If `auto` is only the default, a short job has lost nothing.
         let wants_more = own == Some(Lease::Auto) || self.longer_lease_ms(job, age_ms).is_some();
         wants_more.then(|| {

@@ -134,7 +134,10 @@ impl<'a> LastSlots<'a> {
     /// Returns whether a worker is full of jobs that may be waiting for the reserved slot.
     fn is_stuck(&self, worker: &Worker) -> bool {
         let waits = |job: &Job| {
-            let ran_ms = job.run.as_ref().map_or(0, |run| self.machine.now().since(run.started_ms));
+            let ran_ms = job
+                .run
+                .as_ref()
+                .map_or(0, |run| self.machine.now().since(self.machine.started_at(run)));
             job.constraints().awaits_job.is_some() || ran_ms >= AWAITED_ATTEMPT_MS_MAX
         };
         !worker.has_slot() && self.jobs_of(worker).take(EXAMINED_MAX).all(waits)

@@ -4,8 +4,8 @@
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, leases, jobs, purged ids, timed unique keys, pending notifications, tokens,
 //! revocations, stopping attempts, draining workers, kept outputs, retained jobs, groups, sweeps,
-//! the number of starts, turns, bulk operations, and a trailer with the counts and the digest. Each
-//! kind is sorted by key.
+//! the number of starts, turns, bulk operations, the calendar, and a trailer with the counts and
+//! the digest. Each kind is sorted by key.
 //!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
@@ -26,6 +26,7 @@ use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
 use crate::msgpack::unpack::list;
 use crate::msgpack::{PackError, Reader};
+use crate::queue::calendar::Calendar;
 use crate::queue::constraints::Constraints;
 use crate::queue::digest::{Content, Digest};
 use crate::queue::index::crons::Cron;
@@ -117,6 +118,8 @@ pub(in crate::queue) const RETAINED: u8 = 18;
 pub(in crate::queue) const BULK: u8 = 19;
 /// The records of leases, from [`Level::RESILIENCE`] on. They precede the jobs.
 pub(in crate::queue) const LEASES: u8 = 20;
+/// The relation of the two clocks, from [`Level::RESILIENCE`] on, unless it is the default.
+pub(in crate::queue) const CALENDAR: u8 = 21;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -460,6 +463,7 @@ impl Machine {
             .chain(grouped(RETAINED, self.indexes.results().retained()))
             .chain(self.group_parts())
             .chain(grouped(BULK, self.bulk.records()))
+            .chain((self.calendar != Calendar::default()).then(|| part(CALENDAR, &self.calendar)))
             .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
     }
 

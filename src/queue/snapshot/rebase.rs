@@ -60,7 +60,8 @@ pub enum RebaseError {
     /// The clock is this many milliseconds behind the last entry.
     #[error(
         "this host's clock is {} s behind the last log entry, and new fences are derived from the \
-         clock. Correct the clock, or specify the highest fence ever assigned with --fences-above",
+         clock. Correct the clock. If it is right, specify the highest fence ever assigned with \
+         --fences-above",
         .0.div_ceil(1000)
     )]
     ClockBehind(u64),
@@ -80,6 +81,7 @@ impl Machine {
     /// jobs, except those with long leases. The log clock is set, and the index jumps forward.
     pub fn rebase(mut self, how: Rebase) -> Result<(Self, Rebased), RebaseError> {
         let start = self.start_index(how)?;
+        let how = Rebase { now: self.calendar.to_log(how.now), ..how };
         let interrupted = self.counts().running;
         self.detach_all();
         self.fail_at_most_once_jobs(how.now);
@@ -113,8 +115,8 @@ impl Machine {
     }
 
     fn start_index(&self, how: Rebase) -> Result<Index, RebaseError> {
-        if how.now < self.now && how.fences_above.is_none() {
-            return Err(RebaseError::ClockBehind(self.now.since(how.now)));
+        if how.now < self.wall() && how.fences_above.is_none() {
+            return Err(RebaseError::ClockBehind(self.wall().since(how.now)));
         }
         if is_planted(Bug::RestoreFencesFall) {
             return Ok(Index(self.applied.0 + (1 << 36)));
@@ -122,7 +124,7 @@ impl Machine {
         let by_clock = how.now.0.saturating_mul(ENTRIES_PER_MS);
         // `by_age` exceeds `by_clock` only if an earlier restore was configured to start ahead of
         // the clock.
-        let since = how.now.since(self.now).saturating_mul(ENTRIES_PER_MS);
+        let since = how.now.since(self.wall()).saturating_mul(ENTRIES_PER_MS);
         let by_age = self.applied.0.saturating_add(since);
         let by_hand = how.fences_above.map_or(0, |fence| fence.0 / ASSIGNMENTS_PER_ENTRY_MAX + 1);
         let start = by_clock.max(by_age).max(by_hand).max(START_INDEX_MIN);

@@ -15,6 +15,7 @@ use crate::msgpack::unpack::List;
 use crate::queue::apply::stopping_attempts::StoppingAttempt;
 use crate::queue::apply::unique_keys;
 use crate::queue::apply::workers;
+use crate::queue::calendar::Calendar;
 use crate::queue::codec;
 use crate::queue::digest::{DIGEST_EVERY, DIGESTS_KEPT, Digest};
 use crate::queue::index::crons::Cron;
@@ -31,9 +32,9 @@ use crate::queue::payload_store::{Kept, Placed};
 use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
-    BULK, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN, ForgottenRecord,
-    GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS, QUEUES,
-    RECORD_BYTES_MAX, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer,
+    BULK, CALENDAR, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN,
+    ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS,
+    QUEUES, RECORD_BYTES_MAX, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer,
     UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
@@ -113,7 +114,7 @@ impl Restore {
                 "expected header, queues, crons, workers, leases, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
                  kept outputs, retained jobs, groups, sweeps, starts, turns, bulk operations, \
-                 trailer",
+                 calendar, trailer",
             ));
         }
         self.last = code;
@@ -170,6 +171,7 @@ impl Restore {
                 records.into_iter().try_for_each(|it| machine.restore_lease(it))
             }
             BULK => self.bulk_operations(record),
+            CALENDAR => self.calendar(argument(record)?),
             OUTPUTS => {
                 let (machine, List::<OutputRecord<'_>>(group)) =
                     (machine(&mut self.machine)?, argument(record)?);
@@ -230,6 +232,15 @@ impl Restore {
             changes: Vec::new(),
             ..Machine::new()
         });
+        Ok(())
+    }
+
+    fn calendar(&mut self, calendar: Calendar) -> Result<(), ImageError> {
+        let machine = machine(&mut self.machine)?;
+        if !calendar.is_valid() || machine.level < Level::RESILIENCE {
+            return Err(contradiction("the calendar is invalid"));
+        }
+        machine.calendar = calendar;
         Ok(())
     }
 

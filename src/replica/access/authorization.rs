@@ -266,7 +266,7 @@ impl<W> Replica<W> {
     fn check_applied(&self, id: TokenId) -> Result<(), Refusal> {
         let keys = self.machine.keys();
         let fault = match keys.get(&id) {
-            Some(token) if token.new.expires_ms.is_some_and(|at| at <= self.wall) => {
+            Some(token) if token.new.expires_ms.is_some_and(|at| at <= self.majority_wall()) => {
                 "the token has expired: create a new one with `raftq token add`"
             }
             None if id.is_token() => "the token was revoked",

@@ -1,19 +1,31 @@
-//! Disk admission: a queue may grow as long as its next snapshot fits in the free space.
+//! A node's own disk space: how much it may still write, and when it deletes its own files.
 //!
-//! As with memory, the leader checks submits before it proposes them. Accepted jobs can always
-//! finish. Their reports and results take little space, and a snapshot lets the node delete old log
-//! entries.
+//! A node can free its log only by writing a snapshot, so it always keeps room for one. As the
+//! space beyond that snapshot shrinks, these measures begin:
+//!
+//! | space beyond the snapshot | measure |
+//! |---|---|
+//! | reserve + 5 segments | the node deletes its spare files, and takes snapshots sooner |
+//! | reserve + 1 segment | once that gains nothing more, the leader purges completed jobs |
+//! | reserve | the leader rejects submits |
+//! | 1 segment | the leader stops assigning jobs, after a small allowance |
+//!
+//! The last segment, and the one that the log has prepared, remain for elections and purges.
+//! `quorum_disk.rs` combines the nodes' reports into the leader's decisions.
 
-use crate::replica::capacity::shortage::ShortPeers;
 use crate::replica::core::Replica;
-use crate::wire::message::Refusal;
+use crate::types::{Index, TICK_MS, Ticks};
+use crate::wire::peer::condition::DiskRoom;
 
-/// 1/16 of the disk is reserved for the log and for other programs. The space for the next snapshot
-/// is counted separately.
+/// The size of a log segment, which is the unit of all thresholds.
+const SEGMENT_BYTES: u64 = 16 << 20;
+
+/// 1/16 of the disk is reserved for the log and for other programs.
 const RESERVE_PART: u64 = 16;
 
-/// The smallest reserve, which is the size of two log segments.
-const RESERVE_BYTES_MIN: u64 = 32 << 20;
+/// The smallest reserve. One segment is never used, one may hold entries that cannot be deleted
+/// yet, and one takes the outputs of the jobs that drain the queue.
+const RESERVE_SEGMENTS_MIN: u64 = 3;
 
 /// The largest reserve. This size holds more than one second of submits with large payloads.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
@@ -22,7 +34,14 @@ const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// disk.
 const RESERVE_PER_BYTE: u64 = 4;
 
-const RETRY_AFTER_MS: u64 = 1_000;
+/// A node starts deleting its spare files this many segments before it rejects submits.
+const TIGHT_SEGMENTS: u64 = 5;
+
+/// A node expects more space for this long after it last gained some or began to delete files.
+const RECLAIM_TICKS: u64 = 2_000 / TICK_MS;
+
+/// A node with less free space than this cannot accept a job.
+pub(crate) const FREE_BYTES_MIN: u64 = RESERVE_SEGMENTS_MIN * SEGMENT_BYTES;
 
 /// A sample of the file system that holds the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,107 +53,244 @@ pub struct DiskSpace {
     pub half_written_bytes: u64,
 }
 
-#[derive(Clone, Debug, Default)]
-pub(in crate::replica) struct DiskRoom {
-    /// The last sample, and the queue's size at that time.
-    look: Option<(DiskSpace, u64)>,
-    pub(in crate::replica) peers: ShortPeers,
-    /// Whether the shortage was logged. Each change is logged once.
-    is_said: bool,
+/// A request to delete every file that the node can do without.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cleanup {
+    /// Entries up to this index may be deleted, regardless of `--log-keep`.
+    pub(crate) up_to: Index,
+    /// Set if no transfer needs the snapshot files that were opened for sending.
+    pub(crate) closes_sent_files: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Missing {
-    free: u64,
-    needed: u64,
+/// The two sizes that consume a disk. Differences between readings estimate the space used since.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::replica) struct Usage {
+    /// All log bytes that this process has written.
+    pub(super) log_bytes: u64,
+    /// The size of the queue.
+    pub(super) queue_bytes: u64,
+}
+
+impl Usage {
+    /// Returns the log bytes written since `earlier`.
+    fn written_since(self, earlier: Self) -> u64 {
+        self.log_bytes - earlier.log_bytes
+    }
+
+    /// Adds the queue's growth since `earlier` to `bytes`. The growth may be negative.
+    fn add_growth(self, earlier: Self, bytes: u64) -> u64 {
+        bytes.saturating_add(self.queue_bytes).saturating_sub(earlier.queue_bytes)
+    }
 }
 
 impl DiskRoom {
-    /// Records that the snapshot is complete. The next snapshot then needs space for its full size.
-    pub(in crate::replica) fn written(&mut self) {
-        if let Some((space, _)) = &mut self.look {
-            space.half_written_bytes = 0;
+    /// Returns how much space is missing if `extra` bytes should remain beyond the reserve.
+    pub(super) fn missing(&self, extra: u64) -> u64 {
+        self.needed_bytes().saturating_add(extra).saturating_sub(self.free_bytes)
+    }
+
+    pub(in crate::replica) fn needed_bytes(&self) -> u64 {
+        self.snapshot_bytes.saturating_add(self.reserve_bytes)
+    }
+
+    /// Returns whether there is too little space for more jobs.
+    pub(in crate::replica) fn is_short(&self) -> bool {
+        self.missing(0) > 0
+    }
+
+    /// Estimates a peer's room, which it reported when the leader's usage was `then`.
+    pub(super) fn since(self, then: Usage, now: Usage) -> Self {
+        let written = now.written_since(then);
+        Self {
+            free_bytes: self.free_bytes.saturating_sub(written),
+            snapshot_bytes: now.add_growth(then, self.snapshot_bytes),
+            output_bytes: self.output_bytes.saturating_sub(now.add_growth(then, written) / 2),
+            ..self
         }
     }
+}
 
-    /// Returns the free space, and the space that the next snapshot still needs. Returns `None`
-    /// before the first sample.
-    fn room(&self, queue_bytes: u64) -> Option<(u64, u64)> {
-        let (space, before) = self.look?;
-        // Any growth of the queue since the sample has already been written to the log.
-        let free = space.free_bytes.saturating_sub(queue_bytes.saturating_sub(before));
-        Some((free, queue_bytes.saturating_sub(space.half_written_bytes)))
+#[derive(Clone, Debug)]
+pub(in crate::replica) struct OwnDisk {
+    pub(super) segment_bytes: u64,
+    pub(in crate::replica) log_bytes: u64,
+    /// The last sample, and the usage at that time.
+    sample: Option<(DiskSpace, Usage)>,
+    /// The usage when less than one segment was left beyond the snapshot, and in all.
+    snapshot_floor: Option<Usage>,
+    log_floor: Option<Usage>,
+    /// When space became tight, or was last gained while it was tight.
+    reclaimed_at: Option<Ticks>,
+    cleanup: Option<Cleanup>,
+}
+
+impl Default for OwnDisk {
+    fn default() -> Self {
+        Self {
+            segment_bytes: SEGMENT_BYTES,
+            log_bytes: 0,
+            sample: None,
+            snapshot_floor: None,
+            log_floor: None,
+            reclaimed_at: None,
+            cleanup: None,
+        }
+    }
+}
+
+impl OwnDisk {
+    /// Estimates the current room. Returns `None` before the first sample.
+    fn room(&self, usage: Usage) -> Option<DiskRoom> {
+        let (space, sampled) = self.sample?;
+        let grown = usage.queue_bytes.saturating_sub(sampled.queue_bytes);
+        let free_bytes = space.free_bytes.saturating_sub(usage.written_since(sampled).max(grown));
+        let snapshot_bytes = usage.queue_bytes.saturating_sub(space.half_written_bytes);
+        let reserve_bytes = (space.total_bytes / RESERVE_PART)
+            .min(RESERVE_BYTES_MAX)
+            .min(usage.queue_bytes.saturating_mul(RESERVE_PER_BYTE))
+            .max(RESERVE_SEGMENTS_MIN * self.segment_bytes);
+        // Below a floor, jobs may use half a segment. They may continue as long as they shrink the
+        // queue by what they add to the log, so that a backlog drains on a disk that others filled.
+        let allowance = self.segment_bytes / 2;
+        let above_floor = free_bytes.saturating_sub(self.segment_bytes);
+        let written = |floor: Option<Usage>| usage.written_since(floor.unwrap_or(usage));
+        let for_log = (above_floor + allowance).saturating_sub(written(self.log_floor));
+        let (spent, gained) = self.snapshot_floor.map_or((0, 0), |floor| {
+            (usage.written_since(floor) + usage.queue_bytes, floor.queue_bytes)
+        });
+        let for_both =
+            (above_floor.saturating_sub(snapshot_bytes) + allowance + gained).saturating_sub(spent);
+        // An output is stored twice: in the log, and in the next snapshot.
+        let output_bytes = for_log.min(for_both) / 2;
+        Some(DiskRoom {
+            free_bytes,
+            snapshot_bytes,
+            reserve_bytes,
+            output_bytes,
+            is_reclaiming: false,
+        })
     }
 
-    /// Returns the shortfall, if there is too little space for more jobs.
-    fn missing(&self, queue_bytes: u64) -> Option<Missing> {
-        let (space, _) = self.look?;
-        let (free, next) = self.room(queue_bytes)?;
-        let reserve = (space.total_bytes / RESERVE_PART)
-            .min(RESERVE_BYTES_MAX)
-            .min(queue_bytes.saturating_mul(RESERVE_PER_BYTE))
-            .max(RESERVE_BYTES_MIN);
-        let needed = next.saturating_add(reserve);
-        (free < needed).then_some(Missing { free, needed })
+    fn note_floors(&mut self, usage: Usage) {
+        let Some(room) = self.room(usage) else { return };
+        let floor = |former: Option<Usage>, needed: u64| {
+            (room.free_bytes < needed + self.segment_bytes).then(|| former.unwrap_or(usage))
+        };
+        (self.snapshot_floor, self.log_floor) =
+            (floor(self.snapshot_floor, room.snapshot_bytes), floor(self.log_floor, 0));
+    }
+
+    /// Returns whether a node has used up so much of its allowance that it should get no entries.
+    pub(in crate::replica) fn is_full(&self, room: &DiskRoom) -> bool {
+        room.output_bytes < self.segment_bytes / 8
+    }
+
+    /// Returns how many bytes the queue must lose for a node to be a segment clear of a shortage.
+    pub(super) fn deficit(&self, room: &DiskRoom) -> u64 {
+        room.missing(self.segment_bytes)
+    }
+
+    fn is_tight(&self, room: &DiskRoom) -> bool {
+        room.missing(TIGHT_SEGMENTS * self.segment_bytes) > 0
     }
 }
 
 impl<W> Replica<W> {
     pub fn look_at_disk(&mut self, space: DiskSpace) {
-        self.capacity.disk.look = Some((space, self.machine.bytes()));
-        let missing = self.missing_on_disk();
-        if missing.is_some() == self.capacity.disk.is_said {
-            return;
+        let usage = self.disk_usage();
+        let disk = &mut self.capacity.disk;
+        let former = disk.sample.replace((space, usage)).map_or(0, |(it, _)| it.free_bytes);
+        if space.free_bytes > former.saturating_add(disk.segment_bytes / 4) {
+            disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
         }
-        self.capacity.disk.is_said = missing.is_some();
-        match missing {
-            Some(Missing { free, needed }) => log::warn!(
-                "the disk is nearly full: {} MiB are free, and the next snapshot and the log \
-                 need {} MiB. New jobs are rejected until space is freed",
-                free >> 20,
-                needed >> 20
-            ),
-            None => log::info!("the disk has space for new jobs again"),
-        }
+        self.watch_disk();
     }
 
-    fn missing_on_disk(&self) -> Option<Missing> {
-        self.capacity.disk.missing(self.machine.bytes())
+    /// Scales the thresholds to the simulator's small segments.
+    pub(crate) fn set_segment_bytes(&mut self, bytes: u64) {
+        self.capacity.disk.segment_bytes = bytes;
+    }
+
+    pub(in crate::replica) fn disk_usage(&self) -> Usage {
+        Usage { log_bytes: self.capacity.disk.log_bytes, queue_bytes: self.machine.bytes() }
+    }
+
+    /// Returns this node's room, without [`DiskRoom::is_reclaiming`].
+    pub(in crate::replica) fn disk_room(&self) -> Option<DiskRoom> {
+        self.capacity.disk.room(self.disk_usage())
+    }
+
+    /// Returns whether this node expects to gain space without losing any job.
+    pub(in crate::replica) fn is_reclaiming(&self) -> bool {
+        let is_recent = |at: Ticks| self.now.0 - at.0 < RECLAIM_TICKS;
+        self.is_writing_snapshot() || self.capacity.disk.reclaimed_at.is_some_and(is_recent)
     }
 
     #[must_use]
     pub fn is_disk_short(&self) -> bool {
-        self.missing_on_disk().is_some()
+        self.disk_room().is_some_and(|room| room.is_short())
+    }
+
+    /// Returns whether completed jobs would be purged unless this node gains space.
+    pub(crate) fn needs_disk_space(&self) -> bool {
+        self.disk_room().is_some_and(|room| self.capacity.disk.deficit(&room) > 0)
+    }
+
+    /// Notes the thresholds that this node has crossed.
+    pub(in crate::replica) fn watch_disk(&mut self) {
+        let usage = self.disk_usage();
+        let disk = &mut self.capacity.disk;
+        disk.note_floors(usage);
+        let is_tight = disk.room(usage).is_some_and(|room| disk.is_tight(&room));
+        if is_tight != disk.reclaimed_at.is_some() {
+            disk.reclaimed_at = is_tight.then_some(self.now);
+            self.drop_files_in_use();
+        }
+    }
+
+    /// Records that a snapshot is complete. The next snapshot needs space for its full size.
+    pub(in crate::replica) fn snapshot_took_space(&mut self) {
+        let disk = &mut self.capacity.disk;
+        if let Some((space, _)) = &mut disk.sample {
+            space.half_written_bytes = 0;
+        }
+        disk.reclaimed_at = disk.reclaimed_at.map(|_| self.now);
+        self.drop_files_in_use();
+    }
+
+    /// If space is tight, drops the old images of the queue, which keep deleted files open.
+    fn drop_files_in_use(&mut self) {
+        if self.capacity.disk.reclaimed_at.is_some() {
+            self.drop_old_images();
+            self.request_cleanup();
+        }
+    }
+
+    /// Requests the deletion of spare files if space is tight.
+    pub(in crate::replica) fn request_cleanup(&mut self) {
+        if self.capacity.disk.reclaimed_at.is_some() {
+            let closes_sent_files = self.is_disk_short() || !self.raft.is_sending_snapshot();
+            let up_to = self.releasable_index().min(self.raft.durable_index());
+            self.capacity.disk.cleanup = Some(Cleanup { up_to, closes_sent_files });
+        }
+    }
+
+    /// Returns a request that the caller must pass to storage, after the turn's output.
+    pub(crate) fn take_cleanup(&mut self) -> Option<Cleanup> {
+        self.capacity.disk.cleanup.take()
     }
 
     /// Returns whether a snapshot of the current queue would fit.
     pub(in crate::replica) fn fits_on_disk(&self) -> bool {
-        self.capacity.disk.room(self.machine.bytes()).is_none_or(|(free, next)| next <= free)
+        self.disk_room().is_none_or(|room| room.snapshot_bytes <= room.free_bytes)
     }
 
-    /// Returns whether disk space is low and a new snapshot would free more space than it needs.
-    /// `on_disk` is the total size of the last two snapshots and the log entries that follow. Those
-    /// files stay on disk after the queue has drained.
-    pub(in crate::replica) fn frees_disk(&self, on_disk: u64) -> bool {
-        let takes = self.machine.bytes().max(self.config.snapshot_bytes_min);
-        on_disk / 2 > takes && self.is_disk_short()
-    }
-
-    /// Rejects a submit if this node or another voter is short of disk space.
-    pub(super) fn no_disk(&self) -> Option<Refusal> {
-        let text = match (self.missing_on_disk(), self.capacity.disk.peers.any(self.now)) {
-            (Some(Missing { free, needed }), _) => format!(
-                "the disk of node {} is nearly full: {} MiB are free, and its next snapshot and \
-                 the log need {} MiB",
-                self.config.raft.id,
-                free >> 20,
-                needed >> 20
-            ),
-            (None, Some(peer)) => format!("the disk of node {peer} is nearly full"),
-            (None, None) => return None,
-        };
-        let text = format!("{text}: free some space there, or retry when there are fewer jobs");
-        Some(Refusal::exhausted(text, RETRY_AFTER_MS))
+    /// Returns whether space is tight, and a snapshot of `size` bytes is worth its gain.
+    pub(in crate::replica) fn frees_disk(&self, size: u64, gain: u64) -> bool {
+        let disk = &self.capacity.disk;
+        disk.reclaimed_at.is_some()
+            && gain >= disk.segment_bytes
+            && (gain >= size / 2 || self.needs_disk_space())
     }
 }
 
@@ -142,33 +298,61 @@ impl<W> Replica<W> {
 mod tests {
     use super::*;
 
+    const MIB: u64 = 1 << 20;
     const GIB: u64 = 1 << 30;
 
-    fn room(total: u64, free: u64, half_written: u64, queue: u64) -> DiskRoom {
-        let space =
-            DiskSpace { total_bytes: total, free_bytes: free, half_written_bytes: half_written };
-        DiskRoom { look: Some((space, queue)), ..DiskRoom::default() }
+    fn usage(log_bytes: u64, queue_bytes: u64) -> Usage {
+        Usage { log_bytes, queue_bytes }
+    }
+
+    fn disk(free_bytes: u64, half_written_bytes: u64, queue: u64) -> OwnDisk {
+        let space = DiskSpace { total_bytes: 100 * GIB, free_bytes, half_written_bytes };
+        let mut disk = OwnDisk { sample: Some((space, usage(0, queue))), ..OwnDisk::default() };
+        disk.note_floors(usage(0, queue));
+        disk
+    }
+
+    fn is_short(disk: &OwnDisk, queue: u64) -> bool {
+        disk.room(usage(0, queue)).is_some_and(|room| room.is_short())
     }
 
     #[test]
     fn queue_grows_as_long_as_its_next_snapshot_fits() {
-        assert_eq!(DiskRoom::default().missing(u64::MAX), None, "nobody has looked yet");
-        let room = room(100 * GIB, 9 * GIB, 0, 8 * GIB);
-        assert_eq!(room.missing(8 * GIB), None);
-        let missing = Missing { free: 9 * GIB - 1, needed: 9 * GIB + 1 };
-        assert_eq!(room.missing(8 * GIB + 1), Some(missing));
+        assert!(!is_short(&OwnDisk::default(), u64::MAX), "there is no sample yet");
+        let disk = disk(9 * GIB, 0, 8 * GIB);
+        assert!(!is_short(&disk, 8 * GIB));
+        assert!(is_short(&disk, 8 * GIB + 1));
     }
 
     #[test]
     fn snapshot_that_is_being_written_has_taken_a_part_of_its_room() {
-        assert_eq!(room(100 * GIB, 4 * GIB, 5 * GIB, 8 * GIB).missing(8 * GIB), None);
-        assert!(room(100 * GIB, 4 * GIB, 4 * GIB, 8 * GIB).missing(8 * GIB).is_some());
+        assert!(!is_short(&disk(4 * GIB, 5 * GIB, 8 * GIB), 8 * GIB));
+        assert!(is_short(&disk(4 * GIB, 4 * GIB, 8 * GIB), 8 * GIB));
     }
 
     #[test]
     fn small_queue_ignores_other_disk_usage() {
-        let room = room(100 * GIB, RESERVE_BYTES_MIN + 100, 0, 100);
-        assert_eq!(room.missing(100), None);
-        assert!(room.missing(101).is_some());
+        let disk = disk(FREE_BYTES_MIN + 100, 0, 100);
+        assert!(!is_short(&disk, 100));
+        assert!(is_short(&disk, 101));
+    }
+
+    #[test]
+    fn outputs_stop_while_the_snapshot_still_fits() {
+        let (mut disk, mut stored) = (disk(500 * MIB, 0, 0), 0);
+        while disk.room(usage(stored, stored)).unwrap().output_bytes >= MIB {
+            stored += MIB;
+            disk.note_floors(usage(stored, stored));
+        }
+        let room = disk.room(usage(stored, stored)).unwrap();
+        assert!((4 * MIB..16 * MIB).contains(&(room.free_bytes - room.snapshot_bytes)), "{room:?}");
+    }
+
+    #[test]
+    fn backlog_drains_on_a_disk_without_room_for_a_snapshot() {
+        let disk = disk(100 * MIB, 0, 500 * MIB);
+        let output = |log, queue| disk.room(usage(log * MIB, queue * MIB)).unwrap().output_bytes;
+        assert!(output(50, 400) > 16 * MIB, "the queue has lost more than the log has gained");
+        assert_eq!(output(8, 500), 0);
     }
 }

@@ -3,19 +3,22 @@
 pub(super) mod cycle_searches;
 pub mod disk;
 pub mod memory;
+mod quorum_disk;
 pub(super) mod shortage;
 
-use crate::replica::capacity::disk::DiskRoom;
-use crate::replica::capacity::shortage::Shortage;
+use crate::replica::capacity::disk::OwnDisk;
+use crate::replica::capacity::shortage::{ShortPeers, Shortage};
 use crate::types::Ticks;
 
 /// What a replica knows about the resources of its own host and of its peers.
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
     pub(super) memory: Shortage,
-    pub(super) disk: DiskRoom,
+    pub(super) disk: OwnDisk,
+    /// The peers that report a shortage of disk space in the way of older versions.
+    pub(super) older_full_disks: ShortPeers,
     /// When the leader last proposed a submit despite a full queue.
-    probed_at: Option<Ticks>,
+    pub(super) probed_at: Option<Ticks>,
 }
 
 impl Capacity {

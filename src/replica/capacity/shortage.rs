@@ -1,5 +1,5 @@
-//! Handles a memory shortage. Every replica drops its caches. The leader also rejects new jobs and
-//! purges completed and cancelled jobs. Failed jobs are work still to be done, so they stay.
+//! Handles a shortage of memory or disk space. The leader rejects new jobs, and purges completed
+//! and cancelled jobs. Failed jobs are work still to be done, so they stay.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,10 @@ const CLOCK_TICKS: u64 = 1_000 / TICK_MS;
 /// queue that has drained can then accept jobs again soon.
 const FINISHED_PART: u64 = 16;
 
-/// While disk space is low, the node keeps this many bytes of completed and cancelled jobs.
-const FINISHED_BYTES_KEPT: u64 = 32 << 20;
+/// While disk space is low, completed and cancelled jobs may still use two segments, or 1/8 of a
+/// segment if no job could start otherwise.
+const FINISHED_SEGMENTS_KEPT: u64 = 2;
+const FINISHED_SEGMENT_PART: u64 = 8;
 
 /// Maximum number of jobs that one entry purges. The next purge is proposed after that entry is
 /// applied.
@@ -40,10 +42,13 @@ impl ShortPeers {
         self.0.insert(peer, now);
     }
 
-    /// Returns a peer that has recently reported a shortage.
-    pub(in crate::replica) fn any(&self, now: Ticks) -> Option<NodeId> {
-        let is_recent = |at: &Ticks| now.0.saturating_sub(at.0) < PEER_SHORT_TICKS;
-        self.0.iter().find(|(_, at)| is_recent(at)).map(|(id, _)| *id)
+    /// Returns whether a peer has recently reported a shortage.
+    pub(in crate::replica) fn has(&self, peer: NodeId, now: Ticks) -> bool {
+        self.0.get(&peer).is_some_and(|at| now.0.saturating_sub(at.0) < PEER_SHORT_TICKS)
+    }
+
+    fn any(&self, now: Ticks) -> Option<NodeId> {
+        self.0.keys().copied().find(|peer| self.has(*peer, now))
     }
 }
 
@@ -58,8 +63,6 @@ pub(in crate::replica) struct Shortage {
     forgotten_at: Option<Index>,
     /// When the log's clock was last advanced.
     moved_at: Ticks,
-    /// Whether the shortage was logged. Each change is logged once.
-    is_said: bool,
 }
 
 impl<W> Replica<W> {
@@ -70,30 +73,21 @@ impl<W> Replica<W> {
         if self.capacity.memory.room.is_full() {
             self.out.discard.extend(self.reads.past.begin_anew(&self.machine));
         }
-        let is_short = self.is_short();
-        if is_short != self.capacity.memory.is_said {
-            self.capacity.memory.is_said = is_short;
-            match is_short {
-                true => log::warn!(
-                    "memory is low: only {} MiB of {memory} are free. New jobs are rejected until \
-                     some jobs have finished",
-                    memory.free_bytes >> 20
-                ),
-                false => log::info!("there is enough memory for new jobs again"),
-            }
-        }
     }
 
     /// Returns whether this node has no memory for more jobs.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.capacity.memory.room.short_of(self.machine.memory_bytes()).is_some()
+        self.exhausted_memory().is_some()
+    }
+
+    pub(in crate::replica) fn exhausted_memory(&self) -> Option<Memory> {
+        self.capacity.memory.room.short_of(self.machine.memory_bytes())
     }
 
     /// Rejects a submit if this node or another voter is short of memory.
     pub(super) fn no_memory(&self) -> Option<Refusal> {
-        let own = self.capacity.memory.room.short_of(self.machine.memory_bytes());
-        let text = match (own, self.capacity.memory.peers.any(self.now)) {
+        let text = match (self.exhausted_memory(), self.capacity.memory.peers.any(self.now)) {
             (Some(memory), _) => {
                 format!("node {} has too little left of {memory}", self.config.raft.id)
             }
@@ -121,11 +115,7 @@ impl<W> Replica<W> {
     pub(in crate::replica) fn make_room(&mut self) {
         if self.no_memory().is_none() {
             self.capacity.memory.began_bytes = None;
-            if self.no_disk().is_some() && !self.is_forgetting() {
-                let ids = self.machine.finished_beyond(FINISHED_BYTES_KEPT, FORGOTTEN_MAX);
-                self.forget_ended(ids, "disk");
-            }
-            return;
+            return self.make_room_on_disk();
         }
         let room = *self.capacity.memory.began_bytes.get_or_insert(self.machine.memory_bytes());
         if self.is_forgetting() {
@@ -133,6 +123,26 @@ impl<W> Replica<W> {
         }
         let ids = self.machine.ended_beyond(room / FINISHED_PART, u64::MAX, FORGOTTEN_MAX);
         self.forget_ended(ids, "memory");
+    }
+
+    fn make_room_on_disk(&mut self) {
+        let bytes = self.bytes_to_purge();
+        if bytes == 0 || self.is_forgetting() {
+            return;
+        }
+        let segment_bytes = self.capacity.disk.segment_bytes;
+        let least = match self.are_outputs_blocked() {
+            true => segment_bytes / FINISHED_SEGMENT_PART,
+            false => segment_bytes * FINISHED_SEGMENTS_KEPT,
+        };
+        let kept = self.machine.counts().finished_bytes.saturating_sub(bytes).max(least);
+        self.forget_ended(self.machine.finished_beyond(kept, FORGOTTEN_MAX), "disk");
+    }
+
+    /// Returns whether a job has just had to wait, because the disks had no room for its output.
+    pub(in crate::replica) fn are_outputs_blocked(&self) -> bool {
+        let blocked_at = self.leader.as_ref().and_then(|leader| leader.output_blocked_at);
+        blocked_at.is_some_and(|at| self.now.0 - at.0 < CLOCK_TICKS)
     }
 
     /// Returns whether the last purge is still unapplied.
@@ -148,7 +158,7 @@ impl<W> Replica<W> {
                 false => Command::PurgeJob(ids),
             };
             self.capacity.memory.forgotten_at = self.propose(command, self.now, Waits::Nobody);
-        } else {
+        } else if self.no_room().is_some() {
             self.move_clock_now_and_then();
         }
     }

@@ -48,7 +48,7 @@ impl<W> Replica<W> {
             let text = format!("unknown time zone `{}`: use a name like Europe/Berlin", cron.tz);
             return self.refuse(waiter, Refusal::invalid(text));
         };
-        let now = self.log_time();
+        let now = self.wall_time();
         let next_ms = Spec::parse(&cron.spec).ok().and_then(|it| following(&it, &zone, now, now));
         if next_ms.is_none() {
             let text = format!("`{}` does not match any time in the next forty years", cron.spec);
@@ -76,7 +76,7 @@ impl<W> Replica<W> {
         arrived: Ticks,
     ) {
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        let now = self.log_time();
+        let now = self.wall_time();
         // The leader computes the next slot from the applied cron, but an unapplied entry may
         // replace that cron.
         let replaced = self.leader.as_ref().and_then(|leader| leader.cron_replaced_index);
@@ -116,7 +116,7 @@ impl<W> Replica<W> {
     pub(super) fn fire_crons(&mut self) {
         let fired = self.leader.as_ref().and_then(|leader| leader.cron_fired_index);
         let is_under_way = fired.is_some_and(|index| self.machine.applied_index() < index);
-        if is_under_way || !self.machine.crons().has_slots() {
+        if is_under_way || !self.machine.crons().has_slots() || !self.check_crons() {
             return;
         }
         if is_planted(Bug::CronStuck) && self.raft.term().0 % 2 == 1 {
@@ -126,7 +126,7 @@ impl<W> Replica<W> {
         if self.no_room().is_some() {
             return;
         }
-        let now = self.log_time();
+        let now = self.wall_time();
         let mut fires = Vec::new();
         let (mut bytes, mut counted) = (0usize, 0);
         // A cron with an unknown zone is skipped. `CRONS_MAX` bounds the number of crons that can
@@ -153,7 +153,12 @@ impl<W> Replica<W> {
 
     /// Computes a cron's next slot after a time. The outer `None` means that this node does not
     /// know the time zone. The cron then waits for a leader that knows the zone.
-    fn slot_after(&self, cron: &Cron, slot: Millis, after: Millis) -> Option<Option<Millis>> {
+    pub(super) fn slot_after(
+        &self,
+        cron: &Cron,
+        slot: Millis,
+        after: Millis,
+    ) -> Option<Option<Millis>> {
         let zone = self.zones.zone(&cron.new.tz)?;
         Some(Spec::parse(&cron.new.spec).ok().and_then(|it| following(&it, &zone, slot, after)))
     }
@@ -171,12 +176,6 @@ impl<W> Replica<W> {
             .zip(std::iter::successors(next(&slot), next))
             .last()
             .map(|(count, _)| count)
-    }
-
-    /// Returns the timestamp that an entry proposed now would get.
-    pub(in crate::replica) fn log_time(&self) -> Millis {
-        let voters = self.raft.configuration().voters.len();
-        self.clock.peek(self.wall, self.now, voters)
     }
 }
 

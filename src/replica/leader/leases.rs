@@ -46,8 +46,8 @@ impl LeaseTimers {
         }
     }
 
-    fn expired(&self, machine: &Machine, now: Ticks, log_ms: Millis) -> Vec<(JobId, Index)> {
-        let is_over = |job| machine.lease_of(job).and_then(|it| it.expires_ms) <= Some(log_ms);
+    fn expired(&self, machine: &Machine, now: Ticks, wall_ms: Millis) -> Vec<(JobId, Index)> {
+        let is_over = |job| machine.lease_of(job).and_then(|it| it.expires_ms) <= Some(wall_ms);
         let due = self.timers.iter().take_while(|(end, job, _)| {
             if is_planted(Bug::ExpiryByLogClock) { is_over(*job) } else { *end <= now }
         });
@@ -105,7 +105,7 @@ impl<W> Replica<W> {
             let job = worker.running.get(&fence).and_then(|id| self.machine.job(*id));
             let Some(job) = job else { continue };
             let lease = |lease_ms| AttemptLease { fence, lease_ms };
-            let age_ms = job.run.as_ref().map_or(0, |run| now.since(run.started_ms));
+            let age_ms = job.run.as_ref().map_or(0, |run| now.since(self.machine.started_at(run)));
             let longer = self.machine.longer_lease_ms(job, age_ms).map(lease);
             let granted = self.machine.leases().get(job.id).map(|it| lease(it.lease_ms));
             leases.extend(longer.filter(|_| is_planted(Bug::LeaseBeforeCommit)).or(granted));
@@ -123,7 +123,7 @@ impl<W> Replica<W> {
 
     /// Returns the commands that expire and grow leases, if any are due.
     pub(super) fn lease_commands(&mut self) -> [Option<Command>; 2] {
-        let expired = self.lease_timers.expired(&self.machine, self.now, self.log_time());
+        let expired = self.lease_timers.expired(&self.machine, self.now, self.wall_time());
         let Some(leader) = &mut self.leader else { return [None, None] };
         let PendingLeases { growing, successors } = &mut leader.leases;
         successors.retain(|_, (_, index)| *index > self.machine.applied_index());

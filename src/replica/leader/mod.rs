@@ -1,5 +1,6 @@
 //! What only the leader does: assigning jobs, expiring workers and attempts, and firing crons.
 
+mod clock_steps;
 pub mod crash_attribution;
 pub(super) mod crons;
 pub(super) mod deadlines;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 use crate::jobs::command::Pair;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::Proposed;
+use crate::replica::leader::clock_steps::ClockSteps;
 use crate::replica::leader::leases::PendingLeases;
 use crate::replica::leader::refill::Refills;
 use crate::replica::leader::worker_liveness::Liveness;
@@ -42,6 +44,13 @@ pub(super) struct LeaderState {
     /// When this leader last proposed the voters' directory ids. Before the first proposal, this is
     /// when the leader started collecting the ids.
     pub(super) configured_at: Option<Ticks>,
+    clock_steps: ClockSteps,
+    /// While disk space is scarce, at least the output that all attempts may keep.
+    pub(super) output_bytes_bound: Option<u64>,
+    /// When a job last had to wait, because the disks had no room for its output.
+    pub(super) output_blocked_at: Option<Ticks>,
+    /// When this leader last tried to hand over because of its own disk.
+    pub(super) handed_over_at: Option<Ticks>,
     pub(super) level_rise: LevelRise,
     pub(super) member_checks: MemberChecks,
 }
@@ -54,6 +63,14 @@ pub(super) struct PendingAssignments {
 }
 
 impl PendingAssignments {
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn pairs(&self) -> impl Iterator<Item = &Pair> {
+        self.by_index.values().flatten()
+    }
+
     fn add(&mut self, index: Index, pairs: Vec<Pair>, machine: &Machine) {
         self.all.add(&pairs, machine);
         self.by_index.insert(index, pairs);

@@ -45,6 +45,7 @@ const CONFIGURE_TICKS: u64 = 100;
 impl<W> Replica<W> {
     /// Creates or drops the leader's state when the role has changed.
     pub(in crate::replica) fn follow_leadership(&mut self) {
+        self.update_clock_offset();
         self.deadlines.observe(self.log_time(), self.now);
         self.lease_timers.observe(&self.machine, self.now);
         let term = self.raft.term();
@@ -83,10 +84,12 @@ impl<W> Replica<W> {
         self.complete_configuration();
         self.raise_level();
         self.check_members();
+        self.follow_clocks();
         self.judge();
         self.schedule_jobs();
         self.fire_crons();
         self.make_room();
+        self.pause_full_followers();
         self.move_clock();
     }
 
@@ -106,7 +109,13 @@ impl<W> Replica<W> {
         schedule(machine, &is_available, &leader.assignments.all, ASSIGNMENTS_MAX)
     }
 
-    pub(super) fn assign(&mut self, pairs: Vec<Pair>) -> Option<Index> {
+    pub(super) fn assign(&mut self, mut pairs: Vec<Pair>) -> Option<Index> {
+        let fitting = self.admit_outputs(&pairs);
+        if fitting < pairs.len() {
+            pairs.truncate(fitting);
+            self.leader.as_mut()?.output_blocked_at = Some(self.now);
+            pairs.first()?;
+        }
         let index = self.propose(Command::AssignJob(pairs.clone()), self.now, Waits::Nobody)?;
         self.leader.as_mut()?.assignments.add(index, pairs, &self.machine);
         Some(index)
@@ -124,7 +133,7 @@ impl<W> Replica<W> {
             return Vec::new();
         }
         let is_due = self.machine.next_wake_ms().is_some_and(|at| at <= self.log_time());
-        if is_due || jobs.len() > ASSIGNMENTS_MAX {
+        if is_due || jobs.len() > ASSIGNMENTS_MAX || !self.has_room_for_any_outputs(jobs.len()) {
             return Vec::new();
         }
         let is_available = |worker: &_, incarnation| self.takes_jobs(leader, worker, incarnation);
@@ -161,8 +170,7 @@ impl<W> Replica<W> {
         if self.raft.last_index() > self.machine.applied_index() {
             return;
         }
-        let voters = self.raft.configuration().voters.len();
-        if at <= self.clock.peek(self.wall, self.now, voters) {
+        if at <= self.log_time() {
             self.propose(Command::Tick, self.now, Waits::Nobody);
         }
     }
@@ -170,8 +178,11 @@ impl<W> Replica<W> {
     /// Returns whether a timer or a cron is due within `ticks`.
     pub(in crate::replica) fn has_timer_within(&self, ticks: u64) -> bool {
         let horizon = Millis(self.log_time().0.saturating_add(ticks * TICK_MS));
-        self.machine.next_wake_ms().is_some_and(|at| at <= horizon)
-            || self.machine.crons().due(horizon).next().is_some()
+        let is_cron_due = || {
+            let horizon = self.machine.calendar().to_wall(horizon);
+            self.machine.crons().due(horizon).next().is_some() && self.no_room().is_none()
+        };
+        self.machine.next_wake_ms().is_some_and(|at| at <= horizon) || is_cron_due()
     }
 
     /// Returns the clock for worker leases, which is monotonic and never the time of day.

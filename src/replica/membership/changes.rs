@@ -1,10 +1,9 @@
 //! Membership changes at the leader. The leader adds, replaces and removes members on request. It
 //! also promotes learners and records new addresses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::raft::configuration;
-use crate::raft::core::Raft;
 use crate::raft::core::{PeerState, PeerStatus, ProposeError};
 use crate::raft::message::{Configuration, EntryKind};
 use crate::replica::core::Replica;
@@ -29,23 +28,6 @@ pub(in crate::replica) struct MemberChecks {
     last: Option<(Ticks, Index)>,
     /// Consecutive checks that each learner has passed.
     passed: BTreeMap<NodeId, u64>,
-    /// The members whose outdated data directory has already caused a warning.
-    rolled_back: BTreeSet<NodeId>,
-}
-
-impl MemberChecks {
-    fn report_rolled_back(&mut self, raft: &Raft) {
-        let members = raft.configuration().members().map(|member| member.id);
-        let found: BTreeSet<NodeId> = members.filter(|id| raft.is_rolled_back(*id)).collect();
-        for id in found.difference(&self.rolled_back) {
-            log::error!(
-                "node {id} is missing entries that it had acknowledged. Its data directory is an \
-                 older copy, so it has also forgotten its votes. Stop the node, empty its data \
-                 directory, and restart it with --id {id} --join ADDR --replace"
-            );
-        }
-        self.rolled_back = found;
-    }
 }
 
 impl<W> Replica<W> {
@@ -124,9 +106,9 @@ impl<W> Replica<W> {
     fn health(&self, id: NodeId, peers: &[PeerStatus]) -> Health {
         let silence = self.raft.silence_of(id).unwrap_or_default();
         let is_behind = |peer: &PeerStatus| {
-            peer.is_healing || peer.state == PeerState::Snapshot || self.raft.is_rolled_back(id)
+            peer.is_healing || peer.state == PeerState::Snapshot || !self.keeps_up(id)
         };
-        if self.raft.is_responsive(id) {
+        if self.raft.is_responsive(id) && self.keeps_up(id) {
             Health::Responsive
         } else if silence > self.config.raft.liveness_ticks {
             Health::Gone
@@ -146,8 +128,19 @@ impl<W> Replica<W> {
         let voters = self.raft.configuration().voters.iter().map(|voter| voter.id);
         voters.filter(move |id| {
             self.raft.is_responsive(*id)
+                && self.keeps_up(*id)
                 && (*id == self.raft.id() || self.cluster.has_applied(*id, least))
         })
+    }
+
+    /// On a leader, returns whether a member is alive and stores entries within 3 s.
+    pub(in crate::replica) fn keeps_up(&self, id: NodeId) -> bool {
+        let ticks_max = self.config.raft.liveness_ticks;
+        id == self.raft.id()
+            || self.raft.silence_of(id).is_some_and(|ticks| ticks <= ticks_max)
+                && self.raft.lag_ticks(id) <= ticks_max
+                && !self.raft.is_replication_paused(id)
+                && !self.raft.is_rolled_back(id)
     }
 
     /// Periodically promotes learners and records new addresses. A learner passes a check if it has
@@ -167,7 +160,6 @@ impl<W> Replica<W> {
             ids.filter(|id| self.raft.is_responsive(*id) && self.cluster.has_applied(*id, goal));
         let count = |id| (id, checks.passed.get(&id).map_or(1, |passed| passed + 1));
         checks.passed = passing.map(count).collect();
-        checks.report_rolled_back(&self.raft);
         if self.raft.configuration().level < Level::MEMBERS {
             return;
         }

@@ -178,7 +178,7 @@ fn waited_for(machine: &Machine, ids: &[JobId], pass: Option<&Pass>) -> Reply {
     let job = |id: &JobId| {
         let job = visible_job(machine, *id, pass)?;
         // Omit the bodies, because a thousand bodies would not fit in a frame.
-        let view = job.view(false);
+        let view = machine.view_of(job, false);
         if !job.status.is_final() {
             return Ok(view);
         }
@@ -197,7 +197,7 @@ pub(crate) fn waited_in_one_response(machine: &Machine, ids: &[JobId], pass: &Pa
         job.and_then(|job| job.kept_output())
     };
     let brief = |id: &JobId| {
-        let view = job(id)?.view(false);
+        let view = machine.view_of(job(id)?, false);
         Ok(if large_output(id).is_some() { with_omission_notice(view) } else { view })
     };
     let results: Vec<Result<JobView, Refusal>> = ids.iter().map(brief).collect();

@@ -113,7 +113,11 @@ impl<W> Replica<W> {
     fn fetched(&mut self, wanted: ReadPurpose<W>, entries: Vec<Entry>) {
         match wanted {
             ReadPurpose::Lines(waiter) => {
-                self.answer(waiter, Reply::Log(entries.iter().map(log_line).collect()));
+                let mut lines: Vec<_> = entries.iter().map(log_line).collect();
+                for line in lines.iter_mut().filter(|line| line.now_ms.0 > 0) {
+                    line.now_ms = self.machine.calendar().entry_to_wall(line.index, line.now_ms);
+                }
+                self.answer(waiter, Reply::Log(lines));
             }
             ReadPurpose::Past { mut image, to, request, waiter } => {
                 image.lead_on(entries);

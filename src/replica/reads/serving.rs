@@ -50,9 +50,22 @@ impl<W> Replica<W> {
             return;
         }
         self.reads.routine_count = 0;
-        let reads = std::mem::take(&mut self.reads.arriving);
+        let mut reads = std::mem::take(&mut self.reads.arriving);
+        if self.is_held_back_by_disk() {
+            for read in reads.extract_if(.., |read| matches!(read, Read::Client { .. })) {
+                let Read::Client { waiter, .. } = read else { continue };
+                let text = "this node's disk is full or hung, so it is behind; ask another node";
+                self.refuse(waiter, Refusal::unavailable(text));
+            }
+        }
         let token = self.reads.rounds.open(reads, self.now);
         self.raft.read(token);
+    }
+
+    /// Returns whether this follower lags for a reason that will outlast a read's deadline.
+    fn is_held_back_by_disk(&self) -> bool {
+        let is_hung = self.raft.writing_ticks() > self.config.raft.disk_hung_ticks;
+        self.leader.is_none() && !self.readiness.is_ready() && (is_hung || self.is_disk_short())
     }
 
     /// Serves the reads that are confirmed and applied.
@@ -156,7 +169,7 @@ impl<W> Replica<W> {
             Request::PreviewPurge { limits, queue, retain, at_ms } => {
                 // The clock of an image stands at its last entry, which may be days old. On a
                 // restarted follower, the log clock lags too.
-                let at_ms = at_ms.or_else(|| Some(self.log_time().max(self.wall)));
+                let at_ms = at_ms.or_else(|| Some(self.wall_time().max(self.wall)));
                 let (limits, queue, retain) = (limits.clone(), queue.clone(), retain.clone());
                 self.answer_from_image(
                     waiter,

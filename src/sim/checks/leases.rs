@@ -230,7 +230,7 @@ fn has_result(command: &Command, fence: Fence) -> bool {
 /// Checks a new or grown lease against the job's own option.
 fn check_length(machine: &Machine, attempt: &LeasedAttempt) -> Result<(), Violation> {
     let Some(job) = machine.job(attempt.job) else { return Ok(()) };
-    let age_ms = job.run.as_ref().map_or(0, |run| machine.now().since(run.started_ms));
+    let age_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
     let is_allowed = match job.options().setup.as_ref().and_then(|setup| setup.lease) {
         None => true,
         Some(Lease::Auto) => attempt.lease_ms <= age_ms,

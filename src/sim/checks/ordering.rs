@@ -85,7 +85,7 @@ impl OrderWatch {
             return Ok(());
         }
         let now = machine.now();
-        self.since_ms.get_or_insert(now);
+        self.since_ms.get_or_insert(machine.wall());
         let mut confirm = |id: JobId, fence: Fence| {
             self.stopping.retain(|it, (job, _)| (job.id, *it) != (id, fence));
         };
@@ -145,8 +145,7 @@ impl OrderWatch {
                 continue;
             }
             let options = job.options();
-            let delayed = options.delay_ms.map(|ms| Millis(job.created_ms.0 + ms));
-            if delayed.or(options.at_ms).is_some_and(|start| start > machine.now()) {
+            if machine.start_of(job).is_some_and(|start| start > machine.now()) {
                 return Err(format!("job {} starts before its time", job.id));
             }
             // A member that is older than the callback belongs to a purged batch with the same id.
@@ -220,7 +219,7 @@ fn has_live_worker(machine: &Machine, job: &Job) -> bool {
 /// Checks that no attempt expired before its timeout and grace period had passed.
 fn check_timeouts(machine: &Machine, before: &[Arc<Job>]) -> Result<(), Violation> {
     for job in before.iter().filter(|job| !is_running(machine, job)) {
-        let ran_ms = job.run.as_ref().map_or(0, |run| machine.now().since(run.started_ms));
+        let ran_ms = job.run.as_ref().map_or(0, |run| machine.now().since(machine.started_at(run)));
         if job.timeout_ms().is_none_or(|timeout_ms| ran_ms < timeout_ms + GRACE_MS) {
             return Err(format!("job {} is timed out after only {ran_ms} ms", job.id));
         }

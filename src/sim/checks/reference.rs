@@ -230,7 +230,7 @@ impl Reference {
                     self.groups.assigned(&self.machine, &applied.events, &self.order)?;
                     self.place_named(command, entry.index);
                     bulk.jobs().for_each(|job| self.place(job, entry.index));
-                    self.told.push(entry.index, self.machine.now(), applied.changes);
+                    self.told.push(entry.index, self.machine.wall(), applied.changes);
                     self.release_held(entry.index);
                     self.check_dependencies()?;
                     if let Command::AssignJob(pairs) = command {
@@ -246,7 +246,7 @@ impl Reference {
                     if let (Command::FireCron(fires), Outcome::CronsFired(fired)) =
                         (command, &applied.outcome)
                     {
-                        let now = self.machine.now();
+                        let now = self.machine.wall();
                         for (fire, fired) in fires.iter().zip(fired) {
                             let cron = crons.get(&fire.name).map(|cron| &**cron);
                             self.crons.slot(cron, fire, *fired, now)?;

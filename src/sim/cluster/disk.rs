@@ -147,6 +147,24 @@ struct State {
     durable_names: BTreeMap<String, Shared>,
     trouble: Trouble,
     full: bool,
+    /// The limit on the total size of the named files.
+    capacity_bytes: Option<u64>,
+}
+
+impl State {
+    fn used_bytes(&self) -> u64 {
+        self.names.values().map(|content| lock(content).now.len() as u64).sum()
+    }
+
+    /// Fails unless there is space for a file to have this length.
+    fn make_room(&self, content: &Shared, length: u64) -> io::Result<()> {
+        let growth = length.saturating_sub(lock(content).now.len() as u64);
+        let exceeds = |capacity| self.used_bytes() + growth > capacity;
+        match growth > 0 && (self.full || self.capacity_bytes.is_some_and(exceeds)) {
+            true => Err(full()),
+            false => Ok(()),
+        }
+    }
 }
 
 /// A simulated node's directory. Clones share the same state.
@@ -214,6 +232,20 @@ impl SimDisk {
 
     pub fn set_full(&self, full: bool) {
         self.state().full = full;
+    }
+
+    pub(in crate::sim) fn set_capacity(&self, bytes: u64) {
+        self.state().capacity_bytes = Some(bytes);
+    }
+
+    pub(in crate::sim) fn used_bytes(&self) -> u64 {
+        self.state().used_bytes()
+    }
+
+    /// Returns the total and the free bytes, if the capacity is limited.
+    pub(in crate::sim) fn space(&self) -> Option<(u64, u64)> {
+        let state = self.state();
+        state.capacity_bytes.map(|total| (total, total.saturating_sub(state.used_bytes())))
     }
 
     /// Cuts the power. Synced data survives. With `torn`, a random part of the unsynced data
@@ -373,11 +405,8 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.disk.state();
+        state.make_room(&self.content, offset.saturating_add(bytes.len() as u64))?;
         let mut content = lock(&self.content);
-        let grows = offset.saturating_add(bytes.len() as u64) > content.now.len() as u64;
-        if state.full && grows {
-            return Err(full());
-        }
         let leave = SimDisk::enter(&mut state)?;
         match leave {
             Leave::Whole => content.write(bytes, offset),
@@ -404,10 +433,8 @@ impl DiskFile for SimFile {
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let mut state = self.disk.state();
+        state.make_room(&self.content, bytes)?;
         let mut content = lock(&self.content);
-        if state.full && bytes > content.now.len() as u64 {
-            return Err(full());
-        }
         whole(SimDisk::enter(&mut state)?)?;
         content.set_len(usize::try_from(bytes).unwrap_or(usize::MAX));
         Ok(())

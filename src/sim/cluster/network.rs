@@ -1,4 +1,6 @@
-//! The simulated network: partitions, loss, duplication and delay.
+//! The simulated network: partitions, loss, duplication, delay and limited bandwidth.
+
+use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
@@ -43,6 +45,10 @@ pub(in crate::sim) struct Network {
     pub(in crate::sim) repeat: Temporary<u32>,
     pub(in crate::sim) delay: Temporary<u64>,
     pub(in crate::sim) astray: Temporary<u32>,
+    /// The bytes that each node can send per second. Its links get equal shares.
+    pub(in crate::sim) bandwidth: Temporary<u64>,
+    /// When each link will have sent what is queued on it.
+    busy_until: BTreeMap<(NodeId, NodeId), u64>,
 }
 
 impl Network {
@@ -55,6 +61,8 @@ impl Network {
             repeat: Temporary::default(),
             delay: Temporary::default(),
             astray: Temporary::default(),
+            bandwidth: Temporary::default(),
+            busy_until: BTreeMap::new(),
         }
     }
 
@@ -104,10 +112,27 @@ impl Network {
         self.chance(percent)
     }
 
-    /// Picks a message's latency.
+    /// Picks a message's latency. A limited link keeps the order of its messages, like TCP.
     pub(in crate::sim) fn takes(&mut self, now: u64) -> u64 {
+        if self.bandwidth.at(now).is_some() {
+            return self.delay_ms_max;
+        }
         let max = self.delay.at(now).unwrap_or(self.delay_ms_max);
         self.rng.u64(1..=max)
+    }
+
+    /// Queues bytes on one of a node's `links`, and returns the time until they have left.
+    pub(super) fn transmit(
+        &mut self,
+        now: u64,
+        link: (NodeId, NodeId),
+        links: u64,
+        bytes: u64,
+    ) -> u64 {
+        let Some(bytes_per_s) = self.bandwidth.at(now) else { return 0 };
+        let busy_until = self.busy_until.entry(link).or_default();
+        *busy_until = now.max(*busy_until) + bytes * links * 1000 / bytes_per_s;
+        *busy_until - now
     }
 
     /// Removes all network faults.

@@ -17,6 +17,7 @@ use crate::sim::settings::Settings;
 use crate::storage::healing::ASIDE;
 use crate::storage::log::segment_name;
 use crate::types::{DirId, Level, Millis, NodeId, TICK_MS, Ticks};
+use crate::wire::peer::condition::Condition;
 
 /// Maximum queued inputs. Peer messages beyond this limit are dropped, as in a real node's inbox.
 const WAITING_MAX: usize = 512;
@@ -63,8 +64,13 @@ pub(in crate::sim) struct Node {
     pub(in crate::sim) wall_ahead_ms: i64,
     /// Inputs that are not processed yet.
     pub(in crate::sim) waiting: Vec<Input<Asker>>,
+    /// The latest report of each peer that the replica has not seen yet.
+    pub(in crate::sim) conditions: BTreeMap<NodeId, (DirId, Condition)>,
     pub(in crate::sim) starved: Temporary<u64>,
+    /// Syncs take up to this long.
     pub(in crate::sim) slow: Temporary<u64>,
+    /// Syncs take at least this long.
+    pub(in crate::sim) throttled: Temporary<u64>,
     pub(in crate::sim) hung_until: u64,
     pub(in crate::sim) full_until: u64,
     /// Whether the node's disk was damaged and the node has not healed yet.
@@ -115,7 +121,9 @@ impl Node {
             paused_until: 0,
             wall_ahead_ms,
             waiting: Vec::new(),
+            conditions: BTreeMap::new(),
             starved: Temporary::default(),
+            throttled: Temporary::default(),
             slow: Temporary::default(),
             hung_until: 0,
             full_until: 0,
@@ -164,7 +172,7 @@ impl Node {
     /// Picks the duration of a sync.
     pub(in crate::sim) fn sync_ms(&mut self, now: u64) -> u64 {
         let max = self.slow.at(now).unwrap_or(self.settings.sync_ms_max);
-        let done = now + self.rng.u64(1..=max.max(1));
+        let done = now + self.throttled.at(now).unwrap_or(0) + self.rng.u64(1..=max.max(1));
         done.max(self.hung_until) - now
     }
 

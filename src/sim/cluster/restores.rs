@@ -136,7 +136,7 @@ impl Restores {
             (saved.disk.synced_copy(), survivor.head(), survivor.machine.clone())
         };
         // If wrong clocks have moved the log's time into the future, the operator waits.
-        world.now = now.max(machine.now().0) + self.rng.u64(1_000..60_000);
+        world.now = now.max(machine.wall().0) + self.rng.u64(1_000..60_000);
         let (machine, _) =
             machine.rebase(Rebase { now: Millis(world.now), ..Rebase::default() })?;
         let pending = Filter { status: Some(Status::Pending), limit: PAGE, ..Filter::default() };
@@ -147,7 +147,9 @@ impl Restores {
         let meta = new_cluster::stage(&disk, &head, machine, NODE, &format!("sim:{NODE}"))?;
         new_cluster::commit(&disk)?;
         disk.cut(&mut self.rng, true);
-        world.nodes.first_mut().ok_or("no node")?.disk = disk;
+        let node = world.nodes.first_mut().ok_or("no node")?;
+        // The operator has checked the clock, from which the fences of later restores derive.
+        (node.disk, node.wall_ahead_ms) = (disk, 0);
         world.durable.first_mut().ok_or("no disk")?.take(&new_cluster::first_batch(&meta));
         world.queue = Queue::default();
         world.start_at(NODE, world.now);

@@ -219,6 +219,7 @@ impl World {
                 self.later(after, EventKind::Bulk { from, to, token, step });
             }
             Ok(_) => self.end_step(from, to, End::Final),
+            Err(error) if error.is_out_of_space() => self.end_step(from, to, End::Final),
             Err(error) => {
                 self.stop(to, &format!("a received snapshot cannot be written: {error}"));
                 self.end_step(from, to, End::Broken);
@@ -266,6 +267,10 @@ impl World {
                 Ok(())
             }
             Err(SnapshotError::OutOfOrder { .. }) if wrong != offset => {
+                self.end_step(from, to, End::Final);
+                Ok(())
+            }
+            Err(error) if error.is_out_of_space() => {
                 self.end_step(from, to, End::Final);
                 Ok(())
             }

@@ -5,7 +5,7 @@ use crate::replica::core::{Config, Replica};
 use crate::replica::input::Turn;
 use crate::sim::cluster::storage::{Opened, Refused, Store};
 use crate::sim::event::{Asker, EventKind};
-use crate::sim::settings::Settings;
+use crate::sim::settings::{SCALED_WINDOW_BYTES, Settings};
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, place};
 use crate::storage::threads::Recovered;
@@ -38,6 +38,9 @@ impl World {
         }
         node.disk.set_full(now < node.full_until);
         node.settings = Settings::draw(node.name, &mut node.rng);
+        if self.is_scaled {
+            node.settings = node.settings.clone().scaled();
+        }
         match Store::open(&node.disk, id, &node.settings.storage, heals) {
             Ok(opened) => self.start_from(id, opened),
             Err(refused) => self.refused(id, heals, refused),
@@ -115,7 +118,13 @@ impl World {
         let turn = Turn { now: Ticks(0), wall: node.wall(now) };
         let mut replica = Replica::new(config, boot, machine, turn);
         replica.identify_callers(Asker::credential);
+        replica.set_segment_bytes(node.settings.storage.segment_bytes);
+        // In other worlds, the random limit on uncommitted bytes stays within reach.
+        if self.is_scaled || node.life % 2 == 0 {
+            replica.set_window_bytes_min(SCALED_WINDOW_BYTES);
+        }
         node.replica = Some(replica);
+        node.conditions.clear();
         let life = node.life;
         if heals && node.rng.u32(0..3) == 0 {
             let magnitude = node.rng.u32(0..11);

@@ -12,8 +12,9 @@ use crate::queue::payload_store::InEntry;
 use crate::raft::core::LogGone;
 use crate::raft::effects::{Persist, ReadLog};
 use crate::raft::message::{Entry, HardState, SnapshotMeta};
+use crate::replica::capacity::disk::Cleanup;
 use crate::sim::cluster::disk::{SimDisk, SimFile};
-use crate::storage::error::OpenError;
+use crate::storage::error::{OpenError, is_out_of_space};
 use crate::storage::healing;
 use crate::storage::identity::{self, Identity, Keeper, Mark};
 use crate::storage::log::{Log, Options, Pace, Parked, Segments, lock, make_segment, read_entries};
@@ -156,11 +157,16 @@ impl Store {
     }
 
     /// Writes and syncs the pending batch, and removes the healing mark once the node has healed.
+    /// Returns `None` if the batch has to wait for space.
     pub(in crate::sim) fn append(&mut self, now: u64) -> Result<Option<Persist>, String> {
         let Some(batch) = self.batch.take() else { return Ok(None) };
         let before = self.log.position();
         let risen = self.keeper.rise(batch.level());
         let appended = risen.and_then(|()| self.log.append(&batch, &mut self.spare));
+        if appended.as_ref().is_err_and(is_out_of_space) {
+            self.batch = Some(batch);
+            return Ok(None);
+        }
         if let Err(error) = appended.and_then(|_| self.keeper.record_segment(self.log.segment())) {
             // Any part of the batch may be on disk.
             (self.batch, self.has_failed) = (Some(batch), true);
@@ -224,6 +230,15 @@ impl Store {
         Ok(Some(first))
     }
 
+    /// Deletes all spare files, and returns the log's first index.
+    pub(super) fn clean(&mut self, cleanup: Cleanup) -> Result<Index, String> {
+        let failed = |error| format!("old log files cannot be removed: {error}");
+        while self.log.delete_oldest(cleanup.up_to).map_err(failed)? {}
+        let removed = self.snapshots.keep_only_newest(cleanup.closes_sent_files);
+        removed.map_err(|error| format!("an old snapshot cannot be removed: {error}"))?;
+        Ok(self.log.first_index())
+    }
+
     pub(in crate::sim) fn read(
         &self,
         read: &ReadLog,
@@ -238,14 +253,14 @@ impl Store {
         lock(&self.log.shared()).keep(payloads);
     }
 
-    /// Writes the image as a snapshot.
+    /// Writes the image as a snapshot. Returns `None` if it does not fit.
     pub(super) fn write_snapshot(&mut self) -> Result<Option<(SnapshotMeta, u64)>, String> {
         let Some((meta, machine)) = self.image.take() else { return Ok(None) };
-        let bytes = self
-            .snapshots
-            .write(&meta, Box::new(machine))
-            .map_err(|error| format!("a snapshot cannot be written: {error}"))?;
-        Ok(Some((meta, bytes)))
+        match self.snapshots.write(&meta, Box::new(machine)) {
+            Ok(bytes) => Ok(Some((meta, bytes))),
+            Err(error) if error.is_out_of_space() => Ok(None),
+            Err(error) => Err(format!("a snapshot cannot be written: {error}")),
+        }
     }
 
     pub(in crate::sim) fn snapshots(&self) -> &Snapshots<SimDisk> {

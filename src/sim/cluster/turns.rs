@@ -1,20 +1,27 @@
 //! Runs a simulated node's turns and disk operations.
 
 use crate::raft::effects::ReadLog;
+use crate::raft::message::Message;
+use crate::replica::capacity::disk::Cleanup;
 use crate::replica::core::Replica;
 use crate::replica::input::{Input, Output, Turn};
 use crate::replica::view::Answer;
 use crate::sim::checks::oracle::may_leave;
 use crate::sim::cluster::new_disks::stays_empty;
+use crate::sim::cluster::node::Node;
 use crate::sim::cluster::storage::{Refused, Store};
 use crate::sim::event::{Asker, EventKind};
 use crate::sim::violation::Violation;
 use crate::sim::world::{World, mix, place};
-use crate::types::{Index, NodeId};
+use crate::types::{Index, Level, NodeId};
 use crate::wire::peer::PeerMessage;
+use crate::wire::peer::condition::Condition;
 
 /// One in this many messages is checked against the data that would survive a power cut.
 const SAMPLED_EVERY: u64 = 4096;
+
+/// The pause between two attempts to write a batch to a full disk.
+const FULL_DISK_PAUSE_MS: u64 = 250;
 
 impl World {
     pub(in crate::sim) fn tick(&mut self, id: NodeId, life: u64) -> Result<(), Violation> {
@@ -72,6 +79,10 @@ impl World {
             let life = node.life;
             let Some(replica) = &mut node.replica else { return Ok(()) };
             let output = replica.turn(turn, node.waiting.drain(..));
+            for (from, (dir, condition)) in std::mem::take(&mut node.conditions) {
+                replica.receive_condition(from, dir, condition);
+            }
+            let (condition, cleanup) = (replica.take_condition(), replica.take_cleanup());
             let raft = replica.raft();
             let state = [
                 id.0,
@@ -108,6 +119,12 @@ impl World {
             let again = output.again;
             self.check_level(id)?;
             self.carry_out(id, life, output)?;
+            if let Some(condition) = condition {
+                self.report_condition(id, condition);
+            }
+            if let Some(cleanup) = cleanup {
+                self.later(1, EventKind::Clean { node: id, life, cleanup });
+            }
             if !again {
                 return Ok(());
             }
@@ -182,6 +199,34 @@ impl World {
         Ok(())
     }
 
+    /// Sends a node's condition to the other nodes, if both ends have a control link.
+    fn report_condition(&mut self, from: NodeId, condition: Condition) {
+        let supporting = self.nodes.iter().filter(|node| node.level_max >= Level::RESILIENCE);
+        let Some(sender) = supporting.clone().find(|node| node.id == from) else { return };
+        let (name, dir) = (sender.name, sender.dir);
+        let is_linked = |node: &&Node| {
+            self.reached(from, node.name) == Some(node.id)
+                && self.may_link(from, node.id)
+                && self.network.reaches(self.now, from, node.id)
+        };
+        let peers = supporting.filter(|node| node.id != from).filter(is_linked);
+        for to in peers.map(|node| node.id).collect::<Vec<_>>() {
+            self.later(1, EventKind::Condition { name, dir, to, condition: Box::new(condition) });
+        }
+    }
+
+    /// Returns how long a message waits for the bandwidth of its link.
+    fn transmit(&mut self, from: NodeId, to: NodeId, message: &Message) -> u64 {
+        if self.replica(from).is_some_and(|it| it.raft().is_urgent(self.name(to), message)) {
+            return 0;
+        }
+        let mut bytes = 0;
+        if let Message::AppendEntries { entries, .. } = message {
+            bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
+        }
+        self.network.transmit(self.now, (from, to), self.plan.nodes - 1, bytes)
+    }
+
     fn disk_ms(&mut self, id: NodeId) -> u64 {
         let now = self.now;
         self.node(id).map_or(1, |node| node.sync_ms(now))
@@ -220,7 +265,7 @@ impl World {
             let message = message.clone();
             self.later(again, EventKind::Message { from, name, dir, to, to_dir, message });
         }
-        let after = self.network.takes(now);
+        let after = self.transmit(from, to, &message.message) + self.network.takes(now);
         self.later(after, EventKind::Message { from, name, dir, to, to_dir, message });
         Ok(())
     }
@@ -286,7 +331,10 @@ impl World {
                 }
                 self.turn(id, Input::Persisted { seq })
             }
-            Ok(None) => Ok(()),
+            Ok(None) => {
+                self.later(FULL_DISK_PAUSE_MS, EventKind::Synced { node: id, life, seq });
+                Ok(())
+            }
             Err(why) => {
                 self.stop(id, &why);
                 Ok(())
@@ -314,10 +362,33 @@ impl World {
         id: NodeId,
         life: u64,
     ) -> Result<(), Violation> {
-        let Some(store) = self.store(id, life) else { return Ok(()) };
+        let Some(store) = self.store(id, life).filter(|it| it.image.is_some()) else {
+            return Ok(());
+        };
         match store.write_snapshot() {
             Ok(Some((meta, bytes))) => self.turn(id, Input::SnapshotWritten { meta, bytes }),
-            Ok(None) => Ok(()),
+            Ok(None) => {
+                let replica = self.node(id).and_then(|node| node.replica.as_mut());
+                replica.into_iter().for_each(Replica::snapshot_did_not_fit);
+                Ok(())
+            }
+            Err(why) => {
+                self.stop(id, &why);
+                Ok(())
+            }
+        }
+    }
+
+    /// Deletes the files that a node can do without.
+    pub(in crate::sim) fn clean(
+        &mut self,
+        id: NodeId,
+        life: u64,
+        cleanup: Cleanup,
+    ) -> Result<(), Violation> {
+        let Some(store) = self.store(id, life) else { return Ok(()) };
+        match store.clean(cleanup) {
+            Ok(first_index) => self.turn(id, Input::Released { first_index }),
             Err(why) => {
                 self.stop(id, &why);
                 Ok(())

@@ -19,6 +19,7 @@ use crate::raft::message::{Entry, HardState};
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::storage::disk::stopwatch::timed;
 use crate::storage::disk::{Alarm, Disk, DiskFile, read_up_to, remove_if_present};
+use crate::storage::error::is_out_of_space;
 use crate::storage::format::{
     Found, HEADER_BYTES, Item, Place, RecordBuilder, items, read, read_next,
 };
@@ -121,7 +122,7 @@ pub fn make_segment<D: Disk>(
         None => {
             let name = aside_name(number);
             let file = disk.create(&name)?;
-            write_zeroes(&file, 0, bytes, pace)?;
+            write_zeroes(&file, 0, bytes, pace).map_err(|error| discard(disk, &name, error))?;
             Parked { name, file }
         }
     };
@@ -130,6 +131,14 @@ pub fn make_segment<D: Disk>(
         disk.sync_dir()?;
     }
     Ok(file)
+}
+
+/// Removes a segment's unfinished file if the disk is full, so that it does not keep the disk full.
+fn discard(disk: &impl Disk, name: &str, error: io::Error) -> io::Error {
+    match is_out_of_space(&error) {
+        true => remove_if_present(disk, name).err().unwrap_or(error),
+        false => error,
+    }
 }
 
 /// Writes zeroes from `from` to `to`, and syncs.
@@ -280,7 +289,9 @@ pub struct Cost {
 impl<D: Disk> Log<D> {
     /// Writes a batch and syncs it. A batch that would leave a gap is rejected before any write.
     ///
-    /// After an error, the log must not be used, because any part of the batch may be on disk.
+    /// If there is no space for a new segment, the error has the system's kind, nothing was
+    /// written, and the call may be repeated. After any other error, the log must not be used,
+    /// because any part of the batch may be on disk.
     pub fn append(
         &mut self,
         batch: &Persist,
@@ -302,9 +313,10 @@ impl<D: Disk> Log<D> {
         }
         let place = Place { salt: self.salt, segment: self.number };
         let length = self.builder.bytes();
-        self.file.write_at(self.builder.finish(place, self.seq + 1), self.at)?;
+        let fatal = |error| if is_out_of_space(&error) { io::Error::other(error) } else { error };
+        self.file.write_at(self.builder.finish(place, self.seq + 1), self.at).map_err(fatal)?;
         let (synced, sync) = timed(|| self.file.sync());
-        synced?;
+        synced.map_err(fatal)?;
         self.seq += 1;
         self.last_at = self.at;
         self.note(batch, self.at, self.at + length)?;
@@ -438,6 +450,16 @@ impl<D: Disk> Log<D> {
     /// files are limited to [`PARKED_MAX`] and 256 MiB. Errors have the same meaning as in
     /// [`Log::append`].
     pub fn release_oldest(&mut self, up_to: Index) -> io::Result<bool> {
+        self.release_one(up_to, true)
+    }
+
+    /// Like [`Log::release_oldest`], but keeps no log for followers and no file for reuse. Once no
+    /// segment is left to release, each call removes a parked file.
+    pub(crate) fn delete_oldest(&mut self, up_to: Index) -> io::Result<bool> {
+        Ok(self.release_one(up_to, false)? || self.remove_parked()?)
+    }
+
+    fn release_one(&mut self, up_to: Index, keeps: bool) -> io::Result<bool> {
         let (number, file, bytes) = {
             let mut catalogue = lock(&self.shared);
             let Some((number, _)) = catalogue.segments.first_key_value() else { return Ok(false) };
@@ -450,7 +472,8 @@ impl<D: Disk> Log<D> {
             let covered = catalogue.blocks.last_in(number).is_none_or(|last| last <= up_to);
             let closed = catalogue.segments.range(number + 1..self.number);
             let younger = closed.map(|(_, (_, bytes))| bytes).sum::<u64>() + self.at;
-            let is_wanted = younger < self.options.log_keep_bytes && Some(number) > self.retired;
+            let is_wanted =
+                keeps && younger < self.options.log_keep_bytes && Some(number) > self.retired;
             if !covered || is_wanted {
                 return Ok(false);
             }
@@ -463,7 +486,8 @@ impl<D: Disk> Log<D> {
         // that opens the file by name either gets the old contents or finds no file. That file
         // cannot be overwritten, because only files that are open here are parked.
         let with_it = self.parked.len() + 1;
-        let is_kept = bytes == self.options.segment_bytes
+        let is_kept = keeps
+            && bytes == self.options.segment_bytes
             && Some(number) > self.retired
             && with_it <= PARKED_MAX
             && bytes.saturating_mul(with_it as u64) <= PARKED_BYTES_MAX;

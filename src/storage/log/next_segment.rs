@@ -7,7 +7,8 @@ use std::{io, mem};
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::storage::disk::{Disk, DiskFile};
-use crate::storage::log::{Pace, Parked, Segments, aside_name, make_segment};
+use crate::storage::error::is_out_of_space;
+use crate::storage::log::{Pace, Parked, Segments, aside_name, discard, make_segment};
 
 /// If a segment's appends have at least this average size, new segments are only allocated, not
 /// filled with zeroes. Zeroes save a journal commit per sync, but double the bytes written. On ext4
@@ -94,6 +95,12 @@ impl<F: DiskFile> Background<F> {
         self.spare = None;
     }
 
+    /// Lets [`Background::prepare`] try again if the disk had no space for the next segment.
+    pub(in crate::storage) fn forget_failure(&mut self) {
+        self.spare();
+        self.spare.take_if(|made| made.as_ref().is_err_and(is_out_of_space));
+    }
+
     /// Takes the next segment, and waits for it if necessary.
     fn take(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
         if let Some(made) = self.spare.take() {
@@ -123,6 +130,7 @@ impl<F: DiskFile> Segments<F> for Background<F> {
     fn next(&mut self, number: u64, parked: &mut Vec<Parked<F>>) -> io::Result<F> {
         let average = mem::take(&mut self.appended_bytes).checked_div(mem::take(&mut self.appends));
         self.is_bulk = average.is_some_and(|bytes| bytes >= BULK_APPEND_BYTES);
+        self.forget_failure();
         match self.take(number, parked) {
             // Another process deleted the temporary file, which held no data.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -137,7 +145,7 @@ impl<F: DiskFile> Segments<F> for Background<F> {
 fn allocate<D: Disk>(disk: &D, number: u64, bytes: u64) -> io::Result<Option<Parked<D::File>>> {
     let name = aside_name(number);
     let file = disk.create(&name)?;
-    if !file.allocate(bytes)? {
+    if !file.allocate(bytes).map_err(|error| discard(disk, &name, error))? {
         return Ok(None);
     }
     file.sync()?;

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::storage::error::is_out_of_space;
+
 /// Why a snapshot cannot be read or received. Complete files are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
@@ -27,6 +29,10 @@ impl SnapshotError {
     /// Returns whether another process has removed the file or its directory.
     pub(in crate::storage) fn is_missing(&self) -> bool {
         matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::NotFound)
+    }
+
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Io(error) if is_out_of_space(error))
     }
 
     /// Returns whether a snapshot was not written because its source could not be read.

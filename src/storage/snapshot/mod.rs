@@ -18,6 +18,7 @@ use crate::raft::message::SnapshotMeta;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::storage::disk::stopwatch::now;
 use crate::storage::disk::{Alarm, Directory, Disk, DiskFile, read_up_to, remove_if_present};
+use crate::storage::error::is_out_of_space;
 use crate::storage::format::NUMBER_MAX;
 use crate::storage::identity::Keeper;
 use crate::storage::payload_files;
@@ -181,6 +182,38 @@ impl Moving {
     }
 }
 
+/// Writes and syncs a snapshot's contents, and returns their size.
+fn fill<F: DiskFile>(
+    file: &F,
+    head: &SnapshotFile,
+    source: Source,
+    moving: &mut Moving,
+) -> Result<u64, SnapshotError> {
+    let mut writer = Writer::new(file);
+    writer.head(&head.meta, &head.id)?;
+    let mut fault = None;
+    let handed_out = source.hand_out(&mut |record, bodies| match writer.record(record) {
+        Ok(at) => {
+            moving.take(at, record.len(), bodies);
+            moving.settle(writer.readable());
+            true
+        }
+        Err(error) => {
+            fault = Some(error);
+            false
+        }
+    });
+    if let Some(error) = fault {
+        return Err(error.into());
+    }
+    handed_out.map_err(|why| io::Error::other(Abandoned(why)))?;
+    let bytes = writer.trailer()?;
+    moving.settle(bytes);
+    file.sync()?;
+    writer.check_length()?;
+    Ok(bytes)
+}
+
 impl<D: Disk> Snapshots<D> {
     /// Scans the directory, and removes an unfinished local snapshot. Partly received files are
     /// kept, so that their transfers can resume. Files with a damaged header are left to
@@ -226,7 +259,8 @@ impl<D: Disk> Snapshots<D> {
         })
     }
 
-    /// Sets the alarm for a failed write of a received file. Any failed write stops the node.
+    /// Sets the alarm for a failed write of a received file. Such a failure stops the node,
+    /// unless the disk is only full.
     #[must_use]
     pub fn with_alarm(self, alarm: Alarm) -> Self {
         Self { alarm, ..self }
@@ -246,9 +280,12 @@ impl<D: Disk> Snapshots<D> {
         self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Raises the alarm if a write of a received file failed.
+    /// Raises the alarm if a write of a received file failed. If the disk is only full, removes the
+    /// file instead.
     fn must<T>(&self, outcome: Result<T, SnapshotError>) -> Result<T, SnapshotError> {
-        if let Err(error) = &outcome {
+        if let Err(error) = &outcome
+            && !(error.is_out_of_space() && self.remove_received().is_ok())
+        {
             self.alarm.raise(format!("a received snapshot cannot be written: {error}"));
         }
         outcome
@@ -274,46 +311,31 @@ impl<D: Disk> Snapshots<D> {
         [1, 0].map(|age| state.known.iter().rev().nth(age).map_or(0, |file| file.bytes))
     }
 
-    /// Durably writes an image as a snapshot, and returns its size. After an error, the next start
-    /// removes the temporary file.
+    /// Durably writes an image as a snapshot, and returns its size. If the disk is full or the
+    /// source unreadable, nothing has changed. After any other error, the next start removes the
+    /// temporary file.
     pub fn write(&self, meta: &SnapshotMeta, source: Source) -> Result<u64, SnapshotError> {
         let id = fastrand::u128(..).to_be_bytes();
         let file = Arc::new(self.disk.create(UNFINISHED)?);
         let mut written = SnapshotFile { meta: meta.clone(), id, bytes: 0 };
         let shelf = self.shelf(&file, &written);
-        let mut writer = Writer::new(&*file);
-        writer.head(meta, &id)?;
-        let mut fault = None;
         let mut moving = Moving { shelf, bodies: VecDeque::new(), moved: Vec::new() };
-        let handed_out = source.hand_out(&mut |record, bodies| match writer.record(record) {
-            Ok(at) => {
-                moving.take(at, record.len(), bodies);
-                moving.settle(writer.readable());
-                true
+        written.bytes = match fill(&*file, &written, source, &mut moving) {
+            Ok(bytes) => bytes,
+            Err(error) if error.is_abandoned() || error.is_out_of_space() => {
+                // Redirect the payloads back. Otherwise this file would keep its disk space.
+                moving.moved.into_iter().for_each(|moved| moved.undo(&moving.shelf));
+                // A reader may still be using this file, so the next snapshot must not truncate it.
+                self.disk.remove(UNFINISHED)?;
+                return Err(error);
             }
-            Err(error) => {
-                fault = Some(error);
-                false
-            }
-        });
-        if let Some(error) = fault {
-            return Err(error.into());
-        }
-        if let Err(why) = handed_out {
-            // Redirect the payloads back. Otherwise this file would keep disk space that the repair
-            // needs.
-            moving.moved.into_iter().for_each(|moved| moved.undo(&moving.shelf));
-            // A reader may still be using this file, so the next snapshot must not truncate it.
-            self.disk.remove(UNFINISHED)?;
-            return Err(io::Error::other(Abandoned(why)).into());
-        }
-        written.bytes = writer.trailer()?;
-        moving.settle(written.bytes);
+            Err(error) => return Err(error),
+        };
         drop(moving);
-        file.sync()?;
-        writer.check_length()?;
-        self.disk.rename(UNFINISHED, &name_of(&written))?;
-        self.disk.sync_dir()?;
+        // From here on, payloads are read from this file, so no failure can be undone.
+        let fatal = |error| if is_out_of_space(&error) { io::Error::other(error) } else { error };
+        self.disk.rename(UNFINISHED, &name_of(&written)).map_err(fatal)?;
+        self.disk.sync_dir().map_err(fatal)?;
         let bytes = written.bytes;
         self.admit(written)?;
         Ok(bytes)
@@ -361,10 +383,24 @@ impl<D: Disk> Snapshots<D> {
             return Ok(());
         }
         *slot = None;
+        self.remove_received()
+    }
+
+    fn remove_received(&self) -> Result<(), SnapshotError> {
         for name in self.disk.list()?.iter().filter(|name| name.starts_with(RECEIVED)) {
             self.disk.remove(name)?;
         }
         Ok(())
+    }
+
+    /// Removes the fallback snapshot, and optionally closes the files that were opened for sending.
+    /// A removed file keeps its space until it is closed.
+    pub(crate) fn keep_only_newest(&self, closes_sent_files: bool) -> Result<(), SnapshotError> {
+        if closes_sent_files {
+            let sending = std::mem::take(&mut self.state().sending);
+            drop(sending);
+        }
+        self.forget(Index(u64::MAX))
     }
 
     fn remove(&self, files: &[SnapshotFile]) -> Result<(), SnapshotError> {

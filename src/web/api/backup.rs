@@ -15,9 +15,8 @@ use hyper::header::HeaderValue;
 
 use crate::clock;
 use crate::jobs::access::Role;
-use crate::net::metrics::Metrics;
 use crate::net::replica_queries;
-use crate::net::shared::Ctx;
+use crate::net::shared::{Ctx, Shared};
 use crate::queue::machine::Machine;
 use crate::storage::backup::{self, Head};
 use crate::storage::threads::in_background;
@@ -49,7 +48,7 @@ const BUSY: Duration = Duration::from_millis(50);
 pub(crate) struct Backup {
     pub(crate) head: Head,
     pub(crate) machine: Machine,
-    metrics: Arc<Metrics>,
+    shared: Arc<Shared>,
 }
 
 impl Backup {
@@ -65,17 +64,17 @@ impl Backup {
         let mut head =
             Head::of(&machine, &view.configuration, view.node, view.term, (ctx.shared.wall)());
         head.is_stale = consistency != Consistency::Linearizable;
-        Ok(Self { head, machine, metrics: Arc::clone(&ctx.shared.metrics) })
+        Ok(Self { head, machine, shared: Arc::clone(&ctx.shared) })
     }
 
     /// Writes the backup, blocking the thread. On a busy node, the writer is throttled to a fifth
     /// of a core.
     pub(crate) fn write(self, sink: &mut dyn Write) -> io::Result<()> {
-        let (metrics, applied) = (&*self.metrics, self.head.index.0);
         let paced = Paced {
             sink,
-            metrics,
-            applied,
+            shared: &self.shared,
+            applied: self.head.index.0,
+            snapshots: self.shared.metrics.snapshots_written.value(),
             busy_until: Duration::ZERO,
             worked: clock::thread_cpu(),
         };
@@ -131,8 +130,10 @@ impl Write for Chunks {
 /// throttle socket and disk I/O.
 struct Paced<'a> {
     sink: &'a mut dyn Write,
-    metrics: &'a Metrics,
+    shared: &'a Shared,
     applied: u64,
+    /// The number of snapshots that were written before the backup began.
+    snapshots: u64,
     busy_until: Duration,
     /// The CPU time of this thread at the last write.
     worked: Duration,
@@ -140,7 +141,15 @@ struct Paced<'a> {
 
 impl Write for Paced<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (now, applied) = (clock::monotonic(), self.metrics.applied_index.value());
+        let Shared { metrics, snapshots, .. } = self.shared;
+        let needs_space = snapshots.status().is_some_and(|it| it.needs_space.value() > 0);
+        if needs_space && metrics.snapshots_written.value() > self.snapshots {
+            return Err(io::Error::other(
+                "the node's disk is nearly full, and this backup kept old files from being \
+                 deleted: save it to a faster destination, or add space",
+            ));
+        }
+        let (now, applied) = (clock::monotonic(), metrics.applied_index.value());
         if std::mem::replace(&mut self.applied, applied) != applied {
             self.busy_until = now + BUSY;
         }

@@ -30,8 +30,8 @@ const LOG_MAX: u64 = 1000;
 
 pub(super) async fn status(call: Call) -> Result<Json<ClusterShape>, Refusal> {
     call.query.end()?;
-    let status = call.site.status(&call.ctx).await?;
-    Ok(Json::new(&ClusterShape::new(&status, &[])))
+    let health = call.site.health(&call.ctx).await?;
+    Ok(Json::new(&ClusterShape::new(&health.status, &[]).with_findings(&health.findings)))
 }
 
 /// A request to transfer leadership.

@@ -1,6 +1,8 @@
 //! Encodes and decodes Raft messages, including log entries (`wire-spec.md` §14).
 
 pub mod bulk;
+#[cfg(feature = "server")]
+pub(crate) mod condition;
 pub mod repair;
 
 use bytes::{Bytes, BytesMut};

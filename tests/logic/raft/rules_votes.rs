@@ -164,6 +164,7 @@ fn r08_granted_vote_restarts_the_timeout() {
     let mut world = World::tuned(3, 1, sharp);
     world.tick(1, 14);
     world.inject(2, 1, vote(1, (0, 0)));
+    world.persist(1);
     world.tick(1, 14);
     assert_eq!(world.raft(1).role(), Role::Follower);
     world.tick(1, 1);
@@ -308,4 +309,73 @@ fn r62_hung_disk_ends_leadership_and_candidacy() {
     world.inject(2, 1, pre_vote(5, (99, 9)));
     let refused = Message::PreVoteReply { term: Term(1), granted: false };
     assert_eq!(world.take_sent(1).last(), Some(&(2, refused)));
+}
+
+/// Every write takes longer than the longest election timeout.
+#[test]
+fn r63_slow_syncs_delay_an_election_but_do_not_prevent_it() {
+    for (seed, sync_ticks) in (0..20).zip([35, 50, 100].into_iter().cycle()) {
+        let mut world = World::tuned(3, seed, |_defaults| {});
+        let mut writing = [0; 4];
+        for _ in 0..12 * sync_ticks {
+            world.tick_all(1);
+            for id in 1..=3 {
+                let ticks = &mut writing[id as usize];
+                *ticks = if world.node(id).outstanding.is_some() { *ticks + 1 } else { 0 };
+                if *ticks == sync_ticks && world.persist(id) {
+                    *ticks = 0;
+                }
+            }
+            while !world.wire.is_empty() {
+                world.deliver(0);
+            }
+        }
+        let leader = world.leader().unwrap_or_else(|| panic!("seed {seed}: no leader"));
+        assert!(world.status(leader).term <= Term(3), "seed {seed}");
+    }
+}
+
+#[test]
+fn r63_late_vote_counts_only_within_its_term() {
+    for (term, leaders) in [(1, vec![1]), (2, vec![])] {
+        let mut world = World::tuned(3, 1, sharp);
+        world.tick(1, 15);
+        world.inject(2, 1, Message::PreVoteReply { term: Term(1), granted: true });
+        world.persist(1);
+        world.tick(1, 20);
+        assert_eq!(world.raft(1).role(), Role::PreCandidate, "the election has timed out");
+        world.inject(3, 1, vote(term, (0, 0)));
+        world.inject(2, 1, vote_reply(1, true));
+        assert_eq!(world.leaders(), leaders);
+    }
+}
+
+#[test]
+fn r64_heartbeat_overtakes_large_entries() {
+    let mut world = World::tuned(3, 1, |_defaults| {});
+    world.elect(1);
+    world.settle();
+    let (term, committed) = (world.status(1).term, world.status(1).commit_index);
+    world.propose(1, &"x".repeat(100_000));
+    world.persist(1);
+    let mut delayed = Vec::new();
+    for _ in 0..100 {
+        world.tick_all(1);
+        for (to, message) in world.take_sent(1) {
+            match message {
+                Message::AppendEntries { prev_index: Index(0), .. } => world.inject(1, to, message),
+                message => delayed.push((to, message)),
+            }
+        }
+        while !world.wire.is_empty() {
+            world.deliver(0);
+        }
+    }
+    assert_eq!((world.leaders(), world.status(2).term), (vec![1], term));
+    assert_eq!(world.status(1).commit_index, committed);
+    let has_entries = |message: &Message| matches!(message, Message::AppendEntries { entries, .. } if !entries.is_empty());
+    assert_eq!(delayed.iter().filter(|(_, it)| has_entries(it)).count(), 2, "nothing is resent");
+    delayed.into_iter().for_each(|(to, message)| world.inject(1, to, message));
+    world.settle();
+    assert_eq!(world.status(1).commit_index, committed.next());
 }

@@ -1,6 +1,7 @@
 //! One replica with simulated peers, under badly timed disk writes, applies and requests.
 
 mod blame;
+mod hosts;
 mod level;
 mod members;
 mod placing;

@@ -2,6 +2,8 @@
 //! no other data may appear, and the node must keep working. Every subset of the unsynced writes is
 //! tried if there are few, and random subsets otherwise.
 
+use std::io;
+
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded};
 use raftq::raft::effects::Persist;
@@ -9,7 +11,8 @@ use raftq::raft::message::{Configuration, Entry, EntryKind, HardState, SnapshotM
 use raftq::storage::disk::Disk;
 use raftq::storage::disk::memory::{Calls, Fault, Memory};
 use raftq::storage::identity;
-use raftq::storage::log::Options;
+use raftq::storage::log::{MakeNow, Options, Parked, Segments};
+use raftq::storage::recover::recover;
 use raftq::storage::snapshot::{SnapshotFile, Snapshots, Source};
 use raftq::storage::threads::{Event, Opened, open_on};
 use raftq::types::{Index, NodeId, Term};
@@ -461,4 +464,27 @@ fn failed_write_or_sync_is_final() {
             scope.spawn(move || check(calls, fault));
         }
     });
+}
+
+#[test]
+fn append_can_be_repeated_if_a_new_segment_did_not_fit() {
+    struct NoSpace;
+    impl<F> Segments<F> for NoSpace {
+        fn next(&mut self, _number: u64, _parked: &mut Vec<Parked<F>>) -> io::Result<F> {
+            Err(io::ErrorKind::StorageFull.into())
+        }
+    }
+    let disk = Memory::default();
+    let mut log = recover(&disk, 7, &options()).unwrap().log;
+    let mut repeats = 0;
+    for index in 1..=30 {
+        if let Err(error) = log.append(&batch(index), &mut NoSpace) {
+            assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+            log.append(&batch(index), &mut MakeNow { disk: &disk, bytes: 600 }).unwrap();
+            repeats += 1;
+        }
+    }
+    assert!(repeats > 1);
+    let again = recover(&disk.after_power_cut(), 7, &options()).unwrap();
+    assert!(again.tail == (1..=30).map(entry).collect::<Vec<_>>());
 }

@@ -203,7 +203,8 @@ fn payload_without_a_good_copy_is_reported_until_its_job_is_purged() {
     }
     until("the status names all nodes", || {
         let status = cluster.raftq(&["cluster", "status"]);
-        let names_all = String::from_utf8_lossy(&status.stderr).contains("on node 1, 2, 3");
+        let names_all =
+            String::from_utf8_lossy(&status.stdout).matches("has damaged data").count() == 3;
         (names_all && status.status.code() == Some(5)).then_some(())
     });
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::cli::support::addresses::{Origin, Target};
 use crate::cli::support::credentials;
-use crate::cli::support::exit::{Effect, Exit, Failure, exit_of};
+use crate::cli::support::exit::{Effect, Exit, Failure, exit_of, narrate};
 use crate::client::blocking::{Client, OutputReader, Watcher};
 use crate::client::bulk::Outline;
 use crate::client::client::CallOptions;
@@ -16,7 +16,7 @@ use crate::client::error::Error;
 use crate::client::job::new_id;
 use crate::client::output::Heard;
 use crate::client::watch::From;
-use crate::format::display::quote;
+use crate::format::display::{plain, quote};
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::Event;
 use crate::jobs::command::Limits;
@@ -29,6 +29,7 @@ use crate::jobs::next_step::AttemptNote;
 use crate::jobs::queue_rules::QueueChange;
 use crate::types::{CronName, Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::crons::{CronAdded, CronChanged};
+use crate::wire::health::{Finding, Health, kinds};
 use crate::wire::members::{MemberChange, MembersChanged};
 use crate::wire::message::{
     ClusterStatus, Code, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request,
@@ -38,6 +39,9 @@ use crate::wire::reads::{Consistency, told_index};
 
 /// Default timeout of one request, including retries.
 pub const REQUEST_TIME: Duration = Duration::from_secs(10);
+
+/// The timeout for looking up the problems that may explain a wait.
+const PROBLEMS_TIME: Duration = Duration::from_secs(1);
 
 /// The agent string. The suffix tells nodes that this client can read maps with more than 64
 /// entries.
@@ -392,6 +396,24 @@ impl Session {
         // The timeout belongs to the client, so a shorter one needs a new client.
         let client = Self::connect(&self.target, limit)?;
         self.told(client.cluster_status(), Effect::Reads)
+    }
+
+    /// Returns the status with its findings. `limit` shortens the timeout.
+    pub(in crate::cli) fn health(&self, limit: Option<Duration>) -> Result<Health, Failure> {
+        let limit = limit.filter(|limit| *limit < self.timeout.unwrap_or(REQUEST_TIME));
+        let own = limit.map(|limit| Self::connect(&self.target, limit)).transpose()?;
+        let client = own.as_ref().unwrap_or(&self.client).as_async();
+        let health = client.cluster_health(true);
+        self.told(crate::tasks::block_on(health), Effect::Reads)
+    }
+
+    /// Prints the problems that may explain why work is waiting. Failures are ignored.
+    pub(in crate::cli) fn narrate_problems(&self) {
+        let findings = self.health(Some(PROBLEMS_TIME)).map(|it| it.findings).unwrap_or_default();
+        let may_block = |it: &&Finding| it.is_problem && it.kind != kinds::UNREACHABLE;
+        for finding in findings.iter().filter(may_block) {
+            narrate(&format!("raftq: problem: {}", plain(&finding.to_string())));
+        }
     }
 
     /// Returns entries of one node's log.

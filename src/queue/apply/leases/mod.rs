@@ -55,7 +55,7 @@ impl Machine {
 
     fn lease_view(&self, attempt: &LeasedAttempt) -> Option<LeaseView> {
         let LeasedAttempt { job, fence, ref worker, lease_ms, detachment } = *attempt;
-        let detached_ms = detachment.map(|it| it.at_ms);
+        let detached_ms = detachment.map(|it| self.calendar.to_wall(it.at_ms));
         let stopping = self.stopping.get(job);
         let queue = stopping.map(|it| &it.queue).or_else(|| Some(&self.jobs.get(&job)?.queue))?;
         Some(LeaseView {

@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use crate::clock;
 use crate::format::display::moment;
 use crate::jobs::access::{Pass, Right, Role};
+use crate::queue::calendar::Calendar;
 use crate::types::{Index, Millis, NodeId};
 use crate::web::pages::layout::{Tab, Warning, Zone};
 use crate::web::pages::widgets::display::age;
@@ -25,6 +26,7 @@ pub(crate) struct Frame {
     pub(crate) applied: Index,
     /// The time that relative times refer to.
     pub(crate) now: Millis,
+    pub(crate) calendar: Calendar,
     pub(crate) zone: Zone,
     pub(crate) warning: Option<Warning>,
     pub(crate) nodes: Vec<(NodeId, String)>,
@@ -55,6 +57,7 @@ impl Frame {
             at: None,
             applied: Index(0),
             now: clock::wall(),
+            calendar: Calendar::default(),
             zone: Zone::of(&call.headers),
             warning: Warning::of(&call.ctx),
             nodes: call.ctx.nodes(),

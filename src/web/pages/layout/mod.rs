@@ -68,7 +68,8 @@ pub(crate) async fn draw(
     let frame = Frame { tab, at, ..Frame::new(&call) };
     let finish = move |seen: &Seen<'_>, now, (applied, past_from): (Index, Index)| {
         let failed = seen.machine.counts().failed;
-        let frame = Frame { now, applied, past_from, failed, ..frame };
+        let calendar = seen.machine.calendar().clone();
+        let frame = Frame { now, calendar, applied, past_from, failed, ..frame };
         render(seen, &frame).map_or_else(
             // The job or cron may exist at another index, so the page keeps following the log.
             |refusal| {
@@ -92,7 +93,7 @@ pub(crate) async fn draw(
         return Err(Refusal::not_found(text));
     }
     replica_queries::queue(&call.ctx, Consistency::AtIndex(at), move |machine| {
-        finish(&Seen { machine, rates: None }, machine.now(), (applied, past_from))
+        finish(&Seen { machine, rates: None }, machine.wall(), (applied, past_from))
     })
     .await
 }

@@ -16,6 +16,7 @@ use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
 use crate::web::pages::widgets::display::{age, badge, hidden_heading, number, sentence, size};
 use crate::web::remote_status;
 use crate::web::request::Call;
+use crate::wire::health::Health;
 use crate::wire::message::{ClusterStatus, NodeStatus, Refusal};
 
 /// A node's own disk and memory metrics.
@@ -41,7 +42,7 @@ impl NodeMetrics {
 }
 
 pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
-    let status = call.site.status(&call.ctx).await?;
+    let Health { status, findings: of_nodes } = call.site.health(&call.ctx).await?;
     let metrics = status.nodes.iter().map(|node| {
         let call = &call;
         async move {
@@ -61,7 +62,7 @@ pub(crate) async fn page(call: Call) -> Result<Response, Refusal> {
     let served_by = call.ctx.config.node;
     let leaders = call.ctx.shared.leaders.all();
     draw(call, Tab::Cluster, move |_, frame| {
-        let mut findings = health::nodes(&status);
+        let mut findings = health::nodes(&of_nodes);
         findings.extend(expiring);
         let equivalent = Equivalent::new("cluster status", "cluster");
         let body = html! {

@@ -1,7 +1,5 @@
 //! Finds problems that need an operator, each with a button or link to its remedy.
 
-use std::collections::BTreeMap;
-
 use maud::{Markup, html};
 
 use crate::format::lease::detached_counts;
@@ -14,7 +12,7 @@ use crate::web::pages::views::wait_reasons;
 use crate::web::pages::widgets::buttons::{button, confirmed};
 use crate::web::pages::widgets::display::{count, jobs, number};
 use crate::web::pages::widgets::links::{job_url, to_cron, to_queue, to_worker};
-use crate::wire::message::ClusterStatus;
+use crate::wire::health;
 
 /// Maximum queues to inspect.
 const QUEUES_MAX: usize = 1000;
@@ -68,41 +66,10 @@ pub(super) fn list(findings: &[Finding]) -> Markup {
     }
 }
 
-/// Returns the problems of the nodes.
-pub(super) fn nodes(status: &ClusterStatus) -> Vec<Finding> {
-    let mut found = Vec::new();
-    if status.leader.is_none() {
-        found.push(bad(html! {
-            "The cluster has no quorum. A majority of the nodes must be running and able to reach "
-            "each other."
-        }));
-    }
-    for node in status.nodes.iter().filter(|node| !node.is_alive && status.from_leader) {
-        found.push(bad(html! {
-            "Node " (node.id) " (" (node.addr) ") is unreachable. It catches up automatically "
-            "when it is back."
-        }));
-    }
-    for node in status.nodes.iter().filter(|node| node.role == "damaged") {
-        found.push(bad(html! {
-            "Node " (node.id) " has damaged data that is not repaired yet. See its log."
-        }));
-    }
-    if digests_differ(status) {
-        found.push(bad(html! {
-            "The replicas have diverged. Keep the nodes' data directories, and report this bug."
-        }));
-    }
-    found
-}
-
-/// Returns whether two nodes derived different states from the same entries.
-pub(super) fn digests_differ(status: &ClusterStatus) -> bool {
-    let mut seen = BTreeMap::new();
-    status.nodes.iter().filter(|node| !node.digest.is_empty()).any(|node| {
-        let first = seen.entry(node.digest_index).or_insert(&node.digest);
-        *first != &node.digest
-    })
+/// Shows the cluster's own findings, which concern its nodes.
+pub(super) fn nodes(findings: &[health::Finding]) -> Vec<Finding> {
+    let show = |it: &health::Finding| Finding { is_bad: it.is_problem, text: html! { (it) } };
+    findings.iter().map(show).collect()
 }
 
 /// Returns the problems of queues, jobs and crons.

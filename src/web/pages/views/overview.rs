@@ -16,7 +16,11 @@ use crate::web::pages::widgets::copy_commands::{base_url, snippet};
 use crate::web::pages::widgets::display::{count, number};
 use crate::web::pages::widgets::{queue_table, states};
 use crate::web::request::Call;
+use crate::wire::health::{Health, kinds};
 use crate::wire::message::{ClusterStatus, Refusal};
+
+/// The warnings that contradict "Replicas in sync".
+const OUT_OF_SYNC: [&str; 2] = [kinds::LAGGING, kinds::HEALING];
 
 /// Number of busiest queues to list.
 const QUEUES_SHOWN: usize = 10;
@@ -29,17 +33,18 @@ pub(crate) async fn page(
     backlog: Arc<BacklogHistory>,
 ) -> Result<Response, Refusal> {
     let charts = Charts::new(&mut call, backlog)?;
-    let status = call.site.status(&call.ctx).await?;
+    let Health { status, findings: of_nodes } = call.site.health(&call.ctx).await?;
     let expiring = certificates::findings(&call.ctx, &status).await;
+    let is_in_sync = !of_nodes.iter().any(|it| it.is_problem || OUT_OF_SYNC.contains(&&*it.kind));
     draw(call, Tab::Overview, move |seen, frame| {
         let mut findings = Vec::new();
         if frame.is_live() {
-            findings.extend(health::nodes(&status).into_iter().chain(expiring));
+            findings.extend(health::nodes(&of_nodes).into_iter().chain(expiring));
         }
         findings.extend(health::work(seen, frame));
         let body = html! {
             h1 .sr { "Overview" }
-            (verdict(seen, frame, &status, &findings))
+            (verdict(seen, frame, (&status, is_in_sync), &findings))
             @if seen.machine.queues().next().is_none() { (getting_started(frame)) } @else {
                 (states::tiles(frame, &StateCounts::new(seen.machine, None), None))
                 (charts.render(seen, frame, None))
@@ -51,7 +56,12 @@ pub(crate) async fn page(
     .await
 }
 
-fn verdict(seen: &Seen<'_>, frame: &Frame, status: &ClusterStatus, findings: &[Finding]) -> Markup {
+fn verdict(
+    seen: &Seen<'_>,
+    frame: &Frame,
+    (status, is_in_sync): (&ClusterStatus, bool),
+    findings: &[Finding],
+) -> Markup {
     let problems = findings.iter().filter(|finding| finding.is_bad).count() as u64;
     let warnings = findings.len() as u64 - problems;
     let warning = frame.warning.filter(|_| frame.is_live());
@@ -69,7 +79,7 @@ fn verdict(seen: &Seen<'_>, frame: &Frame, status: &ClusterStatus, findings: &[F
         }
     };
     let alive = status.nodes.iter().filter(|node| node.is_alive).count();
-    let is_in_sync = alive > 1 && alive == status.nodes.len() && !health::digests_differ(status);
+    let is_in_sync = is_in_sync && alive > 1;
     let counts = seen.machine.counts();
     // A detached attempt is running, but not in a live worker's slot.
     let detached = seen.machine.lease_views().take_while(|it| it.detached_ms.is_some());

@@ -87,7 +87,7 @@ fn state_detail(frame: &Frame, job: &Job) -> Markup {
                 (meter(progress.percent.into(), 100, "Progress")) " "
                 (progress.percent) "% " (progress.note)
             }
-        } @else if let Some(until) = job.held_ms().filter(|_| job.status == Status::Pending) {
+        } @else if let Some(until) = frame.calendar.held_until(job).filter(|_| job.status == Status::Pending) {
             @if job.attempt > 1 { "attempt " (job.attempt) } @else { "starts" }
             " " (frame.ago(until))
         } @else if job.attempt > 1 {

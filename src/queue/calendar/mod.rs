@@ -1,0 +1,223 @@
+//! The two clocks of the state machine, which differ once the wall clocks have been stepped.
+//!
+//! *Log time* is the timestamp of an entry. It never decreases and does not follow a step, so it
+//! measures durations: delays, TTLs, timeouts, rate limits and retention. *Wall time* is log time
+//! plus an offset that the leader sets. It is used for dates: `--at`, crons, and every time that a
+//! user sees. Deadlines are stored in log time, and the times of past events in wall time. A step
+//! therefore changes one number, however many jobs there are.
+
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::change::Change;
+use crate::jobs::clock_change::ClockChange;
+use crate::jobs::job::{JobView, Status};
+use crate::msgpack::unpack::list;
+use crate::queue::digest::Fold;
+use crate::queue::job::{Job, Run};
+use crate::queue::machine::Machine;
+use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Index, Millis};
+
+/// Maximum number of remembered steps. The age of an earlier event is off by the forgotten steps.
+const STEPS_MAX: usize = 32;
+
+/// The relation between log time and wall time, from [`crate::types::Level::RESILIENCE`] on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Calendar {
+    /// Wall time minus log time.
+    offset_ms: i64,
+    /// Until this log time, no job is purged for its age.
+    keeps_until: Millis,
+    /// The latest changes of the offset, oldest first.
+    #[serde(deserialize_with = "list")]
+    steps: Vec<Step>,
+}
+
+/// A change of the offset, with the counters that tell which events came before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Step {
+    former_offset_ms: i64,
+    log_ms: Millis,
+    index: Index,
+    next_sequence: u64,
+    next_ending: u64,
+}
+
+impl Calendar {
+    pub(crate) fn offset_ms(&self) -> i64 {
+        self.offset_ms
+    }
+
+    /// Returns the entry that last changed the offset.
+    pub(crate) fn stepped_at(&self) -> Option<Index> {
+        self.steps.last().map(|step| step.index)
+    }
+
+    /// If the last step went forward after a step back, returns the wall time before both.
+    pub(crate) fn reached_before_step_back(&self) -> Option<Millis> {
+        let [back, forward] = self.steps.last_chunk()?;
+        (forward.former_offset_ms < back.former_offset_ms.min(self.offset_ms))
+            .then(|| shift(back.log_ms, back.former_offset_ms))
+    }
+
+    pub(crate) fn to_wall(&self, log_ms: Millis) -> Millis {
+        shift(log_ms, self.offset_ms)
+    }
+
+    pub(crate) fn to_log(&self, wall_ms: Millis) -> Millis {
+        shift(wall_ms, self.offset_ms.saturating_neg())
+    }
+
+    /// Returns the wall time until which a job is held.
+    pub(crate) fn held_until(&self, job: &Job) -> Option<Millis> {
+        job.held_until_date().or_else(|| Some(self.to_wall(job.held_ms()?)))
+    }
+
+    /// Returns the wall time of the entry at `index`.
+    pub(crate) fn entry_to_wall(&self, index: Index, log_ms: Millis) -> Millis {
+        shift(log_ms, self.offset_before(|step| index < step.index))
+    }
+
+    /// Returns the log time of an event. `precedes` tells whether the event came before a step.
+    fn event_to_log(&self, wall_ms: Millis, precedes: impl Fn(&Step) -> bool) -> Millis {
+        shift(wall_ms, self.offset_before(precedes).saturating_neg())
+    }
+
+    fn offset_before(&self, precedes: impl Fn(&Step) -> bool) -> i64 {
+        self.steps.iter().find(|it| precedes(it)).map_or(self.offset_ms, |it| it.former_offset_ms)
+    }
+
+    pub(in crate::queue) fn is_valid(&self) -> bool {
+        self.steps.len() <= STEPS_MAX && self.steps.is_sorted_by_key(|step| step.index)
+    }
+
+    pub(in crate::queue) fn sum(&self) -> u128 {
+        if *self == Self::default() {
+            return 0;
+        }
+        let mut fold = Fold::new(b'T');
+        fold.u64(self.offset_ms.cast_unsigned()).millis(self.keeps_until);
+        for Step { former_offset_ms, log_ms, index, next_sequence, next_ending } in &self.steps {
+            fold.u64(former_offset_ms.cast_unsigned()).millis(*log_ms).index(*index);
+            fold.u64(*next_sequence).u64(*next_ending);
+        }
+        fold.finish()
+    }
+}
+
+fn shift(at: Millis, by_ms: i64) -> Millis {
+    Millis(at.0.saturating_add_signed(by_ms))
+}
+
+impl Job {
+    /// Returns the wall time until which `--at` holds this job. Any other hold is in log time.
+    pub(in crate::queue) fn held_until_date(&self) -> Option<Millis> {
+        let held_ms = self.held_ms().filter(|_| self.status == Status::Pending)?;
+        (self.options().at_ms == Some(held_ms)).then_some(held_ms)
+    }
+}
+
+impl Machine {
+    pub(crate) fn calendar(&self) -> &Calendar {
+        &self.calendar
+    }
+
+    /// Returns the wall time of the last applied entry.
+    pub(crate) fn wall(&self) -> Millis {
+        self.calendar.to_wall(self.now)
+    }
+
+    pub(in crate::queue) fn change_clock(&mut self, change: ClockChange) {
+        let calendar = &mut self.calendar;
+        match change {
+            ClockChange::Offset(offset_ms) if offset_ms == calendar.offset_ms => {}
+            ClockChange::Offset(offset_ms) => {
+                if calendar.steps.len() == STEPS_MAX {
+                    calendar.steps.remove(0);
+                }
+                calendar.steps.push(Step {
+                    former_offset_ms: std::mem::replace(&mut calendar.offset_ms, offset_ms),
+                    log_ms: self.now,
+                    index: self.applied,
+                    next_sequence: self.next_sequence,
+                    next_ending: self.next_ending,
+                });
+            }
+            ClockChange::KeepJobs(ms) => {
+                calendar.keeps_until = Millis(self.now.0.saturating_add(ms));
+            }
+        }
+    }
+
+    /// Returns the log time at which an attempt started.
+    pub(crate) fn started_at(&self, run: &Run) -> Millis {
+        let index = Index(run.fence.0 / ASSIGNMENTS_PER_ENTRY_MAX);
+        self.calendar.event_to_log(run.started_ms, |step| index < step.index)
+    }
+
+    /// Returns the log time before which a job must not start, if its submit asked for one.
+    pub(crate) fn start_of(&self, job: &Job) -> Option<Millis> {
+        let start_ms = job.start_ms()?;
+        Some(match job.options().delay_ms {
+            Some(_) => self.calendar.event_to_log(start_ms, |it| job.sequence < it.next_sequence),
+            None => self.calendar.to_log(start_ms),
+        })
+    }
+
+    /// Returns the log time after which the job at `order` in finish order is older than `age_ms`.
+    ///
+    /// Both clocks must agree on that. Log time ignores a step forward. Wall time corrects a
+    /// cluster that started with its clocks ahead, and took the difference for downtime.
+    pub(in crate::queue) fn outlives(
+        &self,
+        order: u64,
+        finished_ms: Millis,
+        age_ms: u64,
+    ) -> Millis {
+        let mut finished = self.calendar.event_to_log(finished_ms, |it| order < it.next_ending);
+        if finished_ms <= self.wall() {
+            finished = finished.max(self.calendar.to_log(finished_ms));
+        }
+        Millis(finished.0.saturating_add(age_ms))
+    }
+
+    /// Like [`Machine::outlives`], for a limit on age, which [`ClockChange::KeepJobs`] suspends.
+    pub(in crate::queue) fn ages_out(
+        &self,
+        order: u64,
+        finished_ms: Millis,
+        age_ms: u64,
+    ) -> Millis {
+        self.outlives(order, finished_ms, age_ms).max(self.calendar.keeps_until)
+    }
+
+    /// Returns the log time at which a pending job's TTL ends.
+    pub(in crate::queue) fn expires_at(&self, job: &Job) -> Option<Millis> {
+        let stored = job.extra.as_ref()?.expires_ms?;
+        Some(match job.held_until_date().zip(job.options().ttl_ms) {
+            Some((at, ttl_ms)) => Millis(self.calendar.to_log(at).0.saturating_add(ttl_ms)),
+            None => stored,
+        })
+    }
+
+    /// Like [`Job::view`], with all times in wall time.
+    pub(crate) fn view_of(&self, job: &Job, with_body: bool) -> JobView {
+        let mut view = job.view(with_body);
+        view.held_ms = view.held_ms.and_then(|_| self.calendar.held_until(job));
+        view
+    }
+
+    /// Takes the current entry's changes, with their times in wall time.
+    pub(in crate::queue) fn take_changes(&mut self) -> Vec<Change> {
+        let mut changes = std::mem::take(&mut self.changes);
+        for change in changes.iter_mut().filter(|_| self.calendar.offset_ms != 0) {
+            let at_ms = change.job.and_then(|id| self.jobs.get(&id)?.options().at_ms);
+            if change.held_ms != at_ms {
+                change.held_ms = change.held_ms.map(|at| self.calendar.to_wall(at));
+            }
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,204 @@
+//! Flow control: the leader measures how fast entries commit and how far each follower lags, so
+//! that a full link delays large writes and nothing else.
+
+use crate::raft::core::{Raft, Role};
+use crate::raft::message::Message;
+use crate::raft::peer::{Peer, ReplicationMode, Transfer};
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{Index, NodeId, TICK_MS};
+
+/// The smallest write window.
+const WINDOW_BYTES_MIN: usize = 512 << 10;
+
+/// The write window holds the bytes that were committed in about this time. By Little's law, a new
+/// entry then waits no longer than this for the entries before it.
+const WINDOW_TICKS: u64 = 500 / TICK_MS;
+
+/// A link is backed up while it carries this fraction of the smallest window: 16 KiB.
+const BACKED_UP_PART: usize = 32;
+
+/// The leader slows down for a voter whose lag is in this range, although a majority is ahead of
+/// it. The voter's worker would otherwise lose its jobs. A voter that lags more is left behind.
+const STRAGGLER_TICKS: std::ops::Range<u64> = 1_000 / TICK_MS..2_500 / TICK_MS;
+
+/// How long the leader keeps entries for a follower that is catching up.
+const CATCH_UP_TICKS_MAX: u64 = 600_000 / TICK_MS;
+
+/// The leader's write window.
+#[derive(Clone, Debug)]
+pub(super) struct Flow {
+    window_bytes_min: usize,
+    /// The bytes committed recently, and when the last commit happened.
+    recent_bytes: u64,
+    committed_at: u64,
+}
+
+impl Default for Flow {
+    fn default() -> Self {
+        Self { window_bytes_min: WINDOW_BYTES_MIN, recent_bytes: 0, committed_at: 0 }
+    }
+}
+
+impl Flow {
+    pub(super) fn committed(&mut self, bytes: usize, now: u64) {
+        self.recent_bytes = self.recent_bytes(now) + bytes as u64;
+        self.committed_at = now;
+    }
+
+    fn recent_bytes(&self, now: u64) -> u64 {
+        self.recent_bytes * WINDOW_TICKS.saturating_sub(now - self.committed_at) / WINDOW_TICKS
+    }
+
+    /// Returns whether a message to this peer may have to wait for entries.
+    pub(super) fn is_backed_up(&self, peer: &Peer) -> bool {
+        peer.inflight_bytes * BACKED_UP_PART >= self.window_bytes_min
+            && !is_planted(Bug::HeartbeatsQueue)
+    }
+}
+
+/// Measures how long a follower takes to store what the leader has appended.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lag {
+    /// The leader's last index at the time `since`.
+    goal: Index,
+    since: u64,
+    ticks: u64,
+    /// The follower's match index, and when it last rose.
+    stored: Index,
+    advanced_at: u64,
+}
+
+impl Lag {
+    pub(super) fn measure(&mut self, match_index: Index, last_index: Index, now: u64) {
+        if std::mem::replace(&mut self.stored, match_index) < match_index {
+            self.advanced_at = now;
+        }
+        if match_index < self.goal {
+            self.ticks = self.ticks.max(now - self.since);
+        } else {
+            // A follower that reaches its goal late is still behind by that time.
+            let is_behind = match_index < last_index && self.goal > Index(0);
+            let ticks = if is_behind { now - self.since } else { 0 };
+            *self = Self { goal: last_index, since: now, ticks, ..*self };
+        }
+    }
+}
+
+impl Raft {
+    /// Returns whether large writes should wait, because the links or disks are still busy with
+    /// earlier ones. `drafted_bytes` are about to be proposed.
+    pub(crate) fn is_congested(&self, drafted_bytes: usize) -> bool {
+        let least = self.flow.window_bytes_min;
+        let is_straggler = |peer: &Peer| {
+            STRAGGLER_TICKS.contains(&peer.lag.ticks)
+                && peer.inflight_bytes >= least
+                && self.is_responsive(peer.id)
+        };
+        let window = self.flow.recent_bytes(self.now).max(least as u64);
+        (self.leading.uncommitted_bytes + drafted_bytes) as u64 >= window
+            || self.voting_peers().any(is_straggler)
+    }
+
+    /// Returns the size above which a single write counts as large.
+    pub(crate) fn large_write_bytes(&self) -> usize {
+        self.flow.window_bytes_min / 8
+    }
+
+    /// Scales flow control to the simulator's small entries.
+    pub(crate) fn set_window_bytes_min(&mut self, bytes: usize) {
+        self.flow.window_bytes_min = bytes;
+    }
+
+    /// Returns whether a message should take a path on which it overtakes the entries in flight.
+    pub(crate) fn is_urgent(&self, to: NodeId, message: &Message) -> bool {
+        let may_overtake = matches!(message, Message::ReadIndexReply { .. })
+            || matches!(message, Message::AppendEntries { prev_index: Index(0), entries, .. }
+                if entries.is_empty());
+        may_overtake && self.peer(to).is_some_and(|peer| self.flow.is_backed_up(peer))
+    }
+
+    /// On a leader, returns how long ago it appended the oldest entry that a member lacks. The
+    /// result may be too low by as much as the lag itself.
+    pub(crate) fn lag_ticks(&self, id: NodeId) -> u64 {
+        self.peer(id).filter(|_| self.role == Role::Leader).map_or(0, |peer| peer.lag.ticks)
+    }
+
+    /// On a leader, returns the highest index that every advancing follower has or is being sent.
+    /// A follower that stays behind for [`CATCH_UP_TICKS_MAX`] no longer counts.
+    pub(crate) fn needed_by_followers(&self) -> Option<Index> {
+        let needed = |peer: &Peer| match peer.feed {
+            ReplicationMode::Snapshot(Transfer::Running | Transfer::Sent { .. }) => {
+                Some(peer.offered_index)
+            }
+            ReplicationMode::Replicate => (self.now - peer.lag.advanced_at
+                <= self.config.liveness_ticks)
+                .then_some(peer.match_index),
+            ReplicationMode::Snapshot(_) | ReplicationMode::Probe { .. } => None,
+        };
+        let is_catching_up = |peer: &&Peer| {
+            self.role == Role::Leader
+                && self.now - peer.contact <= self.config.liveness_ticks
+                && peer.lag.ticks < CATCH_UP_TICKS_MAX
+        };
+        self.peers.iter().filter(is_catching_up).filter_map(needed).min()
+    }
+
+    pub(crate) fn is_sending_snapshot(&self) -> bool {
+        self.peers.iter().any(|peer| peer.feed == ReplicationMode::Snapshot(Transfer::Running))
+    }
+
+    pub(crate) fn snapshot_index(&self) -> Index {
+        self.snapshot_index
+    }
+
+    /// Stops or resumes sending entries to a follower. The setting ends with the term.
+    pub(crate) fn pause_replication(&mut self, id: NodeId, is_paused: bool) {
+        self.peer_mut(id).into_iter().for_each(|peer| peer.is_paused = is_paused);
+    }
+
+    /// Sends a follower the snapshot instead of entries. Returns `false` if the snapshot has
+    /// nothing new for it.
+    pub(crate) fn replace_log_of(&mut self, id: NodeId) -> bool {
+        let (session, snapshot_index) = (self.number(), self.snapshot_index);
+        let Some(peer) = self.peer_mut(id).filter(|it| it.match_index < snapshot_index) else {
+            return false;
+        };
+        if peer.feed == ReplicationMode::Replicate {
+            peer.await_snapshot(session);
+        }
+        true
+    }
+
+    pub(crate) fn is_replication_paused(&self, id: NodeId) -> bool {
+        self.role == Role::Leader && self.peer(id).is_some_and(|peer| peer.is_paused)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn window_follows_the_commit_rate() {
+        let mut flow = Flow::default();
+        (1..=1000).for_each(|tick| flow.committed(10_000, tick));
+        let expected = 10_000 * WINDOW_TICKS;
+        assert!((expected - 100..=expected).contains(&flow.recent_bytes(1000)));
+        assert_eq!(flow.recent_bytes(1000 + WINDOW_TICKS), 0);
+    }
+
+    #[test]
+    fn lag_grows_while_a_follower_is_stuck_and_ends_when_it_has_everything() {
+        let mut lag = Lag::default();
+        let mut measure = |stored, last, now| {
+            lag.measure(Index(stored), Index(last), now);
+            lag.ticks
+        };
+        assert_eq!(measure(5, 5, 1000), 0);
+        assert_eq!(measure(5, 6, 1005), 5);
+        assert_eq!(measure(5, 9, 1405), 400);
+        assert_eq!(measure(6, 9, 1410), 405, "it is as slow as before");
+        assert_eq!(measure(7, 9, 1415), 405);
+        assert_eq!(measure(9, 9, 1420), 0);
+    }
+}

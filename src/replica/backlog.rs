@@ -1,0 +1,141 @@
+//! Requests that wait on the leader before they are proposed.
+//!
+//! The log is strictly ordered, so every large entry delays the cancels, registrations and small
+//! reports behind it. While the write window is full (`raft/flow.rs`), submits and large reports
+//! therefore wait here, where they can still be rejected without an unknown outcome.
+
+use std::collections::VecDeque;
+
+use crate::raft::core::Role;
+use crate::replica::core::Replica;
+use crate::replica::input::Input;
+use crate::replica::outcomes::RETRY_AFTER_MS;
+use crate::types::{TICK_MS, Ticks};
+use crate::wire::calls::Lane;
+use crate::wire::message::Refusal;
+
+/// A request is rejected after it has waited for half of the time that it has to commit.
+const WAIT_TICKS_MAX: u64 = 2_500 / TICK_MS;
+
+/// A wait of this length is reported as a finding.
+const LONG_WAIT_TICKS: u64 = 1_000 / TICK_MS;
+
+/// Maximum number of requests in each queue. The sessions limit their total size.
+const REQUESTS_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub(super) struct Backlog<W> {
+    /// Reports go first, because they free slots.
+    reports: VecDeque<Input<W>>,
+    /// Submits and the other requests of their lane, which keep their order.
+    proposals: VecDeque<Input<W>>,
+    /// When a request last waited long for the write window.
+    pub(super) saturated_at: Option<Ticks>,
+}
+
+impl<W> Default for Backlog<W> {
+    fn default() -> Self {
+        Self { reports: VecDeque::new(), proposals: VecDeque::new(), saturated_at: None }
+    }
+}
+
+impl<W> Backlog<W> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.reports.is_empty() && self.proposals.is_empty()
+    }
+
+    fn queue(&mut self, is_proposal: bool) -> &mut VecDeque<Input<W>> {
+        if is_proposal { &mut self.proposals } else { &mut self.reports }
+    }
+}
+
+impl<W> Replica<W> {
+    /// Serves a request or a group of submits now, unless it has to wait.
+    pub(super) fn serve_or_hold(&mut self, input: Input<W>) {
+        let is_proposal = is_proposal(&input);
+        let is_behind_others =
+            !self.backlog.queue(is_proposal).is_empty() && self.needs_window(&input);
+        if !is_behind_others && !self.must_wait(&input) {
+            self.serve(input);
+        } else if self.backlog.queue(is_proposal).len() < REQUESTS_MAX {
+            self.backlog.queue(is_proposal).push_back(input);
+        } else {
+            self.reject_held(input);
+        }
+    }
+
+    /// Serves the waiting requests that may go, and rejects those that have waited too long.
+    pub(super) fn release_backlog(&mut self) {
+        for is_proposal in [false, true] {
+            while let Some(input) = self.backlog.queue(is_proposal).pop_front() {
+                let waited = self.now.0.saturating_sub(arrival(&input).0);
+                if waited >= LONG_WAIT_TICKS && !self.clock.is_unset() {
+                    self.backlog.saturated_at = Some(self.now);
+                }
+                if !self.must_wait(&input) {
+                    self.step.has_new_work = true;
+                    self.serve(input);
+                } else if waited >= WAIT_TICKS_MAX {
+                    self.reject_held(input);
+                } else {
+                    self.backlog.queue(is_proposal).push_front(input);
+                    break;
+                }
+            }
+        }
+    }
+
+    /// After a restart of the whole cluster, every change also waits for a valid timestamp.
+    fn must_wait(&mut self, input: &Input<W>) -> bool {
+        if self.raft.role() != Role::Leader {
+            return false;
+        }
+        if self.clock.is_unset() {
+            self.update_clock_offset();
+        }
+        let is_change = || !matches!(input, Input::Request { request, .. } if !request.is_change());
+        self.clock.is_unset() && is_change()
+            || self.raft.is_congested(self.drafts.bytes()) && self.needs_window(input)
+    }
+
+    fn needs_window(&self, input: &Input<W>) -> bool {
+        let is_large = |bytes| bytes >= self.raft.large_write_bytes();
+        is_proposal(input)
+            || matches!(input, Input::Request { request, .. } if is_large(request.output_bytes()))
+    }
+
+    fn serve(&mut self, input: Input<W>) {
+        if let Input::Submits { jobs, arrived } = input {
+            self.submits(jobs, arrived);
+        } else if let Input::Request { request, waiter, arrived } = input {
+            self.authorized_request(request, waiter, arrived);
+        }
+    }
+
+    fn reject_held(&mut self, input: Input<W>) {
+        let refusal = match self.clock.is_unset() {
+            true => Refusal::unavailable("this leader has not caught up with its log yet; retry"),
+            false => Refusal::exhausted(
+                "the links or disks of the nodes are busy with earlier writes; retry with backoff",
+                RETRY_AFTER_MS,
+            ),
+        };
+        if let Input::Submits { jobs, .. } = input {
+            jobs.into_iter().for_each(|(_, waiter)| self.refuse(waiter, refusal.clone()));
+        } else if let Input::Request { waiter, .. } = input {
+            self.refuse(waiter, refusal);
+        }
+    }
+}
+
+fn is_proposal<W>(input: &Input<W>) -> bool {
+    !matches!(input, Input::Request { request, .. } if request.call().lane != Lane::Proposals)
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "only requests wait")]
+fn arrival<W>(input: &Input<W>) -> Ticks {
+    match input {
+        Input::Request { arrived, .. } | Input::Submits { arrived, .. } => *arrived,
+        _ => Ticks(0),
+    }
+}

@@ -1,0 +1,194 @@
+//! The leader's decisions about disk space. The cluster serves as long as the leader and a majority
+//! have room, and a follower without room stops receiving entries until it has some again.
+
+use crate::jobs::command::Pair;
+use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
+use crate::raft::quorum::majority;
+use crate::replica::core::Replica;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{JobId, NodeId};
+use crate::wire::message::Refusal;
+use crate::wire::peer::condition::DiskRoom;
+
+const RETRY_AFTER_MS: u64 = 1_000;
+
+/// Jobs are purged in steps of this fraction of the queue, because each step needs a snapshot.
+const PURGED_PART: u64 = 8;
+
+impl<W> Replica<W> {
+    /// Estimates a member's room, if it is known.
+    pub(in crate::replica) fn room_of(&self, id: NodeId) -> Option<DiskRoom> {
+        if id == self.raft.id() {
+            return self.disk_room();
+        }
+        match self.health.report_of(id, self.now) {
+            Some(report) => Some(report.condition.disk?.since(report.usage, self.disk_usage())),
+            // An older node reports only that it is short. Its queue must be able to drain.
+            None => self.capacity.older_full_disks.has(id, self.now).then(|| DiskRoom {
+                reserve_bytes: self.capacity.disk.segment_bytes,
+                snapshot_bytes: self.machine.bytes(),
+                output_bytes: u64::MAX,
+                ..DiskRoom::default()
+            }),
+        }
+    }
+
+    fn voter_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.raft.configuration().voters.iter().map(|voter| voter.id)
+    }
+
+    fn is_short_of_disk(&self, id: NodeId) -> bool {
+        self.room_of(id).is_some_and(|room| room.is_short())
+    }
+
+    /// Returns whether the voters that keep up and satisfy `is_fit` are a majority.
+    pub(in crate::replica) fn is_majority(&self, is_fit: impl Fn(NodeId) -> bool) -> bool {
+        let fit = self.voter_ids().filter(|id| self.keeps_up(*id) && is_fit(*id));
+        fit.count() >= majority(self.voter_ids().count())
+    }
+
+    /// Returns the smallest `cost` that no voter of some majority exceeds.
+    fn majority_cost(&self, cost: impl Fn(NodeId) -> u64) -> u64 {
+        let mut costs: Vec<u64> =
+            self.voter_ids().filter(|id| self.keeps_up(*id)).map(cost).collect();
+        costs.sort_unstable();
+        costs.into_iter().take(majority(self.voter_ids().count())).next_back().unwrap_or(0)
+    }
+
+    /// Returns a node whose full disk stops submits, if any.
+    pub(in crate::replica) fn blocking_disk(&self) -> Option<NodeId> {
+        if self.is_disk_short() {
+            return Some(self.raft.id());
+        }
+        let short = self.voter_ids().find(|id| self.is_short_of_disk(*id))?;
+        let is_spare = self.is_majority(|id| !self.is_short_of_disk(id));
+        (!is_spare || is_planted(Bug::ShortageOfOneStopsAll)).then_some(short)
+    }
+
+    /// Rejects a submit unless this node and a majority have room.
+    pub(super) fn no_disk(&self) -> Option<Refusal> {
+        let id = self.blocking_disk()?;
+        let text = format!(
+            "the disk of node {id} is nearly full: free some space there, purge failed jobs, or \
+             retry when there are fewer jobs. `raftq cluster status` has the details"
+        );
+        Some(Refusal::exhausted(text, RETRY_AFTER_MS))
+    }
+
+    /// Returns how many bytes of completed jobs to purge for a majority to have room. A node that
+    /// is still deleting its own files needs none, and a lone leader hands over instead.
+    pub(super) fn bytes_to_purge(&self) -> u64 {
+        let deficit = |id| self.room_of(id).map_or(0, |room| self.capacity.disk.deficit(&room));
+        if self.voter_ids().all(|id| deficit(id) == 0) {
+            return 0;
+        }
+        match self.majority_cost(|id| if self.is_reclaiming_on(id) { 0 } else { deficit(id) }) {
+            0 => 0,
+            bytes => bytes.saturating_add(self.machine.bytes() / PURGED_PART),
+        }
+    }
+
+    fn is_reclaiming_on(&self, id: NodeId) -> bool {
+        match id == self.raft.id() {
+            true => self.is_reclaiming(),
+            false => self.room_of(id).is_some_and(|room| room.is_reclaiming),
+        }
+    }
+
+    /// Returns whether a node could lead without rejecting submits or purging jobs.
+    pub(in crate::replica) fn has_ample_room(&self, id: NodeId) -> bool {
+        self.room_of(id).is_none_or(|room| self.capacity.disk.deficit(&room) == 0)
+    }
+
+    fn output_room(&self, id: NodeId) -> u64 {
+        self.room_of(id).map_or(u64::MAX, |room| room.output_bytes)
+    }
+
+    /// Returns how much output this node and a majority can store.
+    fn quorum_output_room(&self) -> u64 {
+        let of_majority = u64::MAX - self.majority_cost(|id| u64::MAX - self.output_room(id));
+        of_majority.min(self.output_room(self.raft.id()))
+    }
+
+    /// Returns whether there is room for the largest outputs of all attempts, and of `more`.
+    pub(in crate::replica) fn has_room_for_any_outputs(&self, more: usize) -> bool {
+        let proposed = self.leader.as_ref().map_or(0, |leader| leader.assignments.len());
+        let attempts = self.machine.counts().running + (proposed + more) as u64;
+        let bytes = attempts.saturating_mul(KEEP_OUTPUT_BYTES_MAX as u64);
+        self.voter_ids().all(|id| self.output_room(id) >= bytes)
+            || self.quorum_output_room() >= bytes
+    }
+
+    /// Returns how many of these jobs may start, if every attempt may produce all the output that
+    /// its job keeps. Counts those jobs as started.
+    pub(in crate::replica) fn admit_outputs(&mut self, pairs: &[Pair]) -> usize {
+        let bound = self.leader.as_mut().and_then(|leader| leader.output_bytes_bound.take());
+        if self.has_room_for_any_outputs(pairs.len()) {
+            return pairs.len();
+        }
+        let room = self.quorum_output_room();
+        let wanted: u64 = pairs.iter().map(|pair| self.output_limit(pair.job)).sum();
+        // The bound includes finished attempts. Only when it is in the way are all counted again.
+        let mut bytes =
+            bound.filter(|it| it + wanted <= room).unwrap_or_else(|| self.output_limits());
+        let fits = |pair: &&Pair| {
+            bytes += self.output_limit(pair.job);
+            bytes <= room
+        };
+        let count = pairs.iter().take_while(fits).count();
+        self.leader.iter_mut().for_each(|leader| leader.output_bytes_bound = Some(bytes));
+        count
+    }
+
+    /// Returns the total output that the running and the proposed attempts may keep.
+    fn output_limits(&self) -> u64 {
+        let running = self.machine.workers().flat_map(|worker| worker.running.values().copied());
+        let proposed = self.leader.iter().flat_map(|leader| leader.assignments.pairs());
+        running.chain(proposed.map(|pair| pair.job)).map(|id| self.output_limit(id)).sum()
+    }
+
+    fn output_limit(&self, id: JobId) -> u64 {
+        let limit = self.machine.job(id).map_or(0, |job| job.options().output_limit() as u64);
+        // The simulator's segments are smaller than an output.
+        limit.min(self.capacity.disk.segment_bytes / 16)
+    }
+
+    /// Stops sending entries to followers whose disks are full, unless the quorum needs them.
+    pub(in crate::replica) fn pause_full_followers(&mut self) {
+        let members = self.raft.configuration().members().map(|member| member.id);
+        let changes: Vec<_> = members
+            .filter(|id| *id != self.raft.id())
+            .filter(|id| self.should_pause(*id) != self.raft.is_replication_paused(*id))
+            .collect();
+        for id in changes {
+            self.raft.pause_replication(id, !self.raft.is_replication_paused(id));
+        }
+    }
+
+    /// Sends a snapshot to each paused follower once the queue has shrunk. The follower's own copy
+    /// of the queue keeps its disk short, and cannot shrink without entries.
+    pub(in crate::replica) fn relieve_paused_followers(&mut self) {
+        let members = self.raft.configuration().members().map(|member| member.id);
+        let paused: Vec<_> = members.filter(|id| self.raft.is_replication_paused(*id)).collect();
+        for id in paused {
+            let report = self.health.report_of(id, self.now);
+            let Some(room) = report.and_then(|it| it.condition.disk) else { continue };
+            let bytes_max = room.snapshot_bytes.min(room.free_bytes);
+            let fits = |bytes: u64| bytes + self.capacity.disk.segment_bytes <= bytes_max;
+            if fits(self.machine.bytes())
+                && !self.is_writing_snapshot()
+                && !(fits(self.snapshot_bytes()) && self.raft.replace_log_of(id))
+            {
+                self.request_snapshot(false);
+            }
+        }
+    }
+
+    fn should_pause(&self, id: NodeId) -> bool {
+        let Some(room) = self.room_of(id).filter(DiskRoom::is_short) else { return false };
+        match self.raft.is_replication_paused(id) {
+            true => self.is_majority(|other| other != id),
+            false => self.capacity.disk.is_full(&room) && self.blocking_disk().is_none(),
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Turns what a replica knows about the members into findings.
+
+use crate::jobs::queue_rules::in_words;
+use crate::raft::configuration::Member;
+use crate::replica::core::Replica;
+use crate::replica::health::SLOW_SYNC_MS;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{Level, NodeId, TICK_MS, Ticks};
+use crate::wire::health::{Finding, Health, kinds, unreachable};
+
+/// A finding about rejected or delayed requests lasts this long after the last one.
+const RECENT_TICKS: u64 = 5_000 / TICK_MS;
+
+/// A node's clock is reported if it is off by this much. A stall of either node distorts a reading.
+const CLOCK_ERROR_MS_MIN: u64 = 5_000;
+
+impl<W> Replica<W> {
+    /// Returns the cluster's status with its findings. Only a leader knows all of them.
+    pub(crate) fn cluster_health(&self) -> Health {
+        let mut health = Health::of(self.cluster_status());
+        for member in self.raft.configuration().members() {
+            let id = member.id;
+            let disk = [self.full_disk(id), self.slow_disk(id)];
+            // A node that cannot store a new term responds to no Raft message.
+            if disk.iter().flatten().any(|it| it.kind == kinds::DISK_STALLED) {
+                health.findings.retain(|it| it.node != Some(id) || it.kind != kinds::UNREACHABLE);
+            }
+            let is_explained = health.findings.iter().any(|it| it.node == Some(id))
+                || disk.iter().flatten().any(|it| it.is_problem);
+            let others = [
+                self.low_memory(id),
+                self.wrong_clock(id),
+                self.absence(member).filter(|_| !is_explained),
+            ];
+            health.findings.extend(disk.into_iter().chain(others).flatten());
+        }
+        if self.leader.is_some() {
+            let others =
+                [self.clocks_in_doubt(), self.wrong_time(), self.full_queue(), self.saturation()];
+            health.findings.extend(others.into_iter().flatten());
+        }
+        health.findings.sort_by_key(|finding| !finding.is_problem);
+        health
+    }
+
+    fn is_recent(&self, at: Option<Ticks>) -> bool {
+        at.is_some_and(|at| self.now.0 - at.0 < RECENT_TICKS)
+    }
+
+    /// Reports a member that lags. Without a leader, reports a member that sends no reports.
+    fn absence(&self, member: Member<'_>) -> Option<Finding> {
+        let id = member.id;
+        if self.raft.leader().is_none() {
+            let do_all_report = self.raft.configuration().level >= Level::RESILIENCE;
+            let is_silent = do_all_report && self.condition_of(id).is_none();
+            return is_silent.then(|| unreachable(id, member.addr));
+        }
+        let lag_ticks = self.raft.lag_ticks(id);
+        (lag_ticks > self.config.raft.liveness_ticks).then(|| {
+            let cause = format!("Node {id} is {} behind the leader.", roughly(lag_ticks * TICK_MS));
+            let remedy = "If it does not catch up, check its disk and its network.";
+            Finding::warning(kinds::LAGGING, Some(id), cause, remedy)
+        })
+    }
+
+    fn full_disk(&self, id: NodeId) -> Option<Finding> {
+        let room = self.room_of(id).filter(|_| !is_planted(Bug::ShortageUnreported))?;
+        let is_blocking_outputs = self.are_outputs_blocked() && id == self.raft.id();
+        if !room.is_short() {
+            let cause = "Fewer jobs run at once, because the disks could not store all the output \
+                         that they may keep.";
+            let remedy = "Free or add disk space, or lower --keep-output.";
+            let warning = || Finding::warning(kinds::DISK_LOW, None, cause.into(), remedy);
+            return (is_blocking_outputs && self.blocking_disk().is_none()).then(warning);
+        }
+        let effect = match self.blocking_disk() {
+            _ if self.leader.is_none() => "",
+            Some(_) if self.are_outputs_blocked() => {
+                " Submits are rejected, crons wait, and pending jobs start late or not at all."
+            }
+            Some(_) => " Submits are rejected, and crons wait.",
+            None if self.raft.is_replication_paused(id) => {
+                " The node gets no new entries, so the cluster tolerates one failure less."
+            }
+            None => " The other nodes keep accepting jobs.",
+        };
+        let cause = format!(
+            "The disk of node {id} is nearly full: {} MiB are free, and its next snapshot and the \
+             log need {} MiB.{effect}",
+            room.free_bytes >> 20,
+            room.needed_bytes() >> 20
+        );
+        let dead_mib = self.machine.counts().dead_bytes >> 20;
+        let purge = match dead_mib {
+            0 => String::new(),
+            _ => format!(" Failed jobs use {dead_mib} MiB: `raftq dead purge` removes them."),
+        };
+        let remedy =
+            format!("Free or add space there, but delete nothing in its data directory.{purge}");
+        Some(Finding::problem(kinds::DISK_FULL, Some(id), cause, &remedy))
+    }
+
+    fn slow_disk(&self, id: NodeId) -> Option<Finding> {
+        let condition = self.condition_of(id)?;
+        if condition.writing_ms > self.config.raft.disk_hung_ticks * TICK_MS {
+            let cause = format!(
+                "A write to the disk of node {id} has been outstanding for {}. The node neither \
+                 votes nor counts towards a quorum.",
+                roughly(condition.writing_ms)
+            );
+            let remedy = "Check whether its volume is frozen, failing or full.";
+            return Some(Finding::problem(kinds::DISK_STALLED, Some(id), cause, remedy));
+        }
+        (condition.sync_ms >= SLOW_SYNC_MS).then(|| {
+            let cause =
+                format!("The disk of node {id} is slow: a sync takes {} ms.", condition.sync_ms);
+            let remedy = "Give the node a faster disk, or one of its own.";
+            Finding::warning(kinds::DISK_SLOW, Some(id), cause, remedy)
+        })
+    }
+
+    fn low_memory(&self, id: NodeId) -> Option<Finding> {
+        let is_low = self.condition_of(id).is_some_and(|it| it.is_short_of_memory)
+            || self.capacity.memory.peers.has(id, self.now);
+        is_low.then(|| {
+            let own = self.exhausted_memory().filter(|_| id == self.raft.id());
+            let left = own.map_or(String::new(), |memory| {
+                format!(": only {} MiB of {memory} are free", memory.free_bytes >> 20)
+            });
+            let effect = if self.votes(id) { " Submits are rejected, and crons wait." } else { "" };
+            let cause = format!("On node {id}, memory is low{left}.{effect}");
+            let remedy = "Add memory, let the queue drain, or purge failed jobs.";
+            Finding::problem(kinds::MEMORY_LOW, Some(id), cause, remedy)
+        })
+    }
+
+    fn wrong_clock(&self, id: NodeId) -> Option<Finding> {
+        let clock =
+            if id == self.raft.id() { self.wall } else { self.clock.reading(id, self.now)? };
+        let error_ms = self.clock_error_ms(clock);
+        (error_ms.unsigned_abs() >= CLOCK_ERROR_MS_MIN).then(|| {
+            let cause = format!("The clock of node {id} is {} a majority.", relative(error_ms));
+            let remedy = "Synchronize it, for example with NTP.";
+            Finding::warning(kinds::CLOCK_WRONG, Some(id), cause, remedy)
+        })
+    }
+
+    fn clocks_in_doubt(&self) -> Option<Finding> {
+        let voters = self.raft.configuration().voters.len();
+        let doubt_ms = self.clock.doubt_ms(self.wall, self.now, voters);
+        (doubt_ms >= CLOCK_ERROR_MS_MIN).then(|| {
+            let cause =
+                format!("The clocks of the reachable nodes differ by {}.", roughly(doubt_ms));
+            let remedy = "Synchronize them, for example with NTP.";
+            Finding::warning(kinds::CLOCK_WRONG, None, cause, remedy)
+        })
+    }
+
+    fn wrong_time(&self) -> Option<Finding> {
+        let error_ms = self.clock_error_ms(self.wall_time());
+        if error_ms == 0 || !self.raft.own_term_applied() {
+            return None;
+        }
+        let cause =
+            format!("The cluster's time is {} a majority of the clocks.", relative(error_ms));
+        let remedy = match self.machine.level() >= Level::RESILIENCE {
+            true => "It follows them within 10 s. If they are wrong, correct them.",
+            false => "Delays and crons run at half speed until all nodes are upgraded to level 8.",
+        };
+        Some(Finding::warning(kinds::TIME_WRONG, None, cause, remedy))
+    }
+
+    fn full_queue(&self) -> Option<Finding> {
+        self.is_recent(self.capacity.probed_at).then(|| {
+            let mebibytes = self.machine.limits().resident_bytes_max >> 20;
+            let cause = format!("The jobs fill their {mebibytes} MiB, so submits are rejected.");
+            let remedy =
+                "Add workers, cancel jobs, or raise `raftq cluster limits --resident-max`.";
+            Finding::warning(kinds::QUEUE_FULL, None, cause, remedy)
+        })
+    }
+
+    fn saturation(&self) -> Option<Finding> {
+        self.is_recent(self.backlog.saturated_at).then(|| {
+            let cause = "The links or disks of the nodes are saturated, so submits and large \
+                         outputs wait.";
+            let remedy = "Send less data, or add bandwidth.";
+            Finding::warning(kinds::SATURATED, None, cause.into(), remedy)
+        })
+    }
+}
+
+/// Rounds a duration to the largest unit of which it has at least two.
+pub(in crate::replica) fn roughly(ms: u64) -> String {
+    let unit = [86_400_000, 3_600_000, 60_000].into_iter().find(|it| ms / 2 >= *it).unwrap_or(1000);
+    in_words(ms.saturating_add(unit / 2) / unit * unit)
+}
+
+fn relative(error_ms: i64) -> String {
+    let direction = if error_ms > 0 { "ahead of" } else { "behind" };
+    format!("{} {direction}", roughly(error_ms.unsigned_abs()))
+}

@@ -1,0 +1,176 @@
+//! The health model. Once a second, each node reports its condition to all members, logs the
+//! findings that have changed, and hands over leadership if its own disk holds the cluster back.
+
+mod findings;
+
+use std::collections::BTreeMap;
+
+pub(super) use findings::roughly;
+
+use crate::replica::capacity::disk::Usage;
+use crate::replica::core::Replica;
+use crate::types::{DirId, NodeId, TICK_MS, Ticks};
+use crate::wire::health::{Finding, kinds};
+use crate::wire::peer::condition::{Condition, DiskRoom};
+
+const CHECK_TICKS: u64 = 1_000 / TICK_MS;
+
+/// How long a peer's report is used.
+const REPORT_TICKS_MAX: u64 = 5_000 / TICK_MS;
+
+/// A disk is slow if its writes take this long.
+const SLOW_SYNC_MS: u64 = 250;
+
+/// A leader with a slow disk hands over if the disks of a majority are this many times faster.
+const FASTER_FACTOR: u64 = 4;
+
+/// The pause between two attempts to hand over, each of which rejects writes for a moment.
+const HAND_OVER_TICKS: u64 = 5_000 / TICK_MS;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Report {
+    pub(super) condition: Condition,
+    received_at: Ticks,
+    /// This node's usage when the report arrived.
+    pub(super) usage: Usage,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct HealthState {
+    reports: BTreeMap<NodeId, Report>,
+    checked_at: Option<Ticks>,
+    /// Whether the last report said that the disk is short, and that it is full.
+    reported_levels: (bool, bool),
+    outgoing: Option<Condition>,
+    /// The findings of the last check, and whether each was logged.
+    known: BTreeMap<(String, Option<NodeId>), bool>,
+}
+
+impl HealthState {
+    pub(super) fn report_of(&self, id: NodeId, now: Ticks) -> Option<&Report> {
+        self.reports.get(&id).filter(|it| now.0 - it.received_at.0 <= REPORT_TICKS_MAX)
+    }
+}
+
+impl<W> Replica<W> {
+    /// Records a peer's report. Call this method between turns.
+    pub(crate) fn receive_condition(&mut self, from: NodeId, dir: DirId, condition: Condition) {
+        let member = self.raft.configuration().member(from);
+        if member.is_none_or(|member| member.dir.is_some_and(|known| known != dir)) {
+            return;
+        }
+        if self.votes(from) {
+            self.clock.read(from, condition.wall_ms, self.now);
+        }
+        let report = Report { condition, received_at: self.now, usage: self.disk_usage() };
+        self.health.reports.insert(from, report);
+    }
+
+    /// Returns a report that the caller must send to all members.
+    pub(crate) fn take_condition(&mut self) -> Option<Condition> {
+        self.health.outgoing.take()
+    }
+
+    fn own_condition(&self) -> Condition {
+        let is_reclaiming = self.is_reclaiming();
+        Condition {
+            wall_ms: self.wall,
+            sync_ms: self.raft.sync_ticks() * TICK_MS,
+            writing_ms: self.raft.writing_ticks() * TICK_MS,
+            is_short_of_memory: self.is_short(),
+            disk: self.disk_room().map(|room| DiskRoom { is_reclaiming, ..room }),
+        }
+    }
+
+    fn condition_of(&self, id: NodeId) -> Option<Condition> {
+        match id == self.raft.id() {
+            true => Some(self.own_condition()),
+            false => self.health.report_of(id, self.now).map(|report| report.condition),
+        }
+    }
+
+    /// Runs the periodic check. A change of the disk's state is reported at once.
+    pub(super) fn check_health(&mut self) {
+        self.watch_disk();
+        let room = self.disk_room();
+        let levels =
+            room.map_or((false, false), |it| (it.is_short(), self.capacity.disk.is_full(&it)));
+        let is_due = self.health.checked_at.is_none_or(|at| self.now.0 - at.0 >= CHECK_TICKS);
+        if std::mem::replace(&mut self.health.reported_levels, levels) != levels || is_due {
+            self.health.outgoing = Some(self.own_condition());
+        }
+        if is_due {
+            self.health.checked_at = Some(self.now);
+            let now = self.now;
+            self.health.reports.retain(|_, it| now.0 - it.received_at.0 <= REPORT_TICKS_MAX);
+            self.confirm_clock();
+            self.release_entries();
+            self.request_cleanup();
+            self.relieve_paused_followers();
+            self.log_findings();
+            self.hand_over_if_unfit();
+        }
+    }
+
+    /// Logs each finding when it begins and ends. A follower leaves other nodes to the leader.
+    fn log_findings(&mut self) {
+        let (own, is_follower) =
+            (self.raft.id(), self.leader.is_none() && self.raft.leader().is_some());
+        let mut findings = self.cluster_health().findings;
+        findings.retain(|it| !is_follower || it.node == Some(own));
+        let mut former = std::mem::take(&mut self.health.known);
+        for finding in findings {
+            let key = (finding.kind.clone(), finding.node);
+            let is_logged = match former.remove(&key) {
+                Some(true) => true,
+                // An election or a restart is normal, unless it lasts.
+                None if is_often_brief(&finding) => false,
+                Some(false) | None => {
+                    log::warn!("{}: {finding}", finding.severity());
+                    true
+                }
+            };
+            self.health.known.insert(key, is_logged);
+        }
+        for ((kind, node), _) in former.into_iter().filter(|(_, is_logged)| *is_logged) {
+            let whose = node.map_or(String::new(), |id| format!(" of node {id}"));
+            if !is_follower || node.is_none_or(|id| id == own) {
+                log::info!("the finding {kind}{whose} has ended");
+            }
+        }
+    }
+
+    /// Transfers leadership if this node's disk is slow or full, and a majority is better off. The
+    /// leader applies an entry only once its own disk has it, so that disk delays every request.
+    fn hand_over_if_unfit(&mut self) {
+        let Some(leader) = &self.leader else { return };
+        let sync_ms = self.raft.sync_ticks() * TICK_MS;
+        let is_slow = sync_ms >= SLOW_SYNC_MS;
+        let is_full = self.is_disk_short() && !self.is_reclaiming();
+        let has_tried = leader.handed_over_at.is_some_and(|at| self.now.0 - at.0 < HAND_OVER_TICKS);
+        if !is_slow && !is_full || has_tried {
+            return;
+        }
+        let is_faster =
+            |it: Condition| it.sync_ms.max(it.writing_ms).saturating_mul(FASTER_FACTOR) <= sync_ms;
+        let is_better = |id| {
+            id != self.raft.id()
+                && self.keeps_up(id)
+                && self.has_ample_room(id)
+                && (is_full || self.condition_of(id).is_some_and(is_faster))
+        };
+        let successor = self.raft.successor(is_better).filter(|id| is_better(*id));
+        if let Some(to) = successor.filter(|_| self.is_majority(is_better))
+            && self.raft.transfer(Some(to)).is_ok()
+            && let Some(leader) = &mut self.leader
+        {
+            leader.handed_over_at = Some(self.now);
+            let why = if is_full { "nearly full" } else { "slow" };
+            log::warn!("transferring leadership to node {to}, because this node's disk is {why}");
+        }
+    }
+}
+
+fn is_often_brief(finding: &Finding) -> bool {
+    [kinds::NO_LEADER, kinds::UNREACHABLE, kinds::CLOCK_WRONG].contains(&finding.kind.as_str())
+}

@@ -1,0 +1,211 @@
+//! Runs a cluster on hosts with a condition that lasts, and checks it while the condition holds.
+//!
+//! The ordinary faults end before liveness is checked, so they cannot show an outage that never
+//! ends by itself. Here one client submits jobs all the time, under two more invariants:
+//!
+//! 1. The cluster accepts jobs whenever a majority can.
+//! 2. When it accepts none, or a disk is full or hung, a finding says so within 10 s.
+//!
+//! No node may exit, and all findings must end after the condition has ended.
+
+mod condition;
+mod submitter;
+
+use fastrand::Rng;
+
+use crate::queue::machine::Machine;
+use crate::replica::capacity::disk::DiskSpace;
+use crate::replica::input::Input;
+use crate::sim::event::Queue;
+use crate::sim::faults::Groups;
+use crate::sim::hosts::condition::Condition;
+use crate::sim::hosts::submitter::Submitter;
+use crate::sim::violation::Violation;
+use crate::sim::world::{BEGIN_MS, Plan, World, mix};
+use crate::types::{Millis, NodeId, Term};
+use crate::wire::health::Finding;
+
+/// The cluster forms and serves for this long before the condition begins.
+const START_MS: u64 = 4_000;
+
+/// How long the condition lasts.
+const LASTING_MS: u64 = 30_000;
+
+/// The time for all findings to end. A leader has reported an overload for 5 s after it.
+const RECOVERY_MS: u64 = 20_000;
+
+/// The deadline of both invariants.
+const DEADLINE_MS: u64 = 10_000;
+
+/// The interval between the client's steps, and between the samples of a disk's free space.
+const STEP_MS: u64 = 100;
+
+/// How far the log's clocks may differ from the true time.
+const CLOCK_ERROR_MS_MAX: u64 = 2_000;
+
+/// A cluster with workers, one client, and one lasting condition.
+pub(super) struct Hosts {
+    pub(super) world: World,
+    condition: Condition,
+    submitter: Submitter,
+    rng: Rng,
+}
+
+impl Hosts {
+    /// Returns `None` if the plan allows no condition.
+    pub(super) fn new(plan: &Plan) -> Option<Self> {
+        let mut rng = Rng::with_seed(mix(0x68_6f73_7473, plan.seed));
+        let mut world =
+            World::new(Plan { seed: rng.u64(..), groups: Groups::NONE, ..plan.clone() });
+        let condition = Condition::draw(plan.groups, world.plan.nodes, &mut rng)?;
+        // The ordinary clients and faults rest in a healed world.
+        (world.queue, world.healed_at, world.is_scaled) = (Queue::default(), Some(BEGIN_MS), true);
+        world.actors.allow_long_attempts(false);
+        world.nodes.iter_mut().for_each(|node| node.wall_ahead_ms = 0);
+        (1..=world.plan.nodes).for_each(|id| world.start_at(NodeId(id), BEGIN_MS));
+        Some(Self { world, condition, submitter: Submitter::default(), rng })
+    }
+
+    pub(super) fn run(&mut self) -> Result<(), Violation> {
+        self.phases().map_err(|why| {
+            let at_s = (self.world.now - BEGIN_MS).saturating_sub(START_MS) / 1000;
+            format!("{why}, {at_s} s into this condition: {}\n{}", self.condition, self.describe())
+        })
+    }
+
+    fn phases(&mut self) -> Result<(), Violation> {
+        self.pass(START_MS, 0, |_, _| Ok(()))?;
+        self.condition.begin(&mut self.world);
+        self.world.report.faults += 1;
+        let (term, starts) = (self.term(), self.starts());
+        self.pass(LASTING_MS, self.condition.job_bytes(), |hosts, since_ms| {
+            hosts.condition.advance(&mut hosts.world, since_ms);
+            hosts.check_progress(since_ms)?;
+            hosts.check_durations()?;
+            if hosts.starts() != starts {
+                return Err("a node has exited".into());
+            }
+            if hosts.condition.keeps_leader() && hosts.term() != term {
+                return Err("the leader was deposed".into());
+            }
+            Ok(())
+        })?;
+        Condition::end(&mut self.world);
+        self.pass(RECOVERY_MS, 0, |hosts, _| hosts.check_durations())?;
+        self.check_recovery()
+    }
+
+    /// Lets time pass. `check` gets the time since the start of this call.
+    fn pass(
+        &mut self,
+        duration_ms: u64,
+        job_bytes: usize,
+        check: impl Fn(&mut Self, u64) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        for since_ms in (1..=duration_ms / STEP_MS).map(|step| step * STEP_MS) {
+            self.submitter.step(&mut self.world, job_bytes, &mut self.rng);
+            self.sample_disks()?;
+            self.world.run_for(STEP_MS)?;
+            check(self, since_ms)?;
+        }
+        Ok(())
+    }
+
+    fn sample_disks(&mut self) -> Result<(), Violation> {
+        let spaces = self.world.nodes.iter().filter_map(|node| {
+            let (total_bytes, free_bytes) = node.disk.space()?;
+            Some((node.id, DiskSpace { total_bytes, free_bytes, half_written_bytes: 0 }))
+        });
+        let spaces: Vec<_> = spaces.collect();
+        spaces.into_iter().try_for_each(|(id, space)| self.world.turn(id, Input::Disk(space)))
+    }
+
+    fn check_progress(&self, since_ms: u64) -> Result<(), Violation> {
+        if since_ms < DEADLINE_MS {
+            return Ok(());
+        }
+        let is_stuck = self.world.now - self.submitter.accepted_at() > DEADLINE_MS;
+        if is_stuck && self.condition.allows_progress(&self.world) {
+            return Err("no job is accepted, although a majority could".into());
+        }
+        let Some(kind) = self.condition.finding().filter(|_| is_stuck || self.condition.is_fault())
+        else {
+            return Ok(());
+        };
+        match self.findings().iter().any(|it| it.is_problem && it.kind == kind) {
+            true => Ok(()),
+            false => Err(format!("no finding says why: {kind} is missing")),
+        }
+    }
+
+    /// Checks that the log time has not followed a step of the wall clocks.
+    fn check_durations(&self) -> Result<(), Violation> {
+        match self.machine().map(Machine::now) {
+            Some(now) if now.since(Millis(self.world.now)) > CLOCK_ERROR_MS_MAX => {
+                Err("durations have ended early".into())
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn check_recovery(&self) -> Result<(), Violation> {
+        let now = self.world.now;
+        if now - self.submitter.accepted_at() > CLOCK_ERROR_MS_MAX {
+            return Err("no job is accepted after the condition has ended".into());
+        }
+        if self.machine().is_none_or(|it| it.wall().0.abs_diff(now) > 2 * CLOCK_ERROR_MS_MAX) {
+            return Err("the cluster's time has not returned to the clocks".into());
+        }
+        match self.findings().iter().any(|finding| finding.is_problem) {
+            true => Err("a problem remains after the condition has ended".into()),
+            false => Ok(()),
+        }
+    }
+
+    fn machine(&self) -> Option<&Machine> {
+        Some(self.world.replica(self.world.leader()?)?.machine())
+    }
+
+    fn term(&self) -> Option<Term> {
+        Some(self.world.replica(self.world.leader()?)?.raft().term())
+    }
+
+    /// Returns the number of starts, including the scheduled ones.
+    fn starts(&self) -> u64 {
+        let down = self.world.nodes.iter().filter(|node| node.replica.is_none());
+        self.world.report.starts + down.count() as u64
+    }
+
+    /// Returns what `cluster status` shows: the leader's findings, or else those of any node.
+    fn findings(&self) -> Vec<Finding> {
+        let up = self.world.nodes.iter().find(|node| node.replica.is_some());
+        let asked = self.world.leader().or(up.map(|node| node.id));
+        let replica = asked.and_then(|id| self.world.replica(id));
+        replica.map(|it| it.cluster_health().findings).unwrap_or_default()
+    }
+
+    fn describe(&self) -> String {
+        let findings: String = self.findings().iter().map(|it| format!("  {it}\n")).collect();
+        format!("{}{findings}  {}\n", self.world.describe(), self.submitter.last_refusal())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cluster_survives_every_kind_of_condition() {
+        let mut seen = Vec::new();
+        for seed in 0..100 {
+            let plan = Plan { seed, nodes: 3, groups: Groups::ALL, only: None };
+            let mut hosts = Hosts::new(&plan).unwrap();
+            let kind = std::mem::discriminant(&hosts.condition);
+            if !seen.contains(&kind) {
+                seen.push(kind);
+                assert_eq!(hosts.run(), Ok(()), "seed {seed}");
+            }
+        }
+        assert_eq!(seen.len(), 6);
+    }
+}
