@@ -1,0 +1,407 @@
+#!/usr/bin/env python3
+"""Runs raftq on hosts with wrong clocks, small or slow disks, and slow links.
+
+Needs root, a C compiler, ip, tc and loop devices. Exit code 1 if a trial fails.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from datetime import datetime, timezone
+from pathlib import Path
+
+from hosts_world import MIB, Cluster, Violation, require, system, until
+
+DAY = 86_400
+YEAR = 365 * DAY
+
+HANDLER = """#!/bin/sh
+cat >/dev/null
+echo "$RAFTQ_JOB_ID" >>"$(dirname "$0")/ran"
+head -c 1000000 /dev/urandom
+"""
+
+
+def submit_at(cluster: Cluster, seconds: int) -> str:
+    date = datetime.fromtimestamp(time.time() + seconds, timezone.utc)
+    return cluster.ok("submit", "--at", f"{date:%Y-%m-%dT%H:%M:%SZ}", "--", "true")
+
+
+def payload(cluster: Cluster, size: int = 1_000_000) -> str:
+    (cluster.root / "payload").write_bytes(os.urandom(size))
+    return f"@{cluster.root / 'payload'}"
+
+
+def submit_payloads(cluster: Cluster, queue: str, count: int, size: int = 1_000_000) -> list[str]:
+    words = ("--timeout", "60s", "submit", "--queue", queue, "--payload", payload(cluster, size))
+    with ThreadPoolExecutor(8) as pool:
+        return list(pool.map(lambda _: cluster.ok(*words), range(count)))
+
+
+def count(cluster: Cluster, queue: str, status: str) -> int:
+    listed = cluster.ok("--json", "list", "--queue", queue, "--status", status, "--limit", 1000)
+    return len(listed.splitlines())
+
+
+def require_true_time(cluster: Cluster) -> None:
+    later, began = submit_at(cluster, 3600), time.monotonic()
+    cluster.ok("submit", "--in", "4s", "--wait", "--", "true")
+    require(3.9 < time.monotonic() - began < 6, "--in 4s takes 4 s")
+    require(cluster.job(later)["status"] == "pending", "a job for an hour from now waits")
+
+
+def runs_tonight(cluster: Cluster) -> bool:
+    cron = json.loads(cluster.ok("--json", "cron", "show", "nightly"))
+    return 0 < int(cron["next_ms"]) / 1000 - time.time() <= DAY
+
+
+def require_commands_run(cluster: Cluster) -> None:
+    jobs = [cluster.ok("submit", "--", "sleep", "1") for _ in range(12)]
+    require(cluster.run("--timeout", "20s", "wait", *jobs).returncode == 0, "commands run")
+
+
+def clock_jump(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        cluster.ok("cron", "add", "nightly", "0 3 * * *", "--", "true")
+        dated, done = submit_at(cluster, 30 * DAY), cluster.ok("submit", "--", "true")
+        waiting = cluster.ok("submit", "--queue", "idle", "--ttl", "2d", "--payload", "x")
+        for seconds in (4, 14):
+            cluster.shift_clocks([1, 2], YEAR)
+            time.sleep(seconds - 1)
+            cluster.accepts()
+            cluster.show_status()
+            cluster.shift_clocks([1, 2], 0)
+            time.sleep(3)
+            require_true_time(cluster)
+            require(cluster.job(waiting)["status"] == "pending", "a TTL of two days still runs")
+            require(cluster.job(done)["status"] == "completed", "a completed job is retained")
+            if seconds == 4:
+                require(cluster.job(dated)["status"] == "pending", "a brief jump starts no job")
+            require(runs_tonight(cluster), "the cron runs tonight")
+        require(cluster.show_status() == 0, "the cluster is healthy")
+
+
+def clock_behind(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        cluster.ok("cron", "add", "often", "*/2 * * * * *", "--", "true")
+        cluster.ok("cron", "add", "hourly", "@every 1h", "--", "true")
+        time.sleep(5)
+        cluster.shift_clocks(cluster.ids, -3600)
+        time.sleep(5)
+        cluster.shift_clocks(cluster.ids, 0)
+        time.sleep(15)
+        cluster.show_status()
+        jobs = [json.loads(line) for line in cluster.ok("--json", "list").splitlines()]
+        slots = [int(job["id"][:12], 16) / 1000 for job in jobs]
+        require(len(set(slots)) == len(slots), "no slot fires twice")
+        require(time.time() - max(slots) < 4, "the cron keeps firing")
+        require(not cluster.ok("--json", "list", "--cron", "hourly"), "no cron fires early")
+
+
+def bad_boot(binary: str) -> None:
+    with Cluster(binary, nodes=1) as cluster:
+        cluster.start()
+        done = cluster.ok("submit", "--", "true")
+        cluster.ok("wait", done)
+        cluster.kill()
+        cluster.shift_clocks([1], 30 * DAY)
+        cluster.start()
+        cluster.accepts()
+        time.sleep(3)
+        cluster.shift_clocks([1], 0)
+        time.sleep(3)
+        cluster.show_status()
+        require_true_time(cluster)
+        require(cluster.job(done)["status"] == "completed", "a completed job is retained")
+
+
+def already_ahead(binary: str) -> None:
+    """A cluster of 0.2.0 is left a year ahead. Both its upgrade and its backup must recover."""
+    released = os.environ.get("RAFTQ_OLD_8e84b4f")  # noqa: SIM112
+    if not released:
+        print("  skipped: RAFTQ_OLD_8e84b4f does not name the binary of 0.2.0")
+        return
+    with Cluster(released, nodes=1) as cluster:
+        cluster.shift_clocks([1], YEAR)
+        cluster.start()
+        cluster.ok("cron", "add", "nightly", "0 3 * * *", "--", "true")
+        cluster.shift_clocks([1], 0)
+        cluster.ok("backup", "save", cluster.root / "backup")
+        cluster.binary = binary
+        for is_restored in (False, True):
+            cluster.kill()
+            if is_restored:
+                shutil.rmtree(cluster.disk(1) / "data")
+                where = ("--data", cluster.disk(1) / "data", "--advertise", "10.68.0.1:7101")
+                cluster.ok("backup", "restore", cluster.root / "backup", *where)
+            cluster.start()
+            cluster.show_status()
+            until("the cron runs tonight", 30, lambda: runs_tonight(cluster))
+            require_true_time(cluster)
+
+
+def leader_ahead(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        cluster.token = cluster.ok("token", "add", "app", "--role", "admin", "--expires", "30d")
+        cluster.shift_clocks([cluster.leader()], YEAR)
+        time.sleep(3)
+        cluster.show_status()
+        require(cluster.accepts(), "a token for 30 days stays valid")
+
+
+def outputs_fill_disks(binary: str) -> None:
+    with Cluster(binary, disk_mib=400) as cluster:
+        cluster.start()
+        rows = "\n".join(map(str, ["n", *range(400)]))
+        command = ("sh", "-c", "head -c 1000000 /dev/zero; exit 1", "{n}")
+        cluster.ok("submit", "--csv", "-", "--keep-output", "1MiB", "--", *command, stdin=rows)
+        until("a disk is full", 120, lambda: cluster.exited() or cluster.finds("disk_full"))
+        time.sleep(20)
+        code = cluster.show_status()
+        require(not cluster.exited(), "no node has exited")
+        require(code == 5, "the status reports a problem")
+        cluster.kill()
+        doctor = cluster.run("doctor", "--data", cluster.disk(1) / "data")
+        print(f"  | {doctor.stdout.splitlines()[-1]}")
+        cluster.start()
+        cluster.ok("queue", "pause", "default")
+        cluster.ok("dead", "purge", "--all")
+        until("jobs are accepted after a restart and a purge", 60, cluster.accepts)
+        require(not cluster.exited(), "no node has exited")
+
+
+def spare_files(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        submit_payloads(cluster, "big", 450, 500_000)
+        for node in cluster.ids:
+            cluster.fill(node, 100)
+        cluster.spawn(0, "worker", "--queue", "big", "--slots", 1, "--exec", "true")
+        until("the queue drains", 180, lambda: count(cluster, "big", "pending") == 0)
+        cluster.show_status()
+        until("jobs are accepted", 60, cluster.accepts)
+        print(f"  {count(cluster, 'big', 'completed')} of 450 results are retained")
+        require(not list(cluster.disk(1).glob("data/log.tmp-*"))[1:], "no spare file remains")
+
+
+def full_follower(binary: str) -> None:
+    with Cluster(binary, disk_mib=400) as cluster:
+        cluster.start()
+        follower, other = cluster.followers()
+        cluster.fill(follower, 1)
+        time.sleep(7)
+        code = cluster.show_status()
+        require(cluster.accepts(), "the other nodes accept jobs")
+        require(code == 5 and cluster.finds("disk_full", follower), "the status names the disk")
+        require(cluster.run("cluster", "may-stop", other).returncode == 5, "may-stop says no")
+        submit_payloads(cluster, "big", 50)
+        require_commands_run(cluster)
+        first = ("--addrs", f"10.68.0.{follower}:7101,10.68.0.{other}:7101", "--timeout", "3s")
+        require(cluster.run(*first, "list").returncode == 0, "reads avoid the full node")
+        require(not cluster.exited(), "no node has exited")
+        (cluster.disk(follower) / "other").unlink()
+        until("the follower catches up", 30, lambda: not cluster.status()["findings"])
+
+
+def small_follower(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        follower = cluster.followers()[0]
+        cluster.fill(follower, 150)
+        jobs = submit_payloads(cluster, "big", 110)
+        cluster.show_status()
+        require(cluster.finds("disk_full", follower), "the backlog fills the small disk")
+        cluster.ok("cancel", *jobs)
+        cluster.ok("dead", "purge", "--cancelled", *jobs)
+        until("the follower catches up", 30, lambda: not cluster.status()["findings"])
+
+
+def slow_links(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        running = [cluster.ok("submit", "--", "sleep", "600") for _ in range(3)]
+        term = cluster.status()["term"]
+        for mbits, jobs in ((100, 64), (20, 24)):
+            cluster.limit_links(mbits)
+            submit_payloads(cluster, "big", jobs)
+            cluster.show_status()
+            require(cluster.status()["term"] == term, f"{mbits} Mbit/s cause no election")
+            require(all(cluster.job(it)["attempt"] == 1 for it in running), "no job restarts")
+
+
+def slow_syncs(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        cluster.delay_syncs(cluster.ids, 350)
+        for _ in range(3):
+            cluster.ok("submit", "--", "true")
+            leader = cluster.leader()
+            cluster.kill(leader)
+            until("a new leader accepts jobs", 10, cluster.accepts)
+            cluster.start(leader)
+        cluster.show_status()
+
+
+def hung_follower(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        follower, other = cluster.followers()
+        system("fsfreeze", "-f", cluster.disk(follower))
+        try:
+            for _ in range(6):
+                cluster.ok("submit", "--queue", "idle", "--payload", "x")
+                time.sleep(1)
+            code = cluster.show_status()
+            require(cluster.run("cluster", "may-stop", other).returncode == 5, "may-stop says no")
+            require(code == 5 and cluster.finds("disk_stalled", follower), "the status says why")
+            require("outstanding" in cluster.log(follower), "the node logs it")
+            require_commands_run(cluster)
+        finally:
+            system("fsfreeze", "-u", cluster.disk(follower))
+        until("the findings end", 10, lambda: not cluster.status()["findings"])
+
+
+def slow_leader(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.start()
+        leader = cluster.leader()
+        cluster.delay_syncs([leader], 800)
+        try:
+            until("it hands over", 20, lambda: cluster.accepts() and cluster.leader() != leader)
+        finally:
+            cluster.show_status()
+
+
+def dead_follower(binary: str) -> None:
+    with Cluster(binary) as cluster:
+        cluster.flags = ["--log-keep", "1MiB"]
+        cluster.start()
+        leader = cluster.leader()
+        cluster.kill(cluster.followers()[0])
+        submit_payloads(cluster, "big", 20)
+        time.sleep(5)
+        before = len(cluster.log(leader).splitlines())
+        time.sleep(15)
+        cluster.show_status()
+        require(len(cluster.log(leader).splitlines()) - before < 3, "the leader's log stays quiet")
+
+
+def slow_backup(binary: str) -> None:
+    with Cluster(binary, nodes=1, disk_mib=600) as cluster:
+        cluster.flags = ["--log-keep", "1MiB"]
+        cluster.start()
+        cluster.ok("queue", "retain", "busy", "--count", 0)
+        cluster.spawn(0, "worker", "--queue", "busy", "--exec", "true")
+        submit_payloads(cluster, "kept", 100)
+        stream = cluster.spawn(0, "backup", "save", "-", pipes=True).stdout
+        assert stream is not None
+        try:
+            for _ in range(60):
+                stream.read(MIB // 2)
+                submit_payloads(cluster, "busy", 10)
+        finally:
+            cluster.show_status()
+        require(cluster.accepts(), "jobs are accepted")
+
+
+def soak(binary: str, minutes: float) -> None:
+    """All conditions together, with a clock jump and a leader kill."""
+    with Cluster(binary, disk_mib=500) as cluster:
+        cluster.start()
+        cluster.limit_links(20)
+        cluster.delay_syncs(cluster.ids, 100)
+        handler, ran = cluster.root / "handler", cluster.root / "ran"
+        handler.write_text(HANDLER)
+        handler.chmod(0o755)
+        cluster.spawn(0, "worker", "--queue", "big", "--slots", 2, "--exec", handler)
+        long = [cluster.ok("submit", "--", "sleep", "100000") for _ in range(6)]
+        words = ("submit", "--queue", "big", "--keep-output", "1MiB", "--payload", payload(cluster))
+        is_over, acknowledged = threading.Event(), set[str]()
+
+        def keep_submitting() -> None:
+            while not is_over.is_set():
+                result = cluster.run(*words)
+                acknowledged.update(result.stdout.split() if result.returncode == 0 else [])
+
+        with ThreadPoolExecutor() as pool, ExitStack() as stack:
+            stack.callback(is_over.set)
+            submitters = [pool.submit(keep_submitting) for _ in range(2)]
+            until("a job has run", 30, ran.exists)
+            time.sleep(minutes * 20)
+            cluster.shift_clocks([1, 2], YEAR)
+            time.sleep(15)
+            cluster.shift_clocks([1, 2], 0)
+            time.sleep(minutes * 20)
+            killed = cluster.leader()
+            surviving = [it for it in long if not cluster.job(it)["worker"].endswith(str(killed))]
+            cluster.kill(killed)
+            time.sleep(10)
+            cluster.start(killed)
+            time.sleep(minutes * 20)
+        for submitter in submitters:
+            submitter.result()
+        cluster.show_status()
+        print(f"  {len(acknowledged)} jobs acknowledged, in term {cluster.status()['term']}")
+        require(not cluster.exited(), "no node has exited")
+        until("every job has run", 600, lambda: acknowledged <= set(ran.read_text().split()))
+        attempts = [cluster.job(it)["attempt"] for it in surviving]
+        require(set(attempts) == {1}, f"none of {len(attempts)} surviving long jobs has restarted")
+        until("no problem remains", 60, lambda: cluster.run("cluster", "status").returncode == 0)
+        require(cluster.accepts(), "jobs are accepted")
+
+
+TRIALS: list[Callable[[str], None]] = [
+    clock_jump,
+    clock_behind,
+    bad_boot,
+    already_ahead,
+    leader_ahead,
+    outputs_fill_disks,
+    spare_files,
+    full_follower,
+    small_follower,
+    slow_links,
+    slow_syncs,
+    hung_follower,
+    slow_leader,
+    dead_follower,
+    slow_backup,
+]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("names", nargs="*", metavar="TRIAL", help="default: all, including soak")
+    parser.add_argument("--minutes", type=float, default=30, help="the length of the soak")
+    args = parser.parse_args()
+    trials = {trial.__name__: trial for trial in TRIALS}
+    trials["soak"] = lambda binary: soak(binary, args.minutes)
+    if unknown := set(args.names) - set(trials):
+        parser.error(f"unknown trials {sorted(unknown)}; choose from {list(trials)}")
+    failed = []
+    for name in args.names or trials:
+        print(name, flush=True)
+        try:
+            trials[name](str(args.binary.resolve()))
+        except Violation as violation:
+            print(f"  FAILED: {violation}", flush=True)
+            failed.append(name)
+    print(f"failed: {', '.join(failed)}" if failed else "all trials passed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
