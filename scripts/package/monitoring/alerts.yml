@@ -10,6 +10,33 @@ groups:
           summary: "{{ $labels.instance }} knows no leader."
           description: Start or reconnect a majority of the nodes.
 
+      # These two cover every finding that has no alert of its own.
+      - alert: RaftqProblem
+        expr: >
+          max by (job, kind, member)
+          (raftq_finding{severity="problem", kind!~"no_leader|unreachable|diverged|damaged|disk_full|memory_low"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has the problem {{ $labels.kind }}."
+          description: raftq cluster status shows the cause and the remedy.
+
+      - alert: RaftqWarning
+        expr: max by (job, kind, member) (raftq_finding{severity="warning", kind!="clock_wrong"})
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has the warning {{ $labels.kind }}."
+          description: raftq cluster status shows the cause and the remedy.
+
+      - alert: RaftqClockWrong
+        expr: abs(raftq_clock_offset_seconds) >= 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from those of the other nodes."
+          description: Synchronize it, for example with NTP.
+
       - alert: RaftqNotScraped
         expr: up{job=~"raftq.*"} == 0
         for: 5m
@@ -139,8 +166,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Submits are refused because {{ $labels.instance }} is short of disk."
-          description: Make room, but delete nothing in its data directory.
+          summary: "The disk of {{ $labels.instance }} is nearly full."
+          description: Make room, but delete nothing in its data directory. Submits need a majority with room.
 
       # Older nodes do not report the lifetime. For them the threshold is 21 days.
       - alert: RaftqCertificateExpires

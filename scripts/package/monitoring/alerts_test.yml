@@ -205,6 +205,37 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
 
+  - name: RaftqProblem
+    interval: 1m
+    input_series:
+      - {series: 'raftq_finding{job="raftq-bad",severity="problem",kind="disk_stalled",member="2"}', values: 1x3}
+      - {series: 'raftq_finding{job="raftq-good",severity="problem",kind="disk_full",member="2"}', values: 1x3}
+      - {series: 'raftq_finding{job="raftq-good",severity="warning",kind="lagging",member="2"}', values: 1x3}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqProblem",alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqWarning
+    interval: 1m
+    input_series:
+      - {series: 'raftq_finding{job="raftq-bad",severity="warning",kind="disk_slow",member="2"}', values: 1x20}
+      - {series: 'raftq_finding{job="raftq-good",severity="warning",kind="saturated"}', values: 1x5 stale}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqWarning",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
+  - name: RaftqClockWrong
+    interval: 1m
+    input_series:
+      - {series: 'raftq_clock_offset_seconds{job="raftq-bad"}', values: -5x6}
+      - {series: 'raftq_clock_offset_seconds{job="raftq-good"}', values: 4x6}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RaftqClockWrong",alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="raftq-bad"}', value: 1}]
+
   - name: RaftqDiskShort
     interval: 1m
     input_series:
