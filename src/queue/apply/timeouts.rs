@@ -30,6 +30,12 @@ pub(in crate::queue) fn grace_ms(options: &Options) -> u64 {
     kill_after_ms.unwrap_or(KILL_AFTER_MS_DEFAULT).saturating_add(LEASE_MS)
 }
 
+/// Returns the time from an assignment to its deadline, without extensions.
+fn allowed_ms(job: &Job) -> Option<u64> {
+    let delay_ms = if job.attempt >= PROBATION_ATTEMPT { PROBATION_DELAY_MS_MAX } else { 0 };
+    Some(job.timeout_ms()?.saturating_add(grace_ms(job.options()) + delay_ms))
+}
+
 /// An attempt that is past its deadline on the log's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Overdue {
@@ -43,7 +49,7 @@ pub(crate) struct Overdue {
 impl Machine {
     /// Returns the deadline of an attempt that is being assigned.
     pub(in crate::queue) fn deadline_of(&self, job: &Job, run: &Run) -> Option<Millis> {
-        let timeout_ms = job.timeout_ms()?;
+        let allowed_ms = allowed_ms(job)?;
         if self.level < Level::ORDERING || is_planted(Bug::TimeoutUnenforced) {
             return None;
         }
@@ -51,8 +57,6 @@ impl Machine {
         let slot_free = self.stopping.of_worker(&run.worker).next().map(|it| it.deadline_ms);
         let start =
             slot_free.filter(|_| self.level < Level::RESILIENCE).unwrap_or_default().max(self.now);
-        let delay_ms = if job.attempt >= PROBATION_ATTEMPT { PROBATION_DELAY_MS_MAX } else { 0 };
-        let allowed_ms = timeout_ms.saturating_add(grace_ms(job.options()) + delay_ms);
         Some(Millis(start.0.saturating_add(allowed_ms)))
     }
 
@@ -65,8 +69,15 @@ impl Machine {
             deadline_ms: attempt.deadline_ms,
         });
         let running = self.indexes.deadlines().iter().filter_map(|((deadline_ms, job), ())| {
-            let run = self.jobs.get(job)?.run.as_ref()?;
-            let (fence, since_ms) = (run.fence, self.started_at(run));
+            let running = self.jobs.get(job)?;
+            let run = running.run.as_ref()?;
+            let (fence, mut since_ms) = (run.fence, self.started_at(run));
+            // An adoption may have moved the deadline past a jump of the log's clock. The leader
+            // must not wait for the length of that jump.
+            if self.level >= Level::RESILIENCE {
+                let ms = allowed_ms(running)?.saturating_add(running.constraints().extension_ms);
+                since_ms = since_ms.max(Millis(deadline_ms.0.saturating_sub(ms)));
+            }
             Some(Overdue { job: *job, fence, since_ms, deadline_ms: *deadline_ms })
         });
         let is_due = move |attempt: &Overdue| attempt.deadline_ms <= now;
