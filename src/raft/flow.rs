@@ -84,6 +84,7 @@ impl Lag {
     }
 }
 
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a node controls its flow"))]
 impl Raft {
     /// Returns whether large writes should wait, because the links or disks are still busy with
     /// earlier ones. `drafted_bytes` are about to be proposed.

@@ -144,6 +144,7 @@ impl Raft {
     }
 
     /// Returns whether this leader has entries of earlier terms to apply.
+    #[cfg(feature = "server")]
     pub(crate) fn has_unapplied_history(&self) -> bool {
         self.applied_index.next() < self.leading.first_index
     }
