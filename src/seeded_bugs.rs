@@ -111,8 +111,8 @@ pub enum Bug {
     BulkInListOrder,
     /// Dependents are notified between the entries of a bulk operation.
     BulkNotifiesEarly,
-    /// The lease of a detached attempt is timed by the log's clock, which can jump.
-    ExpiryByLogClock,
+    /// A detached attempt expires by the leader's wall clock, which may jump.
+    ExpiryByWallClock,
     /// A lease expires although its attempt was adopted.
     ExpiryIgnoresAdoption,
     /// A worker is given a longer lease before that lease is committed.
@@ -184,7 +184,7 @@ impl Bug {
         Self::BulkStartsJobs,
         Self::BulkInListOrder,
         Self::BulkNotifiesEarly,
-        Self::ExpiryByLogClock,
+        Self::ExpiryByWallClock,
         Self::ExpiryIgnoresAdoption,
         Self::LeaseBeforeCommit,
         Self::LeaseIgnored,
@@ -247,7 +247,7 @@ impl Bug {
             Self::BulkStartsJobs => "bulk-starts-jobs",
             Self::BulkInListOrder => "bulk-in-list-order",
             Self::BulkNotifiesEarly => "bulk-notifies-early",
-            Self::ExpiryByLogClock => "expiry-by-log-clock",
+            Self::ExpiryByWallClock => "expiry-by-wall-clock",
             Self::ExpiryIgnoresAdoption => "expiry-ignores-adoption",
             Self::LeaseBeforeCommit => "lease-before-commit",
             Self::LeaseIgnored => "lease-ignored",

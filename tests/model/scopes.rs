@@ -291,7 +291,7 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::BulkStartsJobs
         | Bug::BulkInListOrder
         | Bug::BulkNotifiesEarly
-        | Bug::ExpiryByLogClock
+        | Bug::ExpiryByWallClock
         | Bug::ExpiryIgnoresAdoption
         | Bug::LeaseBeforeCommit
         | Bug::LeaseIgnored

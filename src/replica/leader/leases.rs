@@ -49,7 +49,7 @@ impl LeaseTimers {
     fn expired(&self, machine: &Machine, now: Ticks, wall_ms: Millis) -> Vec<(JobId, Index)> {
         let is_over = |job| machine.lease_of(job).and_then(|it| it.expires_ms) <= Some(wall_ms);
         let due = self.timers.iter().take_while(|(end, job, _)| {
-            if is_planted(Bug::ExpiryByLogClock) { is_over(*job) } else { *end <= now }
+            if is_planted(Bug::ExpiryByWallClock) { is_over(*job) } else { *end <= now }
         });
         let due = due.filter(|(_, job, index)| machine.detached_by(*job, *index).is_some());
         due.map(|(_, job, index)| (*job, *index)).take(PER_ENTRY_MAX).collect()
@@ -123,7 +123,7 @@ impl<W> Replica<W> {
 
     /// Returns the commands that expire and grow leases, if any are due.
     pub(super) fn lease_commands(&mut self) -> [Option<Command>; 2] {
-        let expired = self.lease_timers.expired(&self.machine, self.now, self.wall_time());
+        let expired = self.lease_timers.expired(&self.machine, self.now, self.wall);
         let Some(leader) = &mut self.leader else { return [None, None] };
         let PendingLeases { growing, successors } = &mut leader.leases;
         successors.retain(|_, (_, index)| *index > self.machine.applied_index());
