@@ -309,7 +309,7 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
     } catch {
       outcome = { error: 'the handler threw a value that cannot be printed' };
     }
-    // Whoever has aborted the attempt reports the reason.
+    // The code that aborted the attempt reports the reason.
     if (!host.signal.aborted && isFailure(job, outcome)) {
       app.monitor.notify(error, failedAttempt(job, outcome));
     }
