@@ -201,6 +201,7 @@ fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
 
 #[test]
 fn worker_blames_a_job_on_probation_only_if_the_cluster_cannot() {
+    crate::seeded_bugs::plant_for_test();
     for (supports_leases, blamed) in [(false, 1), (true, 2)] {
         let reply = if supports_leases { adopted() } else { Ok(Reply::Registered) };
         let mut worker = registered(Source::Replica, &[None, None], reply);
