@@ -2,7 +2,7 @@
 
 pub use crate::compat::net_inbox::*;
 use std::fmt::Debug;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
@@ -307,6 +307,7 @@ pub struct Inbox {
     peers: Sender<PeerEvent>,
     events: Sender<PeerEvent>,
     conditions: Sender<(NodeId, DirId, Condition)>,
+    has_new_link: Arc<AtomicBool>,
     notifier: Notifier,
     pending: Arc<AtomicUsize>,
     inline: Arc<OnceLock<Box<dyn InlineRunner>>>,
@@ -400,6 +401,7 @@ pub fn lanes() -> (Inbox, Outlets) {
             peers,
             events,
             conditions,
+            has_new_link: Arc::default(),
             notifier: notifier.clone(),
             pending: Arc::default(),
             inline: Arc::default(),
@@ -469,6 +471,18 @@ impl Inbox {
     /// Enqueues a peer's condition for the next turn, or drops it if the Raft thread has stalled.
     pub(super) fn condition(&self, from: NodeId, dir: DirId, condition: Condition) {
         let _is_full = self.conditions.try_send((from, dir, condition)).is_err();
+    }
+
+    /// Asks the Raft thread for a report of this node's condition, which opens the control link
+    /// beside a main link that has just connected.
+    pub(super) fn note_new_link(&self) {
+        self.has_new_link.store(true, Ordering::Release);
+        self.notifier.wake();
+    }
+
+    /// Returns whether a link has connected since the last call.
+    pub(crate) fn take_new_link(&self) -> bool {
+        self.has_new_link.swap(false, Ordering::Acquire)
     }
 
     /// Wakes the Raft thread for a message on a channel other than the lanes.

@@ -253,6 +253,7 @@ pub async fn keep_link(ctx: Arc<Ctx>, to: NodeId, target: Arc<Target>, outbox: O
                     last_said.clear();
                     pause = Pause(PAUSE_MIN);
                     outbox.open(socket);
+                    ctx.shared.inbox.note_new_link();
                     let ended = use_link(&ctx, to, frames, &outbox, version).await;
                     target.lose();
                     log::info!("the link to node {to} ended: {ended}");

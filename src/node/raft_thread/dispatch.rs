@@ -93,6 +93,9 @@ impl RaftThread {
 
     /// Passes on what the replica's periodic health check has requested.
     pub(super) fn dispatch_upkeep(&mut self) {
+        if self.shared.inbox.take_new_link() {
+            self.replica.report_condition();
+        }
         if let Some(condition) = self.replica.take_condition() {
             self.net.report_condition(condition);
         }

@@ -71,6 +71,11 @@ impl<W> Replica<W> {
         self.health.outgoing.take()
     }
 
+    /// Prepares a report for [`Self::take_condition`].
+    pub(crate) fn report_condition(&mut self) {
+        self.health.outgoing = Some(self.own_condition());
+    }
+
     fn own_condition(&self) -> Condition {
         let is_reclaiming = self.is_reclaiming();
         Condition {
@@ -97,7 +102,7 @@ impl<W> Replica<W> {
             room.map_or((false, false), |it| (it.is_short(), self.capacity.disk.is_full(&it)));
         let is_due = self.health.checked_at.is_none_or(|at| self.now.0 - at.0 >= CHECK_TICKS);
         if std::mem::replace(&mut self.health.reported_levels, levels) != levels || is_due {
-            self.health.outgoing = Some(self.own_condition());
+            self.report_condition();
         }
         if is_due {
             self.health.checked_at = Some(self.now);
