@@ -191,6 +191,14 @@ pub mod admin {
     };
 }
 
+/// The types that describe what workers offer, and what jobs need and use.
+pub mod resources {
+    #[doc(inline)]
+    pub use crate::jobs::resources::{
+        AttemptUsage, JobUsage, Needs, Resource, Resources, Usage, WorkerResources,
+    };
+}
+
 /// The types for following the changes in a cluster and the output of a job.
 pub mod watch {
     #[doc(inline)]

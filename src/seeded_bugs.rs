@@ -133,10 +133,18 @@ pub enum Bug {
     DurationsFollowJumps,
     /// The cluster's time never returns to corrected wall clocks.
     TimeStaysAhead,
+    /// A cancelled attempt loses its resources while it is still stopping.
+    DeviceFreedOnCancel,
+    /// A large job reserves no worker, so small jobs starve it.
+    NoReservation,
+    /// A job that is assigned with its submit may take a reserved worker.
+    PlaceIgnoresReservation,
+    /// The start of a small job uses up the turn of its queue's large jobs.
+    SmallJobsUseTurn,
 }
 
 impl Bug {
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 62] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -195,6 +203,10 @@ impl Bug {
         Self::ShortageUnreported,
         Self::DurationsFollowJumps,
         Self::TimeStaysAhead,
+        Self::DeviceFreedOnCancel,
+        Self::NoReservation,
+        Self::PlaceIgnoresReservation,
+        Self::SmallJobsUseTurn,
     ];
 
     #[must_use]
@@ -258,6 +270,10 @@ impl Bug {
             Self::ShortageUnreported => "shortage-unreported",
             Self::DurationsFollowJumps => "durations-follow-jumps",
             Self::TimeStaysAhead => "time-stays-ahead",
+            Self::DeviceFreedOnCancel => "device-freed-on-cancel",
+            Self::NoReservation => "no-reservation",
+            Self::PlaceIgnoresReservation => "place-ignores-reservation",
+            Self::SmallJobsUseTurn => "small-jobs-use-turn",
         }
     }
 }

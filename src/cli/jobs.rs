@@ -11,6 +11,7 @@ use crate::cli::support::leases;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::read_options::{ReadArgs, Seen};
+use crate::cli::support::resources;
 use crate::cli::support::result_collector::Collector;
 use crate::cli::support::session::Session;
 use crate::format::display::{moment, or_nothing, plain};
@@ -156,10 +157,13 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     let job =
         args.reads.job(job_ids::one(&args.id, Purpose::Look(args.reads), session)?, session)?;
     let lease = leases::of_job(&job, args.reads, session);
+    let usage = resources::usage_of(&job, args.reads, session);
     if session.json() {
-        out.json(&JobShape::whole(&job).with_lease(lease))?;
+        out.json(&JobShape::whole(&job).with_lease(lease).with_usage(usage.as_ref()))?;
     } else {
-        describe(&job, show::options_and_lease(&job, lease, session), args.reads.when(), out)?;
+        let mut fields = show::options_and_lease(&job, lease, session);
+        fields.extend(show::usage_fields(&job, usage.as_ref(), session));
+        describe(&job, fields, args.reads.when(), out)?;
     }
     out.flush().map(|()| Exit::Ok)
 }

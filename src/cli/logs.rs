@@ -1,8 +1,9 @@
 //! The `logs` subcommand: prints a job's output during and after its run.
 
-use clap::Args;
+use clap::{Arg, ArgAction, ArgMatches, Args};
 use serde::Serialize;
 
+use crate::cli::support::exit::Failure;
 use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::job_ids;
 use crate::cli::support::leases;
@@ -20,16 +21,21 @@ const EXAMPLES: &str = "\
 Examples:
   raftq logs ID               print the job's stdout and stderr so far
   raftq logs -f ID            follow the output through all attempts
+  raftq logs --full ID        print all of a long output, from its worker's disk
   raftq logs -f ID > out.txt  save only the output; notices go to stderr
 
 A node keeps the last 256 KiB of a running command's output. A finished job keeps 16 KiB (see \
 submit --keep-output), taken from the start and the end of its output. A job that waits for a \
 retry has the output of its failed attempt. If raftq logs falls behind, it reports on stderr how \
-many bytes it missed. With -f, the exit code is 8 if the job failed or was cancelled.";
+many bytes it missed. With -f, the exit code is 8 if the job failed or was cancelled. With --full, it \
+is 1 if a part of the output is no longer stored.";
+
+const FULL: &str = "full";
 
 /// Options of `logs`.
 #[derive(Clone, Debug, Args)]
-#[command(after_help = EXAMPLES)]
+// `--full` is not a field, because existing programs may build this struct with a literal.
+#[command(after_help = EXAMPLES, arg = full_flag())]
 pub struct LogsArgs {
     /// The job's id, or its first or last digits.
     #[arg(value_name = "ID")]
@@ -38,6 +44,11 @@ pub struct LogsArgs {
     /// Follow the output until the job finishes.
     #[arg(short, long)]
     pub follow: bool,
+}
+
+fn full_flag() -> Arg {
+    let help = "Print the complete output of the last attempt, which its worker keeps in a file";
+    Arg::new(FULL).long(FULL).action(ArgAction::SetTrue).help(help)
 }
 
 /// One object of `logs --json`.
@@ -61,8 +72,25 @@ struct PartShape {
 /// Runs `logs` until the job finishes or stdout is closed. After the first response, an outage is
 /// an error only if `--timeout` is set.
 pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
+    print(args, false, session, out)
+}
+
+/// Like [`run`], with the flags that are not fields of `args`.
+pub(super) fn run_with(
+    args: &LogsArgs,
+    matches: &ArgMatches,
+    session: &Session,
+    out: &mut Out,
+) -> Outcome {
+    let is_full = matches.subcommand_matches("logs").is_some_and(|it| it.get_flag(FULL));
+    print(args, is_full, session, out)
+}
+
+fn print(args: &LogsArgs, is_full: bool, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::to_see(&args.id, session)?;
-    let mut reader = session.output(id, args.follow);
+    let reader = session.output(id, args.follow);
+    let mut reader = if is_full { reader.full() } else { reader };
+    let mut gaps = Gaps::default();
     let mut attempt = 0;
     let mut was_told = false;
     let mut unfinished = Vec::new();
@@ -84,6 +112,12 @@ pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
             Err(failure) => return Err(failure),
         };
         was_told = false;
+        if is_full {
+            gaps.note(&heard);
+            if matches!(heard, Heard::Lost { .. }) {
+                continue;
+            }
+        }
         let is_unavailable = matches!(heard, Heard::Later | Heard::Lost { .. });
         let outage = is_unavailable.then(|| out_of_contact(id, session)).flatten();
         if let Some(text) = outage.or_else(|| remark(&heard, attempt)) {
@@ -108,8 +142,44 @@ pub fn run(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
         }
         out.flush()?;
         if let Heard::Over(status) = heard {
+            gaps.check()?;
             return Ok(if args.follow { exit_of(status) } else { Exit::Ok });
         }
+    }
+}
+
+/// What is missing from the full output of the last attempt.
+#[derive(Default)]
+struct Gaps {
+    dropped_bytes: u64,
+    /// The worker that has not reported the end of the attempt.
+    lost_worker: Option<String>,
+}
+
+impl Gaps {
+    fn note(&mut self, heard: &Heard) {
+        match heard {
+            Heard::Attempt { .. } => *self = Self::default(),
+            Heard::Dropped(count) => self.dropped_bytes += count,
+            Heard::Lost { addr, .. } => self.lost_worker = Some(addr.clone()),
+            Heard::Waits | Heard::Later | Heard::End | Heard::Bytes(_) | Heard::Over(_) => {}
+        }
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        if let Some(worker) = &self.lost_worker {
+            let text = format!("the output may be incomplete: worker {worker} did not report it");
+            let hint =
+                "A worker stores output of more than 16 KiB, and must be running to send it.";
+            return Err(Failure::other(text).hint(hint));
+        }
+        if self.dropped_bytes > 0 {
+            let count = grouped(self.dropped_bytes);
+            let hint = "A worker deletes its oldest output at --output-keep, or if its disk fills.";
+            let text = format!("{count} bytes of the output are no longer stored");
+            return Err(Failure::other(text).hint(hint));
+        }
+        Ok(())
     }
 }
 
@@ -133,7 +203,9 @@ fn remark(heard: &Heard, before: u32) -> Option<String> {
             "the worker sends no live output: this job's output appears when it finishes".into(),
         ),
         Heard::Dropped(count) => Some(format!("... {} bytes dropped", grouped(*count))),
-        Heard::End => Some("only a part is kept (see submit --keep-output):".into()),
+        Heard::End => {
+            Some("only a part is kept (see logs --full, and submit --keep-output):".into())
+        }
         Heard::Lost { addr, why } => {
             Some(format!("lost {addr}: {}; trying other nodes", plain(why)))
         }

@@ -283,7 +283,7 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
         Verb::List(args) if args.watch => list_watch::run(args, &session()?, out),
         Verb::List(args) => jobs::list(args, &session()?, out),
         Verb::Log(args) => log::run(args, &session()?, out),
-        Verb::Logs(args) => logs::run(args, &session()?, out),
+        Verb::Logs(args) => logs::run_with(args, matches, &session()?, out),
         Verb::Progress(args) => progress_and_result::progress(args, &session()?),
         Verb::Queue(args) => {
             queues::run_with(args, queues::purge_flags(matches)?, &session()?, out)

@@ -9,6 +9,7 @@ use crate::cli::support::job_ids::Purpose;
 use crate::cli::support::leases;
 use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::resources;
 use crate::cli::support::session::Session;
 use crate::cli::workers::in_a_row;
 use crate::format::display::{command_line, moment, plain};
@@ -16,6 +17,7 @@ use crate::format::job_references::Named;
 use crate::format::json::JobShape;
 use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
+use crate::format::resources::usage_in_words;
 use crate::format::timeline::asked_until;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
@@ -24,6 +26,7 @@ use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
 use crate::jobs::queue_rules::in_words as span_in_words;
 use crate::jobs::reason::roughly;
+use crate::jobs::resources::{JobUsage, bytes_in_words};
 use crate::types::{Millis, WorkerId};
 
 /// Options of `show`.
@@ -35,7 +38,8 @@ use crate::types::{Millis, WorkerId};
         events in order:\n  submitted (at_ms), held (until_ms), waits (until_ms), ended (at_ms \
         status),\n  attempt (attempt worker fence started_ms ended_ms exit_code error note).\n\
         The \"note\" key describes cleanup after an attempt that completed. A running job also \
-        has \"attempt_lease\" (lease_ms worker_too_old detached_ms expires_ms)."
+        has \"attempt_lease\" (lease_ms worker_too_old detached_ms expires_ms) and any \
+        \"resources\". A finished command has \"cpu_ms\" and \"peak_memory_bytes\"."
 )]
 pub struct ShowArgs {
     /// The job's id, or its first or last digits.
@@ -53,6 +57,7 @@ pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
     show_with_lease(
         &job,
         leases::of_job(&job, args.reads, session),
+        resources::usage_of(&job, args.reads, session).as_ref(),
         args.reads.when(),
         session,
         out,
@@ -61,18 +66,19 @@ pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).
 pub fn show(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outcome {
-    show_with_lease(job, None, when, session, out)
+    show_with_lease(job, None, None, when, session, out)
 }
 
 fn show_with_lease(
     job: &JobView,
     lease: Option<AttemptLeaseShape>,
+    usage: Option<&JobUsage>,
     when: &str,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
     if session.json() {
-        out.json(&JobShape::whole(job).with_lease(lease))?;
+        out.json(&JobShape::whole(job).with_lease(lease).with_usage(usage))?;
         return out.flush().map(|()| Exit::Ok);
     }
     let fields = [
@@ -82,7 +88,8 @@ fn show_with_lease(
         ("progress", progress_in_words(job)),
         ("job", body_in_words(job)),
     ];
-    self::fields(fields.into_iter().chain(options_and_lease(job, lease, session)), out)?;
+    let fields = fields.into_iter().chain(options_and_lease(job, lease, session));
+    self::fields(fields.chain(usage_fields(job, usage, session)), out)?;
     out.line("")?;
     for (at, what) in in_words(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
@@ -215,6 +222,35 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
     let others = options.rows().filter(|(name, differs, _)| *differs && !IN_WORDS.contains(name));
     words.extend(others.map(|(name, _, value)| (name, value.to_string())));
     words
+}
+
+/// Returns what a job holds and has used, as names and values.
+pub(super) fn usage_fields(
+    job: &JobView,
+    usage: Option<&JobUsage>,
+    session: &Session,
+) -> Vec<(&'static str, String)> {
+    let (Some(usage), Some(fence), Some(worker)) = (usage, job.fence, &job.worker) else {
+        return Vec::new();
+    };
+    let last = usage.of(fence);
+    let earlier = job.past.iter().filter(|past| past.fence != fence).filter_map(|past| {
+        let words = usage_in_words(usage.of(past.fence));
+        (!words.is_empty()).then(|| ("earlier", format!("{words} in attempt {}", past.attempt)))
+    });
+    let full = last.output_bytes.filter(|_| job.output_cut).map(|bytes| {
+        let (id, program) = (job.id, session.program());
+        format!(
+            "{id}.{fence}.log on {worker}; {} printed, see {program} logs --full {id}",
+            bytes_in_words(bytes)
+        )
+    });
+    let own = [
+        ("holds", usage.resources.to_string()),
+        ("used", usage_in_words(last)),
+        ("log file", full.unwrap_or_default()),
+    ];
+    own.into_iter().chain(earlier).collect()
 }
 
 /// Like [`options_in_words`], but with the running attempt's lease in place of the job's option.

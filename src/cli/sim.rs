@@ -192,7 +192,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 27] {
+fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 28] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -221,6 +221,7 @@ fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 27] {
         ("leases_expired", leases.expired),
         ("leases_forgotten", leases.forgotten),
         ("at_most_once_starts", leases.started_at_most_once),
+        ("sized_starts", leases.sized_starts),
     ]
 }
 

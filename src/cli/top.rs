@@ -11,16 +11,20 @@ use clap::Args;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::resources;
 use crate::cli::support::screen::{self, Screen};
 use crate::cli::support::session::Session;
 use crate::client::blocking::Watcher;
 use crate::client::watch::From;
 use crate::clock;
 use crate::format::display::{moment, or_nothing, plain};
+use crate::format::resources::free_in_words;
 use crate::format::values;
 use crate::jobs::change::{Event, What};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::reason::roughly;
+use crate::jobs::resources::WorkerResources;
+use crate::types::WorkerId;
 use crate::types::{JobId, Millis, QueueName};
 use crate::wire::message::{ClusterStatus, Filter, QueueView, WorkerView};
 
@@ -198,7 +202,7 @@ fn follow(
 fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<String>, Failure> {
     let status = session.status()?;
     let queues = session.queues()?;
-    let workers = session.workers()?;
+    let (workers, free) = (session.workers()?, resources::of_workers(session)?);
     let oldest =
         Filter { status: Some(Status::Pending), limit: 1, previews: true, ..Filter::default() };
     let (pending, _) = session.list(oldest)?;
@@ -225,7 +229,7 @@ fn frame(session: &Session, seen: &Mutex<Activity>, rows: usize) -> Result<Vec<S
     lines.push(String::new());
     lines.extend(cut(queue_table(&queues, &seen, now, room), queues.len(), room, "queues"));
     lines.push(String::new());
-    lines.extend(cut(worker_table(&workers, room), workers.len(), room, "workers"));
+    lines.extend(cut(worker_table(&workers, &free, room), workers.len(), room, "workers"));
     lines.push(String::new());
     lines.push(match pending.first() {
         None => "no pending jobs".into(),
@@ -341,13 +345,17 @@ fn queue_table(queues: &[QueueView], seen: &Activity, now: Millis, room: usize) 
     table
 }
 
-fn worker_table(workers: &[WorkerView], room: usize) -> Table {
+fn worker_table(
+    workers: &[WorkerView],
+    free: &BTreeMap<WorkerId, WorkerResources>,
+    room: usize,
+) -> Table {
     let mut table = Table::new(&[
         Column::Left("WORKER"),
         Column::Left("STATE"),
         Column::Right("RUNNING"),
         Column::Right("SLOTS"),
-        Column::Left(""),
+        Column::Left(if free.is_empty() { "" } else { "            FREE" }),
     ]);
     let mut busiest: Vec<&WorkerView> = workers.iter().collect();
     busiest.sort_by_key(|worker| std::cmp::Reverse((worker.state == "live", worker.running)));
@@ -357,7 +365,10 @@ fn worker_table(workers: &[WorkerView], room: usize) -> Table {
             worker.intake.beside(&worker.state),
             worker.running.to_string(),
             worker.slots.to_string(),
-            bar(worker.running, worker.slots),
+            match free.get(&worker.id).map(free_in_words) {
+                Some(free) => format!("{}  {}", bar(worker.running, worker.slots), free.join(" ")),
+                None => bar(worker.running, worker.slots),
+            },
         ]);
     }
     table

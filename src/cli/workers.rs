@@ -1,6 +1,6 @@
 //! The `workers` subcommand, and warnings about jobs that no worker can run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
@@ -10,16 +10,21 @@ use crate::cli::support::exit::{Exit, Outcome, narrate};
 use crate::cli::support::leases;
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::resources;
 use crate::cli::support::session::Session;
+use crate::client::client::CallOptions;
 use crate::client::leases::Leases;
 use crate::format::display::moment;
 use crate::format::json::WorkerShape;
 use crate::format::lease::detached_counts;
+use crate::format::resources::free_in_words;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Tags;
 use crate::jobs::reason::count;
+use crate::jobs::resources::Size;
 use crate::types::QueueName;
 use crate::wire::message::WorkerView;
+use crate::wire::message::{Reply, Request};
 use crate::wire::reads::Consistency;
 
 /// Timeout for fetching the worker list. After a timeout, the warning is omitted.
@@ -31,8 +36,9 @@ const LIVE: &str = "live";
 /// Options of `workers`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "DETACHED counts the attempts that a worker may still be running under \
-        their leases, although it is out of contact. The column appears only if there are any, and \
-        not with --stale, --min-index or --at-index.")]
+        their leases, although it is out of contact. FREE shows the free and the total amount of \
+        each resource. These columns appear only if a worker has a value, and not \
+        with --stale, --min-index or --at-index.")]
 pub struct WorkersArgs {
     /// Read options.
     #[command(flatten)]
@@ -50,8 +56,10 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
     }
     let detached = detached_counts(leases.into_iter().flat_map(|it| it.attempts));
     let detached_of = |worker: &WorkerView| detached.get(&worker.id).copied().unwrap_or_default();
+    let free = if is_current { resources::of_workers(session)? } else { BTreeMap::new() };
     if session.json() {
-        workers.iter().try_for_each(|it| out.json(&WorkerShape::new(it, detached_of(it))))?;
+        let shape = |it: &WorkerView| WorkerShape::new(it, detached_of(it), free.get(&it.id));
+        workers.iter().try_for_each(|it| out.json(&shape(it)))?;
         return out.flush().map(|()| Exit::Ok);
     }
     let mut columns = vec![
@@ -63,8 +71,9 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
         Column::Left("TAGS"),
         Column::Left("REGISTERED"),
     ];
-    // Scripts select columns by position, so the optional column comes last.
+    // Scripts select columns by position, so the optional columns come last.
     columns.extend((!detached.is_empty()).then_some(Column::Right("DETACHED")));
+    columns.extend((!free.is_empty()).then_some(Column::Left("FREE")));
     let mut table = Table::new(&columns);
     for worker in &workers {
         let serves = match &worker.serves {
@@ -84,6 +93,8 @@ pub fn run(args: &WorkersArgs, session: &Session, out: &mut Out) -> Outcome {
             moment(worker.registered_ms),
         ];
         row.extend((!detached.is_empty()).then(|| detached_of(worker).to_string()));
+        let own = free.get(&worker.id).map(free_in_words).unwrap_or_default();
+        row.extend((!free.is_empty()).then(|| own.join(" ")));
         table.row(row);
     }
     table.write(out, true)?;
@@ -105,6 +116,8 @@ pub struct Need {
     /// The worker must serve this queue's payloads. `None` if the job is a command.
     payloads_of: Option<QueueName>,
     tags: Tags,
+    /// The job's queue and size, if it needs more than a slot.
+    size: Option<(QueueName, Size)>,
 }
 
 impl Need {
@@ -116,7 +129,23 @@ impl Need {
             Body::Command(_) => None,
         };
         let tags = job.options.as_ref().map(|options| options.tags.clone()).unwrap_or_default();
-        (payloads_of.is_some() || !tags.is_empty()).then_some(Self { payloads_of, tags })
+        let size = job.options.as_ref().map(|options| options.size()).filter(|it| !it.is_plain());
+        let size = size.map(|size| (job.queue.clone(), size));
+        let is_special = payloads_of.is_some() || !tags.is_empty() || size.is_some();
+        is_special.then_some(Self { payloads_of, tags, size })
+    }
+
+    /// Returns a warning if no worker is large enough.
+    fn too_large(&self, deadline: Deadline, session: &Session) -> Option<String> {
+        let (queue, size) = self.size.clone()?;
+        let (command, tags, slots) =
+            (self.payloads_of.is_none(), self.tags.clone(), Some(size.slots()));
+        let check = Request::CheckNeeds { queue, command, tags, slots, need: size.needs };
+        let options = CallOptions::timeout(deadline.left_at_most(LOOK_TIME));
+        let Reply::NeedsChecked(why) = session.client().call(check, options).ok()? else {
+            return None;
+        };
+        Some(format!("{}; the job waits until one does. See raftq workers, and --resource", why?))
     }
 
     fn serves(&self, worker: &WorkerView) -> bool {
@@ -165,8 +194,11 @@ pub fn warn_unserved(needs: &BTreeSet<Need>, deadline: Deadline, session: &Sessi
     if needs.is_empty() {
         return;
     }
-    let Some(workers) = session.workers_within(deadline.left_at_most(LOOK_TIME)) else { return };
-    for unmet in needs.iter().filter_map(|need| need.unmet(&workers)) {
+    // A token that is limited to some queues cannot list the workers.
+    let workers = session.workers_within(deadline.left_at_most(LOOK_TIME));
+    let unmet = |need: &Need| workers.as_ref().and_then(|workers| need.unmet(workers));
+    for unmet in needs.iter().filter_map(|it| unmet(it).or_else(|| it.too_large(deadline, session)))
+    {
         narrate(&format!("raftq: {unmet}"));
     }
 }

@@ -31,6 +31,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Explanation;
+use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::tasks::block_on;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::members::{MemberChange, MembersChanged};
@@ -312,6 +313,22 @@ impl Client {
         block_on(self.inner.leases(job, worker))
     }
 
+    /// See [`client::Client::usage`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn usage(&self, id: JobId) -> Result<JobUsage, Error> {
+        block_on(self.inner.usage(id))
+    }
+
+    /// See [`client::Client::resources`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn resources(&self) -> Result<Vec<WorkerResources>, Error> {
+        block_on(self.inner.resources())
+    }
+
     /// See [`client::Client::forget_worker`].
     ///
     /// # Errors
@@ -577,6 +594,12 @@ impl OutputReader {
     #[must_use]
     pub fn follow(self) -> Self {
         Self { inner: self.inner.follow() }
+    }
+
+    /// See [`output::OutputReader::full`].
+    #[must_use]
+    pub fn full(self) -> Self {
+        Self { inner: self.inner.full() }
     }
 
     /// See [`output::OutputReader::next`].

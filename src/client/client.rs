@@ -655,7 +655,7 @@ impl Client {
     }
 
     /// Sends a request to one node without retrying. The error is a message for display.
-    pub(super) async fn ask_once(
+    pub(crate) async fn ask_once(
         &self,
         addr: &Addr,
         request: Request,

@@ -158,6 +158,23 @@ impl Job {
         self.with_setup(|setup| setup.at_most_once = true)
     }
 
+    /// Makes the job take this many of its worker's slots. Requires cluster level 8.
+    #[must_use]
+    pub fn slots(self, slots: u32) -> Self {
+        self.with_setup(|setup| setup.slots = Some(slots).filter(|slots| *slots != 1))
+    }
+
+    /// Makes the job wait for an amount of a resource that workers declare. The amount of `mem` is
+    /// in bytes, and is also a command's limit. Requires cluster level 8.
+    ///
+    /// ```
+    /// let job = raftq::Job::command(["./train"]).slots(8).need("gpu", 1).need("mem", 24 << 30);
+    /// ```
+    #[must_use]
+    pub fn need(self, name: &str, amount: u64) -> Self {
+        self.with_setup(|setup| setup.need = setup.need.with(name, amount))
+    }
+
     /// Sets the delay before the first retry. The delay doubles with each retry, up to `longest`.
     #[must_use]
     pub fn backoff(mut self, first: Duration, longest: Duration) -> Self {

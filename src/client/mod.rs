@@ -31,6 +31,7 @@ pub mod moment;
 pub mod output;
 pub(crate) mod poll_interval;
 pub mod reads;
+mod resources;
 #[cfg(feature = "json")]
 pub(crate) mod task;
 pub(crate) mod wait;

@@ -15,6 +15,7 @@ use crate::client::moment::Moment;
 use crate::jobs::job::Status;
 use crate::types::{Fence, JobId, WorkerId};
 use crate::wire::message::{Reply, Request, WAIT_MS_MAX};
+use crate::wire::output::full::FullOutput;
 use crate::wire::output::{Output, ReadOutput, Source};
 
 /// Maximum duration of a long poll. Nodes allow longer polls, but a shorter poll detects a dead
@@ -26,6 +27,9 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum pause after a response that contains nothing new.
 const POLL_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause between reads at the end of the full output, which has no long poll.
+const FULL_POLL_PAUSE: Duration = Duration::from_millis(250);
 
 /// Maximum number of bytes read from a running job when `follow` is not set. This is about the size
 /// of a node's buffer. Without this limit, the read would never finish if the command printed fast
@@ -75,6 +79,7 @@ pub struct OutputReader {
     client: Client,
     id: JobId,
     follows: bool,
+    is_full: bool,
     /// The attempt being read.
     fence: Option<Fence>,
     /// Offset of the attempt's next byte.
@@ -110,6 +115,7 @@ impl Client {
             client: self.clone(),
             id,
             follows: false,
+            is_full: false,
             fence: None,
             from: 0,
             heard_bytes: 0,
@@ -133,6 +139,15 @@ impl OutputReader {
         self
     }
 
+    /// Reads all of the last attempt's output, from the files on its worker. [`Heard::Dropped`]
+    /// reports any part that is no longer there. [`Heard::Lost`] names the worker if the attempt
+    /// has ended without a report, so that its end may be missing. Requires cluster level 8.
+    #[must_use]
+    pub fn full(mut self) -> Self {
+        self.is_full = true;
+        self
+    }
+
     /// Waits for the next event. Returns `None` after [`Heard::Over`].
     ///
     /// # Errors
@@ -148,8 +163,10 @@ impl OutputReader {
                 return Ok(None);
             }
             clock::sleep_until(self.not_before).await;
-            let output = self.ask().await?;
-            if let Some(output) = output {
+            if self.is_full {
+                let output = self.ask_full().await?;
+                self.take_full(output);
+            } else if let Some(output) = self.ask().await? {
                 self.take(output);
             }
         }
@@ -193,6 +210,51 @@ impl OutputReader {
         self.node = None;
         self.not_before = clock::now().after(POLL_PAUSE);
         Ok(None)
+    }
+
+    async fn ask_full(&self) -> Result<FullOutput, Error> {
+        // After the end of an attempt, look for a later one.
+        let (fence, from) = if self.over { (None, 0) } else { (self.fence, self.from) };
+        let request = Request::ReadFullOutput { id: self.id, fence, from, relayed: false };
+        let Reply::FullOutput(output) = self.client.ask(request).await? else {
+            return Err(misplaced());
+        };
+        Ok(*output)
+    }
+
+    fn take_full(&mut self, output: FullOutput) {
+        let FullOutput { status, attempt, fence, worker, from, bytes, running, length } = output;
+        let was_over = self.over && fence == self.fence;
+        if let Some(fence) = fence.filter(|fence| self.fence != Some(*fence)) {
+            (self.fence, self.from, self.over) = (Some(fence), 0, false);
+            self.heard.push_back(Heard::Attempt { attempt, fence, worker: worker.clone() });
+        }
+        if fence.is_some() && !was_over {
+            // A command that prints faster than this reader reads would keep it going forever.
+            let is_outrun = running && !self.follows && self.from > 0 && from > self.from;
+            let is_at_end =
+                bytes.is_empty() || is_outrun || Some(from + bytes.len() as u64) == length;
+            self.print(from, bytes);
+            if !is_at_end {
+                return;
+            }
+            self.print(length.unwrap_or(from), Bytes::new());
+            self.over = !running;
+            if let Some(worker) = worker.filter(|_| self.over && length.is_none()) {
+                let why = "the attempt ended without a report".into();
+                self.heard.push_back(Heard::Lost { addr: worker.to_string(), why });
+            }
+            if self.over && self.follows {
+                return;
+            }
+        } else if fence.is_none() && !std::mem::replace(&mut self.said.waits, true) {
+            self.heard.push_back(Heard::Waits);
+        }
+        self.not_before = clock::now().after(FULL_POLL_PAUSE);
+        if !self.follows || status.is_final() && !running {
+            self.heard.push_back(Heard::Over(status));
+            self.is_done = true;
+        }
     }
 
     fn take(&mut self, output: Output) {

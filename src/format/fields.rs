@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::format::lease;
 use crate::format::metadata::MetaEntry;
+use crate::format::resources::NeedList;
 use crate::format::variable::Variable;
 use crate::jobs::command_setup::variable_fault;
 use crate::jobs::lease::Lease;
@@ -80,6 +81,22 @@ pub(super) fn metadata<'de, D: Deserializer<'de>>(
         }
     });
     entries.transpose().map_err(D::Error::custom)
+}
+
+/// Reads needs as an object, a `NAME=AMOUNT` string, or a list of such strings.
+pub(super) fn needs<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Vec<NeedList>>, D::Error> {
+    let texts = Option::<Pairs>::deserialize(deserializer)?.map(|pairs| match pairs {
+        Pairs::One(text) => vec![text],
+        Pairs::Many(texts) => texts,
+        Pairs::Object(pairs) => {
+            pairs.into_iter().map(|(name, amount)| format!("{name}={}", amount.text())).collect()
+        }
+    });
+    let parse =
+        |texts: Vec<String>| texts.iter().map(|text| text.parse()).collect::<Result<_, String>>();
+    texts.map(parse).transpose().map_err(D::Error::custom)
 }
 
 #[derive(Deserialize)]

@@ -15,13 +15,14 @@ use serde_json::{Map, Value};
 
 use crate::format::display::quote;
 use crate::format::fields::{
-    all_counted, command, counted, lease_or_auto, metadata, milliseconds, one_or_many, said,
+    all_counted, command, counted, lease_or_auto, metadata, milliseconds, needs, one_or_many, said,
     variables,
 };
 use crate::format::job_references::Named;
 use crate::format::json::base64_unless_text;
 use crate::format::metadata::{MetaEntry, OutputSize};
-use crate::format::schema::{Base64, LeaseText, OneOrMany, Pairs};
+use crate::format::resources::NeedList;
+use crate::format::schema::{Amounts, Base64, LeaseText, OneOrMany, Pairs};
 use crate::format::variable::Variable;
 use crate::format::{lease, times, values};
 use crate::jobs::command_setup::Setup;
@@ -132,6 +133,22 @@ pub struct JobOptions {
     #[schemars(description = "Run only on a worker that has all of these tags.")]
     #[schemars(with = "Option<OneOrMany<Tag>>")]
     pub tags: Option<Vec<Tag>>,
+
+    /// Take this many of the worker's slots, for example one per core. A command sees RAFTQ_SLOTS
+    /// [default: 1].
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    #[serde(deserialize_with = "counted")]
+    #[schemars(description = "How many of its worker's slots the job takes. The default is 1.")]
+    pub slots: Option<u32>,
+
+    /// Wait for this amount of a resource, such as gpu=1 or mem=24GiB (see node --resource). A
+    /// command sees RAFTQ_RESOURCE_NAME, and is killed if it exceeds mem. Repeatable.
+    #[arg(long, value_name = "NAME=AMOUNT")]
+    #[serde(alias = "needs", deserialize_with = "needs")]
+    #[schemars(description = "The resources that the job needs: an object of amounts such as 1 \
+        or \"24GiB\", or a list of NAME=AMOUNT.")]
+    #[schemars(with = "Option<Amounts>")]
+    pub need: Option<Vec<NeedList>>,
 
     /// If an unfinished job in the queue has this key, print that job's id instead of creating a
     /// job.
@@ -362,7 +379,7 @@ impl JobOptions {
     }
 
     /// Fills in unspecified options from `defaults`. `in` and `at` are treated as one option, and
-    /// environment variables and metadata are merged.
+    /// environment variables, metadata and needs are merged.
     #[must_use]
     pub fn or(self, defaults: &Self) -> Self {
         let says_when = self.delay.is_some() || self.at.is_some();
@@ -383,6 +400,13 @@ impl JobOptions {
             backoff: self.backoff.or(defaults.backoff),
             backoff_max: self.backoff_max.or(defaults.backoff_max),
             tags: self.tags.or_else(|| defaults.tags.clone()),
+            slots: self.slots.or(defaults.slots),
+            need: defaults
+                .need
+                .clone()
+                .into_iter()
+                .chain(self.need)
+                .reduce(|all, own| [all, own].concat()),
             unique: self.unique.or_else(|| defaults.unique.clone()),
             unique_for: self.unique_for.or(defaults.unique_for),
             unique_until: self.unique_until.or(defaults.unique_until),
@@ -515,6 +539,8 @@ impl JobOptions {
             stdin: self.stdin.clone(),
             lease: self.lease,
             at_most_once: self.at_most_once.unwrap_or_default(),
+            slots: self.slots.filter(|slots| *slots != 1),
+            need: NeedList::merge(self.need.iter().flatten()),
             ..Setup::default()
         })
     }
@@ -540,6 +566,8 @@ impl JobOptions {
         flag("backoff", shown(&self.backoff));
         flag("backoff-max", shown(&self.backoff_max));
         self.tags.iter().flatten().for_each(|tag| flag("tag", Some(tag)));
+        flag("slots", shown(&self.slots));
+        self.need.iter().flatten().for_each(|need| flag("need", Some(need)));
         flag("unique", shown(&self.unique));
         flag("unique-for", shown(&self.unique_for));
         flag("unique-until", shown(&self.unique_until));

@@ -11,6 +11,7 @@ use serde::{Serialize, Serializer};
 use crate::format::catch_up::Behind;
 use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
+use crate::format::resources::JobUsageShape;
 use crate::format::schema;
 use crate::format::timeline::{Event, error_and_note, timeline};
 use crate::jobs::command_setup::Setup;
@@ -21,6 +22,8 @@ use crate::jobs::intake::{Intake, Progress};
 use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
 use crate::jobs::queue_rules::{Rate, Retain};
+use crate::jobs::resources::{JobUsage, Resources, WorkerResources};
+use crate::types::Fence;
 use crate::types::JobId;
 use crate::wire::health::Finding;
 use crate::wire::message::{ClusterStatus, LogLine, NodeStatus, QueueView, Submitted, WorkerView};
@@ -76,6 +79,8 @@ pub struct JobShape {
     /// The lease of the running attempt. Present only if a single running job was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt_lease: Option<AttemptLeaseShape>,
+    #[serde(flatten)]
+    usage: JobUsageShape,
     /// In lists: the start of the command or payload, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     preview: Option<String>,
@@ -114,6 +119,12 @@ impl JobShape {
     pub fn whole(job: &JobView) -> Self {
         let body = job.body.as_ref().map(BodyShape::from);
         Self { body, timeline: Some(timeline(job)), ..Self::from(job) }
+    }
+
+    pub(crate) fn with_usage(self, usage: Option<&JobUsage>) -> Self {
+        let shape =
+            usage.zip(self.fence).map(|(usage, last)| JobUsageShape::new(usage, Fence(last.0)));
+        Self { usage: shape.unwrap_or_default(), ..self }
     }
 
     pub(crate) fn with_lease(self, attempt_lease: Option<AttemptLeaseShape>) -> Self {
@@ -157,6 +168,7 @@ impl From<&JobView> for JobShape {
             progress: job.progress.as_ref().map(ProgressShape::from),
             interrupted: job.interrupted,
             attempt_lease: None,
+            usage: JobUsageShape::default(),
             preview: job.preview.clone(),
             body: None,
             timeline: None,
@@ -250,6 +262,9 @@ impl Serialize for OptionsShape {
         for (name, differs, value) in options.rows() {
             if name == "after_failed" && is_tied {
                 map.serialize_entry(name, options.if_failed().as_str())?;
+            } else if let Some(setup) = options.setup.as_ref().filter(|_| differs && name == "need")
+            {
+                map.serialize_entry(name, &setup.need)?;
             } else if differs && !Self::ALWAYS.contains(&name) {
                 map.serialize_entry(name, &OptionShape(value))?;
             }
@@ -542,13 +557,21 @@ pub struct WorkerShape {
     serves: &'static str,
     queues: Option<Vec<String>>,
     tags: Vec<String>,
+    /// The resources that a live worker has declared.
+    #[serde(skip_serializing_if = "Resources::is_empty")]
+    resources: Resources,
+    /// The part of each resource that is free.
+    #[serde(skip_serializing_if = "Resources::is_empty")]
+    free: Resources,
     incarnation: Number,
     registered_ms: Number,
 }
 
 impl WorkerShape {
-    pub(crate) fn new(worker: &WorkerView, detached: u32) -> Self {
-        Self { detached, ..Self::from(worker) }
+    pub(crate) fn new(worker: &WorkerView, detached: u32, all: Option<&WorkerResources>) -> Self {
+        let (resources, free) =
+            all.map(|it| (it.offered.clone(), it.free.clone())).unwrap_or_default();
+        Self { detached, resources, free, ..Self::from(worker) }
     }
 }
 
@@ -570,6 +593,8 @@ impl From<&WorkerView> for WorkerShape {
             serves,
             queues,
             tags: names(&worker.tags),
+            resources: Resources::NONE,
+            free: Resources::NONE,
             incarnation: Number(worker.incarnation.0),
             registered_ms: Number(worker.registered_ms.0),
         }

@@ -17,7 +17,7 @@ use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::{NewJob, Serves, Status};
 use crate::jobs::lease::{ForgetOutcome, ProcessClaim};
 use crate::jobs::limits::LimitsChange;
-use crate::jobs::next_step::{AttemptNote, AttemptReport};
+use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{QueueChange, in_words};
 use crate::msgpack::unpack::List;
@@ -319,7 +319,15 @@ impl Command {
             Self::ExpireAttempts(attempts) => describe_list(attempts, |(job, _)| job),
             Self::MarkDraining(workers) => describe_list(workers, |(worker, ..)| worker),
             Self::ChangeGroupRules(queue, change) => format!("{queue}: {}", change.in_words()),
-            Self::ReportAttempts(reports) => describe_list(reports, |report| report.update.job),
+            Self::ReportAttempts(reports) => {
+                let description = describe_list(reports, |report| report.update.job);
+                // Usage alone does not change the name, which programs look for.
+                match (reports.iter().all(|it| it.next == NextStep::Usual), reports.len()) {
+                    (true, 1) => return ("UpdateJobStatus", description),
+                    (true, _) => return ("BatchUpdateJobStatus", description),
+                    (false, _) => description,
+                }
+            }
             Self::NoteAttempt(note) => note.job.to_string(),
             Self::StageJobs(part) => {
                 format!("{:?}: {}", part.action, describe_list(&part.ids, |id| id))

@@ -1,4 +1,4 @@
-//! How a job is run: its directory, environment, input, grace period, exit codes and lease.
+//! How a job is run: its directory, environment, input, grace period, exit codes, lease and size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::lease::Lease;
 use crate::jobs::metadata::Metadata;
+use crate::jobs::resources::{Needs, Resources};
 use crate::types::GroupName;
 
 /// The longest path that Linux accepts.
@@ -37,6 +38,9 @@ pub const KILL_AFTER_MS_MAX: u64 = 3_600_000;
 
 /// The default for `kill_after_ms`: how long an attempt may take to stop.
 pub(crate) const KILL_AFTER_MS_DEFAULT: u64 = 5000;
+
+/// Maximum slots of a worker, and therefore of a job.
+pub(super) const SLOTS_MAX: u32 = 4096;
 
 /// Variables that only the worker may set.
 pub const ENV_RESERVED: [&str; 5] =
@@ -78,6 +82,11 @@ pub struct Setup {
     pub lease: Option<Lease>,
     /// Fail the job wherever it would run again. Requires level 8.
     pub at_most_once: bool,
+    /// How many of its worker's slots the job takes, or `None` for one. Requires level 8.
+    pub slots: Option<u32>,
+    /// The resources that the job needs from its worker. Requires level 8.
+    #[cfg_attr(feature = "server", schemars(with = "BTreeMap<String, u64>"))]
+    pub need: Needs,
     /// Set only in an assignment, which serializes these details as keys of its own.
     #[serde(skip)]
     pub job: JobDetails,
@@ -103,6 +112,10 @@ pub struct JobDetails {
     pub lease_ms: Option<u64>,
     /// The job's `at_most_once` option.
     pub at_most_once: bool,
+    /// The job's `slots` option.
+    pub slots: Option<u32>,
+    /// The resources that the attempt has received.
+    pub resources: Resources,
 }
 
 impl JobDetails {
@@ -115,6 +128,8 @@ impl JobDetails {
         cron: None,
         lease_ms: None,
         at_most_once: false,
+        slots: None,
+        resources: Resources::NONE,
     };
 }
 
@@ -129,6 +144,8 @@ impl Setup {
         stdin: None,
         lease: None,
         at_most_once: false,
+        slots: None,
+        need: Needs::NONE,
         job: JobDetails::NONE,
     };
 
@@ -158,12 +175,12 @@ impl Setup {
         let Self { chdir, env, kill_after_ms, ok_codes, final_codes, stdin, .. } = self;
         let has_list = !(env.is_empty() && ok_codes.is_empty() && final_codes.is_empty());
         let has_value = chdir.is_some() || kill_after_ms.is_some() || stdin.is_some();
-        has_list || has_value || self.has_lease_options()
+        has_list || has_value || self.has_cluster_options()
     }
 
-    /// Returns whether the setup has an option that says what happens when contact is lost.
-    pub(crate) fn has_lease_options(&self) -> bool {
-        self.lease.is_some() || self.at_most_once
+    /// Returns whether the setup has an option that the cluster applies, and not the worker.
+    pub(crate) fn has_cluster_options(&self) -> bool {
+        self.lease.is_some() || self.at_most_once || self.slots.is_some() || !self.need.is_empty()
     }
 
     /// Returns the settings that a payload job may use. The directory and the variables (`PATH`,
@@ -177,6 +194,8 @@ impl Setup {
             final_codes: self.final_codes.clone(),
             lease: self.lease,
             at_most_once: self.at_most_once,
+            slots: self.slots,
+            need: self.need.clone(),
             ..Self::default()
         }
     }
@@ -227,6 +246,12 @@ impl Setup {
         if let Some(fault) = self.lease.and_then(Lease::fault) {
             return Some(fault);
         }
+        if let Some(slots) = self.slots.filter(|slots| !(1..=SLOTS_MAX).contains(slots)) {
+            return Some(format!("a job cannot take {slots} slots: expected 1 to {SLOTS_MAX}"));
+        }
+        if let Some(fault) = self.need.fault() {
+            return Some(format!("need: {fault}"));
+        }
         if self.job != JobDetails::NONE {
             return Some("`setup.job` is set by the cluster: use the job's options instead".into());
         }
@@ -240,7 +265,8 @@ impl Setup {
         let chdir = self.chdir.as_ref().map_or(0, String::len);
         let env = self.env_bytes() + self.env.len() * VARIABLE_BYTES;
         let stdin = self.stdin.as_ref().map_or(0, Bytes::len);
-        SETUP_BYTES + chdir + env + 2 * (self.ok_codes.len() + self.final_codes.len()) + stdin
+        let codes = 2 * (self.ok_codes.len() + self.final_codes.len());
+        SETUP_BYTES + chdir + env + codes + stdin + self.need.memory()
     }
 
     fn env_bytes(&self) -> usize {
@@ -280,7 +306,18 @@ impl Serialize for Setup {
                 map.end()
             }};
         }
-        entries!(chdir, env, kill_after_ms, ok_codes, final_codes, stdin, lease, at_most_once)
+        entries!(
+            chdir,
+            env,
+            kill_after_ms,
+            ok_codes,
+            final_codes,
+            stdin,
+            lease,
+            at_most_once,
+            slots,
+            need
+        )
     }
 }
 
@@ -298,6 +335,8 @@ struct KnownSetup {
     stdin: Option<Bytes>,
     lease: Option<Lease>,
     at_most_once: bool,
+    slots: Option<u32>,
+    need: Needs,
     #[serde(skip)]
     job: JobDetails,
 }

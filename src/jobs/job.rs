@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::jobs::command_setup::{JobDetails, Setup};
+use crate::jobs::command_setup::{JobDetails, SLOTS_MAX, Setup};
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
@@ -13,6 +13,7 @@ use crate::jobs::metadata::Metadata;
 use crate::jobs::options::{Options, known};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, is_stdout_cut, limit_in_words};
+use crate::jobs::resources::{Needs, Resources};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, GroupName, JobId, Level, Millis, QueueName, WorkerId};
 
@@ -427,12 +428,13 @@ impl Assignment {
 
 /// Returns the setup of an assignment: the job's own setup, plus its details.
 pub(crate) fn with_details(setup: Option<Arc<Setup>>, job: JobDetails) -> Option<Arc<Setup>> {
-    if job == JobDetails::NONE && !setup.as_ref().is_some_and(|setup| setup.has_lease_options()) {
+    if job == JobDetails::NONE && !setup.as_ref().is_some_and(|setup| setup.has_cluster_options()) {
         return setup;
     }
-    // A worker obeys the lease in the details, which the cluster has granted, and not the option.
+    // A worker obeys the details, which the cluster has granted, and not the options.
     let setup = setup.map(Arc::unwrap_or_clone).unwrap_or_default();
-    Setup { job, lease: None, at_most_once: false, ..setup }.shared()
+    Setup { job, lease: None, at_most_once: false, slots: None, need: Needs::NONE, ..setup }
+        .shared()
 }
 
 /// The encoded form of an [`Assignment`]. The type parameters allow borrowing while encoding.
@@ -464,6 +466,10 @@ struct AssignmentBody<Q, B> {
     lease_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     at_most_once: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slots: Option<u32>,
+    #[serde(default, skip_serializing_if = "Resources::is_empty")]
+    resources: Resources,
     body: B,
 }
 
@@ -478,6 +484,8 @@ impl Serialize for Assignment {
             cron,
             lease_ms,
             at_most_once,
+            slots,
+            resources,
         } = self.details().clone();
         let Self { id, ref queue, attempt, fence, timeout_ms, ref setup, clean, ref body } = *self;
         let setup = setup.clone().filter(|setup| setup.has_settings());
@@ -497,6 +505,8 @@ impl Serialize for Assignment {
             cron,
             lease_ms,
             at_most_once,
+            slots,
+            resources,
             body,
         }
         .serialize(serializer)
@@ -521,6 +531,8 @@ impl<'de> Deserialize<'de> for Assignment {
             cron,
             lease_ms,
             at_most_once,
+            slots,
+            resources,
             body,
         } = AssignmentBody::deserialize(deserializer)?;
         let setup = with_details(
@@ -534,6 +546,8 @@ impl<'de> Deserialize<'de> for Assignment {
                 cron,
                 lease_ms,
                 at_most_once,
+                slots,
+                resources,
             },
         );
         Ok(Self { id, queue, attempt, fence, timeout_ms, setup, clean, body })
@@ -553,7 +567,7 @@ pub enum Serves {
 
 pub const WORKER_QUEUES_MAX: usize = 64;
 
-pub const WORKER_SLOTS_MAX: u32 = 4096;
+pub const WORKER_SLOTS_MAX: u32 = SLOTS_MAX;
 
 const _: () = assert!(WORKER_SLOTS_MAX as usize <= crate::jobs::lease::ATTEMPTS_MAX);
 

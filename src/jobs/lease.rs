@@ -6,6 +6,7 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::jobs::duration::in_words;
+use crate::jobs::resources::Resources;
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName, WorkerId};
 
@@ -136,12 +137,13 @@ impl fmt::Debug for ProcessSecret {
 #[serde(transparent)]
 pub(crate) struct ProcessId(#[serde(with = "serde_bytes")] pub(crate) [u8; 16]);
 
-/// The part of a registration that declares support for leases.
+/// The part of a registration that declares support for leases, and the worker's resources.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
     pub(crate) secret: ProcessSecret,
     /// Every other attempt that was received under this secret has stopped.
     pub(crate) kept: Vec<(JobId, Fence)>,
+    pub(crate) resources: Resources,
 }
 
 /// A [`Process`] as the log stores it.
@@ -150,15 +152,17 @@ pub struct ProcessClaim {
     pub(crate) id: ProcessId,
     #[serde(deserialize_with = "list")]
     pub(crate) kept: Vec<(JobId, Fence)>,
+    #[serde(default, skip_serializing_if = "Resources::is_empty")]
+    pub(crate) resources: Resources,
 }
 
 #[cfg(feature = "server")]
 impl From<Process> for ProcessClaim {
-    fn from(Process { secret, kept }: Process) -> Self {
+    fn from(Process { secret, kept, resources }: Process) -> Self {
         use sha2::{Digest, Sha256};
         let mut id = [0; 16];
         id.iter_mut().zip(Sha256::digest(secret.0)).for_each(|(byte, hashed)| *byte = hashed);
-        Self { id: ProcessId(id), kept }
+        Self { id: ProcessId(id), kept, resources }
     }
 }
 

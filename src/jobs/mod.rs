@@ -23,6 +23,7 @@ pub mod output_layout;
 pub mod output_limit;
 pub mod queue_rules;
 pub mod reason;
+pub(crate) mod resources;
 pub mod status;
 pub mod terminal;
 pub mod text_search;

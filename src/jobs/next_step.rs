@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::StatusUpdate;
 use crate::jobs::queue_rules::in_words;
+use crate::jobs::resources::Usage;
 use crate::types::{Fence, JobId, Level};
 
 /// The longest delay that an attempt may request: 30 days.
@@ -97,19 +98,27 @@ impl NextStep {
 pub struct AttemptReport {
     pub update: StatusUpdate,
     pub next: NextStep,
+    /// From level 8 on. Must stay last, because an empty value is not serialized.
+    #[serde(default, skip_serializing_if = "Usage::is_empty")]
+    pub(crate) usage: Usage,
 }
 
 impl AttemptReport {
     #[must_use]
     pub fn new(update: StatusUpdate, next: NextStep) -> Self {
-        Self { update, next }
+        Self { update, next, usage: Usage::default() }
+    }
+
+    /// Returns whether the report says no more than its [`StatusUpdate`].
+    pub(crate) fn is_plain(&self) -> bool {
+        self.next == NextStep::Usual && self.usage.is_empty()
     }
 
     /// Returns the level that these reports require, as [`Command::ReportAttempts`].
     ///
     /// [`Command::ReportAttempts`]: crate::jobs::command::Command::ReportAttempts
     pub(crate) fn level_of(reports: &[Self]) -> Level {
-        match reports.iter().any(|report| report.next.is_release()) {
+        match reports.iter().any(|report| report.next.is_release() || !report.usage.is_empty()) {
             true => Level::RESILIENCE,
             false => Level::GROUPS,
         }

@@ -14,6 +14,8 @@ use crate::jobs::dependencies::{AFTER_MAX, AfterFailed, JobIds};
 use crate::jobs::lease::Lease;
 use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::{keep_output_fault, output_limit};
+#[cfg(feature = "server")]
+use crate::jobs::resources::Size;
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, Level, Millis, Tag, UniqueKey};
 
@@ -358,7 +360,7 @@ impl Options {
     #[must_use]
     pub fn level(&self) -> Level {
         let has_final_codes = self.setup.as_ref().is_some_and(|it| !it.final_codes.is_empty());
-        if self.setup.as_ref().is_some_and(|setup| setup.has_lease_options()) {
+        if self.setup.as_ref().is_some_and(|setup| setup.has_cluster_options()) {
             Level::RESILIENCE
         } else if self.group.is_some()
             || self.unique_until == UniqueUntil::Started
@@ -378,6 +380,12 @@ impl Options {
         } else {
             Level::FIRST
         }
+    }
+
+    /// Returns the job's slots and needs.
+    #[cfg(feature = "server")]
+    pub(crate) fn size(&self) -> Size {
+        self.setup.as_ref().map_or(Size::PLAIN, |it| Size::new(it.slots, it.need.clone()))
     }
 
     pub(crate) fn is_at_most_once(&self) -> bool {
@@ -459,6 +467,8 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         stdin,
         lease,
         at_most_once,
+        slots,
+        need,
         job: _,
     } = setup;
     let lease_ms = lease.filter(|lease| *lease != Lease::Auto).map(|lease| lease.length_ms(0));
@@ -473,6 +483,8 @@ pub fn setup_rows(setup: &Setup) -> impl Iterator<Item = (&'static str, bool, Sh
         ("lease", *lease == Some(Lease::Auto), Shown::Text("auto")),
         ("lease_ms", lease_ms.is_some(), Shown::Number(lease_ms.unwrap_or_default())),
         ("at_most_once", *at_most_once, Shown::Flag(*at_most_once)),
+        ("slots", slots.is_some(), slots.shown()),
+        ("need", !need.is_empty(), Shown::Text(need.as_str())),
     ];
     rows.into_iter()
 }

@@ -13,6 +13,7 @@ pub mod connection;
 mod executors;
 mod first_byte;
 pub mod frame_memory;
+pub(crate) mod full_output;
 pub mod handshake;
 pub mod http;
 pub mod inbox;

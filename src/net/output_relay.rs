@@ -4,7 +4,7 @@
 //! separate request. Nothing here is replicated, and a lost read or answer is simply repeated.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_std::channel::{self, Sender};
@@ -12,7 +12,7 @@ use async_std::future::timeout;
 
 use crate::clock;
 use crate::jobs::access::TokenId;
-use crate::net::output_source::Printed;
+use crate::net::output_source::{FullOutputs, Printed};
 use crate::tasks;
 use crate::types::{Fence, JobId, WorkerId};
 use crate::wire::output::relay::{Found, OutputAnswer, OutputRead};
@@ -47,6 +47,7 @@ struct State {
     /// The unanswered reads, by ticket.
     reads: BTreeMap<u64, PendingRead>,
     swept_at: Duration,
+    full_outputs: Option<Arc<dyn FullOutputs>>,
 }
 
 #[derive(Debug)]
@@ -75,6 +76,14 @@ enum Delivery {
 impl OutputRelay {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_full_outputs(&self, source: Arc<dyn FullOutputs>) {
+        self.state().full_outputs = Some(source);
+    }
+
+    pub(super) fn full_outputs(&self) -> Option<Arc<dyn FullOutputs>> {
+        self.state().full_outputs.clone()
     }
 
     /// Waits up to `wait` for a read for `worker`, and returns whether there is one. A newer poll
@@ -142,9 +151,30 @@ impl OutputRelay {
     pub(super) async fn read(
         &self,
         worker: &WorkerId,
+        attempt: (JobId, Fence),
+        from: u64,
+        wait: Duration,
+    ) -> Option<Printed> {
+        self.ask(worker, attempt, from, wait, false).await
+    }
+
+    /// Like [`OutputRelay::read`], for the full output.
+    pub(super) async fn read_full(
+        &self,
+        worker: &WorkerId,
+        attempt: (JobId, Fence),
+        from: u64,
+    ) -> Option<Printed> {
+        self.ask(worker, attempt, from, Duration::ZERO, true).await
+    }
+
+    async fn ask(
+        &self,
+        worker: &WorkerId,
         (job, fence): (JobId, Fence),
         from: u64,
         wait: Duration,
+        full: bool,
     ) -> Option<Printed> {
         let wait = wait.min(Duration::from_millis(WAIT_MS_MAX));
         // A random ticket cannot match an answer that was meant for an earlier leader.
@@ -157,7 +187,7 @@ impl OutputRelay {
                 return Some(Printed::Busy);
             }
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-            let read = OutputRead { ticket, job, fence, from, wait_ms };
+            let read = OutputRead { ticket, job, fence, from, wait_ms, full };
             let (worker, delivery) = (worker.clone(), Delivery::Queued);
             state.reads.insert(ticket, PendingRead { worker, read, delivery, answer });
         }

@@ -1,12 +1,14 @@
 //! The interface through which the network layer reads command output from the built-in worker.
 
 use std::fmt::Debug;
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::types::{Fence, JobId};
+use crate::wire::message::{Reply, Request};
 
 /// The result of reading one command's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,4 +39,17 @@ pub trait Outputs: Debug + Send + Sync + 'static {
         from: u64,
         wait: Duration,
     ) -> BoxFuture<'static, Printed>;
+}
+
+/// What the node provides for reading full output.
+pub(crate) trait FullOutputs: Debug + Send + Sync + 'static {
+    /// Reads from the files of the built-in worker, and returns the bytes with their offset.
+    fn read(
+        &self,
+        attempt: (JobId, Fence),
+        from: u64,
+    ) -> BoxFuture<'static, io::Result<(u64, Bytes)>>;
+
+    /// Sends a request to the node at `addr`, with this node's own rights.
+    fn ask(&self, addr: &str, request: Request) -> BoxFuture<'static, Result<Reply, String>>;
 }

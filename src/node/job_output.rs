@@ -1,13 +1,20 @@
-//! Gives sessions access to the live output of the built-in worker's commands.
+//! Gives sessions access to the live and the full output of the built-in worker's commands.
 
+use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::net::output_source::{Outputs, Printed};
+use crate::client::call::known_nodes::Addr;
+use crate::client::client::Client;
+use crate::client::clock;
+use crate::net::output_source::{FullOutputs, Outputs, Printed};
 use crate::types::{Fence, JobId};
+use crate::wire::message::{Reply, Request};
 use crate::worker::guard_protocol::Piece;
 use crate::worker::live_output::{Live, Seen};
+use crate::worker::output_files::OutputFiles;
 
 #[derive(Debug)]
 pub(super) struct LiveOutputs(pub(super) Live);
@@ -31,5 +38,33 @@ impl Outputs for LiveOutputs {
                 Seen::Busy => Printed::Busy,
             }
         })
+    }
+}
+
+/// How long another node may take for a piece of output. A client must get a response within 5 s.
+const RELAY_TIME: Duration = Duration::from_secs(4);
+
+#[derive(Debug)]
+pub(super) struct NodeOutputs {
+    pub(super) live: Live,
+    pub(super) files: OutputFiles,
+    pub(super) client: Client,
+}
+
+impl FullOutputs for NodeOutputs {
+    fn read(
+        &self,
+        attempt: (JobId, Fence),
+        from: u64,
+    ) -> BoxFuture<'static, io::Result<(u64, Bytes)>> {
+        let (live, files) = (self.live.clone(), self.files.clone());
+        Box::pin(async move { files.read(&live, attempt, from).await })
+    }
+
+    fn ask(&self, addr: &str, request: Request) -> BoxFuture<'static, Result<Reply, String>> {
+        let (client, addr) = (self.client.clone(), Addr::from(addr));
+        Box::pin(
+            async move { client.ask_once(&addr, request, clock::now().after(RELAY_TIME)).await },
+        )
     }
 }

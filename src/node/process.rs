@@ -15,6 +15,7 @@ use signal_hook::iterator::Signals;
 use crate::clock;
 use crate::net::auth::job_token::JobTokens;
 use crate::net::auth::{Auth, Trust};
+use crate::net::full_output;
 use crate::net::http::health;
 use crate::net::inbox::{ReplyTo, lanes};
 use crate::net::local_socket::LocalSocket;
@@ -27,7 +28,7 @@ use crate::node::certificates;
 use crate::node::config::Config;
 use crate::node::fatal_errors::{Stop, spawn};
 use crate::node::file_limit;
-use crate::node::job_output::LiveOutputs;
+use crate::node::job_output::{LiveOutputs, NodeOutputs};
 use crate::node::membership::{Finding, Place, boot, first_view};
 use crate::node::memory::{self, Lookout};
 use crate::node::raft_thread::{Control, RaftThread};
@@ -50,9 +51,11 @@ use crate::storage::threads::{Event, Opened, Storage, open};
 use crate::tasks::block_on;
 use crate::types::{DirId, Incarnation, Level, NodeId, WorkerId};
 use crate::web::site::{Pages, SiteConfig};
+use crate::worker::equipment::{Equipment, EquipmentArgs};
 use crate::worker::huge_pages;
 use crate::worker::live_output::Live;
 use crate::worker::orphans::end_survivors;
+use crate::worker::output_files::Janitor;
 use crate::worker::runner::{self, Jobs, Runner};
 use crate::worker::stop_signals::without_echoes;
 use crate::worker::user::User;
@@ -75,11 +78,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// logged and determines the exit code.
 #[must_use]
 pub fn run(config: Config) -> i32 {
-    run_with(config, false)
+    run_with(config, false, &EquipmentArgs::default())
 }
 
 /// Like `run`. If `requires_token` is set, the node trusts no TCP caller based on its uid.
-pub(crate) fn run_with(config: Config, requires_token: bool) -> i32 {
+pub(crate) fn run_with(config: Config, requires_token: bool, equipment: &EquipmentArgs) -> i32 {
     let notifier = Notifier::start();
     let files = file_limit::raise_limit();
     huge_pages::turn_off();
@@ -90,7 +93,7 @@ pub(crate) fn run_with(config: Config, requires_token: bool) -> i32 {
         config.slots,
     )
     .map_err(Stop::Fault)
-    .and_then(|connections_max| Node::start(config, requires_token, connections_max));
+    .and_then(|connections_max| Node::start(config, requires_token, equipment, connections_max));
     match started {
         Ok(node) => node.run(&notifier),
         Err(why) => {
@@ -243,6 +246,7 @@ struct Node {
     ended: Receiver<Result<(), Stop>>,
     signals: ReceivedSignals,
     worker: Option<Runner>,
+    _janitor: Janitor,
     _socket: Option<LocalSocket>,
     keeper: Keeper<Directory>,
     repairs: Arc<Repairs>,
@@ -254,6 +258,7 @@ impl Node {
     fn start(
         mut config: Config,
         requires_token: bool,
+        equipment: &EquipmentArgs,
         connections_max: usize,
     ) -> Result<Self, Stop> {
         // Register signals first, so that none is missed while the data loads.
@@ -307,7 +312,11 @@ impl Node {
         site.start_sampling(net.ctx());
         let (control, control_out) = bounded(8);
         let (notices, notices_out) = channel::bounded(NOTICES_MAX);
+        let (name, shares_disk) =
+            (WorkerId::built_in(config.id), equipment.shares_disk_with(&config.data));
+        let equipment = equipment.equip(&name, true, Some(&config.data))?;
         let raft_thread = RaftThread {
+            output_files: shares_disk.then(|| equipment.files.clone()),
             replica,
             repairs: Repairs::start(net.ctx(), &storage, config.data.clone(), storage_status)?,
             storage,
@@ -323,7 +332,10 @@ impl Node {
         let ended = spawn_raft(raft_thread)?;
         let host = NodeHost::new(&place.addrs, connector, Arc::clone(&shared))?;
         let is_retired = Arc::clone(&host.is_retired);
-        let worker = start_worker(&config, &place.addrs, host, notices_out, live)?;
+        let (files, client) = (equipment.files.clone(), host.new_client());
+        let janitor = Janitor::start(files.clone(), client.clone(), name);
+        full_output::enable(net.ctx(), Arc::new(NodeOutputs { live: live.clone(), files, client }));
+        let worker = start_worker(&config, &place.addrs, host, notices_out, live, equipment)?;
         let socket = open_socket(&config.data, &net);
         log::info!("node {} listens on {}", config.id, config.listen);
         Ok(Self {
@@ -335,6 +347,7 @@ impl Node {
             ended,
             signals,
             worker,
+            _janitor: janitor,
             keeper,
             repairs,
             is_retired,
@@ -497,6 +510,7 @@ fn start_worker(
     host: NodeHost,
     notices: channel::Receiver<Notice>,
     live: Live,
+    equipment: Equipment,
 ) -> Result<Option<Runner>, String> {
     if config.slots == 0 {
         end_survivors(&config.data);
@@ -529,7 +543,7 @@ fn start_worker(
         live,
         notes: Some(config.data.clone()),
     };
-    Runner::start(built_in, Jobs::Commands(notices), host)
+    Runner::start_equipped(built_in, equipment, Jobs::Commands(notices), host)
         .map(Some)
         .map_err(|error| format!("cannot start the built-in worker: {error}"))
 }

@@ -41,6 +41,11 @@ impl NodeHost {
         Ok(Self { bulk_client: client.sibling(), client, shared, is_retired: Arc::default() })
     }
 
+    /// Returns a client with its own connections, whose requests cannot delay heartbeats.
+    pub(super) fn new_client(&self) -> Client {
+        self.client.sibling()
+    }
+
     /// Notifies the replica when the worker registers a new incarnation. Returns whether the
     /// request may be sent.
     fn announce(&self, request: &Request) -> bool {

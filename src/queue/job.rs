@@ -13,6 +13,7 @@ use crate::jobs::job::{
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
+use crate::jobs::resources::Resources;
 use crate::queue::digest::{Content, Fold};
 use crate::queue::index::groups::GROUP_BYTES;
 use crate::queue::index::ready_lines::{Class, Lane, Work};
@@ -346,8 +347,8 @@ impl Job {
     /// Returns the job's ready line, even if the job is not ready yet.
     #[must_use]
     pub fn lane(&self) -> Lane {
-        let (queue, is_suspect) = (self.queue.clone(), self.is_suspect());
-        Lane { queue, rank: self.rank(), class: self.class(), is_suspect }
+        let (queue, is_suspect, size) = (self.queue.clone(), self.is_suspect(), self.size());
+        Lane { queue, rank: self.rank(), class: self.class(), is_suspect, size }
     }
 
     /// See [`Lane::rank`].
@@ -561,19 +562,20 @@ impl Job {
     /// clean environment.
     #[must_use]
     pub fn assignment(&self, fence: Fence, whole: Whole<'_>, clean: bool) -> Assignment {
-        self.leased_assignment(fence, whole, clean, None)
+        self.granted_assignment(fence, whole, clean, None, Resources::NONE)
     }
 
-    /// Like [`Job::assignment`], for an attempt that may have a long lease.
-    pub(in crate::queue) fn leased_assignment(
+    /// Like [`Job::assignment`], for an attempt that may have a long lease and resources.
+    pub(in crate::queue) fn granted_assignment(
         &self,
         fence: Fence,
         whole: Whole<'_>,
         clean: bool,
         lease_ms: Option<u64>,
+        resources: Resources,
     ) -> Assignment {
         let details = match self.asked() {
-            Some(_) => JobDetails { lease_ms, ..self.details() },
+            Some(_) => JobDetails { lease_ms, resources, ..self.details() },
             None => JobDetails { lease_ms, ..JobDetails::NONE },
         };
         Assignment {
@@ -603,6 +605,8 @@ impl Job {
             cron,
             lease_ms: None,
             at_most_once,
+            slots: self.options().setup.as_ref().and_then(|setup| setup.slots),
+            resources: Resources::NONE,
         }
     }
 

@@ -7,6 +7,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
 use crate::jobs::job::{AttemptView, PAST_MAX};
 use crate::jobs::options::Options;
+use crate::jobs::resources::{AttemptUsage, Usage};
 use crate::queue::constraints::Constraints;
 use crate::queue::digest::{Content, Fold};
 use crate::queue::kept_output::KeptOutput;
@@ -29,6 +30,8 @@ const PROGRESS_BYTES: u64 = 64;
 
 /// The accounting overhead of a past attempt, excluding its error.
 const PAST_BYTES: u64 = 96;
+
+const USAGE_BYTES: u64 = 64;
 
 /// A job's rarely used fields. The struct is allocated only if a field is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,6 +65,8 @@ pub struct Extra {
     pub output: Option<Arc<KeptOutput>>,
     /// The unfinished job for which this finished job is retained past its retention limit.
     pub retained_for: Option<Box<JobId>>,
+    /// What the latest attempts have used, by ascending fence.
+    pub usage: Box<[AttemptUsage]>,
 }
 
 /// An earlier attempt.
@@ -153,7 +158,8 @@ impl Extra {
         let edges = u64::from(self.waits.count_ones()) * EDGE_BYTES;
         let constraints = self.constraints.as_ref().map_or(0, |_| CONSTRAINTS_BYTES);
         let output = self.output.as_ref().map_or(0, |output| output.weight());
-        EXTRA_BYTES + options + past + progress + members + edges + constraints + output
+        let usage = self.usage.len() as u64 * USAGE_BYTES;
+        EXTRA_BYTES + options + past + progress + members + edges + constraints + output + usage
     }
 
     /// Hashes the fields that the job's content hash does not cover.
@@ -179,11 +185,14 @@ impl Extra {
             constraints: None,
             output: None,
             retained_for: None,
+            usage,
         } = self
         else {
             return false;
         };
-        past.is_empty() && !options.as_ref().is_some_and(|options| options.has_annotations())
+        past.is_empty()
+            && usage.is_empty()
+            && !options.as_ref().is_some_and(|options| options.has_annotations())
     }
 
     fn hash(&self) -> Content {
@@ -201,6 +210,7 @@ impl Extra {
             constraints,
             output,
             retained_for,
+            usage,
         } = self;
         let time = |at: &Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         let mut fold = Fold::new(b'x');
@@ -236,6 +246,13 @@ impl Extra {
         }
         if let Some(reader) = retained_for {
             fold.u8(b'r').id(&reader.0);
+        }
+        for AttemptUsage { fence, usage } in usage {
+            let Usage { cpu_ms, peak_memory_bytes, output_bytes } = *usage;
+            fold.u8(b'u').fence(*fence);
+            for value in [cpu_ms, peak_memory_bytes, output_bytes] {
+                fold.u8(value.is_some().into()).u64(value.unwrap_or_default());
+            }
         }
         Content::of(&fold)
     }

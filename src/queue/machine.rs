@@ -27,6 +27,7 @@ use crate::queue::index::jobs::Indexes;
 use crate::queue::index::leases::Leases;
 use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
+use crate::queue::index::resources::Allocations;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker};
@@ -35,6 +36,7 @@ use crate::queue::job::{End, Job};
 use crate::queue::memo::Memo;
 use crate::queue::queues::{Queue, Rules};
 use crate::queue::tokens::Keys;
+use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Index, JobId, Level, Millis, QueueName, WorkerId};
 
 /// The replicated job queue. The state depends only on the applied entries, so all replicas have
@@ -79,6 +81,7 @@ pub struct Machine {
     pub(in crate::queue) stopping: Stopping,
     pub(in crate::queue) draining: Draining,
     pub(in crate::queue) leases: Leases,
+    pub(in crate::queue) allocations: Allocations,
     pub(in crate::queue) bulk: Operations,
     pub(in crate::queue) crons: Crons,
     pub(in crate::queue) keys: Arc<Keys>,
@@ -187,6 +190,7 @@ impl Machine {
             stopping: Stopping::default(),
             draining: Draining::default(),
             leases: Leases::default(),
+            allocations: Allocations::default(),
             bulk: Operations::default(),
             crons: Crons::default(),
             keys: Arc::default(),
@@ -284,7 +288,11 @@ impl Machine {
                 Outcome::Updated(each.collect())
             }
             Command::ReportAttempts(reports) => {
-                let each = reports.iter().map(|it| self.report(&it.update, it.next, events));
+                let each = reports.iter().map(|it| {
+                    let outcome = self.report(&it.update, it.next, events);
+                    self.record_usage(it.update.job, it.update.fence, it.usage);
+                    outcome
+                });
                 Outcome::Updated(each.collect())
             }
             Command::NoteAttempt(note) => Outcome::ProgressNoted(self.note_attempt(note)),
@@ -518,6 +526,7 @@ impl Machine {
             + self.forgotten.len() * crate::queue::index::purged_ids::FORGOTTEN_BYTES
             + self.stopping.bytes()
             + self.leases.bytes()
+            + self.allocations.bytes()
             + self.bulk.bytes()
             + self.crons.bytes()
             + self.keys.bytes()
@@ -590,6 +599,7 @@ impl Machine {
         let sum = sum.wrapping_add(self.stopping.sum()).wrapping_add(self.draining.sum());
         let sum = sum.wrapping_add(self.crons.sum()).wrapping_add(self.keys.sum());
         let sum = sum.wrapping_add(self.leases.sum()).wrapping_add(self.calendar.sum());
+        let sum = sum.wrapping_add(self.allocations.sum());
         Digest(sum.wrapping_add(self.bulk.sum()).wrapping_add(self.scalars_record()))
     }
 
@@ -670,6 +680,12 @@ impl Machine {
         }
         if lease.is_some() && job.status != Status::Running && self.stopping.get(id).is_none() {
             self.leases.remove(id);
+        }
+        if job.status != Status::Running
+            && self.allocations.grant_of(id).is_some()
+            && (self.stopping.get(id).is_none() || is_planted(Bug::DeviceFreedOnCancel))
+        {
+            self.allocations.remove(id);
         }
         if waited != job.waits() {
             self.dependencies.change(job, waited, job.waits());

@@ -2,8 +2,10 @@
 
 use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
+use crate::jobs::next_step::AttemptReport;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
+use crate::jobs::resources::Usage;
 use crate::replica::core::Replica;
 use crate::replica::leader::refill::Refills;
 use crate::replica::waiters::{Report, Submit, Waits};
@@ -20,7 +22,7 @@ const SHARED_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) struct Drafts<W> {
     jobs: Draft<NewJob, Submit<W>>,
-    updates: Draft<StatusUpdate, Report<W>>,
+    updates: Draft<AttemptReport, Report<W>>,
 }
 
 impl<W> Default for Drafts<W> {
@@ -81,18 +83,23 @@ impl<W> Replica<W> {
         }
     }
 
-    pub(super) fn update(&mut self, updates: Vec<StatusUpdate>, waiter: W, arrived: Ticks) {
+    /// Adds reports to the next entry. None of them may say what happens next.
+    pub(super) fn update(&mut self, updates: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
         if updates.is_empty() {
             self.answer(waiter, Reply::Updated(Vec::new()));
             return;
         }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
-        if let Some(refusal) = updates.iter().find_map(|update| self.oversized_output(update)) {
+        if let Some(refusal) = updates.iter().find_map(|it| self.oversized_output(&it.update)) {
             return self.refuse(waiter, refusal);
         }
         self.drafts.updates.requests.push(Report { waiter, count: updates.len() });
         let level = self.raft.configuration().level;
-        for mut update in updates {
+        for mut report in updates {
+            if level < Level::RESILIENCE {
+                report.usage = Usage::default();
+            }
+            let update = &mut report.update;
             // A report is never rejected because the cluster's level is too low. The report's
             // output is stored as a single stream instead.
             if update.verdict.level() > level {
@@ -102,7 +109,7 @@ impl<W> Replica<W> {
                 + update.verdict.layout.memory()
                 + update.verdict.error.as_ref().map_or(0, String::len)
                 + ITEM_OVERHEAD_BYTES;
-            self.drafts.updates.add(update, bytes, arrived);
+            self.drafts.updates.add(report, bytes, arrived);
         }
         if self.drafts.updates.is_full() {
             self.propose_updates();
@@ -161,16 +168,24 @@ impl<W> Replica<W> {
         if let Some(arrived) = draft.arrived {
             let waits = Waits::Reports(draft.requests);
             let summaries = Refills::summarize(&draft.items);
-            let command = match <[StatusUpdate; 1]>::try_from(draft.items) {
-                Ok([update]) => Command::UpdateJobStatus(update),
-                Err(updates) => Command::BatchUpdateJobStatus(updates),
-            };
-            if let Some(index) = self.propose(command, arrived, waits)
+            if let Some(index) = self.propose(reporting(draft.items), arrived, waits)
                 && let Some(leader) = &mut self.leader
             {
                 leader.refills.add_reports(index, summaries);
             }
         }
+    }
+}
+
+/// Returns the oldest command that can carry these reports.
+fn reporting(reports: Vec<AttemptReport>) -> Command {
+    if !reports.iter().all(AttemptReport::is_plain) {
+        return Command::ReportAttempts(reports);
+    }
+    let updates: Vec<_> = reports.into_iter().map(|report| report.update).collect();
+    match <[StatusUpdate; 1]>::try_from(updates) {
+        Ok([update]) => Command::UpdateJobStatus(update),
+        Err(updates) => Command::BatchUpdateJobStatus(updates),
     }
 }
 

@@ -5,7 +5,7 @@ use crate::jobs::bulk::{RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::intake::ProgressReport;
 use crate::jobs::lease::Process;
-use crate::jobs::next_step::AttemptReport;
+use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::raft::core::Role;
 use crate::replica::capacity::cycle_searches::too_much_to_join;
 use crate::replica::core::Replica;
@@ -45,8 +45,10 @@ impl<W> Replica<W> {
                     });
                 }
             }
-            Request::UpdateJobStatus(update) => self.update(vec![update], waiter, arrived),
-            Request::BatchUpdateJobStatus(updates) => self.update(updates, waiter, arrived),
+            Request::UpdateJobStatus(update) => self.update(vec![update.into()], waiter, arrived),
+            Request::BatchUpdateJobStatus(updates) => {
+                self.update(updates.into_iter().map(Into::into).collect(), waiter, arrived);
+            }
             Request::ReportAttempts(reports) => self.report_attempts(reports, waiter, arrived),
             Request::NoteAttempt(note) => {
                 self.propose_single(Command::NoteAttempt(note), waiter, arrived)
@@ -112,6 +114,9 @@ impl<W> Replica<W> {
             | Request::ListTokens
             | Request::GetLimits
             | Request::ListLeases { .. }
+            | Request::GetUsage { .. }
+            | Request::ListResources { .. }
+            | Request::CheckNeeds { .. }
             | Request::PreviewPurge { .. }
             | Request::ListWorkers => {
                 self.reads.arriving.push(Read::Client { waiter, request, arrived });
@@ -137,6 +142,8 @@ impl<W> Replica<W> {
             Request::ReadOutput(_)
             | Request::ReadOutputAtLeader(_)
             | Request::ServeOutput { .. }
+            | Request::ReadFullOutput { .. }
+            | Request::CheckOutputFiles { .. }
             | Request::ReadAsAttempt { .. } => {
                 self.refuse(waiter, Refusal::internal("a replica cannot serve command output"));
             }
@@ -161,9 +168,12 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Gives these reports their own entry, which suspends refills until it is applied. A refill
-    /// therefore never overlooks a hold on a group.
+    /// Reports that say what happens next get their own entry, which suspends refills until it is
+    /// applied. A refill therefore never overlooks a hold on a group.
     fn report_attempts(&mut self, reports: Vec<AttemptReport>, waiter: W, arrived: Ticks) {
+        if reports.iter().all(|report| report.next == NextStep::Usual) {
+            return self.update(reports, waiter, arrived);
+        }
         let Some(waiter) = self.admit(waiter, arrived) else { return };
         if let Some(refusal) = self.below_level(AttemptReport::level_of(&reports)) {
             return self.refuse(waiter, refusal);

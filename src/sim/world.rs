@@ -717,8 +717,15 @@ mod tests {
         for mut world in worlds.filter(|world| world.has_long_attempts) {
             while world.round == 0 && world.step().unwrap() {}
             counts.add(world.lease_counts());
-            let LeaseCounts { grown, detached, adopted, expired, forgotten, started_at_most_once } =
-                counts;
+            let LeaseCounts {
+                grown,
+                detached,
+                adopted,
+                expired,
+                forgotten,
+                started_at_most_once,
+                ..
+            } = counts;
             if ![grown, detached, adopted, expired, forgotten, started_at_most_once].contains(&0) {
                 return;
             }

@@ -20,6 +20,7 @@ use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::Tags;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
+use crate::jobs::resources::{Resources, Usage};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, Incarnation, JobId, WorkerId};
 use crate::wire::crons::{CronFilter, LIST_CRONS_MAX, PlacedCron};
@@ -85,9 +86,10 @@ impl Request {
             Self::RegisterWorker(registration) => {
                 named::append(&RegisterBody::from(registration), out);
             }
-            Self::RegisterProcess(registration, Process { secret, kept }) => {
+            Self::RegisterProcess(registration, Process { secret, kept, resources }) => {
                 let kept = kept.iter().map(|&(job, fence)| Held { job, fence }).collect();
-                let body = RegisterBody { process: Some(*secret), kept, ..registration.into() };
+                let (process, resources) = (Some(*secret), resources.clone());
+                let body = RegisterBody { process, kept, resources, ..registration.into() };
                 named::append(&body, out);
             }
             Self::Heartbeat { worker, incarnation, draining, held } => {
@@ -191,9 +193,7 @@ impl Request {
             kind::UPDATE_JOB_STATUS => {
                 let update: UpdateBody = named::decode(name, body)?;
                 Ok(match update.checked(name)? {
-                    AttemptReport { update, next: NextStep::Usual } => {
-                        Self::UpdateJobStatus(update)
-                    }
+                    report if report.is_plain() => Self::UpdateJobStatus(report.update),
                     report => Self::ReportAttempts(vec![report]),
                 })
             }
@@ -298,8 +298,17 @@ fn watch(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
 }
 
 fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let RegisterBody { worker, incarnation, slots, serves, tags, gave_up, process, kept } =
-        named::decode(name, body)?;
+    let RegisterBody {
+        worker,
+        incarnation,
+        slots,
+        serves,
+        tags,
+        gave_up,
+        process,
+        kept,
+        resources,
+    } = named::decode(name, body)?;
     let invalid = |reason: String| Err(WireError::Invalid { name, reason });
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return invalid(format!("{slots} slots: expected 1 to {WORKER_SLOTS_MAX}"));
@@ -316,14 +325,14 @@ fn register(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
             return invalid("a queue is named twice".into());
         }
     }
-    check_fault(name, tags.fault())?;
+    check_fault(name, tags.fault().or_else(|| resources.fault()))?;
     check_count(name, "kept attempts", kept.len(), ATTEMPTS_MAX)?;
     let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
     let kept: Vec<_> = kept.into_iter().map(|Held { job, fence }| (job, fence)).collect();
     match process {
-        Some(secret) => Ok(Request::RegisterProcess(new, Process { secret, kept })),
-        None if kept.is_empty() => Ok(Request::RegisterWorker(new)),
-        None => invalid("`kept` needs `process`".into()),
+        Some(secret) => Ok(Request::RegisterProcess(new, Process { secret, kept, resources })),
+        None if kept.is_empty() && resources.is_empty() => Ok(Request::RegisterWorker(new)),
+        None => invalid("`kept` and `resources` need `process`".into()),
     }
 }
 
@@ -378,13 +387,16 @@ struct RegisterBody {
     process: Option<ProcessSecret>,
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
     kept: Vec<Held>,
+    #[serde(default, skip_serializing_if = "Resources::is_empty")]
+    resources: Resources,
 }
 
 impl From<&Registration> for RegisterBody {
     fn from(registration: &Registration) -> Self {
         let Registration { worker, incarnation, slots, serves, tags, gave_up } =
             registration.clone();
-        Self { worker, incarnation, slots, serves, tags, gave_up, process: None, kept: Vec::new() }
+        let (process, kept, resources) = (None, Vec::new(), Resources::NONE);
+        Self { worker, incarnation, slots, serves, tags, gave_up, process, kept, resources }
     }
 }
 
@@ -415,6 +427,12 @@ struct UpdateBody {
     interrupted: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     unstarted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cpu_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peak_memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_bytes: Option<u64>,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
@@ -437,6 +455,9 @@ impl From<&StatusUpdate> for UpdateBody {
             hold_group,
             interrupted: false,
             unstarted: false,
+            cpu_ms: None,
+            peak_memory_bytes: None,
+            output_bytes: None,
         }
     }
 }
@@ -446,7 +467,8 @@ impl From<&AttemptReport> for UpdateBody {
         let (is_final, retry_after_ms, hold_group) = report.next.keys();
         let interrupted = report.next == NextStep::Interrupted;
         let unstarted = report.next == NextStep::Unstarted;
-        let plain = Self::from(&report.update);
+        let Usage { cpu_ms, peak_memory_bytes, output_bytes } = report.usage;
+        let plain = Self { cpu_ms, peak_memory_bytes, output_bytes, ..Self::from(&report.update) };
         Self { is_final, retry_after_ms, hold_group, interrupted, unstarted, ..plain }
     }
 }
@@ -459,12 +481,14 @@ impl UpdateBody {
         let next = NextStep::from_keys(self.is_final, self.retry_after_ms, self.hold_group)
             .and_then(|next| next.or_released(self.interrupted, self.unstarted))
             .map_err(|reason| WireError::Invalid { name, reason })?;
+        let Self { cpu_ms, peak_memory_bytes, output_bytes, .. } = self;
         let Self { job, fence, completed, exit_code, output, output_cut, error, layout, .. } = self;
         let layout = if layout.fits(output.len()) { layout } else { Layout::NONE };
         let error = error.map(|text| cut(&text, ERROR_BYTES_MAX).to_owned());
         let verdict = Verdict { completed, exit_code, output, output_cut, error, layout }
             .fitted(KEEP_OUTPUT_BYTES_MAX);
-        let report = AttemptReport::new(StatusUpdate { job, fence, verdict }, next);
+        let usage = Usage { cpu_ms, peak_memory_bytes, output_bytes };
+        let report = AttemptReport { update: StatusUpdate { job, fence, verdict }, next, usage };
         check_fault(name, report.fault()).map(|()| report)
     }
 }

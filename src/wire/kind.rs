@@ -172,6 +172,16 @@ kinds! {
 
     /// Makes a read with the rights of a job token.
     READ_AS_ATTEMPT = 0x60 in crate,
+    /// Reads what a job's attempts have used.
+    GET_USAGE = 0x61 in crate,
+    /// Reads the resources of the workers.
+    LIST_RESOURCES = 0x62 in crate,
+    /// Checks whether any worker is large enough for a job.
+    CHECK_NEEDS = 0x63 in crate,
+    /// Reads a piece of a job's full output.
+    READ_FULL_OUTPUT = 0x64 in crate,
+    /// Finds the output files that a worker can delete.
+    CHECK_OUTPUT_FILES = 0x65 in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -257,6 +267,16 @@ kinds! {
     OUTPUT_WANTED = 0xbf in crate,
     /// The response to [`READ_AS_ATTEMPT`].
     ATTEMPT_READ = 0xe0 in crate,
+    /// The response to `GET_USAGE`.
+    USAGE = 0xe1 in crate,
+    /// The response to `LIST_RESOURCES`.
+    RESOURCES = 0xe2 in crate,
+    /// The response to `CHECK_NEEDS`.
+    NEEDS_CHECKED = 0xe3 in crate,
+    /// The response to `READ_FULL_OUTPUT`.
+    FULL_OUTPUT = 0xe4 in crate,
+    /// The response to `CHECK_OUTPUT_FILES`.
+    UNUSED_OUTPUT_FILES = 0xe5 in crate,
 }
 
 /// Set in the kind of every response.

@@ -17,6 +17,7 @@ use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{Rate, Retain, in_words};
 use crate::jobs::reason::Explanation;
 use crate::jobs::reason::details::DetailedExplanation;
+use crate::jobs::resources::{JobUsage, WorkerResources};
 use crate::msgpack::unpack::list;
 use crate::types::{
     ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,
@@ -25,6 +26,7 @@ use crate::wire::bulk_state::BulkState;
 use crate::wire::crons::{CronAdded, CronChanged};
 use crate::wire::members::MembersChanged;
 use crate::wire::output::Output;
+use crate::wire::output::full::FullOutput;
 use crate::wire::output::relay::OutputWanted;
 
 pub use crate::wire::refusal::{Code, LeaderHint, Refusal};
@@ -154,6 +156,13 @@ pub enum Reply {
     Output(Box<Output>),
     /// The reads of live output that a worker should answer.
     OutputWanted(OutputWanted),
+    Usage(Box<JobUsage>),
+    /// The live workers that have declared resources.
+    Resources(Vec<WorkerResources>),
+    /// Why no live worker is large enough, if none is.
+    NeedsChecked(Option<String>),
+    FullOutput(Box<FullOutput>),
+    UnusedOutputFiles(Vec<(JobId, Fence)>),
     /// The frame of the response to the read in [`Request::ReadAsAttempt`].
     AttemptRead {
         kind: u8,

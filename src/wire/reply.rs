@@ -9,6 +9,7 @@ use crate::jobs::access::TokenView;
 use crate::jobs::cron::CronView;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::job::{Assignment, JobView, Status};
+use crate::jobs::resources::WorkerResources;
 use crate::msgpack::unpack::list;
 use crate::types::{GroupName, JobId, NodeId};
 use crate::wire::bodies::{HoldBody, Nothing};
@@ -20,6 +21,7 @@ use crate::wire::lease_replies::{AckBody, LeasesBody, RegisteredBody};
 use crate::wire::message::{
     ATOMIC_JOBS_MAX, Code, LogLine, QueueView, Refusal, Reply, WAIT_JOBS_MAX, WorkerView,
 };
+use crate::wire::output::full::UnusedBody;
 use crate::wire::reasons::{self, REASON_BYTES_MAX};
 use crate::wire::request::body_bytes_max;
 use crate::wire::{fast_path, kind, named, reads};
@@ -85,6 +87,11 @@ impl Reply {
             Self::Explained(_) | Self::ExplainedInDetail(_) => kind::EXPLAINED,
             Self::Output(_) => kind::OUTPUT,
             Self::OutputWanted(_) => kind::OUTPUT_WANTED,
+            Self::Usage(_) => kind::USAGE,
+            Self::Resources(_) => kind::RESOURCES,
+            Self::NeedsChecked(_) => kind::NEEDS_CHECKED,
+            Self::FullOutput(_) => kind::FULL_OUTPUT,
+            Self::UnusedOutputFiles(_) => kind::UNUSED_OUTPUT_FILES,
             Self::AttemptRead { .. } => kind::ATTEMPT_READ,
             Self::Inputs(_) => kind::INPUTS,
             Self::ReadAt { reply, .. } => reply.kind(),
@@ -182,6 +189,15 @@ impl Reply {
             Self::ExplainedInDetail(it) => it.plain.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
+            Self::Usage(it) => {
+                (1 + it.attempts.len()) * ITEM_OVERHEAD_BYTES + it.resources.memory()
+            }
+            Self::Resources(workers) => {
+                workers.iter().map(|it| ITEM_OVERHEAD_BYTES + 2 * it.offered.memory()).sum()
+            }
+            Self::NeedsChecked(why) => ITEM_OVERHEAD_BYTES + why.as_ref().map_or(0, String::len),
+            Self::FullOutput(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
+            Self::UnusedOutputFiles(attempts) => (1 + attempts.len()) * RESULT_BYTES,
             Self::AttemptRead { body, .. } => ITEM_OVERHEAD_BYTES + body.len(),
             Self::Inputs(page) => ITEM_OVERHEAD_BYTES + page.bytes_max(),
             Self::ReadAt { reply, .. } => reply.bytes_max(),
@@ -302,6 +318,16 @@ impl Reply {
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
             kind::OUTPUT_WANTED => named::decode(name, body).map(Self::OutputWanted),
+            kind::USAGE => named::decode(name, body).map(Self::Usage),
+            kind::RESOURCES => {
+                named::decode(name, body).map(|ResourcesBody { workers }| Self::Resources(workers))
+            }
+            kind::NEEDS_CHECKED => {
+                named::decode(name, body).map(|CheckedBody { warning }| Self::NeedsChecked(warning))
+            }
+            kind::FULL_OUTPUT => named::decode(name, body).map(Self::FullOutput),
+            kind::UNUSED_OUTPUT_FILES => named::decode(name, body)
+                .map(|UnusedBody { attempts }| Self::UnusedOutputFiles(attempts)),
             kind::ATTEMPT_READ => named::decode(name, body)
                 .map(|FrameBody { kind, body }| Self::AttemptRead { kind, body }),
             kind::INPUTS => named::decode(name, body).map(Self::Inputs),
@@ -401,6 +427,11 @@ impl Reply {
             Self::ExplainedInDetail(why) => reasons::write(why),
             Self::Output(output) => named::encode(&**output),
             Self::OutputWanted(wanted) => named::encode(wanted),
+            Self::Usage(usage) => named::encode(usage),
+            Self::Resources(workers) => named::encode(&ResourcesBody { workers: workers.clone() }),
+            Self::NeedsChecked(warning) => named::encode(&CheckedBody { warning: warning.clone() }),
+            Self::FullOutput(output) => named::encode(output),
+            Self::UnusedOutputFiles(it) => named::encode(&UnusedBody { attempts: it.clone() }),
             Self::AttemptRead { kind, body } => {
                 named::encode(&FrameBody { kind: *kind, body: body.clone() })
             }
@@ -420,6 +451,7 @@ impl Reply {
                 | Self::Waited(_)
                 | Self::Workers(_)
                 | Self::Leases { .. }
+                | Self::Resources(_)
                 | Self::ClusterStatus(_)
                 | Self::Health { .. }
                 | Self::Log(_)
@@ -439,6 +471,18 @@ impl Reply {
         );
         Refusal { unknown: !is_read, ..Refusal::new(Code::ResourceExhausted, message) }
     }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ResourcesBody {
+    #[serde(deserialize_with = "list")]
+    workers: Vec<WorkerResources>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct CheckedBody {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]

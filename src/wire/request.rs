@@ -15,8 +15,10 @@ use crate::jobs::job::{Body, NewJob, Status, WORKER_SLOTS_MAX};
 use crate::jobs::lease::Process;
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::metadata::Metadata;
-use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
+use crate::jobs::next_step::{AttemptNote, AttemptReport};
+use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{QueueChange, Retain};
+use crate::jobs::resources::Needs;
 use crate::msgpack::unpack::list;
 use crate::types::{
     CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
@@ -29,6 +31,7 @@ use crate::wire::error::{WireError, check_count, check_fault, not};
 use crate::wire::frame::Frame;
 use crate::wire::members::MemberChange;
 use crate::wire::output::ReadOutput;
+use crate::wire::output::full::CHECKED_MAX;
 use crate::wire::output::relay::{ANSWER_BYTES_MAX, OutputAnswer};
 use crate::wire::{kind, named};
 
@@ -167,8 +170,8 @@ requests! {
         UpdateJobStatus(StatusUpdate),
         /// Reports several results: `Reply::Updated`. Leader only.
         BatchUpdateJobStatus(Vec<StatusUpdate>),
-        /// Like [`Request::BatchUpdateJobStatus`], but at least one failed attempt says what
-        /// happens next. See [`Request::reporting`].
+        /// Like [`Request::BatchUpdateJobStatus`], but at least one attempt has usage, or says
+        /// what happens next. See [`Request::reporting`].
         ReportAttempts(Vec<AttemptReport>),
         /// Leaves a note on a running attempt: `Reply::ProgressNoted`. Leader only.
         NoteAttempt(AttemptNote),
@@ -405,6 +408,48 @@ requests! {
             #[serde(default)]
             wait_ms: u64,
         } = READ_AS_ATTEMPT,
+        /// Reads what a job's attempts have used: `Reply::Usage`. Linearizable on any node.
+        GetUsage { id: JobId } = GET_USAGE,
+        /// Reads the resources of the live workers, or of one: `Reply::Resources`. Linearizable on
+        /// any node.
+        ListResources {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            worker: Option<WorkerId>,
+        } = LIST_RESOURCES,
+        /// Checks whether a live worker is large enough for a job: `Reply::NeedsChecked`.
+        /// Linearizable on any node.
+        CheckNeeds {
+            queue: QueueName,
+            /// The job is a command, and not a payload.
+            #[serde(default)]
+            command: bool,
+            #[serde(default)]
+            tags: Tags,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            slots: Option<u32>,
+            #[serde(default)]
+            need: Needs,
+        } = CHECK_NEEDS,
+        /// Reads a piece of a job's full output: `Reply::FullOutput`. Any node.
+        ReadFullOutput {
+            id: JobId,
+            /// The attempt to read. The default is the last one.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            fence: Option<Fence>,
+            #[serde(default)]
+            from: u64,
+            /// Another node has relayed the request, so it must not be relayed again.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            relayed: bool,
+        } = READ_FULL_OUTPUT,
+        /// Finds the attempts whose output a worker need not keep: `Reply::UnusedOutputFiles`. Any
+        /// node.
+        CheckOutputFiles {
+            worker: WorkerId,
+            /// At most 1,024.
+            #[serde(deserialize_with = "list")]
+            attempts: Vec<(JobId, Fence)>,
+        } = CHECK_OUTPUT_FILES,
     }
 }
 
@@ -414,13 +459,22 @@ fn list_log_limit() -> u32 {
 
 impl Request {
     /// Builds the request for these reports. The request needs [`Level::GROUPS`] only if a report
-    /// says what happens next.
+    /// says what happens next, and a higher level if one has usage.
     #[must_use]
     pub fn reporting(reports: Vec<AttemptReport>) -> Self {
-        match reports.iter().all(|report| report.next == NextStep::Usual) {
+        match reports.iter().all(AttemptReport::is_plain) {
             true => Self::BatchUpdateJobStatus(reports.into_iter().map(|it| it.update).collect()),
             false => Self::ReportAttempts(reports),
         }
+    }
+
+    /// Builds the request that checks a job's needs, unless the job needs only one slot.
+    #[cfg(feature = "server")]
+    pub(crate) fn checking_needs(job: &NewJob) -> Option<Self> {
+        let options = job.options.as_ref().filter(|options| !options.size().is_plain())?;
+        let (queue, tags, size) = (job.queue.clone(), options.tags.clone(), options.size());
+        let command = matches!(job.body, Body::Command(_));
+        Some(Self::CheckNeeds { queue, command, tags, slots: Some(size.slots()), need: size.needs })
     }
 
     /// Returns the total size of the outputs that this request reports.
@@ -480,6 +534,10 @@ impl Request {
             Self::WhyJob { .. } => const { &row((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
             Self::ListWorkers => const { &row((k::LIST_WORKERS, k::WORKERS), Follower, Reads, Read, 0, "list workers") },
             Self::ListLeases { .. } => const { &row((k::LIST_LEASES, k::LEASES), Follower, Reads, Read, 0, "list leases").since(Level::RESILIENCE) },
+            Self::GetUsage { .. } => const { &row((k::GET_USAGE, k::USAGE), Follower, Reads, Read, 0, "get the usage of").since(Level::RESILIENCE) },
+            Self::ListResources { .. } => const { &row((k::LIST_RESOURCES, k::RESOURCES), Follower, Reads, Read, 0, "list resources").since(Level::RESILIENCE) },
+            Self::CheckNeeds { .. } => const { &row((k::CHECK_NEEDS, k::NEEDS_CHECKED), Follower, Reads, Read, 0, "check a job's needs").since(Level::RESILIENCE) },
+            Self::ReadFullOutput { .. } => const { &row((k::READ_FULL_OUTPUT, k::FULL_OUTPUT), Follower, Reads, Read, BEGINS, "read the full output of").since(Level::RESILIENCE) },
             Self::ListQueues(_) => const { &row((k::LIST_QUEUES, k::QUEUES), Follower, Reads, Read, 0, "list queues") },
             Self::ListGroups { .. } => const { &row((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups").since(Level::GROUPS) },
             Self::ListCrons(_) => const { &row((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
@@ -503,6 +561,7 @@ impl Request {
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "release the jobs of") },
             Self::ServeOutput { .. } => const { &row((k::SERVE_OUTPUT, k::OUTPUT_WANTED), Leader, Reads, Work, BEGINS, "serve live output").since(Level::RESILIENCE) },
             Self::ReadAsAttempt { .. } => const { &row((k::READ_AS_ATTEMPT, k::ATTEMPT_READ), Follower, Reads, Work, BEGINS, "read with the token of").since(Level::RESILIENCE) },
+            Self::CheckOutputFiles { .. } => const { &row((k::CHECK_OUTPUT_FILES, k::UNUSED_OUTPUT_FILES), Follower, Reads, Work, BEGINS, "check output files").since(Level::RESILIENCE) },
             // Tokens.
             Self::ChangeKeys(_) => const { &row((k::CHANGE_KEYS, k::KEYS_CHANGED), Leader, Controls, Admin, CHANGES | SIGNED, "change the tokens") },
             Self::ListTokens => const { &row((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens").since(Level::KEYS) },
@@ -548,6 +607,12 @@ impl Request {
                 *wait_ms = WAIT_MS_MAX.min(*wait_ms);
             }
             Self::ReadAsAttempt { wait_ms, .. } => *wait_ms = WAIT_MS_MAX.min(*wait_ms),
+            Self::CheckNeeds { tags, need, .. } => {
+                check_fault(name, tags.fault().or(need.fault()))?
+            }
+            Self::CheckOutputFiles { attempts, .. } => {
+                check_count(name, "attempts", attempts.len(), CHECKED_MAX)?;
+            }
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
             Self::ChangeQueue { change, .. } => check_fault(name, change.fault())?,
             Self::ChangeGroupRules { change, .. } => check_fault(name, change.fault())?,
@@ -566,6 +631,9 @@ impl Request {
             | Self::ChangeWorker { .. }
             | Self::ForgetWorker { .. }
             | Self::ListLeases { .. }
+            | Self::GetUsage { .. }
+            | Self::ListResources { .. }
+            | Self::ReadFullOutput { .. }
             | Self::ChangeCron { .. } => {}
             // `wire/bodies.rs` limits the `custom` requests.
             Self::Ping
@@ -714,6 +782,8 @@ impl Request {
             }
             Self::GetJob { id }
             | Self::WhyJob { id }
+            | Self::GetUsage { id }
+            | Self::ReadFullOutput { id, .. }
             | Self::CloseBatch { id }
             | Self::ReadOutput(ReadOutput { id, .. })
             | Self::ReadOutputAtLeader(ReadOutput { id, .. })
@@ -744,6 +814,9 @@ impl Request {
             | Self::Heartbeat { .. }
             | Self::Reserve { .. }
             | Self::ServeOutput { .. }
+            | Self::ListResources { .. }
+            | Self::CheckNeeds { .. }
+            | Self::CheckOutputFiles { .. }
             | Self::ListJobs(_)
             | Self::ListWorkers
             | Self::GetClusterStatus { .. }

@@ -103,10 +103,12 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
         Request::ListGroups { queues, .. } => {
             queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
         }
+        Request::CheckNeeds { queue, .. } => check_queue(pass, Some(queue)),
         Request::Watch(watch) => check_queue(pass, watch.queue.as_ref()),
         // Inputs may be in any queue. With a fence, the replica checks that the attempt is the
         // caller's.
         Request::ListWorkers
+        | Request::ListResources { .. }
         | Request::ListLog { .. }
         | Request::ReadInputs(ReadInputs { fence: None, .. }) => check_queue(pass, None),
         _ => Ok(()),
@@ -213,6 +215,7 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other responses need no filtering")]
     match reply {
         Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(no_job(job.id)),
+        Reply::Usage(usage) if !pass.is_for(&usage.queue) => Reply::Refused(no_job(usage.id)),
         Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
         Reply::ExplainedInDetail(why) if !pass.is_for(&why.plain.queue) => {
             Reply::Refused(no_job(why.plain.id))

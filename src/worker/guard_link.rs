@@ -16,7 +16,9 @@ use serde::Serialize;
 use crate::types::Fence;
 use crate::worker::frame_writer::FrameWriter;
 use crate::worker::guard::piped_variables;
-use crate::worker::guard_protocol::{Event, Look, Order, Prolong, read_frame};
+use crate::worker::guard_protocol::{
+    Configure, Event, Look, Measurement, Order, Prolong, Settings, read_event,
+};
 use crate::worker::huge_pages;
 use crate::worker::orphans::{Orphans, end_commands, end_survivors, write_down};
 use crate::worker::proc::{ENV_ATTEMPT, ENV_FENCE, ENV_GUARD, ENV_JOB_ID, ENV_QUEUE};
@@ -93,6 +95,19 @@ impl Link {
         notes: Option<&Path>,
         deliver: impl Fn(FromGuard) + Send + 'static,
     ) -> io::Result<Self> {
+        Self::open_measured(program, arguments, slots, adopts, notes, deliver, drop)
+    }
+
+    /// Like [`Link::open`]. Once the guard has settings, `measured` receives its measurements.
+    pub(super) fn open_measured(
+        program: &Path,
+        arguments: &[String],
+        slots: usize,
+        adopts: bool,
+        notes: Option<&Path>,
+        deliver: impl Fn(FromGuard) + Send + 'static,
+        measured: impl Fn(Measurement) + Send + 'static,
+    ) -> io::Result<Self> {
         let name = format!("{:016x}", fastrand::u64(..));
         if let Some(notes) = notes {
             end_survivors(notes);
@@ -123,7 +138,7 @@ impl Link {
         // If a thread fails to start, its pipe is dropped and the guard exits. If the reader thread
         // did not start, this function must reap the guard.
         let reader = thread::Builder::new().name("guard-reader".into()).spawn(move || {
-            read_events(output, &deliver);
+            read_events(output, &deliver, &measured);
             let how = end_guard(&reading, &orphans);
             deliver(FromGuard::Gone { how });
         });
@@ -156,6 +171,11 @@ impl Link {
     /// Like [`Link::order`].
     pub(super) fn prolong(&self, prolong: Prolong) {
         self.send(&prolong);
+    }
+
+    /// Like [`Link::order`].
+    pub(super) fn configure(&self, settings: Settings) {
+        self.send(&Configure::Settings(settings));
     }
 
     fn send(&self, order: &impl Serialize) {
@@ -221,11 +241,12 @@ fn forward_output_requests(looking: &Receiver<Look>, orders: &FrameWriter) {
 }
 
 /// Delivers the guard's events until its pipe closes.
-fn read_events(pipe: ChildStdout, deliver: &impl Fn(FromGuard)) {
+fn read_events(pipe: ChildStdout, deliver: &impl Fn(FromGuard), measured: &impl Fn(Measurement)) {
     let mut pipe = BufReader::new(pipe);
     loop {
-        match read_frame::<Event>(&mut pipe) {
-            Ok(Some(event)) => deliver(FromGuard::Event(event)),
+        match read_event(&mut pipe) {
+            Ok(Some(Ok(event))) => deliver(FromGuard::Event(event)),
+            Ok(Some(Err(measurement))) => measured(measurement),
             Ok(None) => return,
             Err(error) => {
                 log::error!("killing the guard, which sent an invalid message: {error}");

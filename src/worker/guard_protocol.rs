@@ -2,6 +2,7 @@
 //! MessagePack value.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
@@ -11,9 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{Assignment, Body, Verdict};
+use crate::jobs::resources::{MEMORY, Resource, Usage};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::worker::clock::Moment;
 use crate::worker::job_variables;
+use crate::worker::output_files::OutputDir;
 
 /// Maximum size of a frame body. The largest valid frame has 1 MiB of command, payload or output. A
 /// longer frame closes the pipe.
@@ -62,6 +65,37 @@ pub(crate) struct Prolong {
 pub(super) enum AnyOrder {
     Order(Order),
     Prolong(Prolong),
+    Configure(Configure),
+}
+
+/// An order that replaces the guard's settings. A guard that has received one also sends
+/// [`Measurement`]s. The enum gives the frame a name that no [`Order`] has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Configure {
+    Settings(Settings),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Settings {
+    pub(super) output: Option<OutputDir>,
+    /// The cgroup in which the guard may create others.
+    pub(super) cgroups: Option<OsString>,
+}
+
+/// A further message from a guard. [`Event`] cannot gain variants, because it was released.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Measurement {
+    /// What a command has used. Its [`Event::Ended`] follows.
+    Usage(Fence, Usage),
+    FileCreated,
+}
+
+/// Reads a frame of the event pipe, like [`read_frame`].
+pub(super) fn read_event(pipe: &mut impl Read) -> io::Result<Option<Result<Event, Measurement>>> {
+    read_with(pipe, |body| match decode(body) {
+        Ok(event) => Ok(Ok(event)),
+        Err(error) => decode(body).map(Err).or(Err(error)),
+    })
 }
 
 /// A request for a command's output.
@@ -109,12 +143,15 @@ pub struct Start {
     pub group: Option<GroupName>,
     /// The job's `keep_output` option.
     pub keep_output: Option<u32>,
-    /// The variables for the job's metadata and cron. They are not in `setup`, which may already
+    /// The variables for the job's metadata, cron and resources. They are not in `setup`, which may
     /// have as many variables as its decoder accepts.
     pub variables: BTreeMap<String, String>,
     /// The attempt's lease. If it exceeds 3 s, the command outlives the node's lease.
     #[serde(default)]
     pub lease_ms: Option<u64>,
+    /// The command is killed if it uses more memory.
+    #[serde(default)]
+    pub memory_limit_bytes: Option<u64>,
 }
 
 impl Start {
@@ -133,7 +170,9 @@ impl Start {
             }
             (Body::Command(_), Some(_)) | (Body::Payload(_), None) => return None,
         };
-        let variables = job_variables::of(&asked.job.meta, asked.job.cron.as_deref());
+        let mut variables = job_variables::of(&asked.job.meta, asked.job.cron.as_deref());
+        variables.extend(job_variables::of_grant(asked.job.slots, &asked.job.resources));
+        let memory_limit_bytes = asked.job.resources.get(MEMORY).map(Resource::amount);
         let keep_output = asked.job.keep_output;
         Some(Self {
             fence,
@@ -148,6 +187,7 @@ impl Start {
             keep_output,
             variables,
             lease_ms,
+            memory_limit_bytes,
         })
     }
 }
@@ -216,6 +256,10 @@ pub(super) fn encode_frame<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
 /// Reads one frame, blocking. Returns `None` at end of file. A malformed frame fails with
 /// `InvalidData`, and a partial frame with `UnexpectedEof`.
 pub fn read_frame<T: DeserializeOwned>(pipe: &mut impl Read) -> io::Result<Option<T>> {
+    read_with(pipe, decode)
+}
+
+fn read_with<T>(pipe: &mut impl Read, decode: fn(&[u8]) -> io::Result<T>) -> io::Result<Option<T>> {
     let mut length = [0; LENGTH_BYTES];
     let Some((first, rest)) = length.split_first_mut() else { return Ok(None) };
     if pipe.read(std::slice::from_mut(first))? == 0 {
@@ -248,7 +292,10 @@ impl Frames {
     pub(super) fn take_order(&mut self) -> io::Result<Option<AnyOrder>> {
         self.take_with(|body| match decode(body) {
             Ok(order) => Ok(AnyOrder::Order(order)),
-            Err(error) => decode(body).map(AnyOrder::Prolong).or(Err(error)),
+            Err(error) => decode(body)
+                .map(AnyOrder::Prolong)
+                .or_else(|_| decode(body).map(AnyOrder::Configure))
+                .or(Err(error)),
         })
     }
 
@@ -296,6 +343,7 @@ mod tests {
             keep_output: Some(1 << 20),
             variables: [("RAFTQ_CRON".to_owned(), "nightly".to_owned())].into(),
             lease_ms: Some(8000),
+            memory_limit_bytes: Some(1 << 30),
         })
     }
 

@@ -1,4 +1,4 @@
-//! The environment variables that tell a command its job's metadata and cron.
+//! The environment variables that tell a command its job's metadata, cron and resources.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -6,11 +6,18 @@ use std::ffi::OsStr;
 use crate::format::times;
 use crate::jobs::cron::CronOrigin;
 use crate::jobs::metadata::{Metadata, variable_suffix};
+use crate::jobs::resources::Resources;
 
 /// Metadata that also sets the variables that OpenTelemetry reads (W3C Trace Context).
 const TRACE_CONTEXT: [&str; 2] = ["TRACEPARENT", "TRACESTATE"];
 
+/// The resource whose devices also set the variable that CUDA reads.
+const GPU: &str = "gpu";
+const CUDA: &str = "CUDA_VISIBLE_DEVICES";
+
 const META_PREFIX: &str = "RAFTQ_META_";
+const RESOURCE_PREFIX: &str = "RAFTQ_RESOURCE_";
+const SLOTS: &str = "RAFTQ_SLOTS";
 const CRON: &str = "RAFTQ_CRON";
 const SLOT: &str = "RAFTQ_SLOT";
 const FAILED_JOB: &str = "RAFTQ_FAILED_JOB";
@@ -33,11 +40,43 @@ pub(super) fn of(meta: &Metadata, cron: Option<&CronOrigin>) -> BTreeMap<String,
     variables
 }
 
+/// Returns the variables for what an attempt has received.
+pub(super) fn of_grant(slots: Option<u32>, resources: &Resources) -> Vec<(String, String)> {
+    let variable = |name: &str| format!("{RESOURCE_PREFIX}{}", name.to_ascii_uppercase());
+    let mut variables: Vec<_> =
+        resources.iter().map(|(name, it)| (variable(name), it.to_string())).collect();
+    variables.push((SLOTS.into(), slots.unwrap_or(1).to_string()));
+    // CUDA rejects a list that has a device twice.
+    let mut gpus: Vec<&str> = Vec::new();
+    for device in resources.get(GPU).into_iter().flat_map(|it| it.devices()) {
+        if !gpus.contains(&device.as_str()) {
+            gpus.push(device);
+        }
+    }
+    variables.extend((!gpus.is_empty()).then(|| (CUDA.into(), gpus.join(","))));
+    variables
+}
+
+/// Hides a worker's GPUs from a command that has received none.
+pub(super) fn hide_devices(variables: &mut BTreeMap<String, String>, offered: &Resources) {
+    if offered.get(GPU).is_some_and(|it| !it.devices().is_empty()) {
+        variables.entry(CUDA.into()).or_default();
+    }
+}
+
+/// Returns whether a variable says what an attempt has received. A job's own variable must not
+/// override it, or two jobs could use one device.
+pub(super) fn is_grant(name: &str) -> bool {
+    name == CUDA || name.starts_with(RESOURCE_PREFIX)
+}
+
 /// Returns whether a variable describes one job. A worker may itself run inside a job, and its
 /// commands must not inherit that job's values.
 pub(super) fn is_job_specific(name: &OsStr) -> bool {
     [CRON, SLOT, FAILED_JOB].iter().any(|it| name == *it)
-        || name.as_encoded_bytes().starts_with(META_PREFIX.as_bytes())
+        || [META_PREFIX, RESOURCE_PREFIX]
+            .iter()
+            .any(|it| name.as_encoded_bytes().starts_with(it.as_bytes()))
 }
 
 #[cfg(test)]

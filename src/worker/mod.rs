@@ -10,6 +10,7 @@
 //! ```
 
 pub mod clock;
+pub(crate) mod equipment;
 mod frame_writer;
 pub mod guard;
 pub mod guard_link;
@@ -19,6 +20,7 @@ pub(crate) mod job_endpoint;
 mod job_variables;
 pub mod live_output;
 pub mod orphans;
+pub(crate) mod output_files;
 pub(crate) mod output_server;
 pub(crate) mod proc;
 mod process_secret;

@@ -20,6 +20,7 @@ use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRe
 use crate::worker::guard::output_buffers::PIECE_BYTES_MAX;
 use crate::worker::guard_protocol::Piece;
 use crate::worker::live_output::{Live, Seen};
+use crate::worker::output_files::OutputFiles;
 
 const _: () = assert!(PIECE_BYTES_MAX <= ANSWER_BYTES_MAX);
 
@@ -51,20 +52,20 @@ pub(crate) struct OutputServer {
 impl OutputServer {
     /// `client` must be the one that sends the worker's heartbeats, because it finds a new leader
     /// first.
-    pub(crate) fn start(client: Client, worker: WorkerId, live: Live) -> Self {
-        let (run, task) = run(client, worker, live).remote_handle();
+    pub(crate) fn start(client: Client, worker: WorkerId, live: Live, files: OutputFiles) -> Self {
+        let (run, task) = run(client, worker, live, files).remote_handle();
         tasks::spawn(run);
         Self { _task: task }
     }
 }
 
-async fn run(client: Client, worker: WorkerId, live: Live) -> Infallible {
+async fn run(client: Client, worker: WorkerId, live: Live, files: OutputFiles) -> Infallible {
     loop {
         let leader = client.known_leader();
         // Answers have their own connection, so that they never delay a heartbeat. It is opened
         // for the first answer.
         let (answers, worker, live) = (client.sibling(), worker.clone(), live.clone());
-        let reader = Arc::new(Reader { answers, worker, live });
+        let reader = Arc::new(Reader { answers, worker, live, files: files.clone() });
         // A deposed or frozen leader would hold the poll until it times out.
         futures::select_biased! {
             never = keep_polling(&client, &reader).fuse() => return never,
@@ -121,16 +122,27 @@ struct Reader {
     answers: Client,
     worker: WorkerId,
     live: Live,
+    files: OutputFiles,
 }
 
 impl Reader {
-    async fn answer(self: Arc<Self>, read: OutputRead) {
-        let OutputRead { ticket, job, fence, from, wait_ms } = read;
-        let look = |wait| self.live.look(job, fence, from, wait);
-        let mut seen = look(Duration::from_millis(wait_ms.min(WAIT_MS_MAX))).await;
-        if seen == Seen::Nothing {
-            seen = look(Duration::ZERO).await;
+    async fn look(&self, read: &OutputRead) -> Seen {
+        let OutputRead { job, fence, from, wait_ms, full, .. } = *read;
+        if full {
+            let piece = |(from, bytes)| Seen::Piece(Piece { attempt: 0, from, bytes, over: false });
+            let read = self.files.read(&self.live, (job, fence), from).await;
+            let warn = |error: &_| log::warn!("cannot read the output of job {job}: {error}");
+            return read.inspect_err(warn).map_or(Seen::Busy, piece);
         }
+        let look = |wait| self.live.look(job, fence, from, wait);
+        match look(Duration::from_millis(wait_ms.min(WAIT_MS_MAX))).await {
+            Seen::Nothing => look(Duration::ZERO).await,
+            seen @ (Seen::Piece(_) | Seen::Unknown | Seen::Busy) => seen,
+        }
+    }
+
+    async fn answer(self: Arc<Self>, read: OutputRead) {
+        let (seen, OutputRead { ticket, job, .. }) = (self.look(&read).await, read);
         let empty = Piece { attempt: 0, from: 0, bytes: Bytes::new(), over: false };
         let (found, Piece { attempt, from, bytes, over }) = match seen {
             Seen::Piece(piece) => (Found::Output, piece),

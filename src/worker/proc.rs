@@ -141,7 +141,17 @@ pub(crate) fn children() -> Vec<Pid> {
     if !has_children() {
         return Vec::new();
     }
-    children_by_thread().unwrap_or_else(|_| children_by_scan())
+    children_of(getpid())
+}
+
+/// Returns the children of any process, or nothing if it is gone.
+pub(super) fn children_of(pid: Pid) -> Vec<Pid> {
+    children_by_thread(pid).unwrap_or_else(|_| {
+        match Path::new("/proc/thread-self/children").exists() {
+            true => Vec::new(),
+            false => children_by_scan(pid),
+        }
+    })
 }
 
 /// Returns whether this process has any child, dead or alive.
@@ -157,18 +167,18 @@ pub(super) fn adopted_and_own_children() -> Vec<Pid> {
     let read = [getpid(), gettid()].into_iter().try_for_each(|thread| {
         read_children(format!("/proc/self/task/{}/children", thread.as_raw_pid()), &mut children)
     });
-    read.map_or_else(|_| children_by_scan(), |()| children)
+    read.map_or_else(|_| children_by_scan(getpid()), |()| children)
 }
 
 /// The kernel lists children per thread.
-fn children_by_thread() -> io::Result<Vec<Pid>> {
-    let mut children = Vec::new();
-    for thread in fs::read_dir("/proc/self/task")? {
+fn children_by_thread(pid: Pid) -> io::Result<Vec<Pid>> {
+    let (pid, mut children) = (pid.as_raw_pid(), Vec::new());
+    for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
         let path = thread?.path();
         // A missing file means that the thread has exited. If the main thread's file is missing,
         // the kernel does not provide these files.
         if let Err(error) = read_children(path.join("children"), &mut children)
-            && path.ends_with(std::process::id().to_string())
+            && path.ends_with(pid.to_string())
         {
             return Err(error);
         }
@@ -186,9 +196,8 @@ fn read_children(path: impl AsRef<Path>, children: &mut Vec<Pid>) -> io::Result<
 }
 
 /// For kernels built without `CONFIG_PROC_CHILDREN`.
-fn children_by_scan() -> Vec<Pid> {
-    let own = i32::try_from(std::process::id()).unwrap_or(0);
-    let ours = |pid: &Pid| stat(*pid).is_some_and(|stat| stat.parent == own);
+fn children_by_scan(parent: Pid) -> Vec<Pid> {
+    let ours = |pid: &Pid| stat(*pid).is_some_and(|stat| stat.parent == parent.as_raw_pid());
     all().into_iter().filter(ours).collect()
 }
 

@@ -19,15 +19,19 @@ use crate::client::error::Error;
 use crate::client::worker_protocol::{Profile, Runs, Source, Timing};
 use crate::jobs::job::{Serves, Verdict};
 use crate::jobs::options::Tags;
+use crate::jobs::resources::{MEMORY, Resource};
 use crate::replica::view::Notice;
 use crate::tasks;
 use crate::types::{Incarnation, QueueName, WorkerId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
+use crate::worker::equipment::Equipment;
+use crate::worker::guard::cgroup;
 use crate::worker::guard_link::{FromGuard, Link};
-use crate::worker::guard_protocol::{Event, Order, Start};
+use crate::worker::guard_protocol::{Event, Measurement, Order, Settings, Start};
 use crate::worker::live_output::Live;
 use crate::worker::orphans::kernel_fault;
+use crate::worker::output_files::OutputFiles;
 use crate::worker::process_secret;
 use crate::worker::supervisor::saved_reports;
 use crate::worker::supervisor::saved_reports::SavedReports;
@@ -134,19 +138,35 @@ enum Message {
 impl Runner {
     /// Starts the guard and the worker's task. Fails with `InvalidInput` if `slots` is 0.
     pub fn start(config: Config, jobs: Jobs, host: impl Host) -> io::Result<Self> {
-        Self::start_with(config, Feed::Jobs(jobs), Box::new(host))
+        Self::start_equipped(config, Equipment::default(), jobs, host)
+    }
+
+    /// Like [`Runner::start`], for a worker with resources and output files.
+    pub(crate) fn start_equipped(
+        config: Config,
+        equipment: Equipment,
+        jobs: Jobs,
+        host: impl Host,
+    ) -> io::Result<Self> {
+        Self::start_with(config, equipment, Feed::Jobs(jobs), Box::new(host))
     }
 
     /// Like [`Runner::start`], for a worker that gets commands by long poll, outside a node.
     pub(crate) fn start_commands(
         config: Config,
+        equipment: Equipment,
         prepare: Prepare,
         host: impl Host,
     ) -> io::Result<Self> {
-        Self::start_with(config, Feed::PolledCommands(prepare), Box::new(host))
+        Self::start_with(config, equipment, Feed::PolledCommands(prepare), Box::new(host))
     }
 
-    fn start_with(config: Config, feed: Feed, host: Box<dyn Host>) -> io::Result<Self> {
+    fn start_with(
+        config: Config,
+        equipment: Equipment,
+        feed: Feed,
+        host: Box<dyn Host>,
+    ) -> io::Result<Self> {
         if config.slots == 0 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "slots must be at least 1"));
         }
@@ -156,7 +176,20 @@ impl Runner {
         }
         let (inbox, messages) = channel::bounded(INBOX_MAX);
         let process = process_secret::obtain(config.notes.as_deref());
-        let link = open_link(&config, 0, inbox.clone())?;
+        let Equipment { resources, files } = equipment;
+        if let Some(Resource::Amount(count)) = resources.get("gpu") {
+            log::warn!(
+                "gpu={count} is only a count, so jobs get no CUDA_VISIBLE_DEVICES: list the \
+                 devices instead, as in gpu=0,1"
+            );
+        }
+        let cgroups = resources.get(MEMORY).and_then(|_| {
+            let root = cgroup::prepare();
+            let how = if root.is_some() { "by cgroups" } else { "by sampling, without a cgroup" };
+            log::info!("memory limits are enforced {how}");
+            root
+        });
+        let link = open_link(&config, &files, 0, inbox.clone())?;
         let (serves, source, exec, prepare) = match feed {
             Feed::Jobs(Jobs::Commands(notices)) => {
                 tasks::spawn(forward(notices, inbox.clone()));
@@ -171,7 +204,8 @@ impl Runner {
         };
         let Config { worker, tags, slots, grace, first, seed, .. } = config.clone();
         let (runs, timing) = (Runs::Commands, Timing::default());
-        let profile = Profile { worker, serves, tags, slots, source, runs, timing, process };
+        let profile =
+            Profile { worker, serves, tags, slots, source, runs, timing, process, resources };
         let saved = config.notes.as_deref().and_then(saved_reports::read);
         let status = Arc::new(SharedStatus { incarnation: first.0.into(), running: 0.into() });
         let driver = Driver {
@@ -182,6 +216,9 @@ impl Runner {
             inbox: inbox.clone(),
             link: Some(link),
             generation: 0,
+            files,
+            cgroups,
+            sent_reserve: None,
             pending_save: None,
         };
         let (run, task) = driver.run(messages, Arc::clone(&status)).remote_handle();
@@ -249,6 +286,10 @@ struct Driver {
     link: Option<Link>,
     /// The number of the current guard.
     generation: u64,
+    files: OutputFiles,
+    cgroups: Option<PathBuf>,
+    /// The disk reserve in the current guard's settings. `None` until it has settings.
+    sent_reserve: Option<u64>,
     /// The pending write of the saved reports.
     pending_save: Option<JoinHandle<()>>,
 }
@@ -268,6 +309,7 @@ impl Driver {
             let actions = self.supervisor.step(Moment::now());
             status.incarnation.store(self.supervisor.incarnation().0, Ordering::Relaxed);
             status.running.store(self.supervisor.running(), Ordering::Relaxed);
+            self.configure_guard();
             actions.into_iter().for_each(|action| self.execute(action));
             if let Some(report) = self.supervisor.ended_with() {
                 if let Some(pending_save) = self.pending_save.take() {
@@ -287,6 +329,17 @@ impl Driver {
                 message = messages.recv().fuse() => self.handle_message(message.ok()?),
                 () = timer => {}
             }
+        }
+    }
+
+    /// Sends the guard its settings, if they have changed.
+    fn configure_guard(&mut self) {
+        let reserve = self.files.reserve_bytes();
+        if let Some(link) = &self.link
+            && self.sent_reserve.replace(reserve) != Some(reserve)
+        {
+            let cgroups = self.cgroups.clone().map(PathBuf::into_os_string);
+            link.configure(Settings { output: self.files.dir(), cgroups });
         }
     }
 
@@ -311,7 +364,7 @@ impl Driver {
             }
         };
         if matches!(input, Input::GuardGone(_)) {
-            self.link = None;
+            (self.link, self.sent_reserve) = (None, None);
             self.generation += 1;
         }
         self.supervisor.handle_input(input, Moment::now());
@@ -341,8 +394,9 @@ impl Driver {
             Action::StartGuard => {
                 let (config, of, inbox) =
                     (self.config.clone(), self.generation, self.inbox.clone());
+                let files = self.files.clone();
                 self.deliver_when_ready(tasks::spawn_blocking(move || {
-                    Message::Started(of, open_link(&config, of, inbox))
+                    Message::Started(of, open_link(&config, &files, of, inbox))
                 }));
             }
             Action::Prolong(prolong) => self.link.iter().for_each(|link| link.prolong(prolong)),
@@ -384,9 +438,22 @@ impl Driver {
 }
 
 /// Starts a guard whose events go to the inbox.
-fn open_link(config: &Config, generation: u64, inbox: Sender<Message>) -> io::Result<Link> {
+fn open_link(
+    config: &Config,
+    files: &OutputFiles,
+    generation: u64,
+    inbox: Sender<Message>,
+) -> io::Result<Link> {
     let slots = usize::try_from(config.slots).unwrap_or(usize::MAX);
     let live = config.live.clone();
+    let (files, own_inbox) = (files.clone(), inbox.clone());
+    let measured = move |measurement| match measurement {
+        Measurement::Usage(fence, usage) => {
+            let _has_stopped =
+                own_inbox.send_blocking(Message::Input(Input::Measured(fence, usage)));
+        }
+        Measurement::FileCreated => files.note_new_file(),
+    };
     let deliver = move |from| {
         match from {
             FromGuard::Event(Event::Seen { ticket, piece }) => return live.seen(ticket, piece),
@@ -398,7 +465,15 @@ fn open_link(config: &Config, generation: u64, inbox: Sender<Message>) -> io::Re
         }
     };
     let notes = config.notes.as_deref();
-    let link = Link::open(&config.guard, &config.guard_args, slots, config.adopts, notes, deliver)?;
+    let link = Link::open_measured(
+        &config.guard,
+        &config.guard_args,
+        slots,
+        config.adopts,
+        notes,
+        deliver,
+        measured,
+    )?;
     config.live.attach(&link);
     Ok(link)
 }

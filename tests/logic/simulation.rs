@@ -95,7 +95,7 @@ fn regression_seeds_pass() {
 
 #[test]
 fn damaged_nodes_heal() {
-    for (seed, nodes) in [(60, 3), (47, 5)] {
+    for (seed, nodes) in [(8, 3), (1, 5)] {
         let disk = Groups { disk: true, ..Groups::NONE };
         let setup = Setup { groups: disk, ..setup(seed, nodes) };
         let report = run(setup.plan(0)).unwrap();

@@ -302,6 +302,10 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::ShortageUnreported
         | Bug::DurationsFollowJumps
         | Bug::TimeStaysAhead
+        | Bug::DeviceFreedOnCancel
+        | Bug::NoReservation
+        | Bug::PlaceIgnoresReservation
+        | Bug::SmallJobsUseTurn
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly

@@ -160,6 +160,7 @@ fn check(name: &str, found: &ArgMatches) -> Result<(), String> {
     }
     let args = NodeArgs::from_arg_matches(found).map_err(in_short)?;
     node::check_access(&args)?;
+    args.equipment.fault(args.slots).map_or(Ok(()), Err)?;
     let config = node::config(args);
     config.check()?;
     let id = found.contains_id("id").then_some(config.id);

@@ -24,6 +24,7 @@ use crate::node::prerequisites::{self, StartError};
 use crate::node::process;
 use crate::storage::identity::UNNAMED;
 use crate::types::{NodeId, Tag};
+use crate::worker::equipment::EquipmentArgs;
 use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::user::User;
 
@@ -109,7 +110,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Maximum number of concurrent commands on this node; 0 runs none.
+    /// Slots for commands on this node; 0 runs none. A command takes one by default.
     #[arg(long, value_name = "N", default_value_t = 4, allow_negative_numbers = true)]
     pub slots: u32,
 
@@ -257,6 +258,10 @@ pub struct NodeArgs {
     /// Defaults for commands.
     #[command(flatten)]
     pub commands: CommandDefaults,
+
+    /// Resources and full output.
+    #[command(flatten)]
+    pub equipment: EquipmentArgs,
 }
 
 fn id(text: &str) -> Result<u64, String> {
@@ -351,7 +356,9 @@ fn check_one_host<'a>(addrs: impl IntoIterator<Item = &'a str>) -> Result<(), St
 /// fails after a timeout waiting for the listen address or a directory.
 pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     check_access(&args).map_err(Failure::usage)?;
+    args.equipment.fault(args.slots).map_or(Ok(()), |why| Err(Failure::usage(why)))?;
     let (ends_with_stdin, requires_token) = (args.end_with_stdin, args.require_token);
+    let equipment = args.equipment.clone();
     let config = config(args);
     if ends_with_stdin && let Err(error) = end_with_stdin() {
         return Err(Failure::other(format!(
@@ -372,5 +379,5 @@ pub fn run(args: NodeArgs) -> Result<i32, Failure> {
     if config.slots > 0 {
         warn_of_group_oom_kill("Set --slots 0 and run jobs in workers with their own containers");
     }
-    Ok(process::run_with(config, requires_token))
+    Ok(process::run_with(config, requires_token, &equipment))
 }

@@ -17,7 +17,7 @@ use crate::wire::message::{Reply, Request};
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Returns whether the cluster can have leases. The session must have sent a request already.
-fn are_supported(session: &Session) -> bool {
+pub(super) fn are_supported(session: &Session) -> bool {
     session.async_client().has_seen_level(Level::RESILIENCE)
 }
 

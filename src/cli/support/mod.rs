@@ -17,6 +17,7 @@ pub mod progress_line;
 pub(super) mod purge_preview;
 pub(super) mod queue_advice;
 pub mod read_options;
+pub(in crate::cli) mod resources;
 pub(super) mod result_collector;
 pub mod screen;
 pub mod session;

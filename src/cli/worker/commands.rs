@@ -20,6 +20,7 @@ use crate::net::auth::job_token::{ADDR_VARIABLE, Attempt, JobTokens, TOKEN_VARIA
 use crate::node::file_limit;
 use crate::types::WorkerId;
 use crate::wire::message::{Reply, Request};
+use crate::worker::equipment::{Equipment, EquipmentArgs};
 use crate::worker::guard::check_run_as;
 use crate::worker::guard::environment::CommandDefaults;
 use crate::worker::guard_link::FromGuard;
@@ -52,6 +53,10 @@ pub(super) struct CommandFlags {
 
     #[command(flatten)]
     defaults: CommandDefaults,
+
+    /// These also apply to `--exec`. They are not among [`CommandFlags::args`].
+    #[arg(skip)]
+    pub(super) equipment: EquipmentArgs,
 }
 
 impl CommandFlags {
@@ -68,7 +73,9 @@ impl CommandFlags {
 
     /// Reads the flags from the arguments of `worker`.
     pub(super) fn parse(matches: &ArgMatches) -> Result<Self, Failure> {
-        let flags = Self::from_arg_matches(matches).map_err(|it| Failure::usage(it.to_string()))?;
+        let usage = |error: clap::Error| Failure::usage(error.to_string());
+        let equipment = EquipmentArgs::from_arg_matches(matches).map_err(usage)?;
+        let flags = Self { equipment, ..Self::from_arg_matches(matches).map_err(usage)? };
         // A variable such as `RAFTQ_COMMAND_DIR` may be meant for a node, so it is not an error.
         let is_given = |arg: &&Arg| {
             matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
@@ -157,6 +164,7 @@ fn name_for(host: &str, suffix: Option<u32>) -> WorkerId {
 pub(super) fn start(
     flags: &CommandFlags,
     mut config: Config,
+    equipment: Equipment,
     host: ExecHost,
     client: &Client,
 ) -> Result<Runner, String> {
@@ -176,7 +184,7 @@ pub(super) fn start(
         }
     };
     config.guard_args.extend(flags.guard_args());
-    Runner::start_commands(config, Box::new(prepare), host)
+    Runner::start_commands(config, equipment, Box::new(prepare), host)
         .map_err(failed("its guard process failed"))
 }
 

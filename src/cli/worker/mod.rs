@@ -35,7 +35,9 @@ use crate::jobs::options::Tags;
 use crate::node::memory::warn_of_group_oom_kill;
 use crate::types::{Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::{Code, WorkerView};
+use crate::worker::equipment::{Equipment, EquipmentArgs};
 use crate::worker::live_output::Live;
+use crate::worker::output_files::Janitor;
 use crate::worker::output_server::OutputServer;
 use crate::worker::runner::{Config, Jobs, Runner};
 use crate::worker::stop_signals::without_echoes;
@@ -47,6 +49,7 @@ use crate::worker::stop_signals::without_echoes;
     // These are not fields or variants, because existing programs may build this struct with a
     // literal, and match `WorkerVerb` exhaustively.
     args = CommandFlags::args(),
+    args = EquipmentArgs::args(),
     subcommands = [forget::command()],
     after_help = "Examples:\n  \
         raftq worker --commands --slots 8 --data /var/lib/builder\n  \
@@ -92,7 +95,7 @@ pub struct WorkerArgs {
     #[arg(long = "queue", value_name = "Q")]
     pub queues: Vec<QueueName>,
 
-    /// Maximum number of concurrent jobs; 4 by default with --commands.
+    /// Slots for jobs, which take one each by default; 4 with --commands.
     #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
     #[arg(default_value_if(commands::FLAG, "true", "4"))]
     pub slots: u32,
@@ -328,6 +331,8 @@ fn check(args: &WorkerArgs, flags: &CommandFlags) -> Result<(), Failure> {
         fault
     } else if !(1..=WORKER_SLOTS_MAX).contains(&args.slots) {
         format!("cannot use {} slots: expected 1 to {WORKER_SLOTS_MAX}", args.slots)
+    } else if let Some(fault) = flags.equipment.fault(args.slots) {
+        fault
     } else if let Some(Err(why)) = args.exec.first().map(|program| look_up(program)) {
         why
     } else {
@@ -382,7 +387,12 @@ fn payloads_fault(args: &WorkerArgs) -> Option<String> {
 }
 
 /// Starts a worker for payloads.
-fn start_exec(args: &WorkerArgs, mut config: Config, host: ExecHost) -> Result<Runner, String> {
+fn start_exec(
+    args: &WorkerArgs,
+    mut config: Config,
+    equipment: Equipment,
+    host: ExecHost,
+) -> Result<Runner, String> {
     if std::env::var_os("RAFTQ_TOKEN").is_some_and(|token| !token.is_empty()) {
         narrate(
             "raftq: commands do not inherit RAFTQ_TOKEN. If they run raftq inputs, retry-after or \
@@ -393,7 +403,8 @@ fn start_exec(args: &WorkerArgs, mut config: Config, host: ExecHost) -> Result<R
     // because every command runs the worker's own program.
     config.guard_args.push("--command-env=RAFTQ_TOKEN_FILE".into());
     let jobs = Jobs::Payloads { queues: args.queues.clone(), exec: args.exec.clone() };
-    Runner::start(config, jobs, host).map_err(|error| format!("its guard process failed: {error}"))
+    Runner::start_equipped(config, equipment, jobs, host)
+        .map_err(|error| format!("its guard process failed: {error}"))
 }
 
 /// Runs a worker until it is stopped.
@@ -423,15 +434,18 @@ fn work(args: &WorkerArgs, flags: &CommandFlags, session: &Session) -> Outcome {
         live: live.clone(),
         notes: args.data.clone(),
     };
-    let host = ExecHost::new(client.clone(), args.verbose);
+    let is_named = args.name.is_some() || args.data.is_some();
+    let equipment = flags.equipment.equip(&name, is_named, args.data.as_deref()).map_err(cannot)?;
+    let (host, files) = (ExecHost::new(client.clone(), args.verbose), equipment.files.clone());
     let (runner, serves) = if flags.commands {
-        (commands::start(flags, config, host, client), "commands".into())
+        (commands::start(flags, config, equipment, host, client), "commands".into())
     } else {
         let queues: Vec<&str> = args.queues.iter().map(QueueName::as_str).collect();
-        (start_exec(args, config, host), queues.join(", "))
+        (start_exec(args, config, equipment, host), queues.join(", "))
     };
     let runner = runner.map_err(cannot)?;
-    let _output = OutputServer::start(client.clone(), name.clone(), live);
+    let _output = OutputServer::start(client.clone(), name.clone(), live, files.clone());
+    let _janitor = Janitor::start(files, client.sibling(), name.clone());
     let slots = args.slots;
     narrate(&format!(
         "raftq: worker {name} serves {serves} (slots: {slots}); SIGTERM stops it gracefully"

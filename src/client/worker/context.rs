@@ -18,6 +18,7 @@ use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX};
 use crate::jobs::job::{Assignment, Status, Verdict};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::output_limit::output_limit;
+use crate::jobs::resources::Resources;
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::wire::refusal::cut;
 
@@ -291,6 +292,18 @@ impl Context {
 
     pub(super) fn is_at_most_once(&self) -> bool {
         self.state.details.at_most_once
+    }
+
+    /// Returns how many of the worker's slots the job takes.
+    #[must_use]
+    pub fn slots(&self) -> u32 {
+        self.state.details.slots.unwrap_or(1)
+    }
+
+    /// Returns the amounts and devices that this attempt has received.
+    #[must_use]
+    pub fn resources(&self) -> &Resources {
+        &self.state.details.resources
     }
 
     /// Returns the job's metadata.

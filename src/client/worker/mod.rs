@@ -42,6 +42,7 @@ use crate::jobs::job::{Assignment, Serves, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
+use crate::jobs::resources::{Resource, Resources};
 use crate::types::{Fence, Incarnation, QueueName, Tag, WorkerId};
 use crate::wire::message::Reply;
 
@@ -72,6 +73,7 @@ pub struct Worker {
     tasks: BTreeMap<String, json::Tasks>,
     spawner: Option<Spawner>,
     tags: Vec<Tag>,
+    resources: Resources,
     slots: u32,
     grace: Duration,
     timing: Timing,
@@ -101,6 +103,7 @@ impl Worker {
             tasks: BTreeMap::new(),
             spawner: None,
             tags: Vec::new(),
+            resources: Resources::default(),
             slots: SLOTS,
             grace: GRACE,
             timing: Timing::default(),
@@ -196,6 +199,23 @@ impl Worker {
         self
     }
 
+    /// Offers a quantity that jobs can request with [`Job::need`](crate::Job::need). The cluster
+    /// only counts it: a handler's memory is not limited. Requires cluster level 8.
+    #[must_use]
+    pub fn resource(mut self, name: &str, amount: u64) -> Self {
+        self.resources.insert(name.into(), Resource::Amount(amount));
+        self
+    }
+
+    /// Offers devices, such as the GPUs `0` and `1`. A handler finds its own in its context's
+    /// `resources`. Requires cluster level 8.
+    #[must_use]
+    pub fn devices(mut self, name: &str, devices: impl IntoIterator<Item: Into<String>>) -> Self {
+        let devices = devices.into_iter().map(Into::into).collect();
+        self.resources.insert(name.into(), Resource::Devices(devices));
+        self
+    }
+
     /// Sets the time allowed for running handlers to finish at shutdown. The default is [`GRACE`].
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
@@ -226,7 +246,7 @@ impl Worker {
             _ if !(1..=WORKER_SLOTS_MAX).contains(&self.slots) => {
                 Some(format!("{} slots: expected 1 to {WORKER_SLOTS_MAX}", self.slots))
             }
-            _ => Tags::new(self.tags.iter().cloned()).fault(),
+            _ => Tags::new(self.tags.iter().cloned()).fault().or_else(|| self.resources.fault()),
         };
         if let Some(fault) = fault {
             return Err(Error::Invalid(fault));
@@ -277,6 +297,7 @@ impl Worker {
             runs: Runs::Handlers,
             timing: self.timing,
             process: ProcessSecret::random(),
+            resources: self.resources,
         };
         let first = Incarnation::first(clock::wall(), fastrand::u64(..));
         let protocol = WorkerProtocol::new(profile, first, fastrand::u64(..));

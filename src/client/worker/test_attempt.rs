@@ -11,6 +11,7 @@ use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease};
 use crate::jobs::command_setup::JobDetails;
 use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::job::{Assignment, NewJob, Status, with_details};
+use crate::jobs::resources::Resource;
 use crate::types::Fence;
 
 /// An attempt of a job that exists only in a test. It provides the [`Context`] for calling a
@@ -92,6 +93,7 @@ impl TestAttempt {
 
     fn start(job: NewJob, attempt: u32, inputs: Vec<Input>) -> Self {
         let options = job.options.as_deref().cloned().unwrap_or_default();
+        let needs = options.setup.iter().flat_map(|setup| setup.need.iter());
         let details = JobDetails {
             group: options.group,
             retries: options.retries,
@@ -101,6 +103,8 @@ impl TestAttempt {
             cron: None,
             lease_ms: None,
             at_most_once: options.setup.as_ref().is_some_and(|setup| setup.at_most_once),
+            slots: options.setup.as_ref().and_then(|setup| setup.slots),
+            resources: needs.map(|(name, it)| (name.to_owned(), Resource::Amount(it))).collect(),
         };
         let assignment = Assignment {
             id: job.id,

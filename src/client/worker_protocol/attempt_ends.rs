@@ -159,7 +159,11 @@ impl WorkerProtocol {
         next: NextStep,
     ) {
         self.leased_reports.extend(attempt.overtime().map(|overtime| (fence, overtime)));
-        let report = AttemptReport::new(StatusUpdate { job: attempt.job, fence, verdict }, next);
+        let mut report =
+            AttemptReport::new(StatusUpdate { job: attempt.job, fence, verdict }, next);
+        if self.supports_leases {
+            report.usage = attempt.usage;
+        }
         let queue = if is_return(&report) { &mut self.returns } else { &mut self.outbox };
         queue.push_back(report);
     }
@@ -170,6 +174,7 @@ impl WorkerProtocol {
         let attempt = running.or_else(|| self.ending.remove(&fence).map(|it| it.attempt))?;
         self.notes.forget(fence);
         self.jobs.remove(&attempt.job);
+        self.grants.remove(&fence);
         Some(attempt)
     }
 

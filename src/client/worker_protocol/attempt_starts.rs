@@ -9,6 +9,7 @@ use crate::client::worker_protocol::{
     Ask, Attempt, CALL_TIME, Order, Running, Runs, Source, Waiting, WorkerProtocol,
 };
 use crate::jobs::job::Assignment;
+use crate::jobs::resources::Resources;
 use crate::wire::message::{RESERVE_JOBS_MAX, Reply, Request};
 
 /// How long one long poll waits for jobs.
@@ -17,7 +18,7 @@ const RESERVE_MS: u64 = 20_000;
 /// Pause after an empty response, to avoid a busy loop.
 const RESERVE_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long a job waits for its earlier attempt in this process to stop.
+/// How long a job waits for its earlier attempt in this process to stop, or for its device.
 const OVERLAP_WAIT: Duration = Duration::from_secs(10);
 
 impl WorkerProtocol {
@@ -91,23 +92,42 @@ impl WorkerProtocol {
             return;
         }
         let mut index = 0;
-        while let Some(waiting) = self.session.waiting.get_mut(index) {
-            let is_blocked = self.jobs.contains(&waiting.assignment.id);
-            let is_due = match is_blocked {
-                true => *waiting.returns_at.get_or_insert(now.after(OVERLAP_WAIT)) <= now,
-                false => self.free_slots() > 0,
+        while let Some(waiting) = self.session.waiting.get(index) {
+            let obstacle = self.obstacle(&waiting.assignment);
+            let is_due = match self.session.waiting.get_mut(index).filter(|_| obstacle.is_some()) {
+                Some(waiting) => *waiting.returns_at.get_or_insert(now.after(OVERLAP_WAIT)) <= now,
+                None => self.free_slots() > 0,
             };
-            match is_due.then(|| self.session.waiting.remove(index)).flatten() {
-                Some(Waiting { assignment, .. }) if is_blocked => {
+            match (is_due.then(|| self.session.waiting.remove(index)).flatten(), obstacle) {
+                (Some(Waiting { assignment, .. }), Some(why)) => {
                     let attempt = Attempt::of(&assignment, self.incarnation);
-                    let why = "an earlier attempt was still running on its worker";
                     log::warn!("returning job {}: {why}", assignment.id);
                     self.report_unstarted(assignment.fence, &attempt, why);
                 }
-                Some(Waiting { assignment, .. }) => self.start_one(assignment, now),
-                None => index += 1,
+                (Some(Waiting { assignment, .. }), None) => self.start_one(assignment, now),
+                (None, _) => index += 1,
             }
         }
+    }
+
+    /// Says why a job must wait for an attempt that the cluster considers over.
+    fn obstacle(&self, assignment: &Assignment) -> Option<&'static str> {
+        if self.jobs.contains(&assignment.id) {
+            return Some("an earlier attempt was still running on its worker");
+        }
+        let own = &assignment.details().resources;
+        let count = |resources: &Resources, name: &str, device: &String| {
+            resources
+                .get(name)
+                .map_or(0, |it| it.devices().iter().filter(|it| *it == device).count())
+        };
+        let is_taken = |name: &str, device: &String| {
+            let holders = self.grants.values().chain([own]).map(|it| count(it, name, device));
+            holders.sum::<usize>() > count(&self.profile.resources, name, device)
+        };
+        own.iter()
+            .any(|(name, it)| it.devices().iter().any(|device| is_taken(name, device)))
+            .then_some("another job was still using its device")
     }
 
     fn start_one(&mut self, assignment: Assignment, now: Moment) {
@@ -119,6 +139,8 @@ impl WorkerProtocol {
             extension: Duration::ZERO,
         };
         self.jobs.insert(assignment.id);
+        let resources = Some(&assignment.details().resources).filter(|it| !it.is_empty());
+        self.grants.extend(resources.map(|resources| (assignment.fence, resources.clone())));
         self.running.insert(assignment.fence, running);
         self.orders.push(Order::Start(assignment));
     }

@@ -2,11 +2,11 @@
 //! previous process.
 
 use crate::client::moment::Moment;
-use crate::client::worker_protocol::attempt_ends::is_return;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{Stop, StopReason, WorkerProtocol};
 use crate::jobs::command::StatusUpdate;
 use crate::jobs::next_step::AttemptReport;
+use crate::jobs::resources::{Resources, Usage};
 use crate::types::{Fence, Incarnation};
 
 impl WorkerProtocol {
@@ -79,14 +79,26 @@ impl WorkerProtocol {
         self.remove(fence);
     }
 
-    /// Returns the results that no leader has acknowledged.
-    pub(crate) fn unreported(&self) -> Vec<StatusUpdate> {
-        self.pending_reports().filter(|it| !is_return(it)).map(|it| it.update.clone()).collect()
+    pub(crate) fn resources(&self) -> &Resources {
+        &self.profile.resources
     }
 
-    /// Returns the reports of interrupted and unstarted attempts that no leader has acknowledged.
+    /// Records what an attempt has used, for its report.
+    pub(crate) fn measured(&mut self, fence: Fence, usage: Usage) {
+        let running = self.running.get_mut(&fence).map(|it| &mut it.attempt);
+        if let Some(attempt) = running.or(self.ending.get_mut(&fence).map(|it| &mut it.attempt)) {
+            attempt.usage = usage;
+        }
+    }
+
+    /// Returns the plain results that no leader has acknowledged.
+    pub(crate) fn unreported(&self) -> Vec<StatusUpdate> {
+        self.pending_reports().filter(|it| it.is_plain()).map(|it| it.update.clone()).collect()
+    }
+
+    /// Returns the other unacknowledged reports, which an earlier release would misread.
     pub(crate) fn unreturned(&self) -> Vec<AttemptReport> {
-        self.pending_reports().filter(|report| is_return(report)).cloned().collect()
+        self.pending_reports().filter(|report| !report.is_plain()).cloned().collect()
     }
 
     /// Takes over unsent reports and incarnations from the previous process. Before registering,

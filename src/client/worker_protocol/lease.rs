@@ -13,7 +13,7 @@ use crate::client::worker_protocol::{
 };
 use crate::jobs::command::Registration;
 use crate::jobs::intake::Intake;
-use crate::jobs::lease::Process;
+use crate::jobs::lease::{Process, ProcessSecret};
 use crate::types::{Fence, Incarnation, JobId};
 use crate::wire::message::{Code, HELD_MAX, Reply, Request, Withdrawn};
 
@@ -73,11 +73,15 @@ impl WorkerProtocol {
         let registration = self.registration();
         let request = match self.profile.process {
             Some(secret) => {
-                Request::RegisterProcess(registration, Process { secret, kept: self.kept() })
+                Request::RegisterProcess(registration, self.process(secret, self.kept()))
             }
             None => Request::RegisterWorker(registration),
         };
         self.call(ask, request, CALL_TIME);
+    }
+
+    fn process(&self, secret: ProcessSecret, kept: Vec<(JobId, Fence)>) -> Process {
+        Process { secret, kept, resources: self.profile.resources.clone() }
     }
 
     fn registration(&self) -> Registration {
@@ -92,16 +96,18 @@ impl WorkerProtocol {
     }
 
     /// Repeats the registration while jobs run on a cluster without long leases, because the
-    /// cluster's level may have risen. An idle worker adds no log entries.
+    /// cluster's level may have risen. An idle worker adds no log entries, unless a job could be
+    /// waiting for its resources.
     fn declare_process(&mut self) {
-        let is_busy = !self.supports_leases && !self.running.is_empty() && !self.refuses_jobs();
+        let is_wanted = !self.running.is_empty() || !self.profile.resources.is_empty();
+        let is_busy = !self.supports_leases && is_wanted && !self.refuses_jobs();
         let count = &mut self.session.busy_heartbeats;
         *count = if is_busy { count.wrapping_add(1) } else { 0 };
         if let Some(secret) =
             self.profile.process.filter(|_| *count % DECLARE_EVERY == DECLARE_AFTER)
         {
             let request =
-                Request::RegisterProcess(self.registration(), Process { secret, kept: Vec::new() });
+                Request::RegisterProcess(self.registration(), self.process(secret, Vec::new()));
             self.call(Ask::DeclareProcess { incarnation: self.incarnation }, request, CALL_TIME);
         }
     }

@@ -36,6 +36,7 @@ use crate::jobs::job::{Assignment, Serves};
 use crate::jobs::lease::ProcessSecret;
 use crate::jobs::next_step::AttemptReport;
 use crate::jobs::options::Tags;
+use crate::jobs::resources::{Resources, Usage};
 use crate::types::{Fence, Incarnation, JobId, WorkerId};
 use crate::wire::message::{Code, Reply, Request};
 
@@ -94,6 +95,8 @@ pub(crate) struct Profile {
     pub(crate) timing: Timing,
     /// Without a secret, the worker gets no long leases.
     pub(crate) process: Option<ProcessSecret>,
+    /// Only a worker with a secret can declare resources.
+    pub(crate) resources: Resources,
 }
 
 /// Identifies a call, to match its response.
@@ -162,6 +165,8 @@ struct Attempt {
     lease_ms: Option<u64>,
     kill_after_ms: Option<u64>,
     is_at_most_once: bool,
+    /// What the attempt has used, once it has stopped.
+    usage: Usage,
 }
 
 impl Attempt {
@@ -172,6 +177,7 @@ impl Attempt {
             lease_ms: assignment.details().lease_ms,
             kill_after_ms: assignment.setup.as_ref().and_then(|setup| setup.kill_after_ms),
             is_at_most_once: assignment.details().at_most_once,
+            usage: Usage::default(),
         }
     }
 }
@@ -179,8 +185,8 @@ impl Attempt {
 #[derive(Debug)]
 struct Waiting {
     assignment: Assignment,
-    /// Set if an earlier attempt of the job is still running here. The worker returns the job
-    /// unless that attempt stops by this time.
+    /// Set if an earlier attempt of the job, or one that has its device, is still running here. The
+    /// worker returns the job unless that attempt stops by this time.
     returns_at: Option<Moment>,
 }
 
@@ -281,6 +287,8 @@ pub(crate) struct WorkerProtocol {
     ending: BTreeMap<Fence, Ending>,
     /// The jobs of the attempts in `running` and `ending`.
     jobs: BTreeSet<JobId>,
+    /// The resources of those attempts, if they have any.
+    grants: BTreeMap<Fence, Resources>,
     /// Extensions of timeouts that the leader has not acknowledged.
     extensions: BTreeMap<Fence, Extension>,
     /// The jobs of killed commands must not be reassigned before this time. The worker delays any
@@ -327,6 +335,7 @@ impl WorkerProtocol {
             running: BTreeMap::new(),
             ending: BTreeMap::new(),
             jobs: BTreeSet::new(),
+            grants: BTreeMap::new(),
             extensions: BTreeMap::new(),
             ends_wait: None,
             outbox: VecDeque::new(),

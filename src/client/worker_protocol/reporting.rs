@@ -119,12 +119,12 @@ impl WorkerProtocol {
 /// Returns whether the cluster rejected reports because it does not support next steps yet.
 fn is_below_level(error: &Error, reports: &[AttemptReport]) -> bool {
     error.refusal().is_some_and(|refusal| refusal.code == Code::FailedPrecondition)
-        && reports.iter().any(|report| report.next != NextStep::Usual)
+        && !reports.iter().all(AttemptReport::is_plain)
 }
 
 /// Converts a report to the closest form that every cluster accepts. Dropping the report instead
 /// would leave its job running.
-fn without_next_step(AttemptReport { mut update, next }: AttemptReport) -> AttemptReport {
+fn without_next_step(AttemptReport { mut update, next, .. }: AttemptReport) -> AttemptReport {
     if next != NextStep::Usual {
         let verdict = &mut update.verdict;
         let error = format!(

@@ -36,6 +36,9 @@ pub(crate) struct Base64;
 /// Describes named values in a request: an object, a `NAME=VALUE` string, or a list of them.
 pub(crate) struct Pairs;
 
+/// Describes the needs of a new job.
+pub(crate) struct Amounts;
+
 /// Describes a list that may also be written as its only item.
 pub(crate) struct OneOrMany<T>(PhantomData<T>);
 
@@ -113,6 +116,14 @@ schemas! {
     Pairs = |generator| json_schema!({
         "anyOf": [
             generator.subschema_for::<StringMap>(),
+            generator.subschema_for::<Vec<String>>(),
+            generator.subschema_for::<String>(),
+        ],
+    });
+
+    Amounts = |generator| json_schema!({
+        "anyOf": [
+            { "type": "object", "additionalProperties": { "type": ["integer", "string"] } },
             generator.subschema_for::<Vec<String>>(),
             generator.subschema_for::<String>(),
         ],

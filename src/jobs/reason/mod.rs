@@ -220,6 +220,11 @@ pub(crate) const LEASE_UNSUPPORTED: &str = "lease_unsupported";
 pub(crate) const OUT_OF_CONTACT: &str = "worker_out_of_contact";
 pub(crate) const SLOT_RESERVED: &str = "slot_reserved";
 pub(crate) const SUSPECT: &str = "crash_suspect";
+pub(crate) const TOO_LARGE: &str = "no_worker_large_enough";
+pub(crate) const RESOURCES_BUSY: &str = "resources_busy";
+pub(crate) const WORKER_RESERVED: &str = "worker_reserved";
+#[cfg(feature = "server")]
+pub(crate) const RESERVATION: &str = "has_reservation";
 
 /// The names of the [`Reason::Other`] reasons that prevent an assignment.
 const BLOCKING: &[&str] = &[
@@ -235,6 +240,9 @@ const BLOCKING: &[&str] = &[
     GROUP_TAG_LIMIT,
     SLOT_RESERVED,
     SUSPECT,
+    TOO_LARGE,
+    RESOURCES_BUSY,
+    WORKER_RESERVED,
 ];
 
 #[cfg(feature = "server")]

@@ -30,7 +30,10 @@ pub(super) fn hold(ctx: &Ctx, request: &Request, bytes: usize) -> Option<Hold> {
 pub(super) fn reads_output(request: &Request) -> bool {
     matches!(
         request.plain(),
-        Request::ReadOutput(_) | Request::ReadOutputAtLeader(_) | Request::ReadAsAttempt { .. }
+        Request::ReadOutput(_)
+            | Request::ReadOutputAtLeader(_)
+            | Request::ReadAsAttempt { .. }
+            | Request::ReadFullOutput { .. }
     )
 }
 
@@ -53,6 +56,7 @@ pub(super) fn memory_of_answer(request: &Request) -> usize {
         Request::WaitJobs { ids, .. } => ids.len(),
         Request::ListWorkers
         | Request::ListLeases { job: None, .. }
+        | Request::ListResources { .. }
         | Request::ListQueues(_)
         | Request::ListGroups { .. }
         | Request::ListCrons(_) => LIST_JOBS_MAX,

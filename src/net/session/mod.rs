@@ -29,6 +29,7 @@ use crate::net::auth::job_token::Attempt;
 use crate::net::connection;
 use crate::net::connection::Frames;
 use crate::net::frame_memory::is_crowded;
+use crate::net::full_output;
 use crate::net::handshake::Guest;
 use crate::net::inbox::{
     Ask, Back, FastPath, NotTaken, ReplyTo, SUBMITS_SHARED_BYTES_MAX, SUBMITS_SHARED_MAX,
@@ -523,6 +524,12 @@ impl Session {
         } else if let Request::ReadOutput(asked) | Request::ReadOutputAtLeader(asked) = request {
             let reading = job_output::read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
             tasks::spawn(async move { reply.answer(reading.await.into()) });
+        } else if let Request::ReadFullOutput { id, fence, from, relayed } = *request.plain() {
+            let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
+            let reading = full_output::read(ctx, pass, (id, fence), from, relayed);
+            tasks::spawn(async {
+                reply.answer(reading.await.unwrap_or_else(Reply::Refused).into())
+            });
         } else if worker_requests::is_served(&request) {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
             let serving = worker_requests::serve(ctx, pass, request);

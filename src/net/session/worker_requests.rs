@@ -1,5 +1,5 @@
 //! The requests of external command workers that a session serves without the Raft thread: live
-//! output, and reads on behalf of a command.
+//! output, output files, and reads on behalf of a command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,12 @@ impl Caller {
 
 /// Returns whether [`serve`] handles this request.
 pub(super) fn is_served(request: &Request) -> bool {
-    matches!(request.plain(), Request::ServeOutput { .. } | Request::ReadAsAttempt { .. })
+    matches!(
+        request.plain(),
+        Request::ServeOutput { .. }
+            | Request::ReadAsAttempt { .. }
+            | Request::CheckOutputFiles { .. }
+    )
 }
 
 /// Responds to a request that the role of `pass` allows.
@@ -78,6 +83,17 @@ async fn respond(ctx: &Arc<Ctx>, caller: Caller, request: Request) -> Result<Rep
                 reads = relay.take(&worker, caller.credential);
             }
             Ok(Reply::OutputWanted(OutputWanted { reads }))
+        }
+        Request::CheckOutputFiles { worker, mut attempts } => {
+            check_worker(ctx, caller, worker.clone()).await?;
+            // Another worker's job gets the same answer as a purged one, which reveals nothing.
+            replica_queries::queue(ctx, Consistency::Linearizable, move |machine| {
+                attempts.retain(|(job, fence)| {
+                    machine.job(*job).and_then(|job| job.worker_under(*fence)) != Some(&worker)
+                });
+                Reply::UnusedOutputFiles(attempts)
+            })
+            .await
         }
         Request::ReadAsAttempt { job, fence, kind, body, wait_ms } => {
             let read = Request::from_frame(&Frame::new(kind, 0, body))?;

@@ -98,6 +98,9 @@ impl RaftThread {
         }
         if let Some(condition) = self.replica.take_condition() {
             self.net.report_condition(condition);
+            if let Some((files, room)) = self.output_files.as_ref().zip(condition.disk) {
+                files.set_reserve(room.snapshot_bytes.saturating_add(room.reserve_bytes));
+            }
         }
         if let Some(Cleanup { up_to, closes_sent_files }) = self.replica.take_cleanup() {
             self.storage.clean(up_to, closes_sent_files);

@@ -30,6 +30,7 @@ use crate::replica::view::Notice;
 use crate::storage::healing::ASIDE;
 use crate::storage::threads::{Event, Storage};
 use crate::types::{Incarnation, Index, NodeId, TICK_MS, Term, WorkerId};
+use crate::worker::output_files::OutputFiles;
 
 /// Maximum state machine copies queued for the discard thread. Further copies are dropped on the
 /// Raft thread, which is slow.
@@ -56,6 +57,8 @@ pub(super) struct RaftThread {
     pub(super) resource_samples: Receiver<ResourceSample>,
     /// The channel to the built-in worker.
     pub(super) notices: Option<channel::Sender<Notice>>,
+    /// The built-in worker's output files, if they are on the data directory's disk.
+    pub(super) output_files: Option<OutputFiles>,
 }
 
 impl RaftThread {

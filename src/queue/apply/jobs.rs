@@ -110,6 +110,9 @@ impl Machine {
         if self.is_draining(&new.queue) {
             return SubmitOutcome::Draining;
         }
+        if let Some(fault) = self.size_fault(new) {
+            return SubmitOutcome::Invalid(fault);
+        }
         let tied = options.filter(|options| options.is_tied());
         let resolved =
             match tied.map(|options| self.resolve_prerequisites(new, options, entry)).transpose() {
@@ -196,6 +199,7 @@ impl Machine {
             let Some(run) = self.run(job, pair, fence) else { continue };
             let deadline_ms = self.deadline_of(job, &run);
             let lease_ms = self.longer_lease_ms(job, 0);
+            let size = job.size();
             let releases_key = job.options().unique_until == UniqueUntil::Started;
             if self.may_be_premature(job) && self.hold_if_premature(pair.job) {
                 continue;
@@ -234,6 +238,7 @@ impl Machine {
             if let Some(lease_ms) = lease_ms {
                 self.grant_lease(pair.job, fence, lease_ms);
             }
+            self.grant(pair.job, fence, &pair.worker, &size);
             self.count_start(pair.job, &pair.worker);
             held += 1;
         }
@@ -248,6 +253,7 @@ impl Machine {
             && worker.incarnation == pair.incarnation
             && self.is_worker_free(worker)
             && worker.takes(&class)
+            && self.has_room(worker, &job.size())
             && (!job.is_suspect() || self.indexes.suspects().on(worker).is_none())
             && self.indexes.ruled_queue(&job.queue).is_none_or(|it| it.room(self.now) > 0)
             && !self.is_held_for_bulk(&job.queue)

@@ -17,6 +17,7 @@ mod leases;
 mod prediction;
 mod purge_preview;
 mod queue_rules;
+pub(crate) mod resources;
 pub(super) mod results;
 mod retention;
 pub(super) mod retries;

@@ -189,7 +189,8 @@ impl Machine {
     /// after the level has risen, there may be more attempts than slots.
     pub(crate) fn occupied_slots(&self, worker: &Worker) -> u32 {
         let running = u32::try_from(worker.running.len()).unwrap_or(u32::MAX);
-        running.saturating_add(self.stopping_slots(worker)).min(worker.slots)
+        let others = self.stopping_slots(worker) + self.allocations.extra_slots(&worker.id);
+        running.saturating_add(others).min(worker.slots)
     }
 
     /// Like [`Worker::is_free`], but also counts stopping attempts.
@@ -250,6 +251,7 @@ impl Machine {
         }
         let Some(attempt) = self.stopping.remove(id) else { return };
         self.leases.remove(id);
+        self.allocations.remove(id);
         self.count_stopping(&attempt, |count| count - 1);
         match self.status_of(id).unwrap_or(Status::Cancelled) {
             // The job was retried, so its dependents wait for the new attempt.

@@ -7,6 +7,7 @@ use crate::jobs::command::{Event, Outcome, RegisterOutcome, Registration, Releas
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, Status, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX};
 use crate::jobs::lease::ProcessClaim;
+use crate::jobs::resources::Resources;
 use crate::queue::apply::jobs::withdrawn;
 use crate::queue::apply::retries::outcome_unknown;
 use crate::queue::index::suspects::{Blame, Crash};
@@ -73,7 +74,7 @@ impl Machine {
         claim: Option<&ProcessClaim>,
         events: &mut Vec<Event>,
     ) -> RegisterOutcome {
-        if !is_valid(new) {
+        if !is_valid(new) || claim.is_some_and(|claim| claim.resources.fault().is_some()) {
             return RegisterOutcome::Invalid;
         }
         let former = self.registry.get(&new.worker).cloned();
@@ -93,7 +94,7 @@ impl Machine {
                 WorkerState::Live => {
                     // The worker may have registered before the cluster supported leases.
                     if let Some(claim) = claim.filter(|_| !self.supports_leases(&new.worker)) {
-                        self.leases.set_process(&new.worker, Some(claim.id));
+                        self.declare_process(&new.worker, claim);
                     }
                     RegisterOutcome::Registered
                 }
@@ -244,6 +245,12 @@ impl Machine {
         self.end_stops_of(worker);
         self.draining.set(worker, false);
         self.leases.set_process(worker, None);
+        self.allocations.set_offer(worker, Resources::NONE);
+    }
+
+    pub(super) fn declare_process(&mut self, worker: &WorkerId, claim: &ProcessClaim) {
+        self.leases.set_process(worker, Some(claim.id));
+        self.allocations.set_offer(worker, claim.resources.clone());
     }
 
     fn runs_under(&self, job: JobId, fence: Fence) -> bool {

@@ -7,10 +7,12 @@ use imbl::OrdMap;
 use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
 use crate::jobs::options::Tags;
+use crate::jobs::resources::Size;
 use crate::queue::digest::Sum;
 use crate::queue::index::group_lines::{GroupLine, SaltedLane};
 use crate::queue::index::groups::{Group, GroupState, Groups, Member, Offers};
 use crate::queue::index::ready_lines::{Fronts, GroupFront, Lane, Line, ReadyLines, Turn};
+use crate::queue::index::resources::Sizes;
 use crate::queue::index::results::Results;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::suspects::RunningSuspects;
@@ -49,6 +51,7 @@ pub struct Ended {
 /// - `dates`: the jobs that wait for a wall time.
 /// - `deadlines`: the running jobs whose timeout the leader enforces.
 /// - `suspects`: the running jobs that are suspects.
+/// - `sizes`: the sizes of the unfinished jobs.
 /// - `finished`: the completed and cancelled jobs, in finish order.
 /// - `dead` and `dead_ids`: the failed jobs, in finish order and by id.
 /// - `results`: kept outputs and retained jobs. A retained job is in `dead_ids` if it has failed,
@@ -68,6 +71,7 @@ pub struct Indexes {
     dates: Ordered<(Millis, JobId), ()>,
     deadlines: Ordered<(Millis, JobId), ()>,
     suspects: RunningSuspects,
+    sizes: Sizes,
     finished: Ordered<u64, JobId>,
     dead: Ordered<u64, JobId>,
     dead_ids: Ordered<JobId, ()>,
@@ -88,7 +92,15 @@ pub struct Indexes {
     sum: Sum,
 }
 
+fn counted_size(job: &Job) -> Option<Size> {
+    Some(job.size()).filter(|size| !size.is_plain() && !job.status.is_final())
+}
+
 impl Indexes {
+    pub(in crate::queue) fn sizes(&self) -> &Sizes {
+        &self.sizes
+    }
+
     /// Adds a job to the indexes.
     pub fn enter(&mut self, job: &Job) {
         self.sum.add(job.record());
@@ -98,6 +110,7 @@ impl Indexes {
         if job.extra.is_some() {
             self.results.enter(job);
             self.suspects.enter(job);
+            counted_size(job).into_iter().for_each(|size| self.sizes.enter(size));
         }
         let queue = match self.queues.get_mut(&job.queue) {
             Some(queue) => queue,
@@ -220,6 +233,7 @@ impl Indexes {
         if job.extra.is_some() {
             self.results.leave(job);
             self.suspects.leave(job);
+            counted_size(job).into_iter().for_each(|size| self.sizes.leave(size));
         }
         match (job.status, &job.ending) {
             (Status::Pending | Status::Running, _) | (_, None) => {}

@@ -14,6 +14,7 @@ pub(crate) mod leases;
 pub mod purged_ids;
 pub mod ready_lines;
 pub(super) mod relations;
+pub(crate) mod resources;
 pub(super) mod results;
 pub mod sorted_map;
 pub(crate) mod suspects;

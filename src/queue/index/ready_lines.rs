@@ -4,7 +4,8 @@
 //! waits in its group instead (see `groups.rs`), and the line lists only the groups
 //! that may start a job. The scheduler therefore never sees a blocked group or a closed queue.
 //!
-//! Suspects (see `suspects.rs`) have lines of their own, because fewer workers may start them.
+//! Suspects (see `suspects.rs`) and jobs of each size have lines of their own, because fewer
+//! workers may start them.
 //!
 //! Turns go to whatever has waited longest since its last start. Each line has its own turn, so
 //! that starts at another priority or on other kinds of workers cannot starve it.
@@ -13,9 +14,11 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::options::{PRIORITY_MAX, Tags};
+use crate::jobs::resources::Size;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::queues::Queue;
+use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{GroupName, JobId, QueueName};
 
 /// An odd multiplier that spreads the number of starts over the digest.
@@ -53,6 +56,7 @@ pub struct Lane {
     pub rank: u8,
     pub class: Class,
     pub(in crate::queue) is_suspect: bool,
+    pub(in crate::queue) size: Size,
 }
 
 impl Lane {
@@ -64,7 +68,31 @@ impl Lane {
 
     /// Returns the lowest possible key of a queue's lines at one priority.
     pub(in crate::queue) fn first_at(queue: QueueName, rank: u8) -> Self {
-        Self { queue, rank, class: Class::untagged(Work::Commands), is_suspect: false }
+        Self::first_in(queue, rank, Class::untagged(Work::Commands))
+    }
+
+    /// Returns the lowest possible key of a queue's lines of one priority and class.
+    pub(in crate::queue) fn first_in(queue: QueueName, rank: u8, class: Class) -> Self {
+        Self { queue, rank, class, is_suspect: false, size: Size::PLAIN }
+    }
+
+    /// Returns whether the lanes have the same queue, priority and class.
+    pub(in crate::queue) fn has_class_of(&self, other: &Self) -> bool {
+        (&self.queue, self.rank, &self.class) == (&other.queue, other.rank, &other.class)
+    }
+
+    /// Returns whether the line has tags or a size. A queue can have many such lines.
+    fn is_special(&self) -> bool {
+        !self.class.tags.is_empty() || !self.size.is_plain()
+    }
+
+    /// Returns whether a start from this lane can use up the turn of `other`, whatever the worker.
+    /// Other jobs must not starve suspects, and small jobs must not starve large ones.
+    pub(in crate::queue) fn outweighs(&self, other: &Self, is_wide: bool) -> bool {
+        let has_size = other.size.is_plain()
+            || self.size.covers(&other.size) && (!is_wide || self.class == other.class)
+            || is_planted(Bug::SmallJobsUseTurn);
+        (self.is_suspect || !other.is_suspect) && has_size
     }
 
     /// Returns this lane for jobs that are not suspects, and then for suspects.
@@ -83,6 +111,10 @@ impl Lane {
         }
         if self.is_suspect {
             fold.u8(b's');
+        }
+        if !self.size.is_plain() {
+            fold.u8(b'z').u64(self.size.extra_slots.into());
+            self.size.needs.iter().for_each(|(name, it)| _ = fold.bytes(name.as_bytes()).u64(it));
         }
         fold.finish() | 1
     }
@@ -188,18 +220,20 @@ impl Line {
 /// For each class, the queues of its open lines. No class is empty.
 pub type Fronts = OrdMap<Class, Ordered<Position, QueueName>>;
 
-/// All ready lines. Methods that take a [`Queue`] maintain its count of tagged lines.
+/// All ready lines. Methods that take a [`Queue`] maintain its count of tagged lines, which
+/// includes the lines of sized jobs.
 ///
 /// - No line is empty.
 /// - `fronts` lists the lines of open queues. It omits the tagged lines of wide queues, so that
 ///   many tags do not slow down opening or closing a queue.
-/// - `suspect_fronts` takes the place of `fronts` for the lines of suspects.
+/// - `other_fronts` takes the place of `fronts` for the lines of suspects and of sized jobs. Its
+///   key says which they are. No entry is empty.
 /// - `wide` lists the queues that are open and wide ([`Queue::is_wide`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::queue) struct ReadyLines {
     lines: OrdMap<Lane, Line>,
     fronts: Fronts,
-    suspect_fronts: Fronts,
+    other_fronts: OrdMap<(bool, Size), Fronts>,
     wide: OrdMap<QueueName, ()>,
     /// The number of starts since turns were introduced.
     starts: u64,
@@ -224,12 +258,20 @@ impl ReadyLines {
         &self.fronts
     }
 
-    pub(in crate::queue) fn suspect_fronts(&self) -> &Fronts {
-        &self.suspect_fronts
+    pub(in crate::queue) fn other_fronts(&self) -> &OrdMap<(bool, Size), Fronts> {
+        &self.other_fronts
     }
 
-    fn fronts_for(&mut self, lane: &Lane) -> &mut Fronts {
-        if lane.is_suspect { &mut self.suspect_fronts } else { &mut self.fronts }
+    fn move_line(&mut self, lane: &Lane, before: Option<Position>, after: Option<Position>) {
+        if !lane.is_suspect && lane.size.is_plain() {
+            return move_front(&mut self.fronts, lane, before, after);
+        }
+        let key = (lane.is_suspect, lane.size.clone());
+        let fronts = self.other_fronts.entry(key.clone()).or_default();
+        move_front(fronts, lane, before, after);
+        if fronts.is_empty() {
+            self.other_fronts.remove(&key);
+        }
     }
 
     pub(in crate::queue) fn wide(&self) -> &OrdMap<QueueName, ()> {
@@ -309,7 +351,7 @@ impl ReadyLines {
 
     /// Records a start from `lane`. Every line of the same queue and priority that the worker could
     /// have served moves to the back, so that a queue gains nothing from using several tags.
-    /// Only a suspect's start moves lines of suspects, so that other starts cannot starve them.
+    /// [`Lane::outweighs`] has the exceptions.
     pub(in crate::queue) fn take_turn(
         &mut self,
         lane: &Lane,
@@ -329,32 +371,32 @@ impl ReadyLines {
             return;
         }
         // The started job has left its line, so `tagged_lines` may no longer count that line.
-        if queue.tagged_lines == 0 && lane.class.tags.is_empty() && !lane.is_suspect {
+        if queue.tagged_lines == 0 && !lane.is_special() && !lane.is_suspect {
             return self.change(lane, queue, Missing::Skip, move_back);
         }
-        let worker_tags = worker_tags();
-        let mut lanes = self.lanes_for(lane, queue, &worker_tags);
-        if lane.is_suspect {
-            let ordinary = Lane { is_suspect: false, ..lane.clone() };
-            lanes.extend(self.lanes_for(&ordinary, queue, &worker_tags));
-        }
-        for lane in lanes {
+        for lane in self.lanes_for(lane, queue, &worker_tags()) {
             self.change(&lane, queue, Missing::Skip, move_back);
         }
     }
 
-    /// Returns the lanes that differ from `lane` only in their tags, and suit a worker with these
-    /// tags. To bound the work, a wide queue omits other lanes that have several tags.
+    /// Returns the lanes whose turn a start from `lane` on a worker with these tags uses up. To
+    /// bound the work, a wide queue omits the lanes of other classes with several tags or a size.
     fn lanes_for(&self, lane: &Lane, queue: &Queue, worker_tags: &Tags) -> Vec<Lane> {
         let work = &lane.class.work;
-        let with = |tags| Lane { class: Class { work: work.clone(), tags }, ..lane.clone() };
+        let first = |tags| {
+            Lane::first_in(lane.queue.clone(), lane.rank, Class { work: work.clone(), tags })
+        };
         if queue.is_wide() {
             let single = worker_tags.as_slice().iter().map(|tag| Tags::new([tag.clone()]));
-            return single.chain([Tags::default(), lane.class.tags.clone()]).map(with).collect();
+            let plain = single.chain([Tags::default(), lane.class.tags.clone()]).map(first);
+            let own = self.lines.range(first(lane.class.tags.clone())..).map(|(other, _)| other);
+            let own = own.take_while(|other| !lane.size.is_plain() && other.has_class_of(lane));
+            let all = plain.flat_map(Lane::with_and_without_suspects).chain(own.cloned());
+            return all.filter(|other| lane.outweighs(other, true)).collect();
         }
         let lanes = self.lines_of(&lane.queue).map(|(other, _)| other);
         let lanes = lanes.filter(|other| other.rank == lane.rank && other.class.work == *work);
-        let lanes = lanes.filter(|other| other.is_suspect == lane.is_suspect);
+        let lanes = lanes.filter(|other| lane.outweighs(other, false));
         lanes.filter(|other| other.class.tags.are_among(worker_tags)).cloned().collect()
     }
 
@@ -396,8 +438,8 @@ impl ReadyLines {
         line.settle(lane.rank);
         self.sum.add(line.record());
         let after = line.front;
-        if queue.is_open() && (lane.class.tags.is_empty() || !queue.is_wide()) {
-            move_front(self.fronts_for(lane), lane, before, after);
+        if queue.is_open() && (!lane.is_special() || !queue.is_wide()) {
+            self.move_line(lane, before, after);
         }
         if after.is_none() {
             self.lines.remove(lane);
@@ -409,7 +451,7 @@ impl ReadyLines {
     /// the queue becomes wide or stops being wide, also updates `fronts` for the queue's other
     /// lines.
     fn count_line(&mut self, lane: &Lane, queue: &mut Queue, is_new: bool) {
-        if lane.class.tags.is_empty() {
+        if !lane.is_special() {
             return;
         }
         let was_wide = queue.is_wide();
@@ -417,7 +459,7 @@ impl ReadyLines {
         if was_wide == queue.is_wide() || !queue.is_open() {
             return;
         }
-        let tagged = self.lines_of(&lane.queue).filter(|(lane, _)| !lane.class.tags.is_empty());
+        let tagged = self.lines_of(&lane.queue).filter(|(lane, _)| lane.is_special());
         let tagged = tagged.map(|(lane, line)| (lane.clone(), line.front)).collect();
         self.list(tagged, was_wide);
         match was_wide {
@@ -435,7 +477,7 @@ impl ReadyLines {
         }
         let untagged = (0..=PRIORITY_MAX).flat_map(|rank| {
             let classes = [Work::Commands, Work::Payloads(name.clone())].map(Class::untagged);
-            classes.map(|class| Lane { queue: name.clone(), rank, class, is_suspect: false })
+            classes.map(|class| Lane::first_in(name.clone(), rank, class))
         });
         let untagged = untagged.flat_map(Lane::with_and_without_suspects);
         let untagged = untagged.filter_map(|lane| {
@@ -453,7 +495,7 @@ impl ReadyLines {
     fn list(&mut self, lines: Vec<(Lane, Option<Position>)>, is_listed: bool) {
         for (lane, front) in lines {
             let (before, after) = if is_listed { (None, front) } else { (front, None) };
-            move_front(self.fronts_for(&lane), &lane, before, after);
+            self.move_line(&lane, before, after);
         }
     }
 }

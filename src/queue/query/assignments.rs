@@ -85,8 +85,11 @@ impl Machine {
         let mut assignments = Vec::new();
         let mut bytes = 0usize;
         for (fence, job) in self.assigned_jobs(worker, incarnation, after).take(max) {
+            let grant = self.allocations.grant_of(job.id);
+            let resources = grant.map(|grant| grant.resources.clone()).unwrap_or_default();
             bytes = bytes.saturating_add(
                 job.body.len()
+                    + resources.memory()
                     + job.asked().map_or(0, |it| it.setup_memory() + it.meta.encoded_bytes_max()),
             );
             if bytes > bytes_max && !assignments.is_empty() {
@@ -94,7 +97,8 @@ impl Machine {
             }
             let Some(whole) = body(job) else { return (assignments, false) };
             let lease_ms = self.leases.get(job.id).map(|attempt| attempt.lease_ms);
-            assignments.push(job.leased_assignment(fence, whole, self.starts_clean, lease_ms));
+            let clean = self.starts_clean;
+            assignments.push(job.granted_assignment(fence, whole, clean, lease_ms, resources));
         }
         (assignments, true)
     }

@@ -9,5 +9,6 @@ mod why_ahead;
 mod why_deadlock;
 mod why_groups;
 mod why_leases;
+mod why_resources;
 mod why_slots;
 mod why_suspects;

@@ -68,14 +68,13 @@ impl Machine {
         let limit = rules.limit.filter(|limit| running >= u64::from(*limit));
         let rate = rules.wakes_ms().map(|at| self.calendar.to_wall(at)).zip(rules.rate);
         let (lack, full) = match self.offer_for(job) {
-            Offer::None(reason) => (Some(reason.into()), None),
-            Offer::Stopping(workers) => (Some(workers_stopping(workers)), None),
+            Offer::None(reason) => (Some(reason), None),
             Offer::Full(reason) => (None, Some(reason)),
             Offer::Free => (None, None),
         };
-        let group_limit = self.group_limit(job);
+        let (group_limit, reservation) = (self.group_limit(job), self.reservation(job));
         let shortage = Shortage {
-            workers: full.is_some(),
+            workers: full.is_some() || reservation.is_some(),
             queue_limit: limit.is_some(),
             queue_rate: rate.is_some(),
             group_limit: group_limit.is_some(),
@@ -102,7 +101,8 @@ impl Machine {
             self.is_held_for_bulk(&job.queue).then(bulk_operation),
             limit.map(|limit| Reason::AtLimit { running, limit }.into()),
             rate.map(|(until_ms, rate)| Reason::Rate { until_ms, rate }.into()),
-            plain(full),
+            full,
+            reservation,
             self.waiting_holders(job, shortage),
             plain(self.behind(job, shortage)),
             self.turn(job, shortage),
@@ -145,54 +145,63 @@ impl Machine {
 
     /// Finds out whether any live worker can take a job.
     fn offer_for(&self, job: &Job) -> Offer {
-        let class = job.class();
+        let (class, size) = (job.class(), job.size());
         let work = Class::untagged(class.work.clone());
         let all = self.registry.iter().filter(|it| it.state == WorkerState::Live);
         // Quiet and draining workers cannot take the job, but the user should know about them.
         let (live, closed): (Vec<_>, Vec<_>) = all.partition(|it| it.intake.is_open());
         let serving: Vec<&Worker> =
             live.into_iter().map(|worker| &**worker).filter(|it| it.takes(&work)).collect();
-        let fitting = serving.iter().filter(|it| it.takes(&class)).count();
-        let closed = closed.iter().filter(|it| it.takes(&class)).count() as u64;
+        let suits = |worker: &Worker| worker.takes(&class) && self.is_large_enough(worker, &size);
+        let fitting = serving.iter().filter(|it| suits(it)).count();
+        let closed = closed.iter().filter(|it| suits(it)).count() as u64;
         if fitting == 0 && closed > 0 {
-            return Offer::None(Reason::Closed { workers: closed });
+            return Offer::None(Reason::Closed { workers: closed }.into());
         }
         if serving.is_empty() {
             let is_payload = matches!(work.work, Work::Payloads(_));
-            return Offer::None(Reason::NoWorker { is_payload });
+            return Offer::None(Reason::NoWorker { is_payload }.into());
         }
-        let fitting: Vec<&&Worker> = serving.iter().filter(|it| it.takes(&class)).collect();
+        let mut fitting: Vec<_> = serving.iter().copied().filter(|it| it.takes(&class)).collect();
         if fitting.is_empty() {
             let has = |tag: &Tag| serving.iter().any(|it| it.tags.as_slice().contains(tag));
             let missing = class.tags.as_slice().iter().filter(|tag| !has(tag)).cloned().collect();
             let workers = serving.len() as u64;
-            return Offer::None(Reason::NoWorkerWithTags { tags: class.tags, missing, workers });
+            let reason = Reason::NoWorkerWithTags { tags: class.tags, missing, workers };
+            return Offer::None(reason.into());
+        }
+        fitting.retain(|worker| self.is_large_enough(worker, &size));
+        if let Some(reason) = fitting.is_empty().then(|| self.too_large(job)).flatten() {
+            return Offer::None(reason);
         }
         let workers = fitting.len() as u64;
-        let fitting: Vec<_> =
-            fitting.iter().filter(|it| !self.is_worker_draining(&it.id)).collect();
+        fitting.retain(|it| !self.is_worker_draining(&it.id));
         if fitting.is_empty() {
-            return Offer::Stopping(workers);
+            return Offer::None(workers_stopping(workers));
+        }
+        if let Some(reason) = self.resources_busy(job, &fitting) {
+            return Offer::Full(reason);
         }
         if fitting.iter().any(|worker| self.is_worker_free(worker)) {
             return Offer::Free;
         }
-        Offer::Full(Reason::Full {
-            workers: fitting.len() as u64,
-            running: fitting.iter().map(|worker| u64::from(self.occupied_slots(worker))).sum(),
-            slots: fitting.iter().map(|worker| u64::from(worker.slots)).sum(),
-        })
+        Offer::Full(
+            Reason::Full {
+                workers: fitting.len() as u64,
+                running: fitting.iter().map(|worker| u64::from(self.occupied_slots(worker))).sum(),
+                slots: fitting.iter().map(|worker| u64::from(worker.slots)).sum(),
+            }
+            .into(),
+        )
     }
 }
 
 /// Whether workers can take a job.
 enum Offer {
     /// No worker could take the job, even if it had a free slot.
-    None(Reason),
-    /// All eligible workers, of which there are this many, accept no jobs.
-    Stopping(u64),
-    /// The eligible workers have no free slot.
-    Full(Reason),
+    None(DetailedReason),
+    /// The eligible workers have no room for the job.
+    Full(DetailedReason),
     Free,
 }
 

@@ -30,7 +30,15 @@ impl Machine {
             None => self.indexes.lines().get(&own)?.jobs().count_below(sequence, leaves_max),
         };
         let (higher, has_all_higher) = self.count_higher(job, shortage);
-        let (priority, is_more) = (job.priority(), !(has_all_ahead && has_all_higher));
+        // Earlier jobs of other sizes are also ahead, but are not counted.
+        let lines = self.indexes.lines().range(Lane::first_at(job.queue.clone(), own.rank)..);
+        let mut peers = lines.take_while(|(it, _)| it.queue == own.queue && it.rank == own.rank);
+        let has_other_sizes = !self.indexes.sizes().is_empty()
+            && peers.any(|(lane, line)| {
+                lane.size != own.size && line.jobs().iter().next().is_some_and(|it| it.0 < sequence)
+            });
+        let is_more = !(has_all_ahead && has_all_higher) || has_other_sizes;
+        let priority = job.priority();
         (ahead + higher > 0).then_some(Reason::Behind { priority, ahead, higher, is_more })
     }
 

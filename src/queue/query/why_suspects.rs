@@ -15,16 +15,17 @@ impl Machine {
         if !job.is_suspect() {
             return None;
         }
-        let class = job.class();
+        let (class, size) = (job.class(), job.size());
         let suitable = self.registry.iter().filter(|it| {
             it.state == WorkerState::Live
                 && it.intake.is_open()
                 && it.takes(&class)
+                && self.is_large_enough(it, &size)
                 && !self.is_worker_draining(&it.id)
         });
         let (taken, others): (Vec<_>, Vec<_>) =
             suitable.partition(|it| self.indexes.suspects().on(it).is_some());
-        if others.iter().any(|it| self.is_worker_free(it)) {
+        if others.iter().any(|it| self.is_worker_free(it) && self.has_room(it, &size)) {
             return None;
         }
         let worker = taken.first()?.id.clone();

@@ -5,14 +5,14 @@ use std::iter::Peekable;
 
 use crate::jobs::command::Pair;
 use crate::jobs::options::Tags;
-use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn, Work};
+use crate::queue::index::ready_lines::{GroupFront, Lane, Line, Position, Turn};
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::index::workers::Place;
-use crate::queue::job::Kind;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::proposed::{Proposed, Start};
 use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::Workers;
+use crate::queue::scheduler::{Choice, Reservation};
 use crate::types::{GroupName, JobId, Level, WorkerId};
 
 /// Maximum number of free workers that a limited queue examines per round, to count its free slots.
@@ -42,6 +42,8 @@ struct OpenLine<'a> {
     pool: usize,
     /// The best worker, as of the last [`Backlog::refresh`].
     worker: Option<WorkerId>,
+    /// The line's jobs fit nowhere now, and `worker` is one that could be reserved.
+    is_reserving: bool,
     turn: Recency,
     ungrouped: Cursor<'a>,
     /// The groups that this round has not examined, in turn order.
@@ -131,15 +133,23 @@ impl<'a> OpenLine<'a> {
         firsts.map(|(_, sequence)| (self.turn, sequence)).min()
     }
 
-    fn is_served_by(&self, kind: Kind, worker_tags: &Tags) -> bool {
-        self.kind() == kind && self.lane.class.tags.are_among(worker_tags)
+    /// Returns whether a worker with these tags that serves `other` also serves this line.
+    fn is_served_by(&self, other: &Lane, worker_tags: &Tags) -> bool {
+        self.lane.class.work == other.class.work && self.lane.class.tags.are_among(worker_tags)
     }
 
-    fn kind(&self) -> Kind {
-        match self.lane.class.work {
-            Work::Commands => Kind::Command,
-            Work::Payloads(_) => Kind::Payload,
-        }
+    /// Reserves a worker for the line's next job, without using up any turn.
+    fn reserve(
+        &self,
+        is_grouped: bool,
+        quota: &mut Quota<'a>,
+        workers: &mut Workers<'a>,
+    ) -> Option<Reservation> {
+        let first_group = self.groups.values().next().filter(|_| is_grouped);
+        let (_, job) = first_group.map_or(&self.ungrouped, |(_, cursor)| cursor).first?;
+        let worker = workers.reserve(self.pool)?;
+        quota.reserve(first_group.map(|(name, _)| *name));
+        Some(Reservation { job, worker })
     }
 }
 
@@ -160,6 +170,7 @@ impl<'a> Backlog<'a> {
                 lane,
                 pool,
                 worker: None,
+                is_reserving: false,
                 turn: Recency::Applied(line.turn()),
                 ungrouped,
                 unexamined: line.groups().iter().peekable(),
@@ -187,7 +198,12 @@ impl<'a> Backlog<'a> {
             return None;
         }
         self.lines.retain_mut(|line| {
-            line.worker = line.has_jobs().then(|| workers.best(line.pool)).flatten();
+            if !line.has_jobs() {
+                return false;
+            }
+            line.worker = workers.best(line.pool);
+            line.is_reserving = line.worker.is_none();
+            line.worker = line.worker.take().or_else(|| workers.reservable(line.pool));
             line.worker.take_if(|_| quota.withholds_from(line.lane));
             if line.worker.is_some() {
                 line.find_group(quota, self.proposed);
@@ -225,7 +241,7 @@ impl<'a> Backlog<'a> {
     ///   the line has several tags.
     /// - A line for other workers gets its own start later in the round, unless the queue reaches
     ///   its limit first.
-    /// - A line of suspects loses its turn only when a suspect starts.
+    /// - See also [`Lane::outweighs`].
     fn lines_with_turn_for<'b>(
         &'b self,
         next: &'b OpenLine<'a>,
@@ -234,23 +250,29 @@ impl<'a> Backlog<'a> {
         let is_wide = self.machine.indexes.wide().contains_key(&next.lane.queue);
         let worker = next.worker.as_ref().filter(|_| may_run_out || is_wide);
         let worker = worker.and_then(|id| self.machine.worker(id));
-        let lines = self.lines.iter().filter(|line| next.lane.is_suspect || !line.lane.is_suspect);
+        let lines = self.lines.iter().filter(move |line| next.lane.outweighs(line.lane, is_wide));
         lines.filter(move |line| match worker {
             None => true,
-            Some(worker) if line.is_served_by(next.kind(), &worker.tags) => {
-                !is_wide || line.lane.class.tags.as_slice().len() <= 1 || line.lane == next.lane
+            Some(worker) if line.is_served_by(next.lane, &worker.tags) => {
+                !is_wide
+                    || line.lane.class.tags.as_slice().len() <= 1
+                    || line.lane.class == next.lane.class
             }
             Some(_) => !may_run_out,
         })
     }
 
-    /// Assigns the job whose turn it is. Call [`Backlog::refresh`] first.
+    /// Assigns the job whose turn it is, or reserves a worker for it. Call [`Backlog::refresh`]
+    /// first.
     pub(super) fn take(
         &mut self,
         quota: &mut Quota<'a>,
         workers: &mut Workers<'a>,
-    ) -> Option<Pair> {
+    ) -> Option<Choice> {
         let (at, is_grouped) = self.next_line()?;
+        if self.lines.get(at)?.is_reserving {
+            return self.lines.remove(at).reserve(is_grouped, quota, workers).map(Choice::Reserve);
+        }
         let is_alone = self.lines.len() == 1;
         let line = self.lines.get_mut(at)?;
         let worker = line.worker.take()?;
@@ -273,11 +295,10 @@ impl<'a> Backlog<'a> {
             // The worker's other tags matter only if there are other lines.
             let tags =
                 if is_alone { &line.lane.class.tags } else { &self.machine.worker(&worker)?.tags };
-            let (rank, kind, is_suspect) = (line.lane.rank, line.kind(), line.lane.is_suspect);
-            let start = Start { rank, kind, worker_tags: tags.clone(), is_grouped, is_suspect };
+            let start = Start { lane: line.lane.clone(), worker_tags: tags.clone(), is_grouped };
             self.take_turn(&start, number);
         }
-        Some(Pair { job, worker, incarnation })
+        Some(Choice::Start(Pair { job, worker, incarnation }))
     }
 
     /// Returns the line of the next job, and whether that job has a group. The jobs without a group
@@ -299,10 +320,11 @@ impl<'a> Backlog<'a> {
 
     /// Anticipates [`crate::queue::index::ready_lines::ReadyLines::take_turn`].
     fn take_turn(&mut self, start: &Start, number: u64) {
+        let is_wide = self.machine.indexes.wide().contains_key(&start.lane.queue);
         for line in &mut self.lines {
-            if line.lane.rank == start.rank
-                && (start.is_suspect || !line.lane.is_suspect)
-                && line.is_served_by(start.kind, &start.worker_tags)
+            if line.lane.rank == start.lane.rank
+                && start.lane.outweighs(line.lane, is_wide)
+                && line.is_served_by(&start.lane, &start.worker_tags)
             {
                 line.turn = Recency::Proposed(number);
                 if !start.is_grouped {

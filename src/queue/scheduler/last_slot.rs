@@ -120,6 +120,7 @@ impl<'a> LastSlots<'a> {
             worker.state == WorkerState::Live
                 && worker.intake.is_open()
                 && worker.takes(&lane.class)
+                && self.machine.is_large_enough(worker, &lane.size)
                 && (!lane.is_suspect || self.machine.indexes.suspects().on(worker).is_none())
                 && !self.machine.is_worker_draining(&worker.id)
                 && (self.alive)(&worker.id, worker.incarnation)
@@ -140,7 +141,8 @@ impl<'a> LastSlots<'a> {
                 .map_or(0, |run| self.machine.now().since(self.machine.started_at(run)));
             job.constraints().awaits_job.is_some() || ran_ms >= AWAITED_ATTEMPT_MS_MAX
         };
-        !worker.has_slot() && self.jobs_of(worker).take(EXAMINED_MAX).all(waits)
+        self.machine.occupied_slots(worker) == worker.slots
+            && self.jobs_of(worker).take(EXAMINED_MAX).all(waits)
     }
 
     /// Returns whether a worker's next slot goes to a higher priority than that of `lane`.
@@ -156,4 +158,5 @@ fn needs_other_workers(urgent: &Lane, lane: &Lane) -> bool {
     urgent.class.work != lane.class.work
         || !urgent.class.tags.are_among(&lane.class.tags)
         || urgent.is_suspect && !lane.is_suspect
+        || !lane.size.covers(&urgent.size)
 }

@@ -13,6 +13,7 @@ use std::ops::Bound;
 use crate::jobs::command::Pair;
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::options::PRIORITY_MAX;
+use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{Class, Fronts, Lane, Line, Position, Work};
 use crate::queue::index::sorted_map::Iter;
 use crate::queue::index::worker_classes::offered;
@@ -20,19 +21,22 @@ use crate::queue::machine::Machine;
 use crate::queue::scheduler::backlog::{Backlog, Key, Recency};
 use crate::queue::scheduler::quota::Quota;
 use crate::queue::scheduler::workers::{Demand, Workers};
-use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, QueueName, WorkerId};
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, JobId, QueueName, WorkerId};
 
 pub(in crate::queue) use crate::queue::scheduler::last_slot::LastSlots;
 pub use crate::queue::scheduler::proposed::Proposed;
+
+static PLAIN: Size = Size::PLAIN;
 
 /// Chooses workers for at most `max` pending jobs. The result always fits in one entry.
 ///
 /// Jobs are considered by priority. Within a priority, queues take turns. Within a queue, groups
 /// take turns, and the jobs without a group count as one group. Each group starts its oldest job.
 ///
-/// A job is skipped if its queue or group is blocked, or if no suitable live worker has a free
-/// slot. A skipped job blocks other jobs only in an ordered group, or if the last slot of a limit
-/// is reserved for it. A worker that has a suspect is not suitable for another one.
+/// A job is skipped if its queue or group is blocked, or if no suitable live worker has room for
+/// it. A skipped job blocks other jobs only in an ordered group, or if a worker or the last slot of
+/// a limit is reserved for it. A worker that has a suspect is not suitable for another one.
 ///
 /// Each job goes to the least loaded suitable worker, counting proposed assignments. Ties go to
 /// the least recently chosen worker, and then are broken by name.
@@ -41,7 +45,7 @@ pub use crate::queue::scheduler::proposed::Proposed;
 /// costs about one lookup, as does each class that a worker can accept now. Each new assignment
 /// costs a few lookups. Workers, queues and groups are examined lazily, in order. Blocked groups,
 /// and jobs that no free worker can run, cost nothing. Waiting suspects cost one lookup for each
-/// free worker that already has a suspect.
+/// free worker that already has a suspect, and each size of waiting jobs one for each free worker.
 #[must_use]
 pub fn schedule(
     machine: &Machine,
@@ -53,21 +57,67 @@ pub fn schedule(
     let mut pairs = Vec::new();
     let ready = machine.indexes.ready();
     let has_no_jobs =
-        ready.fronts().is_empty() && ready.suspect_fronts().is_empty() && ready.wide().is_empty();
+        ready.fronts().is_empty() && ready.other_fronts().is_empty() && ready.wide().is_empty();
     if has_no_jobs || machine.registry.offers().is_empty() {
         return pairs;
     }
     let mut run = Round::new(machine, alive, proposed);
     while pairs.len() < most {
-        let Some(pair) = run.next_pair() else { break };
-        pairs.push(pair);
+        match run.next_choice() {
+            Some(Choice::Start(pair)) => pairs.push(pair),
+            Some(Choice::Reserve(_)) => {}
+            None => break,
+        }
     }
     pairs
 }
 
+/// What the scheduler does for the job whose turn it is.
+enum Choice {
+    Start(Pair),
+    Reserve(Reservation),
+}
+
+/// A worker that is kept for a sized job until the job fits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Reservation {
+    pub(crate) job: JobId,
+    pub(crate) worker: WorkerId,
+}
+
+/// Returns the reservations of a round in which every worker is alive, and whether `job` is still
+/// waiting after that round.
+pub(crate) fn reservations(machine: &Machine, job: JobId) -> (Vec<Reservation>, bool) {
+    let is_alive = |worker: &WorkerId, _| !machine.is_worker_draining(worker);
+    let proposed = Proposed::default();
+    let mut round = Round::new(machine, &is_alive, &proposed);
+    let (mut all, mut is_waiting) = (Vec::new(), true);
+    for _ in 0..ASSIGNMENTS_PER_ENTRY_MAX {
+        match round.next_choice() {
+            Some(Choice::Start(pair)) => is_waiting &= pair.job != job,
+            Some(Choice::Reserve(reservation)) => all.push(reservation),
+            None => break,
+        }
+    }
+    (all, is_waiting)
+}
+
+/// Returns whether a waiting job could have reserved a worker.
+fn may_be_reserved(machine: &Machine, worker: &WorkerId) -> bool {
+    if machine.indexes.sizes().is_empty() || is_planted(Bug::PlaceIgnoresReservation) {
+        return false;
+    }
+    let ready = machine.indexes.ready();
+    let mut sizes = ready.other_fronts().keys().map(|(_, size)| size).filter(|it| !it.is_plain());
+    !ready.wide().is_empty()
+        || machine
+            .worker(worker)
+            .is_some_and(|it| sizes.any(|size| machine.is_large_enough(it, size)))
+}
+
 /// Chooses workers for jobs whose submit has not been applied yet. Returns `None` unless every job
 /// gets a worker. To avoid overtaking waiting jobs, the jobs must have no options, and their queues
-/// must have no rules or waiting jobs.
+/// must have no rules or waiting jobs. No worker must be large enough for a waiting sized job.
 #[must_use]
 pub fn place(
     machine: &Machine,
@@ -101,10 +151,10 @@ pub fn place(
         }
     }
     // A new job is never a suspect.
-    let demands = classes.iter().map(|class| Demand { is_suspect: false, class });
+    let demands = classes.iter().map(|class| Demand { is_suspect: false, size: &PLAIN, class });
     let mut workers = Workers::new(machine, alive, proposed, demands);
     let pair = |(job, pool): (&NewJob, usize)| {
-        let worker = workers.best(pool)?;
+        let worker = workers.best(pool).filter(|it| !may_be_reserved(machine, it))?;
         let (incarnation, _) = workers.take_slot(pool, &worker)?;
         Some(Pair { job: job.id, worker, incarnation })
     };
@@ -148,20 +198,26 @@ impl<'a> Round<'a> {
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
         proposed: &'a Proposed,
     ) -> Self {
-        let demands_of = |fronts: &'a Fronts, is_suspect: bool| {
+        let demands_of = |fronts: &'a Fronts, is_suspect: bool, size: &'a Size| {
             offered(&machine.registry, |from| {
                 let (class, lines) = fronts.range::<_, Class>((from, Bound::Unbounded)).next()?;
                 Some((class, Some(lines)))
             })
             .into_iter()
-            .map(move |(class, lines)| (Demand { is_suspect, class }, lines))
+            .map(move |(class, lines)| (Demand { is_suspect, size, class }, lines))
         };
         let ready = machine.indexes.ready();
-        let mut demands: Vec<_> = demands_of(ready.fronts(), false).collect();
-        if !ready.suspect_fronts().is_empty() {
-            demands.extend(demands_of(ready.suspect_fronts(), true));
+        let may_fit = |size: &Size| {
+            let mut free = machine.registry.free().filter_map(|it| machine.worker(&it.worker));
+            size.is_plain() || free.any(|worker| machine.is_large_enough(worker, size))
+        };
+        let mut demands: Vec<_> = demands_of(ready.fronts(), false, &PLAIN).collect();
+        for ((is_suspect, size), fronts) in ready.other_fronts() {
+            if may_fit(size) {
+                demands.extend(demands_of(fronts, *is_suspect, size));
+            }
         }
-        let wide = wide_backlogs(machine);
+        let wide = wide_backlogs(machine, may_fit);
         if !wide.is_empty() {
             demands.extend(wide.iter().flatten().map(|&(lane, _)| (Demand::of(lane), None)));
             // The sort is stable, so a demand keeps its fronts.
@@ -214,11 +270,13 @@ impl<'a> Round<'a> {
     }
 
     /// Chooses the next job and its worker.
-    fn next_pair(&mut self) -> Option<Pair> {
+    fn next_choice(&mut self) -> Option<Choice> {
         while let Some(Reverse((key @ (rank, _), head))) = self.heads.pop() {
             match head {
                 // If the pool has no suitable worker, all its lines are dropped from the round.
-                Head::Front(pool, _) if self.workers.best(pool).is_none() => {}
+                Head::Front(pool, _)
+                    if self.workers.best(pool).is_none()
+                        && self.workers.reservable(pool).is_none() => {}
                 Head::Front(pool, queue) => {
                     self.next_front(pool);
                     let all = self.machine.indexes.lines();
@@ -250,31 +308,28 @@ fn key_of(position: Position) -> (u8, Key) {
 
 /// Returns the lines of wide queues that free workers may be able to serve, grouped by queue and
 /// priority. No group of lines is empty.
-fn wide_backlogs(machine: &Machine) -> Vec<Vec<(&Lane, &Line)>> {
+fn wide_backlogs(machine: &Machine, may_fit: impl Fn(&Size) -> bool) -> Vec<Vec<(&Lane, &Line)>> {
     let mut backlogs = Vec::new();
     for queue in machine.indexes.wide().keys() {
         for rank in 0..=PRIORITY_MAX {
-            let lane = |class: &Class, is_suspect| Lane {
-                queue: queue.clone(),
-                rank,
-                class: class.clone(),
-                is_suspect,
-            };
             let is_here = |lane: &Lane| lane.queue == *queue && lane.rank == rank;
             let next = |from: Bound<&Class>| {
-                let from = match from {
-                    Bound::Unbounded => Bound::Included(Lane::first_at(queue.clone(), rank)),
-                    Bound::Included(class) => Bound::Included(lane(class, false)),
-                    Bound::Excluded(class) => Bound::Excluded(lane(class, true)),
+                let start = match from {
+                    Bound::Unbounded => Lane::first_at(queue.clone(), rank),
+                    Bound::Included(class) | Bound::Excluded(class) => {
+                        Lane::first_in(queue.clone(), rank, class.clone())
+                    }
                 };
-                let mut rest = machine.indexes.lines().range::<_, Lane>((from, Bound::Unbounded));
-                let first @ (lane, _) = rest.next().filter(|(it, _)| is_here(it))?;
-                let suspects = rest.next().filter(|(it, _)| is_here(it) && it.class == lane.class);
-                Some((&lane.class, [Some(first), suspects]))
+                let mut rest = machine.indexes.lines().range(start..);
+                let first = rest.find(|(it, _)| !is_here(it) || Bound::Excluded(&it.class) != from);
+                let first @ (lane, _) = first.filter(|(it, _)| is_here(it))?;
+                let others = rest.take_while(move |(it, _)| it.has_class_of(lane));
+                Some((&lane.class, std::iter::once(first).chain(others)))
             };
-            let lines = offered(&machine.registry, next);
+            let lines = offered(&machine.registry, next).into_iter().flat_map(|(_, lines)| lines);
+            let lines: Vec<_> = lines.filter(|(lane, _)| may_fit(&lane.size)).collect();
             if !lines.is_empty() {
-                backlogs.push(lines.into_iter().flat_map(|(_, lines)| lines).flatten().collect());
+                backlogs.push(lines);
             }
         }
     }

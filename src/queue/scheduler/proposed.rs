@@ -5,8 +5,10 @@ use std::collections::btree_map::Entry;
 
 use crate::jobs::command::Pair;
 use crate::jobs::options::Tags;
+use crate::jobs::resources::Size;
 use crate::queue::index::group_key::GroupKey;
-use crate::queue::job::{Job, Kind};
+use crate::queue::index::ready_lines::Lane;
+use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::types::{GroupName, Incarnation, JobId, Level, QueueName, WorkerId};
 
@@ -16,7 +18,7 @@ use crate::types::{GroupName, Incarnation, JobId, Level, QueueName, WorkerId};
 /// lost. A new leader starts with an empty set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proposed {
-    jobs: BTreeMap<JobId, Reservation>,
+    jobs: BTreeMap<JobId, Assignment>,
     workers: BTreeMap<(WorkerId, Incarnation), Taken>,
     queues: BTreeMap<QueueName, OfQueue>,
     /// The number of the latest proposal. Proposals are numbered from 1.
@@ -26,18 +28,21 @@ pub struct Proposed {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Reservation {
+struct Assignment {
     number: u64,
     /// `None` if the job's submit had not been applied. Such a job has no group and no rules.
     queue: Option<QueueName>,
     group: Option<GroupName>,
     is_suspect: bool,
+    size: Size,
 }
 
 /// The proposals for one incarnation of a worker.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Taken {
     pub(super) slots: u32,
+    /// The sizes of the jobs that need resources.
+    pub(super) sizes: Vec<Size>,
     /// How many of the jobs are suspects.
     pub(super) suspects: u32,
     /// The number of the latest proposal.
@@ -56,11 +61,9 @@ struct OfQueue {
 /// Determines which lines of its queue a start moves to the back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Start {
-    pub(super) rank: u8,
-    pub(super) kind: Kind,
+    pub(super) lane: Lane,
     pub(super) worker_tags: Tags,
     pub(super) is_grouped: bool,
-    pub(super) is_suspect: bool,
 }
 
 impl Proposed {
@@ -78,10 +81,14 @@ impl Proposed {
             let queue = job.map(|job| job.queue.clone());
             let group = job.and_then(|job| job.group().cloned());
             let is_suspect = job.is_some_and(|job| job.is_suspect());
-            self.jobs.insert(pair.job, Reservation { number: self.last, queue, group, is_suspect });
+            let size = job.map_or(Size::PLAIN, |job| job.size());
             let taken = self.workers.entry((pair.worker.clone(), pair.incarnation)).or_default();
-            let suspects = taken.suspects + u32::from(is_suspect);
-            *taken = Taken { slots: taken.slots + 1, suspects, number: self.last };
+            taken.suspects += u32::from(is_suspect);
+            taken.slots += size.slots();
+            taken.sizes.extend((!size.needs.is_empty()).then(|| size.clone()));
+            taken.number = self.last;
+            let number = self.last;
+            self.jobs.insert(pair.job, Assignment { number, queue, group, is_suspect, size });
         }
     }
 
@@ -95,11 +102,9 @@ impl Proposed {
             return;
         }
         let start = Start {
-            rank: job.rank(),
-            kind: job.kind,
+            lane: job.lane(),
             worker_tags: machine.worker(worker).map(|it| it.tags.clone()).unwrap_or_default(),
             is_grouped: job.group().is_some(),
-            is_suspect: job.is_suspect(),
         };
         queue.starts.retain(|(other, number)| *other != start && *number > self.last_removed);
         queue.starts.push((start, self.last));
@@ -108,7 +113,7 @@ impl Proposed {
     /// Releases pairs, whether or not they were applied. Unknown pairs are ignored.
     pub fn remove(&mut self, pairs: &[Pair]) {
         for pair in pairs {
-            let Some(Reservation { number, queue, group, is_suspect }) =
+            let Some(Assignment { number, queue, group, is_suspect, size }) =
                 self.jobs.remove(&pair.job)
             else {
                 continue;
@@ -119,7 +124,10 @@ impl Proposed {
             }
             let start = (pair.worker.clone(), pair.incarnation);
             if let Some(taken) = self.workers.get_mut(&start) {
-                taken.slots = taken.slots.saturating_sub(1);
+                taken.slots = taken.slots.saturating_sub(size.slots());
+                if let Some(at) = taken.sizes.iter().position(|other| *other == size) {
+                    taken.sizes.swap_remove(at);
+                }
                 taken.suspects = taken.suspects.saturating_sub(is_suspect.into());
                 if taken.slots == 0 {
                     self.workers.remove(&start);
@@ -164,11 +172,11 @@ impl Proposed {
 
     /// Returns the number of the proposal that assigns this job.
     pub(super) fn number_of(&self, job: JobId) -> Option<u64> {
-        self.jobs.get(&job).map(|reservation| reservation.number)
+        self.jobs.get(&job).map(|assignment| assignment.number)
     }
 
-    pub(super) fn of_worker(&self, worker: &WorkerId, incarnation: Incarnation) -> Option<Taken> {
-        self.workers.get(&(worker.clone(), incarnation)).copied()
+    pub(super) fn of_worker(&self, worker: &WorkerId, incarnation: Incarnation) -> Option<&Taken> {
+        self.workers.get(&(worker.clone(), incarnation))
     }
 
     pub(super) fn in_queue(&self, queue: &QueueName) -> u64 {

@@ -144,12 +144,21 @@ impl<'a> Quota<'a> {
 
     /// Counts a start.
     pub(super) fn take(&mut self, group: Option<&GroupName>) {
+        self.reserve(group);
+        let quota = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name)));
+        if let Some(order) = quota.and_then(|quota| quota.order.as_mut()) {
+            order.advance(self.proposed);
+        }
+    }
+
+    /// Keeps room for a job that cannot start yet. Otherwise other jobs could reach the limit, and
+    /// the job would lose its worker's reservation.
+    pub(super) fn reserve(&mut self, group: Option<&GroupName>) {
         self.room -= 1;
         self.slots -= 1;
         if let Some(quota) = group.and_then(|name| self.groups.get_mut(&GroupKey::new(name))) {
             quota.room -= 1;
             quota.slots -= 1;
-            quota.order.iter_mut().for_each(|order| order.advance(self.proposed));
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::queue::index::jobs::Indexes;
 use crate::queue::index::leases::Leases;
 use crate::queue::index::purged_ids::ForgottenIds;
 use crate::queue::index::relations::Relations;
+use crate::queue::index::resources::Allocations;
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::index::unique_keys::Uniques;
 use crate::queue::index::workers::{Registry, Worker, WorkerState};
@@ -48,6 +49,9 @@ impl Machine {
         assert_eq!(rebuilt.relations, self.relations, "the relations do not match the jobs");
         assert_eq!(rebuilt.leases, self.leases, "the index of leases is inconsistent");
         assert_eq!(self.check_leases(), Ok(()));
+        assert_eq!(rebuilt.allocations, self.allocations, "the sums of grants are inconsistent");
+        assert!(self.allocations.grants().all(|grant| self.has_attempt_for(grant)));
+        assert!(self.allocations.offers().all(|(worker, _)| self.supports_leases(worker)));
         self.assert_waits_end();
         assert_eq!(rebuilt.crons, self.crons, "the cron index is inconsistent");
         assert_eq!(rebuilt.digest(), self.digest());
@@ -130,10 +134,12 @@ impl Machine {
             stopping: Stopping::default(),
             draining: Draining::default(),
             leases: Leases::default(),
+            allocations: Allocations::default(),
             crons: Crons::default(),
             ..self.clone()
         };
         self.leases.records().for_each(|record| rebuilt.leases.restore(record));
+        self.allocations.records().for_each(|record| rebuilt.allocations.restore(record));
         for (order, due) in self.dependencies.due() {
             rebuilt.dependencies.note(order, *due);
         }

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::options::Tags;
+use crate::jobs::resources::Size;
 use crate::queue::index::groups::GroupState;
 use crate::queue::index::ready_lines::{Class, Lane, Turn, Work};
 use crate::queue::machine::Machine;
@@ -29,16 +30,30 @@ pub(super) struct TurnRecord {
     turn: Turn,
     /// 0 in the record of a group.
     ungrouped_turn: Turn,
-    /// From level 8 on. Must stay last, because `false` is not serialized.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_suspect: bool,
+    /// Whether the jobs are suspects, and their size. From level 8 on. Must stay last, because the
+    /// default is not serialized.
+    #[serde(default, skip_serializing_if = "is_ordinary")]
+    shape: (bool, Size),
+}
+
+fn is_ordinary((is_suspect, size): &(bool, Size)) -> bool {
+    !is_suspect && size.is_plain()
 }
 
 impl TurnRecord {
     fn new(lane: &Lane, group: Option<&GroupName>, turn: Turn, ungrouped_turn: Turn) -> Self {
-        let Lane { queue, rank, class: Class { work, tags }, is_suspect } = lane.clone();
+        let Lane { queue, rank, class: Class { work, tags }, is_suspect, size } = lane.clone();
         let (is_payload, group) = (work != Work::Commands, group.cloned());
-        Self { queue, rank, is_payload, tags, group, turn, ungrouped_turn, is_suspect }
+        Self {
+            queue,
+            rank,
+            is_payload,
+            tags,
+            group,
+            turn,
+            ungrouped_turn,
+            shape: (is_suspect, size),
+        }
     }
 }
 
@@ -71,10 +86,11 @@ impl Machine {
     }
 
     pub(super) fn restore_turn(&mut self, record: TurnRecord) {
-        let TurnRecord { queue, rank, is_payload, tags, group, turn, ungrouped_turn, is_suspect } =
+        let TurnRecord { queue, rank, is_payload, tags, group, turn, ungrouped_turn, shape } =
             record;
+        let (is_suspect, size) = shape;
         let work = if is_payload { Work::Payloads(queue.clone()) } else { Work::Commands };
-        let lane = Lane { queue, rank, class: Class { work, tags }, is_suspect };
+        let lane = Lane { queue, rank, class: Class { work, tags }, is_suspect, size };
         match group {
             Some(name) => self.indexes.restore_group_turn(&lane, &name, turn),
             None => self.indexes.restore_turns(&lane, (turn, ungrouped_turn)),

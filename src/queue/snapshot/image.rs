@@ -4,8 +4,8 @@
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, leases, jobs, purged ids, timed unique keys, pending notifications, tokens,
 //! revocations, stopping attempts, draining workers, kept outputs, retained jobs, groups, sweeps,
-//! the number of starts, turns, bulk operations, the calendar, and a trailer with the counts and
-//! the digest. Each kind is sorted by key.
+//! the number of starts, turns, bulk operations, the calendar, offers and grants of resources, and
+//! a trailer with the counts and the digest. Each kind is sorted by key.
 //!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
@@ -24,6 +24,7 @@ use crate::jobs::job::Serves;
 use crate::jobs::options::{Options, Tags, known_value};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
+use crate::jobs::resources::AttemptUsage;
 use crate::msgpack::unpack::list;
 use crate::msgpack::{PackError, Reader};
 use crate::queue::calendar::Calendar;
@@ -120,6 +121,8 @@ pub(in crate::queue) const BULK: u8 = 19;
 pub(in crate::queue) const LEASES: u8 = 20;
 /// The relation of the two clocks, from [`Level::RESILIENCE`] on, unless it is the default.
 pub(in crate::queue) const CALENDAR: u8 = 21;
+/// Offers and grants of resources, from [`Level::RESILIENCE`] on.
+pub(in crate::queue) const RESOURCES: u8 = 22;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -251,9 +254,12 @@ pub(in crate::queue) struct ExtraRecord<'a> {
     /// From [`Level::INTERRUPTIONS`] on. The field is omitted if it is 0 and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::queue) interrupted: Option<u32>,
-    /// From [`Level::ORDERING`] on. Must stay last, because `None` is not serialized.
+    /// From [`Level::ORDERING`] on. The field is omitted if it is unset and no later field is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::queue) constraints: Option<Constraints>,
+    pub(in crate::queue) constraints: Option<Option<Constraints>>,
+    /// From [`Level::RESILIENCE`] on. Must stay last, because an empty list is not serialized.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "list")]
+    pub(in crate::queue) usage: Vec<AttemptUsage>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -464,6 +470,7 @@ impl Machine {
             .chain(self.group_parts())
             .chain(grouped(BULK, self.bulk.records()))
             .chain((self.calendar != Calendar::default()).then(|| part(CALENDAR, &self.calendar)))
+            .chain(grouped_by(RESOURCES, GROUP_WORKERS, self.allocations.records()))
             .chain(std::iter::once_with(move || part(TRAILER, &trailer)))
     }
 
@@ -479,10 +486,18 @@ impl Machine {
 /// Writes small items in records of [`GROUP_ATTEMPTS`].
 fn grouped<T: Serialize>(
     code: u8,
+    items: impl Iterator<Item = T>,
+) -> impl Iterator<Item = Result<Part, JobId>> {
+    grouped_by(code, GROUP_ATTEMPTS, items)
+}
+
+fn grouped_by<T: Serialize>(
+    code: u8,
+    count: usize,
     mut items: impl Iterator<Item = T>,
 ) -> impl Iterator<Item = Result<Part, JobId>> {
     std::iter::from_fn(move || {
-        let group: Vec<T> = items.by_ref().take(GROUP_ATTEMPTS).collect();
+        let group: Vec<T> = items.by_ref().take(count).collect();
         (!group.is_empty()).then(|| part(code, &group))
     })
 }
@@ -640,6 +655,8 @@ fn extra_out(extra: &Extra) -> ExtraRecord<'_> {
         exit_code: past.exit_code,
         error: &past.error,
     });
+    let constraints = extra.constraints.as_deref().copied();
+    let constraints = Some(constraints).filter(|it| it.is_some() || !extra.usage.is_empty());
     ExtraRecord {
         options: extra.options.as_deref().cloned(),
         held_ms: extra.held_ms,
@@ -650,8 +667,9 @@ fn extra_out(extra: &Extra) -> ExtraRecord<'_> {
         progress: extra.progress.as_deref().map(|it| (it.percent, it.note.as_str(), it.at_ms)),
         waits: extra.waits,
         members: extra.members.as_deref().copied(),
-        interrupted: Some(extra.interrupted).filter(|it| *it > 0 || extra.constraints.is_some()),
-        constraints: extra.constraints.as_deref().copied(),
+        interrupted: Some(extra.interrupted).filter(|it| *it > 0 || constraints.is_some()),
+        constraints,
+        usage: extra.usage.to_vec(),
     }
 }
 

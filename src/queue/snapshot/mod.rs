@@ -5,6 +5,7 @@ mod groups;
 pub mod image;
 mod leases;
 pub mod rebase;
+mod resources;
 pub mod restore;
 mod restore_job;
 mod results;

@@ -34,8 +34,8 @@ use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
     BULK, CALENDAR, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN,
     ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS,
-    QUEUES, RECORD_BYTES_MAX, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER, TURNS, Trailer,
-    UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
+    QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER,
+    TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, contradiction, ending_in, fence_is_past, fits,
@@ -114,7 +114,7 @@ impl Restore {
                 "expected header, queues, crons, workers, leases, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
                  kept outputs, retained jobs, groups, sweeps, starts, turns, bulk operations, \
-                 calendar, trailer",
+                 calendar, resources, trailer",
             ));
         }
         self.last = code;
@@ -169,6 +169,10 @@ impl Restore {
             LEASES => {
                 let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_lease(it))
+            }
+            RESOURCES => {
+                let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+                records.into_iter().try_for_each(|it| machine.restore_resources(it))
             }
             BULK => self.bulk_operations(record),
             CALENDAR => self.calendar(argument(record)?),

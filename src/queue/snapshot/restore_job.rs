@@ -122,13 +122,18 @@ impl SharedNames for BTreeSet<WorkerId> {
             waits: it.waits,
             members: it.members.map(Box::new),
             interrupted: it.interrupted.unwrap_or_default(),
-            constraints: it.constraints.map(Box::new),
+            constraints: it.constraints.flatten().map(Box::new),
             output: None,
             retained_for: None,
+            usage: it.usage.as_slice().into(),
         };
+        let usage_max = if machine.level < Level::RESILIENCE { 0 } else { PAST_MAX + 1 };
+        if it.usage.len() > usage_max {
+            return Err(contradiction("a job has too many records of usage"));
+        }
         let is_unfit =
             |it: Constraints| it == Constraints::default() || machine.level < Level::ORDERING;
-        if it.constraints.is_some_and(is_unfit) {
+        if it.constraints.flatten().is_some_and(is_unfit) {
             return Err(contradiction(
                 "a job's constraints are empty, or need a higher feature level",
             ));

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::Verdict;
-use crate::jobs::next_step::{AttemptNote, Note};
+use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
 use crate::jobs::options::{Options, PRIORITY_MAX};
 use crate::jobs::output_layout::Layout;
 use crate::replica::core::Replica;
@@ -40,8 +40,8 @@ pub(in crate::replica) struct Refills {
 
 impl Refills {
     /// Returns the parts of the reports that affect scheduling.
-    pub(in crate::replica) fn summarize(updates: &[StatusUpdate]) -> Vec<StatusUpdate> {
-        let summary = |update: &StatusUpdate| StatusUpdate {
+    pub(in crate::replica) fn summarize(reports: &[AttemptReport]) -> Vec<StatusUpdate> {
+        let summary = |AttemptReport { update, .. }: &AttemptReport| StatusUpdate {
             verdict: Verdict {
                 output: Bytes::new(),
                 error: None,
@@ -50,7 +50,7 @@ impl Refills {
             },
             ..*update
         };
-        updates.iter().take(PENDING_REPORTS_MAX).map(summary).collect()
+        reports.iter().take(PENDING_REPORTS_MAX).map(summary).collect()
     }
 
     pub(in crate::replica) fn add_reports(&mut self, index: Index, updates: Vec<StatusUpdate>) {
@@ -79,6 +79,7 @@ impl Refills {
             | Command::GrowLeases(_)
             | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })
             | Command::Tick => {}
+            Command::ReportAttempts(all) if all.iter().all(|it| it.next == NextStep::Usual) => {}
             Command::By(_, command) => self.proposed(index, command),
             _ => self.reordered = index,
         }

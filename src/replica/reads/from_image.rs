@@ -5,8 +5,10 @@ use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::output_layout::{Layout, Span, Stream};
+use crate::jobs::resources::Size;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::codec;
+use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::Worker;
 use crate::queue::job::Job;
 use crate::queue::kept_output::StoredPart;
@@ -48,6 +50,20 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
         Request::ReadInputs(read) => inputs(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
         Request::ListLeases { job, worker } => list_leases(machine, *job, worker.as_ref()),
+        Request::GetUsage { id } => match machine.job(*id) {
+            Some(job) => Reply::Usage(Box::new(machine.job_usage(job))),
+            None => Reply::Refused(no_such_job(machine, *id)),
+        },
+        Request::ListResources { worker } => {
+            let all = machine.allocations().offers().map(|(name, _)| name);
+            let wanted = all.filter(|name| worker.as_ref().is_none_or(|worker| worker == *name));
+            Reply::Resources(wanted.filter_map(|name| machine.worker_resources(name)).collect())
+        }
+        Request::CheckNeeds { queue, command, tags, slots, need } => {
+            let work = if *command { Work::Commands } else { Work::Payloads(queue.clone()) };
+            let class = Class { work, tags: tags.clone() };
+            Reply::NeedsChecked(machine.misfit(&class, &Size::new(*slots, need.clone())))
+        }
         Request::ListQueues(filter) => list_queues(machine, filter),
         Request::ListGroups { queues, limit } => {
             let limit = usize::try_from(*limit).unwrap_or(usize::MAX);

@@ -184,6 +184,9 @@ impl<W> Replica<W> {
             | Request::ListTokens
             | Request::GetLimits
             | Request::ListLeases { .. }
+            | Request::GetUsage { .. }
+            | Request::ListResources { .. }
+            | Request::CheckNeeds { .. }
             | Request::ReadInputs(_)
             | Request::WhyJob { .. } => {
                 self.answer_from_image(waiter, request);

@@ -15,6 +15,7 @@ use crate::sim::actors::bulk::BulkCaller;
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::crons;
 use crate::sim::actors::leases::with_lease_options;
+use crate::sim::actors::resources::with_size;
 use crate::sim::history::generate::{seen, tagged};
 use crate::sim::history::job_model::{Asks, Cancelled, Op, Submitted};
 use crate::sim::history::recorder::{Recorder, new_id};
@@ -570,7 +571,7 @@ pub fn new_job(id: JobId, content: u64) -> NewJob {
 /// Derives a job's options from its id.
 fn options_of(id: JobId) -> Options {
     let [.., draw, _, _, _] = id.0;
-    with_lease_options(scheduling_options_of(id), draw)
+    with_size(with_lease_options(scheduling_options_of(id), draw), draw)
 }
 
 fn scheduling_options_of(id: JobId) -> Options {

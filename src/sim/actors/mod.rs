@@ -11,6 +11,7 @@ mod guard;
 mod job_behaviour;
 mod leases;
 pub mod newcomer;
+pub(super) mod resources;
 pub(super) mod tokens;
 pub mod watcher;
 pub mod worker;

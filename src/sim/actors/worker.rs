@@ -17,6 +17,7 @@ use crate::node::worker_host::{needs_ready, not_ready};
 use crate::replica::view::{Notice, View};
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::job_behaviour::JobBehaviour;
+use crate::sim::actors::resources;
 use crate::sim::actors::worker_clock::WorkerClock;
 use crate::sim::actors::worker_process::{Call, Legacy, Process};
 use crate::sim::checks::holders::Holders;
@@ -134,11 +135,13 @@ impl Worker {
             1 => Serves::Payloads(vec![queue("a"), queue("b")]),
             _ => Serves::Payloads(vec![queue(if rng.bool() { "a" } else { "b" })]),
         };
+        let is_large = resources::is_large(number);
         let profile = Profile {
+            resources: resources::offered(number),
             worker: name(number),
             // The first worker of each kind has all tags. Otherwise some jobs would never finish.
             tags: if number < 3 { tagged() } else { Tags::default() },
-            slots: rng.u32(1..6),
+            slots: rng.u32(if is_large { resources::LARGE_SLOTS } else { 1 }..6),
             source: Source::LongPoll,
             runs: if serves == Serves::Commands || rng.bool() {
                 Runs::Commands
@@ -147,7 +150,7 @@ impl Worker {
             },
             serves,
             timing: Timing::default(),
-            process: (rng.u32(0..RELEASED_ONE_IN) > 0).then(|| new_secret(&mut rng)),
+            process: (is_large || rng.u32(0..RELEASED_ONE_IN) > 0).then(|| new_secret(&mut rng)),
         };
         Self {
             number,

@@ -70,8 +70,8 @@ impl FairnessWatch {
                 false => Ok(()),
             };
         }
-        if started.is_suspect() {
-            // Suspects have turns of their own.
+        if started.is_suspect() || !started.size().is_plain() {
+            // Suspects and sized jobs have turns of their own.
             return Ok(());
         }
         let rival = match waiting.queue == started.queue {

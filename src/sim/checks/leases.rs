@@ -34,6 +34,8 @@ pub(crate) struct LeaseCounts {
     /// Ended by `worker forget`.
     pub(crate) forgotten: u64,
     pub(crate) started_at_most_once: u64,
+    /// Started with several slots or with resources.
+    pub(crate) sized_starts: u64,
 }
 
 impl LeaseCounts {
@@ -44,6 +46,7 @@ impl LeaseCounts {
         self.expired += other.expired;
         self.forgotten += other.forgotten;
         self.started_at_most_once += other.started_at_most_once;
+        self.sized_starts += other.sized_starts;
     }
 }
 

@@ -14,6 +14,7 @@ mod ordering;
 mod quorums;
 pub mod reference;
 pub mod rereads;
+mod resources;
 pub(super) mod revocations;
 pub(super) mod worker_conduct;
 pub(super) mod worker_leases;

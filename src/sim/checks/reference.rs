@@ -26,6 +26,7 @@ use crate::sim::checks::groups::{Failures, GroupWatch};
 use crate::sim::checks::inputs::InputWatch;
 use crate::sim::checks::leases::{LeaseCounts, LeaseWatch};
 use crate::sim::checks::ordering::{Before, OrderWatch};
+use crate::sim::checks::resources::ResourceWatch;
 use crate::sim::checks::worker_leases::Observation;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, GroupName, Index, JobId, Level, NodeId, QueueName, Term, WorkerId};
@@ -126,6 +127,7 @@ pub struct Reference {
     groups: GroupWatch,
     fairness: FairnessWatch,
     leases: LeaseWatch,
+    resources: ResourceWatch,
 }
 
 impl Reference {
@@ -173,7 +175,7 @@ impl Reference {
     }
 
     pub(super) fn lease_counts(&self) -> LeaseCounts {
-        self.leases.counts()
+        LeaseCounts { sized_starts: self.resources.sized_starts(), ..self.leases.counts() }
     }
 
     fn note_proposals<W>(&mut self, node: NodeId, replica: &Replica<W>) {
@@ -361,6 +363,7 @@ impl Reference {
         self.members.clear();
         self.order.jump();
         self.leases.jump(machine);
+        self.resources.jump(machine);
         self.inputs = InputWatch::default();
         self.groups.jump(machine);
         self.fairness = FairnessWatch::default();
@@ -386,6 +389,7 @@ impl Reference {
         if job.status != Status::Pending || job.is_held() {
             self.line.remove(&place);
             self.fairness.forget(id);
+            self.resources.forget(id);
         } else {
             self.line.entry(place).or_insert(Waiting { job: id, since });
         }
@@ -443,6 +447,7 @@ impl Reference {
                 self.place(*job, index);
             }
         }
+        self.resources.assigned(&self.machine, events)?;
         let knew = self.proposed.get(&index).filter(|(by, _)| *by == term).map(|(_, knew)| *knew);
         for event in events {
             let Event::Assigned { worker, job, fence, .. } = event else { continue };
@@ -476,7 +481,7 @@ impl Reference {
 
     /// Checks a started job against the other jobs that its worker could have run. A job counts
     /// only if the leader knew that the job was ready. A suspect does not count, because the worker
-    /// may have had another one then.
+    /// may have had another one then. A sized job may not have fitted, and has its own check.
     fn check_choice(
         &mut self,
         started: JobId,
@@ -501,12 +506,19 @@ impl Reference {
                 && let Some(job) = self.machine.job(waiting.job)
                 && !self.may_be_blocked(job, knew)
                 && !job.is_suspect()
+                && job.size().is_plain()
                 && worker.takes(&job.class())
             {
                 self.fairness.passed(job, started, index, has_turns)?;
             }
         }
-        Ok(())
+        let machine = &self.machine;
+        let ready = self.line.values().filter_map(|waiting| {
+            let job = &**machine.job(waiting.job)?;
+            Some((job, waiting.since <= knew && !self.may_be_blocked(job, knew)))
+        });
+        let ready: Vec<_> = ready.collect();
+        self.resources.check_reservation(machine, &ready, (started, worker, index))
     }
 }
 

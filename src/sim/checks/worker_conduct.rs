@@ -50,6 +50,7 @@ impl ConductChecker {
     pub(in crate::sim) fn hears(&mut self, input: &Input, own: Incarnation, now: Moment) {
         match input {
             Input::Answer(ask, answer) => self.answered(*ask, answer, own),
+            Input::Measured(..) => {}
             Input::Notice(Notice::Begin { assignment, deaths, .. })
                 if deaths.count >= DEATHS_MIN =>
             {

@@ -103,7 +103,9 @@ impl Condition {
 
     /// Injects what happens `since_ms` after the beginning.
     pub(super) fn advance(self, world: &mut World, since_ms: u64) {
-        if matches!(self, Self::SlowSyncs { .. }) && since_ms == KILL_MS {
+        // During a handover, there is no leader to kill.
+        let is_due = since_ms == KILL_MS && world.leader().is_some();
+        if matches!(self, Self::SlowSyncs { .. }) && is_due {
             let (who, down_ms) = (Victim::Leader, 1_000);
             world.inject_fault(What::Crash {
                 who,

@@ -6,8 +6,10 @@
 //! 1. The cluster accepts jobs whenever a majority can.
 //! 2. When it accepts none, or a disk is full or hung, a finding says so within 10 s.
 //!
-//! No node may exit, and all findings must end after the condition has ended.
+//! No node may exit, and all findings must end after the condition has ended. The recovered
+//! cluster then gets a backlog of small and large jobs.
 
+mod backlog;
 mod condition;
 mod submitter;
 
@@ -92,7 +94,8 @@ impl Hosts {
         })?;
         Condition::end(&mut self.world);
         self.pass(RECOVERY_MS, 0, |hosts, _| hosts.check_durations())?;
-        self.check_recovery()
+        self.check_recovery()?;
+        backlog::run(&mut self.world, &mut self.rng)
     }
 
     /// Lets time pass. `check` gets the time since the start of this call.

@@ -17,7 +17,7 @@ use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayloads;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;
-use crate::wire::message::{Code, Refusal, Submitted};
+use crate::wire::message::{Code, Refusal, Request, Submitted};
 
 /// Maximum jobs per request.
 const JOBS_MAX: usize = 10_000;
@@ -103,7 +103,13 @@ impl From<Result<Submitted, Refusal>> for TakenShape {
 #[derive(Serialize, JsonSchema)]
 pub(super) struct SubmitResults {
     jobs: Vec<TakenShape>,
+    /// Present if no live worker has the slots or resources that one of the jobs needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
+
+/// Maximum number of different needs that are checked for a warning.
+const CHECKS_MAX: usize = 16;
 
 pub(super) async fn submit(
     call: Call,
@@ -118,13 +124,20 @@ pub(super) async fn submit(
             Refusal { item: Some(at), message, ..refusal }
         })?);
     }
+    let mut checks = Vec::new();
+    for check in new.iter().filter_map(Request::checking_needs) {
+        if checks.len() < CHECKS_MAX && !checks.contains(&check) {
+            checks.push(check);
+        }
+    }
     let results = if atomic {
         call.client().submit_atomic(new).await?.into_iter().map(Ok).collect()
     } else {
         call.client().submit_batch(new).await?
     };
     let jobs = results.into_iter().map(TakenShape::from).collect();
-    Ok(Json::new(&SubmitResults { jobs }))
+    let warning = jobs::first_warning(&call, checks).await;
+    Ok(Json::new(&SubmitResults { jobs, warning }))
 }
 
 /// The jobs to change.

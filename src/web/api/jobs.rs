@@ -126,7 +126,10 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
             return Err(no_payload(machine, id));
         }
         let why = (job.status == Status::Running).then(|| machine.why_in_detail(id)).flatten();
-        Ok(JobShape::whole(&job).with_lease(why.and_then(|why| AttemptLeaseShape::of(&job, &why))))
+        let usage = machine.job(id).map(|job| machine.job_usage(job));
+        Ok(JobShape::whole(&job)
+            .with_usage(usage.as_ref())
+            .with_lease(why.and_then(|why| AttemptLeaseShape::of(&job, &why))))
     })
     .await
 }
@@ -217,13 +220,27 @@ pub(super) struct AcceptedShape {
     /// The index of the log entry that has the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<Number>,
+    /// Present if no live worker has the slots or resources that the job needs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl AcceptedShape {
     pub(super) fn response(submitted: &Submitted, job: Option<JobShape>) -> Created<Self> {
+        Self::with_warning(submitted, job, None)
+    }
+
+    fn with_warning(
+        submitted: &Submitted,
+        job: Option<JobShape>,
+        warning: Option<String>,
+    ) -> Created<Self> {
         let id = job.is_none().then(|| submitted.id.to_string());
         let index = submitted.index.map(|index| Number(index.0));
-        Created::new(submitted.created, &Self { job, id, created: submitted.created, index })
+        Created::new(
+            submitted.created,
+            &Self { job, id, created: submitted.created, index, warning },
+        )
     }
 }
 
@@ -246,18 +263,34 @@ async fn submit(
     let wait_in_body = asked.wait.take().unwrap_or_default().then_some(WAIT_MAX);
     let wait = call.query.by("wait", values::duration)?.or(wait_in_body);
     call.query.end()?;
-    let submitted = call.client().submit(job(asked, id)?).await?;
+    let job = job(asked, id)?;
+    let check = Request::checking_needs(&job);
+    let submitted = call.client().submit(job).await?;
+    let warning = first_warning(&call, check).await;
     let Some(wait) = wait else {
-        return Ok(AcceptedShape::response(&submitted, None));
+        return Ok(AcceptedShape::with_warning(&submitted, None, warning));
     };
     // The job is accepted even if the wait fails.
     if wait_for(&call, submitted.id, wait).await.is_err() {
-        return Ok(AcceptedShape::response(&submitted, None));
+        return Ok(AcceptedShape::with_warning(&submitted, None, warning));
     }
     let Reply::Job(job) = call.ask(Request::GetJob { id: submitted.id }).await? else {
         return Err(misplaced());
     };
-    Ok(AcceptedShape::response(&submitted, Some(JobShape::whole(&job))))
+    Ok(AcceptedShape::with_warning(&submitted, Some(JobShape::whole(&job)), warning))
+}
+
+/// Makes checks from [`Request::checking_needs`]. The jobs are accepted even if a check fails.
+pub(super) async fn first_warning(
+    call: &Call,
+    checks: impl IntoIterator<Item = Request>,
+) -> Option<String> {
+    for check in checks {
+        if let Ok(Reply::NeedsChecked(Some(warning))) = call.ask(check).await {
+            return Some(warning);
+        }
+    }
+    None
 }
 
 /// The progress of a running attempt.

@@ -27,21 +27,26 @@ struct Printed {
     reader: OutputReader,
     /// The item that was read before the response started.
     first: Option<Heard>,
+    /// A download of the full output fails instead, because its worker may never return.
+    retries: bool,
+    is_full: bool,
 }
 
 pub(super) async fn get(mut call: Call) -> Result<Text, Refusal> {
     let id: JobId = call.name()?;
     let follow = call.query.get("follow")?.unwrap_or(false);
+    let is_full = call.query.get("full")?.unwrap_or(false);
     call.query.end()?;
     if call.pass.is_bound() {
         // Check that the caller may see the job's queue.
         call.client().get(id).await?;
     }
     let reader = call.client().output(id);
+    let reader = if is_full { reader.full() } else { reader };
     let mut reader = if follow { reader.follow() } else { reader };
     // The first item shows whether the job exists.
     let first = reader.next().await?;
-    let printed = Printed { ctx: call.ctx, reader, first };
+    let printed = Printed { ctx: call.ctx, reader, first, retries: follow || !is_full, is_full };
     let parts = unfold(Some(printed), |printed| async move {
         let mut printed = printed?;
         let part = printed.next().await.transpose()?;
@@ -73,10 +78,14 @@ impl Printed {
                 Ok(Some(Heard::Dropped(count))) => {
                     return Ok(Some(format!("\n... {count} bytes dropped\n").into()));
                 }
+                Ok(Some(Heard::Lost { why, .. })) if self.is_full => {
+                    return Ok(Some(format!("\n... more may be missing: {why}\n").into()));
+                }
                 Ok(Some(_)) => {}
                 Ok(None) => return Ok(None),
                 // The job is gone.
                 Err(error @ Error::Refused { .. }) => return Err(io::Error::other(error)),
+                Err(error) if !self.retries => return Err(io::Error::other(error)),
                 // No node is reachable at the moment. The reader keeps its position.
                 Err(error) => log::debug!("an output stream will retry: {error}"),
             }

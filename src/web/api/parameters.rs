@@ -68,6 +68,8 @@ pub(super) const BEFORE_JOB: Parameter = typed::<JobId>("before", "Only jobs old
 pub(super) const AFTER_JOB: Parameter = typed::<JobId>("after", "Only jobs newer than this id.");
 pub(super) const FOLLOW: Parameter =
     typed::<bool>("follow", "Stream new output until the job finishes.");
+pub(super) const FULL: Parameter =
+    typed::<bool>("full", "Read the complete output of the last attempt from its worker.");
 pub(super) const PARTIAL: Parameter = typed::<bool>("partial", "Accept a truncated result.");
 
 pub(super) const FENCE: Parameter =

@@ -47,7 +47,7 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getJob", "Get a job. If `wait` is set, first wait up to that long for it to finish.";
     GET "jobs/{id}/why" => jobs::why, Queue,
         "explainJob", "Explain a job's status.";
-    GET "jobs/{id}/output" [FOLLOW] => output::get, Queue,
+    GET "jobs/{id}/output" [FOLLOW, FULL] => output::get, Queue,
         "getJobOutput", "Get or stream a job's output.";
     GET "jobs/{id}/result" [PARTIAL] => jobs::result, Queue,
         "getJobResult", "Get the exact result of a completed job, or 409 if it was truncated.";

@@ -29,7 +29,8 @@ pub(super) async fn list(mut call: Call) -> Result<Read<WorkersShape>, Refusal> 
         let detached = detached_counts(machine.lease_views());
         let workers = worker_views(machine)
             .map(|view| {
-                WorkerShape::new(&view, detached.get(&view.id).copied().unwrap_or_default())
+                let detached = detached.get(&view.id).copied().unwrap_or_default();
+                WorkerShape::new(&view, detached, machine.worker_resources(&view.id).as_ref())
             })
             .collect();
         Ok(WorkersShape { workers, index: Number(machine.applied_index().0) })

@@ -29,6 +29,7 @@ use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::queue_rules::in_words;
+use crate::jobs::resources::Resources;
 use crate::net::replica_queries;
 use crate::types::{
     CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
@@ -79,18 +80,30 @@ pub(super) struct RegisterBody {
     #[serde(default)]
     #[schemars(length(max = ATTEMPTS_MAX))]
     kept: Vec<HeldBody>,
+    /// The resources that jobs can request: amounts, or lists of devices. Needs `process`.
+    #[serde(default)]
+    resources: Resources,
 }
 
-fn process_of(secret: Option<&str>, kept: &[HeldBody]) -> Result<Option<Process>, Refusal> {
+fn process_of(
+    secret: Option<&str>,
+    kept: &[HeldBody],
+    resources: Resources,
+) -> Result<Option<Process>, Refusal> {
     if kept.len() > ATTEMPTS_MAX {
         let text = format!("`kept` lists {} jobs; the limit is {ATTEMPTS_MAX}", kept.len());
         return Err(Refusal::invalid(text));
     }
     let kept = kept.iter().map(HeldBody::pair).collect::<Result<Vec<_>, _>>()?;
+    if let Some(fault) = resources.fault() {
+        return Err(Refusal::invalid(format!("resources: {fault}")));
+    }
     match secret.map(str::parse) {
-        None if kept.is_empty() => Ok(None),
-        None => Err(Refusal::invalid("`kept` needs `process`")),
-        Some(Ok(JobId(bytes))) => Ok(Some(Process { secret: ProcessSecret(bytes), kept })),
+        None if kept.is_empty() && resources.is_empty() => Ok(None),
+        None => Err(Refusal::invalid("`kept` and `resources` need `process`")),
+        Some(Ok(JobId(bytes))) => {
+            Ok(Some(Process { secret: ProcessSecret(bytes), kept, resources }))
+        }
         Some(Err(_)) => Err(Refusal::invalid("`process` must be 32 hexadecimal digits")),
     }
 }
@@ -117,8 +130,17 @@ pub(super) struct Registered {
 pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Registered>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let RegisterBody { queues, slots, tags, gave_up, incarnation: chosen, process, kept } = body;
-    let process = process_of(process.as_deref(), &kept)?;
+    let RegisterBody {
+        queues,
+        slots,
+        tags,
+        gave_up,
+        incarnation: chosen,
+        process,
+        kept,
+        resources,
+    } = body;
+    let process = process_of(process.as_deref(), &kept, resources)?;
     if !(1..=WORKER_SLOTS_MAX).contains(&slots) {
         return Err(Refusal::invalid(format!(
             "`slots` must be between 1 and {WORKER_SLOTS_MAX}, not {slots}"
@@ -236,6 +258,9 @@ struct AssignedShape {
     /// How long the attempt may run without contact, if that is longer than 3 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     lease_ms: Option<Number>,
+    /// The amounts and devices that the attempt has received.
+    #[serde(skip_serializing_if = "Resources::is_empty")]
+    resources: Resources,
     #[serde(flatten)]
     #[schemars(with = "Option<Setup>")]
     setup: Option<SetupShape>,
@@ -262,9 +287,14 @@ impl From<&Assignment> for AssignedShape {
             cron: details.cron.as_ref().map(|cron| cron.name.clone()),
             slot_ms: details.cron.as_ref().map(|cron| Number(cron.slot_ms.0)),
             lease_ms: details.lease_ms.map(Number),
+            resources: details.resources.clone(),
             // The setup's keys are flattened into the assignment.
             setup: setup.as_deref().map(|setup| {
-                SetupShape(Arc::new(Setup { at_most_once: details.at_most_once, ..setup.clone() }))
+                SetupShape(Arc::new(Setup {
+                    at_most_once: details.at_most_once,
+                    slots: details.slots,
+                    ..setup.clone()
+                }))
             }),
             body: BodyShape::from(body),
         }

@@ -1,5 +1,6 @@
 //! Bodies of `READ_OUTPUT` and its response (`wire-spec.md` §11).
 
+pub(crate) mod full;
 pub(crate) mod relay;
 
 use bytes::Bytes;

@@ -8,7 +8,7 @@ use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId};
 
 /// Maximum output in one [`OutputAnswer`].
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 10;
+pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 /// The reads that a worker should answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,9 @@ pub(crate) struct OutputRead {
     pub(crate) from: u64,
     /// How long to wait for that byte.
     pub(crate) wait_ms: u64,
+    /// Read the full output, and not only the most recent part.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) full: bool,
 }
 
 /// A worker's answer to one read.

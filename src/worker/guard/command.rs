@@ -14,6 +14,8 @@ use crate::jobs::output_limit::output_limit;
 use crate::jobs::queue_rules::in_words;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
+use crate::worker::guard::accounting::Account;
+use crate::worker::guard::cgroup::Cgroup;
 use crate::worker::guard::command_output::{EVENTS_MAX, End, Output, OutputChannels};
 use crate::worker::guard::launch::{LaunchError, Launcher, cut_text};
 use crate::worker::guard::leftover_processes::{Ended, end_leftovers};
@@ -21,7 +23,8 @@ use crate::worker::guard::output_excerpt::{Excerpt, Kept};
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::wakeups::TICK;
-use crate::worker::guard_protocol::{Event, Start};
+use crate::worker::guard_protocol::{Event, Measurement, Start};
+use crate::worker::output_files::Writer;
 use crate::worker::supervisor::signalled_commands::{KILLED_BY, TIMED_OUT, was_asked_to_end};
 
 /// Maximum time spent reading output after a command exits. The limit is needed because an escaped
@@ -32,11 +35,19 @@ const DRAIN: Duration = Duration::from_millis(100);
 const DRAIN_STEP: Duration = Duration::from_millis(5);
 
 /// Runs a command that is already in the table, and reports its start and exit.
-pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, channels: &OutputChannels) {
+pub(super) fn run(
+    start: &Start,
+    launcher: &Launcher,
+    table: &Shared,
+    channels: &OutputChannels,
+    mut account: Account<'_>,
+) {
     let fence = start.fence;
     let mut unfit = None;
-    let verdict = match launcher.launch(start, table) {
+    let verdict = match launcher.launch(start, table, account.cgroup.as_ref().map(Cgroup::entrance))
+    {
         Ok((pid, output)) => {
+            account.started(pid);
             if let Some(timeout) = start.timeout_ms.map(Duration::from_millis) {
                 table.lock().limit(fence, Moment::now().after(timeout));
                 // While commands run, the guard's loop finds a later deadline by itself.
@@ -49,7 +60,11 @@ pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, channels: 
             if let Err(error) = channels.events.defer(&started, EVENTS_MAX) {
                 log::debug!("cannot write to the node: {error}");
             }
-            supervise(start, pid, output, table, channels)
+            let verdict = supervise(start, pid, output, table, channels, &mut account);
+            if account.shared.is_configured() {
+                channels.announce(Measurement::Usage(fence, account.usage));
+            }
+            verdict
         }
         Err(LaunchError::Impossible(error)) => Verdict::failed(error),
         Err(LaunchError::Unfit(why)) => {
@@ -57,6 +72,7 @@ pub(super) fn run(start: &Start, launcher: &Launcher, table: &Shared, channels: 
             Verdict::failed(why)
         }
     };
+    drop(account);
     channels.outputs.close(fence, Moment::now()).iter().for_each(|seen| channels.tell(seen));
     let taken = {
         let mut table = table.lock();
@@ -99,16 +115,23 @@ fn supervise(
     pipes: Pipes,
     table: &Shared,
     channels: &OutputChannels,
+    account: &mut Account<'_>,
 ) -> Verdict {
     let fence = start.fence;
     let limit = output_limit(start.keep_output);
-    let mut output = Output { pipes, excerpt: Excerpt::new(limit), channels };
+    let file = Writer::new(&account.shared.output, start.job, fence, limit);
+    let mut output = Output { pipes, excerpt: Excerpt::new(limit), file, channels };
     output.read_until(&End::of(group));
     let left = end_leftovers(fence, &mut output, table);
-    let status = table.lock().reap(fence, group);
+    account.exited();
+    let reaped = table.lock().reap(fence, group);
     drain(fence, group, &mut output, table, &left);
-    let verdict = match status {
-        Ok(status) => verdict_of(status, &start.setup),
+    account.usage.output_bytes = output.file.length();
+    let verdict = match reaped {
+        Ok(reaped) => {
+            account.reaped(&reaped);
+            account.explain(verdict_of(reaped.status, &start.setup), reaped.status.signal())
+        }
         Err(error) => Verdict::failed(format!("cannot wait for the command: {error}")),
     };
     // If all of the node's processes were signalled, an unfinished background process may have

@@ -12,7 +12,8 @@ use crate::worker::guard::output_buffers::{Outputs, Sink};
 use crate::worker::guard::output_excerpt::Excerpt;
 use crate::worker::guard::pipes::Pipes;
 use crate::worker::guard::wakeups::WakeupSender;
-use crate::worker::guard_protocol::Event;
+use crate::worker::guard_protocol::{Event, Measurement};
+use crate::worker::output_files::Writer;
 use crate::worker::proc;
 
 /// Capacity of the event queue. When the queue is full, command threads block. The main loop never
@@ -35,6 +36,13 @@ impl OutputChannels {
     fn offer(&self, event: &Event) {
         if !self.events.offer(event, EVENTS_MAX).unwrap_or(false) {
             log::debug!("dropping an output response: the pipe to the node is full");
+        }
+    }
+
+    /// Queues a measurement, which is written with the next event or within a tick.
+    pub(super) fn announce(&self, measurement: Measurement) {
+        if self.events.defer(&measurement, EVENTS_MAX).is_err() {
+            log::debug!("the pipe to the node is closed");
         }
     }
 
@@ -67,6 +75,7 @@ impl End {
 pub(in crate::worker) struct Output<'a> {
     pub(super) pipes: Pipes,
     pub(super) excerpt: Excerpt,
+    pub(super) file: Writer<'a>,
     pub(super) channels: &'a OutputChannels,
 }
 
@@ -124,6 +133,9 @@ impl Output<'_> {
     pub(super) fn read(&mut self) {
         self.pipes.read(|stream, bytes| {
             self.excerpt.push(stream, bytes);
+            if self.file.push(bytes) {
+                self.channels.announce(Measurement::FileCreated);
+            }
             // Never block the command. If a response is dropped, the node retries.
             self.channels.sink.push(bytes).iter().for_each(|seen| self.channels.offer(seen));
         });

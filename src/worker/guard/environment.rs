@@ -13,7 +13,7 @@ use crate::format::variable::Variable;
 use crate::worker::guard::piped_variables::{ENV_PIPED, FLAG};
 use crate::worker::guard::spawn::ARGUMENT_PAGES_MAX;
 use crate::worker::guard_protocol::Start;
-use crate::worker::job_variables::is_job_specific;
+use crate::worker::job_variables::{is_grant, is_job_specific};
 use crate::worker::proc::{
     ENV_ADDRS, ENV_ATTEMPT, ENV_CA, ENV_CERT, ENV_FENCE, ENV_GROUP, ENV_GUARD, ENV_JOB_ID,
     ENV_QUEUE, ENV_TOKEN,
@@ -146,6 +146,8 @@ impl Surroundings {
         found.variables.remove(OsStr::new(ENV_GROUP));
         start.variables.iter().for_each(|(name, value)| found.set(name, value));
         start.setup.env.iter().for_each(|(name, value)| found.set(name, value));
+        let granted = start.variables.iter().filter(|(name, _)| is_grant(name));
+        granted.for_each(|(name, value)| found.set(name, value));
         identity(start).into_iter().for_each(|(name, value)| found.set(name, value));
         start.group.iter().for_each(|group| found.set(ENV_GROUP, group.as_str()));
         env::var_os(ENV_GUARD).into_iter().for_each(|guard| found.set(ENV_GUARD, guard));

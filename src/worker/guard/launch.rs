@@ -8,7 +8,7 @@ use std::env;
 use std::ffi::{CString, OsStr, c_int, c_uint};
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{PathBuf, absolute};
 
@@ -88,6 +88,7 @@ impl Launcher {
         &self,
         start: &Start,
         table: &Shared,
+        cgroup: Option<BorrowedFd<'_>>,
     ) -> Result<(Pid, Pipes), LaunchError> {
         let not_started = || LaunchError::Impossible("not started".into());
         if table.lock().taken(start.fence).is_some() {
@@ -102,7 +103,7 @@ impl Launcher {
             let reason = reason_in(error, &start.argv, &found, self.surroundings.user.is_some());
             format!("cannot start '{program}': {reason}")
         };
-        let (Spawned { pid, failure }, pipes) = match self.spawn(start, &found, table) {
+        let (Spawned { pid, failure }, pipes) = match self.spawn(start, &found, table, cgroup) {
             Ok(spawned) => spawned.ok_or_else(not_started)?,
             Err(error) => {
                 // Invalid or oversized arguments are the job's fault. Any other error means that
@@ -145,6 +146,7 @@ impl Launcher {
         start: &Start,
         found: &Environment,
         table: &Shared,
+        cgroup: Option<BorrowedFd<'_>>,
     ) -> io::Result<Option<(Spawned, Pipes)>> {
         // The kernel may report a missing program first, but this error is the more useful one.
         if start.argv.iter().any(|word| word.len() >= ARGUMENT_PAGES_MAX * page_size()) {
@@ -176,6 +178,7 @@ impl Launcher {
             signals: &self.signals,
             limits: &limits,
             oom_score: self.oom_score.as_deref(),
+            cgroup,
             user: user.as_ref(),
         };
         let Some(slot) = table.lock().pid_slot(start.fence) else { return Ok(None) };

@@ -1,10 +1,13 @@
 //! The guard: the process that starts a node's commands, and kills them when their leases expire.
 
+mod accounting;
+pub(super) mod cgroup;
 mod command;
 mod command_output;
 pub mod environment;
 mod launch;
 pub mod leftover_processes;
+mod meter;
 pub mod output_buffers;
 mod output_excerpt;
 pub(super) mod piped_variables;
@@ -12,6 +15,7 @@ mod pipes;
 mod privileges;
 pub(super) mod process_mark;
 mod process_table;
+mod process_tree;
 mod spawn;
 mod spawn_errors;
 mod stream_order;
@@ -35,14 +39,16 @@ use crate::jobs::job::WORKER_SLOTS_MAX;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
 use crate::worker::frame_writer::FrameWriter;
+use crate::worker::guard::accounting::Accounting;
 use crate::worker::guard::command_output::{EVENTS_MAX, OutputChannels};
 use crate::worker::guard::environment::Surroundings;
 use crate::worker::guard::launch::Launcher;
+use crate::worker::guard::meter::Meters;
 use crate::worker::guard::output_buffers::Outputs;
 use crate::worker::guard::process_table::{KillReason, Shared, Which};
 use crate::worker::guard::thread_pool::ThreadPool;
 use crate::worker::guard::wakeups::{TICK, WakeupReceiver, WakeupSender, wakeup_channel};
-use crate::worker::guard_protocol::{AnyOrder, Event, Frames, Look, Order, Start};
+use crate::worker::guard_protocol::{AnyOrder, Configure, Event, Frames, Look, Order, Start};
 use crate::worker::huge_pages;
 use crate::worker::proc;
 
@@ -103,8 +109,10 @@ fn guard(mut surroundings: Surroundings) -> io::Result<()> {
     surroundings.defaults.command_env.extend(piped_variables::receive(&mut orders)?);
     let launcher = Arc::new(Launcher::new(surroundings)?);
     let events = FrameWriter::spawn(stdout().try_clone_to_owned()?, "guard-events")?;
+    let table = Shared::default();
     let mut guard = Guard {
-        table: Shared::default(),
+        accounting: Arc::new(Accounting::new(Meters::start(table.clone())?)),
+        table,
         outputs: Outputs::default(),
         threads: ThreadPool::default(),
         events,
@@ -119,6 +127,7 @@ fn guard(mut surroundings: Surroundings) -> io::Result<()> {
     };
     let outcome = guard.serve(orders);
     guard.end();
+    guard.accounting.output.dir().inspect(|dir| dir.remove_if_temporary());
     if !guard.events.drain(FLUSH_TIMEOUT) {
         log::warn!("the node did not read the last events of its guard");
     }
@@ -158,6 +167,7 @@ struct Guard {
     tick_at: Option<Moment>,
     frames: Frames,
     launcher: Arc<Launcher>,
+    accounting: Arc<Accounting>,
 }
 
 impl Guard {
@@ -190,6 +200,10 @@ impl Guard {
             while let Some(order) = self.frames.take_order()? {
                 let order = match order {
                     AnyOrder::Order(order) => order,
+                    AnyOrder::Configure(Configure::Settings(settings)) => {
+                        self.accounting.configure(settings);
+                        continue;
+                    }
                     AnyOrder::Prolong(prolong) => {
                         self.table.lock().prolong(prolong.fence, Some(prolong.lease_ms));
                         continue;
@@ -293,10 +307,10 @@ impl Guard {
             (self.table.clone(), self.events.clone(), self.notifier.clone());
         let outputs = self.outputs.clone();
         let sink = outputs.open(fence, start.job, start.attempt);
-        let launcher = Arc::clone(&self.launcher);
+        let (launcher, accounting) = (Arc::clone(&self.launcher), Arc::clone(&self.accounting));
         let spawned = self.threads.run(move || {
             let channels = OutputChannels { sink, outputs, events, notifier };
-            command::run(&start, &launcher, &table, &channels);
+            command::run(&start, &launcher, &table, &channels, accounting.open(&start));
         });
         spawned.or_else(|error| self.no_thread(fence, &error))
     }

@@ -62,6 +62,7 @@ fn try_switch(user: &User) -> io::Result<Option<(Step, Errno)>> {
         signals: &signals_to_reset(),
         limits: &[],
         oom_score: None,
+        cgroup: None,
         user: Some(&user.credentials()?),
     };
     let Spawned { pid, failure } = spawn(&plan, &PidSlot::default())?;

@@ -3,21 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::process::ExitStatusExt;
-use std::process::ExitStatus;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, getpid, kill_process, kill_process_group,
-    setpgid, waitid, waitpid,
+    Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, kill_process_group, setpgid, waitid,
 };
 
 use crate::client::worker_protocol::Overtime;
 use crate::types::Fence;
 use crate::worker::clock::Moment;
-use crate::worker::guard::spawn::PidSlot;
+use crate::worker::guard::spawn::{self, PidSlot, Reaped};
 use crate::worker::proc::{self, Stat};
 use crate::worker::supervisor::signalled_commands::stop_signal;
 
@@ -361,6 +358,11 @@ impl ProcessTable {
         }
     }
 
+    /// Kills a command at once, without affecting its verdict.
+    pub(super) fn kill(&mut self, fence: Fence) {
+        self.commands.get_mut(&fence).into_iter().for_each(Command::kill);
+    }
+
     /// Gracefully stops the commands that have timed out.
     pub(super) fn time_out(&mut self, now: Moment, kill_at: Moment) {
         for command in self.commands.values_mut() {
@@ -427,16 +429,15 @@ impl ProcessTable {
 
     /// Kills the rest of an exited command's group, and reaps the command. The command is
     /// considered gone even if the wait fails.
-    pub(in crate::worker) fn reap(&mut self, fence: Fence, pid: Pid) -> io::Result<ExitStatus> {
+    pub(in crate::worker) fn reap(&mut self, fence: Fence, pid: Pid) -> io::Result<Reaped> {
         // Do not warn: this is also denied if the group has only a zombie of another user.
         let _denied = kill_process_group(pid, Signal::KILL);
-        let waited = retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()));
+        let waited = retry_on_intr(|| spawn::reap(pid));
         if let Some(command) = self.commands.get_mut(&fence) {
             command.process = Process::Reaped;
             command.kill_at = None;
         }
-        let (_, status) = waited?.ok_or(Errno::CHILD)?;
-        Ok(ExitStatus::from_raw(status.as_raw()))
+        Ok(waited?)
     }
 
     pub(in crate::worker) fn close(&mut self, fence: Fence) {
@@ -586,7 +587,7 @@ fn log_failed_signal(pid: Pid, error: Errno) {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::CommandExt;
+    use std::os::unix::process::{CommandExt, ExitStatusExt};
     use std::process::Child;
 
     use super::*;

@@ -20,6 +20,8 @@ use std::convert::Infallible;
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_uint, c_void};
 use std::mem::{self, MaybeUninit};
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::sync::atomic::{AtomicI32, AtomicU8, Ordering};
 use std::{fs, io, ptr};
 
@@ -73,6 +75,8 @@ pub(super) struct Plan<'a> {
     pub(super) limits: &'a [(Resource, Rlimit)],
     /// The new `oom_score_adj` in decimal. A failure to set it is ignored.
     pub(super) oom_score: Option<&'a str>,
+    /// The `cgroup.procs` file of the cgroup that the child joins.
+    pub(super) cgroup: Option<BorrowedFd<'a>>,
     pub(super) user: Option<&'a Credentials>,
 }
 
@@ -92,6 +96,33 @@ pub(super) struct Spawned {
     pub(super) pid: Pid,
     /// Why the child exited without executing the program.
     pub(super) failure: Option<(Step, Errno)>,
+}
+
+/// The end of a child, with its usage and that of the descendants that it has reaped.
+pub(in crate::worker) struct Reaped {
+    pub(super) status: ExitStatus,
+    pub(super) cpu_ms: u64,
+    /// The peak of the largest single process.
+    pub(super) resident_bytes_max: u64,
+}
+
+/// Waits for a child with wait4(2), which neither rustix nor nix offers.
+pub(super) fn reap(child: Pid) -> Result<Reaped, Errno> {
+    let mut status = 0;
+    // SAFETY: `rusage` has only integer fields, so zeroes are a valid value.
+    let mut usage: libc::rusage = unsafe { mem::zeroed() };
+    // SAFETY: both pointers refer to variables that outlive the call.
+    if unsafe { libc::wait4(child.as_raw_pid(), &raw mut status, 0, &raw mut usage) } < 0 {
+        return Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::CHILD));
+    }
+    let micros =
+        |time: libc::timeval| i128::from(time.tv_sec) * 1_000_000 + i128::from(time.tv_usec);
+    let cpu_ms = (micros(usage.ru_utime) + micros(usage.ru_stime)) / 1000;
+    Ok(Reaped {
+        status: ExitStatus::from_raw(status),
+        cpu_ms: cpu_ms.try_into().unwrap_or_default(),
+        resident_bytes_max: u64::try_from(usage.ru_maxrss).unwrap_or_default().saturating_mul(1024),
+    })
 }
 
 /// Receives a child's pid from the kernel before the child runs. Other threads can then kill a
@@ -293,6 +324,9 @@ impl Child<'_> {
         dup2_stdin(stdin)?;
         dup2_stdout(stdout)?;
         dup2_stderr(stderr)?;
+        if let Some(cgroup) = self.plan.cgroup {
+            write(cgroup, b"0")?;
+        }
         self.close_descriptors();
         self.plan.signals.iter().copied().for_each(set_default_action);
         // The kernel copies this score to all processes that share memory, except after `vfork`.
@@ -430,6 +464,7 @@ mod tests {
             signals: &signals_to_reset(),
             limits: &[],
             oom_score: None,
+            cgroup: None,
             user: None,
         };
         let Spawned { pid, failure } = spawn(&plan, &slot).unwrap();

@@ -25,12 +25,14 @@ use crate::client::worker_protocol::{
     Ask, Interruption, Overtime, Profile, Source, StopReport, WorkerProtocol,
 };
 use crate::jobs::job::{Assignment, Verdict};
+use crate::jobs::resources::Usage;
 use crate::replica::view::{Deaths, Notice};
 use crate::types::{Fence, Incarnation, JobId};
 use crate::wire::message::{Reply, Request};
 use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
 use crate::worker::guard_protocol::{Event, Order, Prolong, Start};
+use crate::worker::job_variables;
 use crate::worker::supervisor::guard_watchdog::GuardWatchdog;
 use crate::worker::supervisor::probation::{DEATHS_MIN, Probation, Probations};
 use crate::worker::supervisor::saved_reports::SavedReports;
@@ -52,6 +54,8 @@ pub(crate) enum Input {
     /// A notice from the node's replica.
     Notice(Notice),
     Guard(Event),
+    /// What a command has used. The event of its end follows.
+    Measured(Fence, Usage),
     /// An attempt ended with this verdict before its command was sent to the guard.
     NotStarted(Fence, Verdict),
     GuardStarted,
@@ -214,6 +218,7 @@ impl Supervisor {
             Input::Answer(ask, answer) => self.protocol.heard(ask, answer, now),
             Input::Notice(notice) => self.follow(notice, now),
             Input::Guard(event) => self.handle_guard_event(event, now),
+            Input::Measured(fence, usage) => self.protocol.measured(fence, usage),
             Input::NotStarted(fence, verdict) => self.ended(fence, verdict, now),
             Input::GuardStarted => self.guard.started(now),
             Input::CommandsKilled(fences) => self.commands_killed(&fences),
@@ -349,10 +354,11 @@ impl Supervisor {
     /// Gives a job a slot. Probation applies if workers have died while running the job.
     fn admit(&mut self, assignment: Assignment, now: Moment) {
         let (job, fence) = (assignment.id, assignment.fence);
-        let Some(start) = Start::of(assignment, self.exec.as_deref()) else {
+        let Some(mut start) = Start::of(assignment, self.exec.as_deref()) else {
             let error = "node workers run only commands, and other workers run only payloads";
             return self.protocol.ended(fence, Verdict::failed(error.into()), now);
         };
+        job_variables::hide_devices(&mut start.variables, self.protocol.resources());
         if let Some(deaths) = self.deaths.remove(&fence).filter(|_| self.trials.now.is_none()) {
             self.trials.now = Probation::of(fence, deaths, self.last_start, now);
         }

@@ -44,8 +44,8 @@ pub(crate) struct SavedReports {
     #[serde(default)]
     former: Option<Incarnation>,
     reports: Vec<StatusUpdate>,
-    /// The reports of interrupted and unstarted attempts. They have their own key, so that an
-    /// earlier release ignores them instead of reporting failures.
+    /// The reports that need level 8, such as those of interrupted attempts. They have their own
+    /// key, so that an earlier release ignores them instead of reporting failures.
     #[serde(default)]
     returns: Vec<AttemptReport>,
 }

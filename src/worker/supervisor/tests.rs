@@ -8,6 +8,7 @@ use crate::jobs::job::{Body, Serves};
 use crate::jobs::lease::{AttemptLease, ProcessSecret};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::Tags;
+use crate::jobs::resources::Resources;
 use crate::types::{QueueName, Term, WorkerId};
 
 /// A worker that registered at time 0 and has started a command.
@@ -23,6 +24,7 @@ fn with_leases(source: Source, leases: &[Option<u64>]) -> Supervisor {
 
 fn registered(source: Source, leases: &[Option<u64>], reply: Result<Reply, Error>) -> Supervisor {
     let profile = Profile {
+        resources: Resources::default(),
         worker: WorkerId::new("w").unwrap(),
         serves: Serves::Commands,
         tags: Tags::default(),

@@ -6,6 +6,7 @@ mod groups;
 mod inputs;
 mod inspection;
 mod leases;
+mod resources;
 
 use bytes::{Bytes, BytesMut};
 use raftq::jobs::access::{By, KeyChange, NewToken, Role as KeyRole, Secret, TokenView};
@@ -208,6 +209,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(views());
     samples.extend(workers());
     samples.extend(command_workers::samples());
+    samples.extend(resources::samples());
     samples.extend(sayings());
     samples.extend(keys());
     samples.extend(peers());

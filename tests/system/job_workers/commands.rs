@@ -16,13 +16,13 @@ use crate::support::http;
 use crate::support::probe::add_token;
 
 /// A `raftq` process whose stdout and stderr go to one file. It is killed on drop.
-struct Process {
+pub(super) struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
-    fn start(cluster: &Cluster, log: &str, args: &[&str], env: &[(&str, &str)]) -> Self {
+    pub(super) fn start(cluster: &Cluster, log: &str, args: &[&str], env: &[(&str, &str)]) -> Self {
         let log = cluster.dir().join(log);
         let file = File::create(&log).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_raftq"))
@@ -42,11 +42,11 @@ impl Process {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    fn wait_for(&self, text: &str) {
+    pub(super) fn wait_for(&self, text: &str) {
         until(text, || self.text().contains(text).then_some(()));
     }
 
-    fn exit_code(&mut self) -> Option<i32> {
+    pub(super) fn exit_code(&mut self) -> Option<i32> {
         until("the process has exited", || self.child.try_wait().unwrap()).code()
     }
 }
@@ -62,11 +62,11 @@ impl Drop for Process {
     }
 }
 
-fn cluster(name: &str, nodes: usize) -> Cluster {
+pub(super) fn cluster(name: &str, nodes: usize) -> Cluster {
     Cluster::start(name, nodes, &["--slots", "0"])
 }
 
-fn worker_token(cluster: &Cluster, name: &str) -> String {
+pub(super) fn worker_token(cluster: &Cluster, name: &str) -> String {
     add_token(cluster, name, &["--role", "worker", "--commands"])
 }
 
@@ -81,7 +81,7 @@ fn follow(cluster: &Cluster, node: usize, job: &str) -> Process {
     Process::start(cluster, &format!("follow-{node}.log"), &args, &[])
 }
 
-fn result(cluster: &Cluster, job: &str) -> String {
+pub(super) fn result(cluster: &Cluster, job: &str) -> String {
     let has_completed = cluster.raftq(&["wait", job]).status.success();
     assert!(has_completed, "{}", cluster.ok(&["get", job]));
     cluster.ok(&["result", job])
@@ -91,13 +91,13 @@ fn wait_for_output(cluster: &Cluster, job: &str, text: &str) {
     until(text, || (cluster.raftq(&["logs", job]).stdout == text.as_bytes()).then_some(()));
 }
 
-fn workers(cluster: &Cluster) -> Vec<Value> {
+pub(super) fn workers(cluster: &Cluster) -> Vec<Value> {
     let lines = cluster.ok(&["workers", "--json"]);
     lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// Sends one request to one node, and returns the response or the error code.
-fn ask(addr: &str, token: &str, request: Request) -> Result<Reply, Code> {
+pub(super) fn ask(addr: &str, token: &str, request: Request) -> Result<Reply, Code> {
     let client = Client::builder().seeds([addr]).token(token).build().unwrap();
     let options = CallOptions::timeout(PATIENCE).node(addr);
     let reply = async_std::task::block_on(client.call(request, options));

@@ -36,6 +36,7 @@ pub(crate) fn plain(fence: u64, argv: Vec<String>) -> Start {
         variables: std::collections::BTreeMap::new(),
         group: None,
         lease_ms: None,
+        memory_limit_bytes: None,
     }
 }
 

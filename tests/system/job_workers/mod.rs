@@ -2,12 +2,14 @@
 
 mod commands;
 mod deaths;
+mod full_output;
 mod guard;
 mod guard_fixture;
 mod leases;
 mod leftover_processes;
 mod node;
 mod program;
+mod resources;
 mod runner;
 mod sqlite_fence;
 mod stops;

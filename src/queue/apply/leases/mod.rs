@@ -146,7 +146,7 @@ impl Machine {
         events: &mut Vec<Event>,
     ) {
         let Some(claim) = claim else { return };
-        self.leases.set_process(worker, Some(claim.id));
+        self.declare_process(worker, claim);
         let kept = kept_fences(claim);
         for job in self.leases.detached_from(worker, Some(claim.id)).collect::<Vec<_>>() {
             let Some(attempt) = self.leases.get(job).cloned() else { continue };

@@ -9,6 +9,7 @@ use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Serves, Verdict};
 use crate::jobs::lease::ProcessId;
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::{Options, Tags};
+use crate::jobs::resources::Resources;
 use crate::queue::codec;
 use crate::queue::snapshot::rebase::Rebase;
 use crate::queue::snapshot::restore::Restore;
@@ -100,7 +101,8 @@ impl Rig {
         let kept = kept.iter().map(|number| self.attempt(*number)).collect();
         self.apply(match process {
             Some(it) => {
-                Command::RegisterProcess(new, ProcessClaim { id: ProcessId([it; 16]), kept })
+                let (id, resources) = (ProcessId([it; 16]), Resources::default());
+                Command::RegisterProcess(new, ProcessClaim { id, kept, resources })
             }
             None => Command::RegisterWorker(new),
         })

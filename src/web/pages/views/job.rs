@@ -5,6 +5,7 @@ use hyper::header::{CONTENT_DISPOSITION, HeaderValue};
 use maud::{Markup, html};
 
 use crate::format::display::command_line;
+use crate::format::resources::usage_in_words;
 use crate::format::timeline::{Event, timeline};
 use crate::format::values;
 use crate::jobs::access::Right;
@@ -258,6 +259,7 @@ fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                     dt { "Fencing token" } dd { (number(run.fence.0)) }
                 }
                 @if job.status == Status::Running { (lease(seen, frame, job)) }
+                (usage(seen, job))
                 @if interrupted > 0 {
                     dt { "Interrupted" } dd { (count(interrupted.into(), "time", "times")) }
                 }
@@ -265,6 +267,26 @@ fn details(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
                     dt { "Note" } dd { (note) }
                 }
             }
+        }
+    }
+}
+
+/// Renders what a job holds, and what its attempts have used.
+fn usage(seen: &Seen<'_>, job: &Job) -> Markup {
+    let grant = seen.machine.allocations().grant_of(job.id).map(|grant| &grant.resources);
+    let past = job.extra.iter().flat_map(|extra| &extra.past).rev();
+    let earlier = past.filter(|past| Some(past.fence) != job.fence());
+    let last = job.fence().map(|fence| ("Used".to_owned(), fence));
+    let attempts = last
+        .into_iter()
+        .chain(earlier.map(|it| (format!("Attempt {} used", it.attempt), it.fence)));
+    html! {
+        @if let Some(resources) = grant.filter(|it| !it.is_empty()) {
+            dt { "Holds" } dd { (resources.to_string()) }
+        }
+        @for (label, fence) in attempts {
+            @let words = usage_in_words(job.usage(fence));
+            @if !words.is_empty() { dt { (label) } dd { (words) } }
         }
     }
 }

@@ -95,6 +95,8 @@ pub(super) fn section(
     let is_behind = job.status == Status::Running && live.is_some_and(|live| !live.is_current);
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let was_interrupted = last.is_some_and(|past| past.attempt == job.attempt);
+    let length = job.fence().and_then(|fence| job.usage(fence).output_bytes);
+    let has_file = is_cut && (length.is_some() || job.status == Status::Running);
     html! {
         section #job-output {
             div .title {
@@ -108,6 +110,11 @@ pub(super) fn section(
                     @if frame.is_live() {
                         a .button .small href={ (frame.up) "api/v1/jobs/" (job.id) "/output" }
                             download={ (job.id) ".txt" } { "Download" }
+                        @if has_file {
+                            a .button .small download={ (job.id) ".log" }
+                                href={ (frame.up) "api/v1/jobs/" (job.id) "/output?full=true" }
+                                { "Download full output" }
+                        }
                     }
                 } }
             }
@@ -118,6 +125,9 @@ pub(super) fn section(
                         (size(bytes.len() as u64)) ". "
                     }
                     @if is_cut { "The output is truncated to " (size(bytes.len() as u64)) "." }
+                    @if let Some(length) = length.filter(|_| is_cut) {
+                        " The job printed " (size(length)) "."
+                    }
                 } }
                 @if is_behind { p .notice { "The latest output could not be fetched in time." } }
                 pre #output data-follow tabindex="0" { (ansi::render(shown)) }

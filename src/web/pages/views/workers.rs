@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use crate::format::lease::detached_counts;
+use crate::format::resources::free_in_words;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::Serves;
 use crate::net::http::messages::Response;
@@ -28,6 +29,11 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
     // Keep the order stable, because the rows have buttons.
     workers.sort_by_key(|it| it.state != WorkerState::Live && !detached.contains_key(&it.id));
     let counts = seen.machine.counts();
+    let has_resources = seen.machine.allocations().offers().next().is_some();
+    let free = |worker: &Worker| {
+        let own = seen.machine.worker_resources(&worker.id);
+        has_resources.then(|| own.as_ref().map(free_in_words).unwrap_or_default())
+    };
     html! {
         div .title {
             h1 { "Workers" }
@@ -41,12 +47,15 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
             }
         } @else { div .table { table .cards {
             thead { tr {
-                th { "Worker" } th { "Status" } th { "Slots in use" } th { "Queues" } th { "Tags" }
+                th { "Worker" } th { "Status" } th { "Slots in use" }
+                @if has_resources { th { "Free" } }
+                th { "Queues" } th { "Tags" }
                 th .end { "Registered" } (hidden_heading("Actions"))
             } }
             tbody data-hold { @for worker in workers.iter().take(SHOWN) {
                 @let detached = detached.get(&worker.id).copied().unwrap_or_default();
-                (row(frame, worker, seen.machine.occupied_slots(worker).into(), detached))
+                @let running = seen.machine.occupied_slots(worker).into();
+                (row(frame, worker, running, detached, free(worker)))
             } }
         } } }
         @if workers.len() > SHOWN { p .note { "Showing the first " (SHOWN) " workers." } }
@@ -54,7 +63,14 @@ fn body(seen: &Seen<'_>, frame: &Frame) -> Markup {
     }
 }
 
-fn row(frame: &Frame, worker: &Worker, running: u64, detached: u32) -> Markup {
+/// `free` is `None` if the table has no column for resources.
+fn row(
+    frame: &Frame,
+    worker: &Worker,
+    running: u64,
+    detached: u32,
+    free: Option<Vec<String>>,
+) -> Markup {
     let target = [("worker", worker.id.as_str())];
     let is_live = worker.state == WorkerState::Live;
     let (tone, label) = match (worker.state, worker.intake) {
@@ -79,6 +95,11 @@ fn row(frame: &Frame, worker: &Worker, running: u64, detached: u32) -> Markup {
                 (meter(running, worker.slots.into(), "Slots in use")) " "
                 (running) " of " (worker.slots)
             } }
+            @if let Some(free) = free {
+                td data-label=[(!free.is_empty()).then_some("free")] {
+                    @for resource in &free { span .tag { (resource) } " " }
+                }
+            }
             td data-label="queues" { @match &worker.serves {
                 Serves::Commands => "all (commands)",
                 Serves::Payloads(queues) => {

@@ -168,7 +168,7 @@ fn environment_is_the_same_whoever_started_the_node() {
     let env = cluster.ok(&["submit", "--wait", "--", "env"]);
     let names: Vec<_> = env.lines().map(|line| line.split_once('=').unwrap().0).collect();
     let documented = "HOME LANG LOGNAME PATH PWD PYTHONUNBUFFERED RAFTQ_ADDRS RAFTQ_ATTEMPT RAFTQ_FENCE RAFTQ_GUARD \
-        RAFTQ_JOB_ID RAFTQ_QUEUE SHELL USER";
+        RAFTQ_JOB_ID RAFTQ_QUEUE RAFTQ_SLOTS SHELL USER";
     assert_eq!(names.join(" "), documented);
     assert_eq!(run(&cluster, &[], r#"test . -ef "$HOME" && raftq progress 40"#).0, 0);
 }

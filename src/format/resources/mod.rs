@@ -1,0 +1,166 @@
+//! Resources as flags, as JSON and in words.
+
+use std::fmt;
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::format::number::Number;
+use crate::jobs::queue_rules::in_words;
+use crate::jobs::resources::{
+    AttemptUsage, JobUsage, Needs, Resource, Resources, Usage, WorkerResources, amount_in_words,
+    bytes_in_words, parse_amount,
+};
+use crate::types::Fence;
+
+/// The value of one `--need`: `gpu=1`, or several such pairs separated by commas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NeedList(pub(crate) Needs);
+
+impl NeedList {
+    /// Merges lists. A later amount replaces an earlier one.
+    pub(super) fn merge<'a>(lists: impl Iterator<Item = &'a Self>) -> Needs {
+        lists.flat_map(|list| list.0.iter()).map(|(name, it)| (name.to_owned(), it)).collect()
+    }
+}
+
+impl FromStr for NeedList {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let need = |pair: &str| {
+            let (name, amount) = pair.split_once('=').ok_or(
+                "expected NAME=AMOUNT, such as gpu=1 or mem=24GiB; a job cannot choose its devices",
+            )?;
+            Ok((name.trim().to_owned(), parse_amount(amount)?))
+        };
+        let needs = text.split(',').map(need).collect::<Result<Needs, String>>()?;
+        needs.fault().map_or(Ok(Self(needs)), Err)
+    }
+}
+
+impl fmt::Display for NeedList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.as_str())
+    }
+}
+
+/// Parses the values of `--resource`.
+pub(crate) fn declared(flags: &[String]) -> Result<Resources, String> {
+    let mut resources = Resources::default();
+    for flag in flags {
+        let (name, value) = flag.split_once('=').ok_or_else(|| {
+            format!("{flag:?} has no value: write for example gpu=0,1 or mem=64GiB")
+        })?;
+        if resources.insert(name.trim().to_owned(), value.parse()?).is_some() {
+            return Err(format!("{name} is declared twice: list all devices in one flag"));
+        }
+    }
+    resources.fault().map_or(Ok(resources), Err)
+}
+
+/// Formats what is free, for example `gpu=1/4 mem=24GiB/120GiB`.
+pub(crate) fn free_in_words(resources: &WorkerResources) -> Vec<String> {
+    let each = |(name, offered): (&str, &Resource)| {
+        let free = resources.free.get(name).map_or(0, Resource::amount);
+        format!(
+            "{name}={}/{}",
+            amount_in_words(name, free),
+            amount_in_words(name, offered.amount())
+        )
+    };
+    resources.offered.iter().map(each).collect()
+}
+
+/// Formats CPU time and peak memory. Empty if neither is known.
+pub(crate) fn usage_in_words(usage: Usage) -> String {
+    let cpu = usage.cpu_ms.map(|ms| format!("{} of CPU time", in_words(ms)));
+    let memory = usage.peak_memory_bytes.map(|it| format!("{} of memory", bytes_in_words(it)));
+    cpu.into_iter().chain(memory).collect::<Vec<_>>().join(", ")
+}
+
+/// What an attempt has used.
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
+#[schemars(rename = "Usage")]
+struct UsageShape {
+    /// The CPU time of a finished command and its descendants.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cpu_ms: Option<Number>,
+    /// Their peak memory. It is absent if the command was too short to be measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peak_memory_bytes: Option<Number>,
+    /// The length of the full output, if it went to a file on the worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    full_output_bytes: Option<Number>,
+}
+
+impl From<Usage> for UsageShape {
+    fn from(usage: Usage) -> Self {
+        Self {
+            cpu_ms: usage.cpu_ms.map(Number),
+            peak_memory_bytes: usage.peak_memory_bytes.map(Number),
+            full_output_bytes: usage.output_bytes.map(Number),
+        }
+    }
+}
+
+/// The usage of an earlier attempt.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "AttemptUsage")]
+struct AttemptUsageShape {
+    fence: Number,
+    #[serde(flatten)]
+    usage: UsageShape,
+}
+
+/// The keys of a job that describe its usage and resources.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+pub(super) struct JobUsageShape {
+    #[serde(flatten)]
+    last: UsageShape,
+    /// What the attempts before the last one have used.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    earlier_usage: Vec<AttemptUsageShape>,
+    /// The resources that the running attempt has received.
+    #[serde(skip_serializing_if = "Resources::is_empty")]
+    resources: Resources,
+}
+
+impl JobUsageShape {
+    /// `last` is the fence of the job's last attempt.
+    pub(super) fn new(usage: &JobUsage, last: Fence) -> Self {
+        let shape = |it: &AttemptUsage| AttemptUsageShape {
+            fence: Number(it.fence.0),
+            usage: it.usage.into(),
+        };
+        Self {
+            last: usage.of(last).into(),
+            earlier_usage: usage.attempts.iter().filter(|it| it.fence < last).map(shape).collect(),
+            resources: usage.resources.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn needs_are_written_as_they_can_be_read() {
+        for text in ["gpu=1,mem=24GiB", "mem=1.5GiB", "mem=2000000000", "scratch=1048576"] {
+            assert_eq!(text.parse::<NeedList>().unwrap().to_string(), text);
+        }
+        for (text, expected) in [("gpu", "NAME=AMOUNT"), ("gpu=0", "1 to"), ("gpu=1,2", "devices")]
+        {
+            assert!(text.parse::<NeedList>().unwrap_err().contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_resource_is_declared_once() {
+        assert!(declared(&["gpu=0,".into(), "gpu=1,".into()]).unwrap_err().contains("twice"));
+        let resources = declared(&["mem=120GiB".into(), "gpu=0,1".into()]).unwrap();
+        assert_eq!(resources.to_string(), "gpu=0,1 mem=120GiB");
+    }
+}

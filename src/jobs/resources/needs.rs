@@ -1,0 +1,148 @@
+//! What a job needs from its worker.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::jobs::resources::{
+    RESOURCE_BYTES, Resource, amount_fault, amount_in_words, count_fault, name_fault, parse_amount,
+};
+
+/// The amounts of resources that a job needs, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Needs(Option<Arc<Amounts>>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Amounts {
+    by_name: BTreeMap<String, u64>,
+    /// See [`Needs::as_str`].
+    text: String,
+}
+
+impl Needs {
+    pub(crate) const NONE: Self = Self(None);
+
+    /// Returns the amount of a resource, which is 0 if the job does not need it.
+    #[must_use]
+    pub fn get(&self, name: &str) -> u64 {
+        self.0.as_ref().and_then(|all| all.by_name.get(name)).copied().unwrap_or_default()
+    }
+
+    /// Iterates by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
+        let all = self.0.iter().flat_map(|all| &all.by_name);
+        all.map(|(name, amount)| (name.as_str(), *amount))
+    }
+
+    /// Returns whether the job needs no resource.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Returns the exact needs as the value of `--need`, for example `gpu=1,mem=24GiB`.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        self.0.as_ref().map_or("", |all| &all.text)
+    }
+
+    /// Returns these needs, with one added or replaced.
+    pub(crate) fn with(&self, name: &str, amount: u64) -> Self {
+        self.iter().chain([(name, amount)]).map(|(name, it)| (name.to_owned(), it)).collect()
+    }
+
+    pub(crate) fn fault(&self) -> Option<String> {
+        let fault = |(name, amount)| name_fault(name).or_else(|| amount_fault(name, amount));
+        count_fault(self.iter().count()).or_else(|| self.iter().find_map(fault))
+    }
+
+    /// Returns an upper bound on the size in memory or in a frame, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.iter().count() * 2 * RESOURCE_BYTES
+    }
+}
+
+impl FromIterator<(String, u64)> for Needs {
+    fn from_iter<I: IntoIterator<Item = (String, u64)>>(needs: I) -> Self {
+        let by_name: BTreeMap<_, _> = needs.into_iter().collect();
+        let each = by_name.iter().map(|(name, amount)| match amount_in_words(name, *amount) {
+            words if parse_amount(&words) == Ok(*amount) => format!("{name}={words}"),
+            _ => format!("{name}={amount}"),
+        });
+        let text = each.collect::<Vec<_>>().join(",");
+        Self((!by_name.is_empty()).then(|| Arc::new(Amounts { by_name, text })))
+    }
+}
+
+impl fmt::Display for Needs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl Serialize for Needs {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.iter().collect::<BTreeMap<_, _>>().serialize(serializer)
+    }
+}
+
+/// An amount is a number, or text such as `24GiB`.
+impl<'de> Deserialize<'de> for Needs {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let amount = |(name, resource): (String, Resource)| match resource {
+            Resource::Amount(amount) => Ok((name, amount)),
+            Resource::Devices(_) => Err(D::Error::custom(
+                "a job needs an amount of a resource, such as 1, and cannot choose its devices",
+            )),
+        };
+        BTreeMap::<String, Resource>::deserialize(deserializer)?.into_iter().map(amount).collect()
+    }
+}
+
+/// A job's slots and needs. The default is the *plain* size of one slot, which sorts first.
+#[cfg(feature = "server")]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Size {
+    /// The slots beyond the first.
+    pub(crate) extra_slots: u32,
+    pub(crate) needs: Needs,
+}
+
+#[cfg(feature = "server")]
+impl Size {
+    pub(crate) const PLAIN: Self = Self { extra_slots: 0, needs: Needs::NONE };
+
+    pub(crate) fn new(slots: Option<u32>, needs: Needs) -> Self {
+        Self { extra_slots: slots.unwrap_or(1).saturating_sub(1), needs }
+    }
+
+    pub(crate) fn slots(&self) -> u32 {
+        self.extra_slots.saturating_add(1)
+    }
+
+    pub(crate) fn is_plain(&self) -> bool {
+        self.extra_slots == 0 && self.needs.is_empty()
+    }
+
+    /// Returns whether a job of size `other` fits wherever one of this size does.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        other.extra_slots <= self.extra_slots
+            && other.needs.iter().all(|(name, amount)| amount <= self.needs.get(name))
+    }
+}
+
+/// For example `8 slots and gpu=1,mem=24GiB`.
+#[cfg(feature = "server")]
+impl fmt::Display for Size {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.extra_slots, self.needs.is_empty()) {
+            (0, true) => f.write_str("1 slot"),
+            (0, false) => self.needs.fmt(f),
+            (_, true) => write!(f, "{} slots", self.slots()),
+            (_, false) => write!(f, "{} slots and {}", self.slots(), self.needs),
+        }
+    }
+}

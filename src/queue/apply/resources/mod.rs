@@ -1,0 +1,131 @@
+//! Grants slots and resources to attempts, and records what the attempts have used.
+//!
+//! A job that needs more than one slot, or any resource, is *sized*. Its attempt keeps its grant
+//! for as long as its process may run: while it is running, detached or stopping.
+
+#[cfg(test)]
+mod tests;
+
+use crate::jobs::job::{NewJob, PAST_MAX};
+use crate::jobs::resources::{AttemptUsage, JobUsage, Resources, Size, Usage, WorkerResources};
+use crate::queue::index::resources::{Allocations, Grant, Room};
+use crate::queue::index::workers::Worker;
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::types::{Fence, JobId, WorkerId};
+
+/// Maximum number of different sizes among the unfinished jobs, because each costs the scheduler a
+/// lookup per round. A manual retry is accepted regardless.
+pub(crate) const SIZES_MAX: usize = 256;
+
+impl Job {
+    pub(crate) fn size(&self) -> Size {
+        self.options().size()
+    }
+}
+
+impl Machine {
+    pub(crate) fn allocations(&self) -> &Allocations {
+        &self.allocations
+    }
+
+    /// Returns all that a live worker has. A released worker would not tell a job its slots, so it
+    /// counts as having one.
+    pub(crate) fn capacity(&self, worker: &Worker) -> Room {
+        let slots = if self.supports_leases(&worker.id) { worker.slots } else { 1 };
+        Room::new(slots, self.allocations.offer_of(&worker.id).unwrap_or(&Resources::NONE))
+    }
+
+    /// Returns what a live worker has free.
+    pub(in crate::queue) fn room(&self, worker: &Worker) -> Room {
+        Room::new(worker.slots - self.occupied_slots(worker), &self.allocations.free(&worker.id))
+    }
+
+    /// Returns whether a job of this size fits on a live worker that has nothing else to do.
+    pub(crate) fn is_large_enough(&self, worker: &Worker, size: &Size) -> bool {
+        let offer = self.allocations.offer_of(&worker.id);
+        let has = |(name, amount): (&str, u64)| {
+            offer.and_then(|offer| offer.get(name)).is_some_and(|it| it.amount() >= amount)
+        };
+        size.is_plain()
+            || size.slots() <= worker.slots
+                && size.needs.iter().all(has)
+                && self.supports_leases(&worker.id)
+    }
+
+    /// Returns whether a job of this size fits now on a worker that has a free slot.
+    pub(in crate::queue) fn has_room(&self, worker: &Worker, size: &Size) -> bool {
+        size.is_plain() || self.is_large_enough(worker, size) && self.room(worker).fits(size)
+    }
+
+    /// Reserves a job's size on a worker that has room for it.
+    pub(super) fn grant(&mut self, job: JobId, fence: Fence, worker: &WorkerId, size: &Size) {
+        if size.is_plain() {
+            return;
+        }
+        let resources = self.allocations.choose(worker, &size.needs).expect("the worker has room");
+        let (worker, extra_slots) = (worker.clone(), size.extra_slots);
+        self.allocations.put(Grant { job, fence, worker, extra_slots, resources });
+    }
+
+    /// Returns an error message if a new job would exceed [`SIZES_MAX`].
+    pub(super) fn size_fault(&self, new: &NewJob) -> Option<String> {
+        let (size, sizes) = (new.options.as_ref()?.size(), self.indexes.sizes());
+        (!size.is_plain() && sizes.len() >= SIZES_MAX && !sizes.contains(&size)).then(|| {
+            format!(
+                "the unfinished jobs already have {SIZES_MAX} different combinations of slots and \
+                 needs: round the amounts, for example memory to whole GiB"
+            )
+        })
+    }
+
+    /// Records what an attempt has used, unless that is known or the attempt is forgotten.
+    pub(in crate::queue) fn record_usage(&mut self, id: JobId, fence: Fence, usage: Usage) {
+        let is_new = |job: &Job| job.worker_under(fence).is_some() && job.usage(fence).is_empty();
+        if usage.is_empty() || !self.jobs.get(&id).is_some_and(|job| is_new(job)) {
+            return;
+        }
+        self.change(id, |job| {
+            job.with_extra(|extra| {
+                let mut all = std::mem::take(&mut extra.usage).into_vec();
+                all.insert(
+                    all.partition_point(|it| it.fence < fence),
+                    AttemptUsage { fence, usage },
+                );
+                all.drain(..all.len().saturating_sub(PAST_MAX + 1));
+                extra.usage = all.into();
+            });
+        });
+    }
+
+    pub(crate) fn job_usage(&self, job: &Job) -> JobUsage {
+        JobUsage {
+            id: job.id,
+            queue: job.queue.clone(),
+            attempts: job.extra.as_ref().map(|extra| extra.usage.to_vec()).unwrap_or_default(),
+            resources: self
+                .allocations
+                .grant_of(job.id)
+                .map(|it| it.resources.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Returns a live worker's resources, if it has declared any.
+    pub(crate) fn worker_resources(&self, worker: &WorkerId) -> Option<WorkerResources> {
+        let offered = self.allocations.offer_of(worker)?.clone();
+        Some(WorkerResources {
+            worker: worker.clone(),
+            offered,
+            free: self.allocations.free(worker),
+        })
+    }
+}
+
+impl Job {
+    /// Returns what the attempt with this fence has used, as far as it was reported.
+    pub(crate) fn usage(&self, fence: Fence) -> Usage {
+        let mut all = self.extra.iter().flat_map(|extra| &extra.usage);
+        all.find(|it| it.fence == fence).map(|it| it.usage).unwrap_or_default()
+    }
+}

@@ -1,0 +1,301 @@
+//! The resources that live workers offer, and the parts that attempts hold.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::resources::{Needs, Resource, Resources, Size};
+use crate::queue::digest::{Fold, Sum};
+use crate::types::{Fence, JobId, WorkerId};
+
+/// The size of one record for the purposes of the resident limit, apart from its resources.
+const RECORD_BYTES: u64 = 256;
+
+/// What a running, detached or stopping attempt holds beyond its first slot. A job has at most one
+/// such attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Grant {
+    pub(crate) job: JobId,
+    pub(crate) fence: Fence,
+    pub(crate) worker: WorkerId,
+    pub(crate) extra_slots: u32,
+    pub(crate) resources: Resources,
+}
+
+impl Grant {
+    fn record(&self) -> u128 {
+        let mut fold = Fold::new(b'G');
+        fold.id(&self.job.0).fence(self.fence).u64(self.extra_slots.into());
+        record(fold, &self.worker, &self.resources)
+    }
+}
+
+fn record(mut fold: Fold, worker: &WorkerId, resources: &Resources) -> u128 {
+    fold.bytes(worker.as_str().as_bytes());
+    for (name, resource) in resources.iter() {
+        fold.bytes(name.as_bytes()).u64(resource.amount()).u64(resource.devices().len() as u64);
+        resource.devices().iter().for_each(|device| _ = fold.bytes(device.as_bytes()));
+    }
+    fold.finish()
+}
+
+fn weight(resources: &Resources) -> u64 {
+    RECORD_BYTES + resources.memory() as u64
+}
+
+/// The sum of the grants of one worker name. No number in a map is 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Held {
+    extra_slots: u32,
+    amounts: BTreeMap<String, u64>,
+    /// The number of holders, by resource and device.
+    devices: BTreeMap<(String, String), u64>,
+}
+
+impl Held {
+    fn count(&mut self, grant: &Grant, is_added: bool) {
+        fn change<K: Ord + Clone>(all: &mut BTreeMap<K, u64>, key: &K, by: u64, is_added: bool) {
+            let count = all.entry(key.clone()).or_default();
+            *count = if is_added { *count + by } else { *count - by };
+            if *count == 0 {
+                all.remove(key);
+            }
+        }
+        match is_added {
+            true => self.extra_slots += grant.extra_slots,
+            false => self.extra_slots -= grant.extra_slots,
+        }
+        for (name, resource) in grant.resources.iter() {
+            change(&mut self.amounts, &name.to_owned(), resource.amount(), is_added);
+            for device in resource.devices() {
+                change(&mut self.devices, &(name.to_owned(), device.clone()), 1, is_added);
+            }
+        }
+    }
+
+    /// Returns the part of an offered resource that is free. Devices come in the order in which
+    /// they are granted: those with the fewest holders first, so that a job gets distinct ones.
+    fn free(&self, name: &str, offered: &Resource) -> Resource {
+        let held = self.amounts.get(name).copied().unwrap_or_default();
+        let amount = offered.amount().saturating_sub(held);
+        let Resource::Devices(devices) = offered else { return Resource::Amount(amount) };
+        let mut listed = BTreeMap::<&String, u64>::new();
+        let mut free = Vec::new();
+        for device in devices {
+            let count = listed.entry(device).or_default();
+            *count += 1;
+            let holders = self.devices.get(&(name.to_owned(), device.clone()));
+            if *count > holders.copied().unwrap_or_default() {
+                free.push((*count, device));
+            }
+        }
+        free.sort_by_key(|(count, _)| *count);
+        let count = usize::try_from(amount).unwrap_or(usize::MAX);
+        Resource::Devices(free.into_iter().take(count).map(|(_, it)| it.clone()).collect())
+    }
+}
+
+/// One item of a snapshot.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::queue) enum ResourceRecord {
+    Offer(WorkerId, Resources),
+    Grant(Grant),
+}
+
+/// All offers and grants.
+///
+/// - `offers` has only live workers, and no empty offer.
+/// - `held` has the sums of `grants`. They count against a worker's name, because a detached
+///   attempt still uses its devices when another process takes that name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Allocations {
+    offers: OrdMap<WorkerId, Arc<Resources>>,
+    grants: OrdMap<JobId, Arc<Grant>>,
+    held: OrdMap<WorkerId, Arc<Held>>,
+    bytes: u64,
+    sum: Sum,
+}
+
+impl Allocations {
+    pub(crate) fn offer_of(&self, worker: &WorkerId) -> Option<&Resources> {
+        self.offers.get(worker).map(|offer| &**offer)
+    }
+
+    /// Iterates by worker.
+    pub(crate) fn offers(&self) -> impl Iterator<Item = (&WorkerId, &Resources)> {
+        self.offers.iter().map(|(worker, offer)| (worker, &**offer))
+    }
+
+    pub(in crate::queue) fn set_offer(&mut self, worker: &WorkerId, offer: Resources) {
+        if let Some(former) = self.offers.remove(worker) {
+            self.sum.take(record(Fold::new(b'O'), worker, &former));
+            self.bytes -= weight(&former);
+        }
+        if !offer.is_empty() {
+            self.sum.add(record(Fold::new(b'O'), worker, &offer));
+            self.bytes += weight(&offer);
+            self.offers.insert(worker.clone(), Arc::new(offer));
+        }
+    }
+
+    #[inline]
+    pub(crate) fn grant_of(&self, job: JobId) -> Option<&Grant> {
+        if self.grants.is_empty() { None } else { self.grants.get(&job).map(|grant| &**grant) }
+    }
+
+    /// Iterates by job.
+    pub(crate) fn grants(&self) -> impl Iterator<Item = &Grant> {
+        self.grants.values().map(|grant| &**grant)
+    }
+
+    /// Returns how many slots a worker's attempts hold beyond one each.
+    #[inline]
+    pub(in crate::queue) fn extra_slots(&self, worker: &WorkerId) -> u32 {
+        if self.held.is_empty() { 0 } else { self.held.get(worker).map_or(0, |it| it.extra_slots) }
+    }
+
+    /// Returns the free part of every resource that a worker offers.
+    pub(crate) fn free(&self, worker: &WorkerId) -> Resources {
+        let nothing = Held::default();
+        let held = self.held.get(worker).map_or(&nothing, |held| held);
+        let offered = self.offer_of(worker).into_iter().flat_map(Resources::iter);
+        offered.map(|(name, resource)| (name.to_owned(), held.free(name, resource))).collect()
+    }
+
+    /// Chooses the resources for a job, unless the worker has too few.
+    pub(in crate::queue) fn choose(&self, worker: &WorkerId, needs: &Needs) -> Option<Resources> {
+        let free = self.free(worker);
+        let part = |(name, amount): (&str, u64)| {
+            let part = match free.get(name).filter(|free| free.amount() >= amount)? {
+                Resource::Amount(_) => Resource::Amount(amount),
+                Resource::Devices(all) => {
+                    Resource::Devices(all.get(..usize::try_from(amount).ok()?)?.to_vec())
+                }
+            };
+            Some((name.to_owned(), part))
+        };
+        needs.iter().map(part).collect()
+    }
+
+    /// Returns whether a grant from an image can be added to its worker's sums.
+    pub(in crate::queue) fn can_count(&self, grant: &Grant) -> bool {
+        self.held.get(&grant.worker).is_none_or(|held| {
+            held.extra_slots <= u32::MAX / 2 && held.amounts.values().all(|it| *it <= u64::MAX / 2)
+        })
+    }
+
+    /// Adds a grant, or replaces the job's grant.
+    pub(in crate::queue) fn put(&mut self, grant: Grant) {
+        self.remove(grant.job);
+        self.sum.add(grant.record());
+        self.bytes += weight(&grant.resources);
+        Arc::make_mut(self.held.entry(grant.worker.clone()).or_default()).count(&grant, true);
+        self.grants.insert(grant.job, Arc::new(grant));
+    }
+
+    pub(in crate::queue) fn remove(&mut self, job: JobId) {
+        let Some(grant) = self.grant_of(job).is_some().then(|| self.grants.remove(&job)).flatten()
+        else {
+            return;
+        };
+        self.sum.take(grant.record());
+        self.bytes -= weight(&grant.resources);
+        let held = Arc::make_mut(self.held.get_mut(&grant.worker).expect("a grant is counted"));
+        held.count(&grant, false);
+        if *held == Held::default() {
+            self.held.remove(&grant.worker);
+        }
+    }
+
+    pub(in crate::queue) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the contribution to the digest.
+    pub(in crate::queue) fn sum(&self) -> u128 {
+        self.sum.value()
+    }
+
+    pub(in crate::queue) fn records(&self) -> impl Iterator<Item = ResourceRecord> {
+        let offers =
+            self.offers().map(|(it, offer)| ResourceRecord::Offer(it.clone(), offer.clone()));
+        offers.chain(self.grants().cloned().map(ResourceRecord::Grant))
+    }
+
+    pub(in crate::queue) fn restore(&mut self, record: ResourceRecord) {
+        match record {
+            ResourceRecord::Offer(worker, offer) => self.set_offer(&worker, offer),
+            ResourceRecord::Grant(grant) => self.put(grant),
+        }
+    }
+}
+
+/// Slots and amounts that a worker has, in all or at the moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Room {
+    pub(crate) slots: u32,
+    amounts: Vec<(String, u64)>,
+}
+
+impl Room {
+    pub(in crate::queue) fn new(slots: u32, resources: &Resources) -> Self {
+        let amounts = resources.iter().map(|(name, it)| (name.to_owned(), it.amount())).collect();
+        Self { slots, amounts }
+    }
+
+    pub(crate) fn amount(&self, name: &str) -> u64 {
+        self.amounts.iter().find(|(other, _)| other == name).map_or(0, |(_, amount)| *amount)
+    }
+
+    pub(crate) fn fits(&self, size: &Size) -> bool {
+        size.slots() <= self.slots && size.needs.iter().all(|(name, it)| it <= self.amount(name))
+    }
+
+    /// Subtracts as much of a size as there is.
+    pub(in crate::queue) fn take(&mut self, size: &Size) {
+        self.slots = self.slots.saturating_sub(size.slots());
+        for (name, amount) in &mut self.amounts {
+            *amount = amount.saturating_sub(size.needs.get(name));
+        }
+    }
+
+    /// Measures how much is missing for a size: the sum of the missing fractions, in millionths.
+    pub(in crate::queue) fn shortfall(&self, size: &Size) -> u128 {
+        let slots = (u64::from(size.slots()), u64::from(self.slots));
+        let amounts = size.needs.iter().map(|(name, needed)| (needed, self.amount(name)));
+        let missing = |(needed, free): (u64, u64)| {
+            (u128::from(needed.saturating_sub(free)) * 1_000_000).div_ceil(needed.max(1).into())
+        };
+        amounts.chain([slots]).map(missing).sum()
+    }
+}
+
+/// The number of unfinished jobs of each size that is not plain. No number is 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct Sizes(OrdMap<Size, u64>);
+
+impl Sizes {
+    pub(in crate::queue) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(in crate::queue) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(in crate::queue) fn contains(&self, size: &Size) -> bool {
+        self.0.contains_key(size)
+    }
+
+    pub(super) fn enter(&mut self, size: Size) {
+        *self.0.entry(size).or_default() += 1;
+    }
+
+    pub(super) fn leave(&mut self, size: Size) {
+        if let Some(count @ 2..) = self.0.remove(&size) {
+            self.0.insert(size, count - 1);
+        }
+    }
+}

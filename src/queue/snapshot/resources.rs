@@ -1,0 +1,38 @@
+//! Validates the offers and grants in an image.
+
+use crate::jobs::job::{Status, WORKER_SLOTS_MAX};
+use crate::queue::index::resources::{Grant, ResourceRecord};
+use crate::queue::machine::Machine;
+use crate::queue::snapshot::image::ImageError;
+use crate::queue::snapshot::restore_job::contradiction;
+use crate::types::Level;
+
+impl Machine {
+    pub(super) fn restore_resources(&mut self, record: ResourceRecord) -> Result<(), ImageError> {
+        let is_valid = match &record {
+            ResourceRecord::Offer(worker, offer) => {
+                self.supports_leases(worker) && !offer.is_empty() && offer.fault().is_none()
+            }
+            ResourceRecord::Grant(grant) => {
+                grant.extra_slots < WORKER_SLOTS_MAX
+                    && (grant.extra_slots > 0 || !grant.resources.is_empty())
+                    && grant.resources.fault().is_none()
+                    && self.has_attempt_for(grant)
+                    && self.allocations.can_count(grant)
+            }
+        };
+        if !is_valid || self.level < Level::RESILIENCE {
+            return Err(contradiction("an offer or a grant of resources is invalid"));
+        }
+        self.allocations.restore(record);
+        Ok(())
+    }
+
+    /// Returns whether a grant belongs to a running or stopping attempt.
+    pub(super) fn has_attempt_for(&self, grant: &Grant) -> bool {
+        let job = self.jobs.get(&grant.job).filter(|job| job.status == Status::Running);
+        let running = job.and_then(|job| job.run.as_ref()).map(|it| (it.fence, &it.worker));
+        let stopping = self.stopping.get(grant.job).map(|it| (it.fence, &it.worker));
+        running.or(stopping) == Some((grant.fence, &grant.worker))
+    }
+}

@@ -1,0 +1,42 @@
+//! The resources that simulated workers offer, and the sizes of simulated jobs.
+
+use crate::jobs::command_setup::Setup;
+use crate::jobs::options::Options;
+use crate::jobs::resources::{MEMORY, Resource, Resources};
+
+/// The slots of the largest job.
+pub(super) const LARGE_SLOTS: u32 = 3;
+
+/// Returns whether a worker fits every job. The first two workers together serve all jobs.
+pub(super) fn is_large(number: u64) -> bool {
+    number < 2
+}
+
+/// Returns a worker's resources. Two jobs can share the device `1` of a large worker.
+pub(super) fn offered(number: u64) -> Resources {
+    let (devices, gib): (&[&str], u64) = match number {
+        _ if is_large(number) => (&["0", "1", "1"], 8),
+        2 | 3 => (&["0"], 4),
+        _ => return Resources::default(),
+    };
+    let devices = Resource::Devices(devices.iter().map(ToString::to_string).collect());
+    [("gpu".into(), devices), (MEMORY.into(), Resource::Amount(gib << 30))].into_iter().collect()
+}
+
+/// Gives a job the largest size.
+pub(in crate::sim) fn large(options: Options) -> Options {
+    with_size(options, 2)
+}
+
+/// Gives about an eighth of all `draw` values one of three sizes, with any lease options.
+pub(super) fn with_size(options: Options, draw: u8) -> Options {
+    let (slots, needs): (_, &[(&str, u64)]) = match draw % 23 {
+        0 => (None, &[("gpu", 1)]),
+        1 => (Some(2), &[(MEMORY, 3 << 30)]),
+        2 => (Some(LARGE_SLOTS), &[("gpu", 2), (MEMORY, 6 << 30)]),
+        _ => return options,
+    };
+    let need = needs.iter().map(|(name, amount)| ((*name).to_owned(), *amount)).collect();
+    let setup = options.setup.as_deref().cloned().unwrap_or_default();
+    Options { setup: Setup { slots, need, ..setup }.shared(), ..options }
+}

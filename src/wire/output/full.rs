@@ -1,0 +1,42 @@
+//! The bodies with which a job's full output is read (`wire-spec.md` §11, `READ_FULL_OUTPUT`).
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::job::Status;
+use crate::msgpack::unpack::list;
+use crate::types::{Fence, JobId, WorkerId};
+
+/// Maximum attempts in a `CHECK_OUTPUT_FILES`.
+pub(crate) const CHECKED_MAX: usize = 1024;
+
+/// A piece of an attempt's full output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FullOutput {
+    pub(crate) status: Status,
+    pub(crate) attempt: u32,
+    /// `None` if the job has never started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) fence: Option<Fence>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) worker: Option<WorkerId>,
+    /// The offset of `bytes`. If output was dropped, this offset exceeds the requested offset.
+    #[serde(default)]
+    pub(crate) from: u64,
+    /// Empty if there is no more output at the moment.
+    #[serde(default)]
+    pub(crate) bytes: Bytes,
+    /// The attempt may print more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) running: bool,
+    /// How much the attempt has printed in all, once its worker has reported that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) length: Option<u64>,
+}
+
+/// The body of `UNUSED_OUTPUT_FILES`.
+#[derive(Serialize, Deserialize)]
+pub(in crate::wire) struct UnusedBody {
+    #[serde(deserialize_with = "list")]
+    pub(in crate::wire) attempts: Vec<(JobId, Fence)>,
+}

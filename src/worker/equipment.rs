@@ -1,0 +1,121 @@
+//! What a command worker offers besides its slots: resources, and files for full output.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf, absolute};
+
+use clap::{Arg, Args, Command};
+
+use crate::format::{resources, values};
+use crate::jobs::resources::Resources;
+use crate::types::WorkerId;
+use crate::worker::output_files::{KEEP_BYTES_MIN, OutputDir, OutputFiles};
+
+/// The directory of output files within a data directory.
+const OUTPUT: &str = "output";
+
+/// Unlike `/tmp`, this directory is rarely in memory.
+const TEMPORARY: &str = "/var/tmp";
+
+/// The options that a node and a worker have for heavy commands.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Resources and full output")]
+pub struct EquipmentArgs {
+    /// A resource that jobs can request with submit --need: a quantity such as mem=120GiB, or
+    /// devices such as gpu=0,1. For a single device, write gpu=0, with a comma (repeatable, up to
+    /// 8).
+    #[arg(long = "resource", value_name = "NAME=AMOUNT|A,B")]
+    resources: Vec<String>,
+
+    /// Keep the full output of commands below this directory [default: the data directory, or else
+    /// a temporary one].
+    #[arg(long, value_name = "DIR")]
+    output_dir: Option<PathBuf>,
+
+    /// Disk space for full output; the oldest is deleted first. 0 keeps none.
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = keep_bytes)]
+    output_keep: u64,
+}
+
+impl Default for EquipmentArgs {
+    fn default() -> Self {
+        Self { resources: Vec::new(), output_dir: None, output_keep: 1 << 30 }
+    }
+}
+
+fn keep_bytes(text: &str) -> Result<u64, String> {
+    match values::size(text)? {
+        1..KEEP_BYTES_MIN => Err("expected at least 1MiB, or 0 to keep no files".into()),
+        bytes => Ok(bytes),
+    }
+}
+
+impl EquipmentArgs {
+    /// Returns the flags, for a subcommand that cannot have them as fields.
+    pub(crate) fn args() -> Vec<Arg> {
+        Self::augment_args(Command::new("worker")).get_arguments().cloned().collect()
+    }
+
+    /// Returns an error message if the options are invalid for a worker with this many slots.
+    pub(crate) fn fault(&self, slots: u32) -> Option<String> {
+        if slots == 0 && !self.resources.is_empty() {
+            return Some("--resource needs slots: remove it, or raise --slots".into());
+        }
+        let missing = self.output_dir.as_ref().filter(|dir| !dir.is_dir());
+        let missing =
+            missing.map(|dir| format!("--output-dir {}: no such directory", dir.display()));
+        resources::declared(&self.resources)
+            .err()
+            .map(|why| format!("--resource: {why}"))
+            .or(missing)
+    }
+
+    /// Returns whether the output files are on the disk of this directory.
+    pub(crate) fn shares_disk_with(&self, data: &Path) -> bool {
+        let device = |path: &Path| path.metadata().map(|it| it.dev()).ok();
+        self.output_dir.as_deref().is_none_or(|dir| device(dir) == device(data))
+    }
+
+    /// Creates the equipment of a worker. `is_named` says that a restart keeps the worker's name.
+    pub(crate) fn equip(
+        &self,
+        worker: &WorkerId,
+        is_named: bool,
+        data: Option<&Path>,
+    ) -> Result<Equipment, String> {
+        let (path, is_temporary) = match (&self.output_dir, data) {
+            // Each worker deletes the files that are not its own, so it needs its own directory.
+            (Some(dir), _) => (dir.join(format!("{OUTPUT}-{worker}")), !is_named),
+            (None, Some(data)) => (data.join(OUTPUT), false),
+            (None, None) => {
+                let parent = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty());
+                let name = format!("raftq-{OUTPUT}-{:016x}", fastrand::u64(..));
+                (PathBuf::from(parent.unwrap_or_else(|| TEMPORARY.into())).join(name), true)
+            }
+        };
+        let path =
+            absolute(path).map_err(|error| format!("cannot find the output directory: {error}"))?;
+        let dir =
+            (self.output_keep > 0).then(|| OutputDir::new(path, self.output_keep, is_temporary));
+        if let Some(dir) = dir.as_ref().filter(|_| self.output_dir.is_some()) {
+            dir.create()
+                .map_err(|error| format!("cannot create {}: {error}", dir.path().display()))?;
+        }
+        Ok(Equipment {
+            resources: resources::declared(&self.resources)?,
+            files: OutputFiles::new(dir),
+        })
+    }
+}
+
+/// A worker's resources and output files. By default it has neither.
+#[derive(Clone, Debug)]
+pub(crate) struct Equipment {
+    pub(crate) resources: Resources,
+    pub(crate) files: OutputFiles,
+}
+
+impl Default for Equipment {
+    fn default() -> Self {
+        Self { resources: Resources::default(), files: OutputFiles::new(None) }
+    }
+}

@@ -1,0 +1,162 @@
+//! Reads the output files in the worker's main process, and deletes those that must go.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use async_std::channel::{self, Receiver, Sender};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::RemoteHandle;
+
+use crate::client::client::{CallOptions, Client};
+use crate::tasks;
+use crate::types::{Fence, JobId, WorkerId};
+use crate::wire::message::{Reply, Request};
+use crate::wire::output::full::CHECKED_MAX;
+use crate::worker::live_output::{Live, Seen};
+use crate::worker::output_files::OutputDir;
+
+/// The interval between checks of the disk, while there are files.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The janitor asks about purged jobs once in this many ticks.
+const PURGE_TICKS: u32 = 3;
+
+/// The guard gets a node's reserve in steps of this size, so that it rarely changes.
+const RESERVE_STEP_BYTES: u64 = 16 << 20;
+
+/// The main process's handle of a worker's output files.
+#[derive(Clone, Debug)]
+pub(crate) struct OutputFiles(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    /// `None` if the worker keeps no files.
+    dir: Option<OutputDir>,
+    reserve_bytes: AtomicU64,
+    /// Wakes the janitor when the guard has created a file.
+    created: (Sender<()>, Receiver<()>),
+}
+
+impl OutputFiles {
+    pub(crate) fn new(dir: Option<OutputDir>) -> Self {
+        Self(Arc::new(Inner { dir, reserve_bytes: 0.into(), created: channel::bounded(1) }))
+    }
+
+    /// Sets how much free space the node needs.
+    pub(crate) fn set_reserve(&self, bytes: u64) {
+        let rounded = bytes.checked_next_multiple_of(RESERVE_STEP_BYTES).unwrap_or(bytes);
+        self.0.reserve_bytes.store(rounded, Ordering::Relaxed);
+    }
+
+    pub(in crate::worker) fn reserve_bytes(&self) -> u64 {
+        self.0.reserve_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::worker) fn dir(&self) -> Option<OutputDir> {
+        Some(OutputDir { reserve_bytes: self.reserve_bytes(), ..self.0.dir.clone()? })
+    }
+
+    pub(in crate::worker) fn note_new_file(&self) {
+        let _is_awake = self.0.created.0.try_send(());
+    }
+
+    /// Reads the first bytes of an attempt's output that remain at or after `from`, and returns
+    /// them with their offset. Output that has no file is in the guard's buffer.
+    pub(crate) async fn read(
+        &self,
+        live: &Live,
+        (job, fence): (JobId, Fence),
+        from: u64,
+    ) -> io::Result<(u64, Bytes)> {
+        let read_file = || {
+            let dir = self.dir();
+            tasks::spawn_blocking(move || dir.map_or(Ok(None), |dir| dir.read(job, fence, from)))
+        };
+        if let Some(found) = read_file().await? {
+            return Ok(found);
+        }
+        match live.look(job, fence, from, Duration::ZERO).await {
+            // The guard writes the file first, so the file may have gained the missing bytes.
+            Seen::Piece(piece) if piece.from > from => {
+                Ok(read_file().await?.unwrap_or((piece.from, piece.bytes)))
+            }
+            Seen::Piece(piece) if piece.from == from => Ok((from, piece.bytes)),
+            Seen::Piece(_) | Seen::Unknown => Ok((from, Bytes::new())),
+            Seen::Nothing | Seen::Busy => Err(io::Error::other("the guard is busy")),
+        }
+    }
+}
+
+/// Deletes the files of purged jobs, and the oldest files if the disk fills, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Janitor {
+    _task: RemoteHandle<Infallible>,
+}
+
+impl Janitor {
+    pub(crate) fn start(files: OutputFiles, client: Client, worker: WorkerId) -> Self {
+        let (run, task) = run(files, client, worker).remote_handle();
+        tasks::spawn(run);
+        Self { _task: task }
+    }
+}
+
+async fn run(files: OutputFiles, client: Client, worker: WorkerId) -> Infallible {
+    let (mut ticks, mut checked) = (0_u32, None);
+    loop {
+        let is_purging = ticks.is_multiple_of(PURGE_TICKS);
+        ticks = ticks.wrapping_add(1);
+        let has_files = match files.dir() {
+            Some(dir) if is_purging => purge(dir, &client, &worker, &mut checked).await,
+            Some(_) => true,
+            None => false,
+        };
+        if !has_files {
+            let _is_open = files.0.created.1.recv().await;
+        }
+        let dir = files.dir();
+        tasks::spawn_blocking(move || dir.inspect(relieve_disk)).await;
+        tasks::sleep(TICK).await;
+    }
+}
+
+fn relieve_disk(dir: &OutputDir) {
+    if dir.disk_shortage(0).is_ok_and(|bytes| bytes > 0) {
+        log::warn!(
+            "deleting the oldest files in {}: the disk is nearly full",
+            dir.path().display()
+        );
+        let _is_still_short = dir.make_room(0);
+    }
+}
+
+/// Checks the next page of attempts after `checked`. Returns whether there are any files.
+async fn purge(
+    dir: OutputDir,
+    client: &Client,
+    worker: &WorkerId,
+    checked: &mut Option<(JobId, Fence)>,
+) -> bool {
+    let (dir, segments) = tasks::spawn_blocking(move || (dir.clone(), dir.list())).await;
+    if segments.is_empty() {
+        return false;
+    }
+    let all: BTreeSet<_> = segments.iter().map(|segment| (segment.job, segment.fence)).collect();
+    let attempts: Vec<_> =
+        all.into_iter().filter(|it| Some(*it) > *checked).take(CHECKED_MAX).collect();
+    *checked = attempts.last().copied().filter(|_| attempts.len() == CHECKED_MAX);
+    let request = Request::CheckOutputFiles { worker: worker.clone(), attempts };
+    if let Ok(Reply::UnusedOutputFiles(unused)) =
+        client.call(request, CallOptions::timeout(TICK)).await
+    {
+        let unused: BTreeSet<_> = unused.into_iter().collect();
+        let segments = segments.into_iter().filter(move |it| unused.contains(&(it.job, it.fence)));
+        tasks::spawn_blocking(move || segments.for_each(|segment| dir.remove(segment))).await;
+    }
+    true
+}
