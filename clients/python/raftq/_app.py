@@ -20,7 +20,7 @@ from ._context import Context
 from ._core import Client, Map
 from ._handles import JobHandle
 from ._hooks import AttemptOutcome, Hook, Hooks, Submission
-from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, project_of, root_of
+from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, owner_of, project_of, root_of
 from ._options import (
     Duration,
     TaskOptions,
@@ -92,7 +92,7 @@ class App:
         self._addrs = None if addrs is None else checked_addresses("addrs", addrs)
         root = root_of(caller)
         self._identity = Identity(name, project_of(root), root)
-        self._shares_queue, self._token = queue is None, token
+        self._token = token
         self._queue = SHARED_QUEUE if queue is None else checked_name("queue", queue)
         self._defaults = convert_options(defaults or {}, _DEFAULTABLE)
         self._max_jobs_per_process = positive_or_none("max_jobs_per_process", max_jobs_per_process)
@@ -176,7 +176,7 @@ class App:
             raise ValueError(f"the application already has a cron named {name}")
         meta = dict(step._job["meta"])
         if is_checked(meta):  # `apply` needs the label in any queue.
-            meta[ORIGIN] = self._identity.origin(has_label=True)
+            meta[ORIGIN] = self._identity.origin(owner_of(meta)[1])
         job = {**step._job, "meta": fitted(meta)}
         self._crons[name] = Cron(schedule, tz, missed, job)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from ._core import Client, Map, RaftqError, checked_options, log
-from ._meta import DIRECTORY, ORIGIN, is_checked, label_of
+from ._meta import DIRECTORY, ORIGIN, is_checked, owner_of
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY
 
 if TYPE_CHECKING:
@@ -126,7 +126,7 @@ def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
             # A default name is no proof of ownership: many applications are called `tasks`.
             if app._identity.is_foreign(label := _label(client.cron(name))):
                 continue
-            if label.startswith(DIRECTORY) and label != app._identity.directory and not prune:
+            if label.startswith(DIRECTORY) and label != app._identity.label and not prune:
                 log.warning(
                     "keeping the cron %s, which an application without a name installed from "
                     "another directory: remove it with --prune, and set App(name=...)",
@@ -138,7 +138,7 @@ def _cron_changes(client: Client, app: App, prune: bool) -> Iterator[_Change]:
 
 
 def _label(installed: Map) -> str:
-    return label_of((installed.get("options") or {}).get("meta") or {})
+    return owner_of((installed.get("options") or {}).get("meta") or {})[0]
 
 
 def _is_installed(cron: Cron, installed: Map) -> bool:

@@ -20,7 +20,7 @@ from ._errors import is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
 from ._logs import sink
-from ._meta import POSITIONAL, SHARED_QUEUE, UNSET, is_checked, label_of
+from ._meta import POSITIONAL, UNSET, is_checked
 from ._signature import ON_FAILURE
 from ._task import KEEP_OUTPUT_BYTES, BaseTask
 
@@ -56,21 +56,10 @@ def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
     """Returns the job's task, or the outcome if there is none."""
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
-    task, label = app.tasks.get(context.task), label_of(context._stored_meta)
-    if context.queue == SHARED_QUEUE and app._identity.is_foreign(label):
-        return foreign_outcome(label, UNKNOWN_TASK_DELAY_MS)
-    return task or Outcome(
+    return app.tasks.get(context.task) or Outcome(
         error=f"this worker does not know the task {context.task!r}{_WAITING}",
         retry_after_ms=UNKNOWN_TASK_DELAY_MS,
     )
-
-
-def foreign_outcome(label: str, delay_ms: int) -> Outcome:
-    error = (
-        f"the job belongs to another application ({label}): give each its own App(queue=), or if "
-        "this worker should run it, declare the submitter's task with queue="
-    )
-    return Outcome(error=error, retry_after_ms=delay_ms)
 
 
 def read_inputs(context: Context, read: Callable[[], list[Map]]) -> list[object] | Outcome:

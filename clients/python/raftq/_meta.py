@@ -15,7 +15,8 @@ from ._core import Map, _warn
 COUNT_MAX, BYTES_MAX = 16, 2048
 
 # "python", which says that the arguments matched the submitter's hints. In the shared queue, the
-# application's label follows after a space. So it does in a cron.
+# application's label and the checksum of its implementation follow after spaces, unless the task is
+# a stub. A cron always has the label.
 ORIGIN = "task_origin"
 
 # The number of positional arguments of a call, if the task has the option `positional`.
@@ -77,31 +78,33 @@ class Identity:
     root: Path | None = None
 
     @cached_property
-    def directory(self) -> str:
-        """The label that stands in for the others: see `_neighbours`."""
-        if self.labels or not self.root:
-            return ""
-        return f"{DIRECTORY}{zlib.crc32(bytes(self.root)):08x}"
+    def label(self) -> str:
+        """The label of new jobs and crons."""
+        if self.labels:
+            return self.labels[0]
+        return f"{DIRECTORY}{zlib.crc32(bytes(self.root)):08x}" if self.root else ""
 
     @cached_property
     def labels(self) -> list[str]:
-        """The first goes into new jobs. Queued jobs can have the other."""
+        """The labels that stay the same in a new directory."""
         labels = {"name": self.name, "project": self.project}
         return [f"{kind}={value}" for kind, value in labels.items() if value]
 
-    def origin(self, has_label: bool) -> str:
-        label = self.labels[0] if self.labels else self.directory
-        return f"python {label}" if has_label and label else "python"
+    def origin(self, implementation: str) -> str:
+        return f"python {self.label} {implementation}".rstrip() if self.label else "python"
 
     def is_foreign(self, label: str) -> bool:
-        if not self.labels:  # The worker may be deployed without its pyproject.toml.
+        """Whether `apply` must leave a cron with this label alone."""
+        if not self.labels:  # The application may be deployed without its pyproject.toml.
             return label.startswith("name=")
         return bool(label) and not label.startswith(DIRECTORY) and label not in self.labels
 
 
-def label_of(meta: Mapping[str, str]) -> str:
-    """Returns the label of the application that submitted a job, or an empty string."""
-    return meta[ORIGIN].partition(" ")[2] if is_checked(meta) else ""
+def owner_of(meta: Mapping[str, str]) -> tuple[str, str]:
+    """Returns the submitter's label and the checksum of its implementation. Each may be empty."""
+    owner = meta[ORIGIN].partition(" ")[2] if is_checked(meta) else ""
+    label, _, implementation = owner.partition(" ")
+    return label, implementation
 
 
 def root_of(module: Map) -> Path | None:

@@ -1,16 +1,24 @@
-"""Keeps applications without a name apart while each has a worker.
+"""Keeps the applications in the shared queue from running each other's jobs.
 
-Their directories are all that differs, but two directories may also hold releases of one
-application. A worker therefore leaves a job from another directory only if a worker runs there.
+A name, a directory and the code can all differ between two releases of one application, and a
+submitter need not have a worker. Only a running worker shows that a job has another place to go.
 """
 
 from __future__ import annotations
 
+import ast
+import functools
+import inspect
 import time
-from collections.abc import Sequence
+import zlib
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
-from ._core import Client, Map, RaftqError
-from ._meta import DIRECTORY
+from ._core import Map, RaftqError, _warn
+
+if TYPE_CHECKING:
+    from ._app import App
 
 # The server's limit.
 _TAGS_MAX = 16
@@ -19,30 +27,78 @@ _TAGS_MAX = 16
 _FRESH_S = 1.0
 
 
-def with_directory(tags: Sequence[str], label: str) -> Sequence[str]:
-    """Adds the tag by which other workers recognize this one in the shared queue."""
+def implementation_of(function: Callable[..., Any]) -> str:
+    """Returns a checksum of the function's file, or "" if it is a stub or has no source."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    if not code:
+        return ""
+    checksum, stub_lines = _read(code.co_filename)
+    return "" if code.co_firstlineno in stub_lines else checksum
+
+
+@functools.cache
+def _read(path: str) -> tuple[str, set[int]]:
+    try:
+        source = Path(path).read_bytes()
+        tree = ast.parse(source)
+    except (OSError, SyntaxError, ValueError):
+        return "", set()
+    stub_lines = {
+        min(each.lineno for each in (node, *node.decorator_list))
+        for node in ast.walk(tree)
+        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
+        and all(map(_is_placeholder, node.body))
+    }
+    return f"{zlib.crc32(source):08x}", stub_lines
+
+
+def _is_placeholder(statement: ast.stmt) -> bool:
+    if isinstance(statement, ast.Expr):
+        return isinstance(statement.value, ast.Constant)
+    return isinstance(statement, (ast.Pass, ast.Raise))
+
+
+def _tag(label: str) -> str:
+    return f"app={zlib.crc32(label.encode()):08x}"
+
+
+def with_label(tags: Sequence[str], label: str) -> Sequence[str]:
+    """Adds the tag by which other workers recognize this one."""
     has_room = not isinstance(tags, str) and len(tags) < _TAGS_MAX
-    return [*tags, label] if label and has_room else tags
+    return [*tags, _tag(label)] if label and has_room else tags
 
 
 class Neighbours:
-    def __init__(self, client: Client, own_label: str, tags: Sequence[str]) -> None:
-        self._client, self._own_label, self._tags = client, own_label, set(tags)
+    def __init__(self, app: App, tags: Sequence[str]) -> None:
+        self._app, self._tags = app, set(tags)
         self._workers: list[Map] = []
         self._stale_at = 0.0
 
-    def has_worker(self, label: str) -> bool:
-        """Whether a worker in another directory could run a job that was submitted from there."""
-        if not label.startswith(DIRECTORY) or label == self._own_label:
+    def should_leave(self, task: str, label: str, implementation: str) -> bool:
+        """Whether a job is for the workers of the application that submitted it."""
+        identity, own = self._app._identity, self._app.tasks.get(task)
+        if not own or label in (identity.label, *identity.labels):
             return False
+        if implementation in ("", own._implementation):
+            return False
+        if self._has_worker(label):
+            return True
+        _warn(
+            f"{task} of {label}",
+            f"this worker runs {task} for another release or application ({label}), of which it "
+            "sees no worker: give each application its own App(name=..., queue=...)",
+        )
+        return False
+
+    def _has_worker(self, label: str) -> bool:
         if time.monotonic() >= self._stale_at:
             try:
-                self._workers = self._client.workers()
+                self._workers = self._app.client.workers()
             except RaftqError:  # A token with the role `worker` cannot list them.
                 self._workers = []
             self._stale_at = time.monotonic() + _FRESH_S
         return any(
             (worker["state"], worker.get("intake", "open")) == ("live", "open")
-            and self._tags | {label} <= set(worker.get("tags", ()))
+            and self._tags | {_tag(label)} <= set(worker.get("tags", ()))
             for worker in self._workers
         )

@@ -13,7 +13,8 @@ from uuid import UUID
 from ._context import Context, activated, active
 from ._core import JOB_BYTES_MAX, Map, _check_at_most_once, new_job_id
 from ._handles import JobHandle
-from ._meta import ORIGIN, POSITIONAL, UNSET
+from ._meta import ORIGIN, POSITIONAL, SHARED_QUEUE, UNSET
+from ._neighbours import implementation_of
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, JobOptions, binary_id, convert_options, label
 from ._signature import Signature
 from ._workflow import Parallel, Step
@@ -73,7 +74,6 @@ class BaseTask(Generic[P, R]):
         self._keeps_positions: bool = options.pop("positional", False)
         self._in_process: bool = options.pop("process", False)
         self._options: Map = {"queue": app._queue}
-        self._shares_queue = app._shares_queue
         self._set_options(options)
         for option in ("group", "unique"):
             value = options.get(option)
@@ -125,11 +125,14 @@ class BaseTask(Generic[P, R]):
         decode = self._signature.decode_result
         return JobHandle(self.app, binary_id("job_id", job_id), decode, self.name)
 
+    @functools.cached_property
+    def _implementation(self) -> str:
+        return implementation_of(self.function)
+
     def _is_final(self, error: BaseException) -> bool:
         return isinstance(error, self._final_on) or not isinstance(error, self._retry_on)
 
     def _set_options(self, changes: Map) -> None:
-        self._shares_queue = self._shares_queue and "queue" not in changes
         meta = {**self._options.get("meta", {}), **changes.get("meta", {}), "task": self.name}
         options = {**self._options, **changes, "meta": meta, "keep_output": KEEP_OUTPUT_BYTES}
         options = {k: v for k, v in options.items() if v is not None and v is not False}
@@ -158,7 +161,9 @@ class BaseTask(Generic[P, R]):
         supplied_later = signature.input if source else None
         arguments.pop(supplied_later or "", None)
         payload, unset = signature.encode_arguments(arguments)
-        meta = {ORIGIN: self.app._identity.origin(self._shares_queue), **self._options["meta"]}
+        is_owned = self.queue == SHARED_QUEUE and self._implementation
+        origin = self.app._identity.origin(self._implementation) if is_owned else "python"
+        meta = {ORIGIN: origin, **self._options["meta"]}
         if unset:
             meta[UNSET] = unset
         if self._keeps_positions and (args or source):

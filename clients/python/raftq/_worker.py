@@ -13,7 +13,6 @@ from ._attempt import (
     conclude,
     failure,
     find_task,
-    foreign_outcome,
     read_inputs,
     run_attempt,
     without_retry,
@@ -33,8 +32,8 @@ from ._core import (
 )
 from ._event_loop import EventLoop
 from ._logs import FORMAT, JobLog, capturing
-from ._meta import SHARED_QUEUE, label_of, visible
-from ._neighbours import Neighbours, with_directory
+from ._meta import SHARED_QUEUE, owner_of, visible
+from ._neighbours import Neighbours, with_label
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
 
@@ -72,14 +71,14 @@ class TaskWorker:
         for task in app.tasks.values():
             task._signature.check_hints()
         tags = settings.pop("tags", ())
-        label = app._identity.directory if SHARED_QUEUE in self._queues else ""
-        self._worker = _Worker(app._addresses(), tags=with_directory(tags, label), **settings)
+        label = app._identity.label if SHARED_QUEUE in self._queues else ""
+        self._worker = _Worker(app._addresses(), tags=with_label(tags, label), **settings)
         for queue in self._queues:
             self._worker.task(queue)(self._handle)
             if queue not in known:
                 log.warning("no task declares the queue %s; they use %s", queue, ", ".join(known))
         self._client = Client(app._addresses())
-        self._neighbours = Neighbours(self._client, label, tags)
+        self._neighbours = Neighbours(app, tags)
         self._loop = EventLoop()
         self._processes = ProcessPool(app)
 
@@ -88,12 +87,6 @@ class TaskWorker:
         app, worker, queues = self._app, self._worker, ", ".join(self._queues)
         with app._process_hooks.around(app):
             log.info("worker %s serves %s with %d slots", worker.name, queues, worker.slots)
-            if SHARED_QUEUE in self._queues and app._shares_queue and not app._identity.labels:
-                log.warning(
-                    "this application has no name, and may run any job in the queue %s: set "
-                    "App(name=..., queue=...) if several applications share the cluster",
-                    SHARED_QUEUE,
-                )
             try:
                 if any(t._in_process and t.queue in self._queues for t in app.tasks.values()):
                     self._processes.start_spare()
@@ -150,9 +143,10 @@ class TaskWorker:
     def _attempt(
         self, job: Job, context: Context, job_log: JobLog
     ) -> tuple[Outcome, BaseException | None]:
-        label = label_of(job.meta)
-        if job.queue == SHARED_QUEUE and self._neighbours.has_worker(label):
-            return foreign_outcome(label, NEIGHBOUR_DELAY_MS), None
+        label, implementation = owner_of(job.meta)
+        if self._neighbours.should_leave(context.task, label, implementation):
+            error = f"the job belongs to another application ({label}): give each its own queue"
+            return Outcome(error=error, retry_after_ms=NEIGHBOUR_DELAY_MS), None
         task = find_task(self._app, context)
         if isinstance(task, Outcome):
             return task, None

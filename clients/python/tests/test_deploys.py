@@ -3,7 +3,6 @@
 import os
 import sys
 import tarfile
-import time
 import types
 import unittest
 
@@ -91,6 +90,31 @@ def delete_user(): return "{name}"
 app.cron("@daily", name="{name}")(lambda: None)
 """
 
+STUBS = """
+import functools, raftq
+app = raftq.App(ADDRS, name="web")
+
+@app.task
+def ellipsis(): ...
+
+@app.task
+async def passes(): pass
+
+@app.task(
+    retries=1,
+)
+def documented(): "Runs elsewhere."
+
+@app.task
+def raises():
+    "Runs elsewhere."
+    raise NotImplementedError("elsewhere")
+
+@app.task
+@functools.lru_cache
+def wrapped(): ...
+"""
+
 SCHEDULES = """
 app.schedule("nightly", "30 2 * * *", delete_user.prepare(), tz="Europe/Berlin")
 app.schedule("hourly", "@hourly", delete_user.options(queue="other").prepare())
@@ -112,7 +136,7 @@ class Case(unittest.TestCase):
         module.__file__, names = str(path), vars(module)
         self.addCleanup(sys.modules.pop, "tasks", None)
         sys.modules["tasks"] = module
-        exec(path.read_text(), names)
+        exec(compile(path.read_text(), path, "exec"), names)
         self.cluster.callback(names["app"].client.close)
         return names
 
@@ -231,21 +255,30 @@ class Applications(Case):
     def crons(self):
         return [cron["name"] for cron in self.client.crons()]
 
+    def serve(self, first, second, **env):
+        for directory in (first, second):
+            self.start(directory, **env)
+        names = {first, second}
+        until(lambda: names <= {each["id"] for each in self.client.workers()}, "both workers")
+
     def check_apart(self, billing, crm):
         billing["app"].apply()
-        crm["app"].apply(prune=True)
+        crm["app"].apply()
         self.assertEqual(self.crons(), ["billing", "crm"])
-        self.start("crm")
-        stub = billing["delete_user"].options(queue="tasks").submit()
-        self.assertEqual(stub.result(DEADLINE_S), "crm")
-        self.assert_waits(billing["delete_user"].submit(), "another application .*billing")
+        self.check_jobs_apart(billing, crm)
+
+    def check_jobs_apart(self, billing, crm, **env):
+        self.serve("billing", "crm", **env)
+        tasks = {"billing": billing["delete_user"], "crm": crm["delete_user"]}
+        jobs = [(name, task.submit()) for name, task in tasks.items() for _ in range(10)]
+        for name, job in jobs:
+            self.assertEqual(job.result(DEADLINE_S), name)
 
     def test_default_applications_differ_by_their_projects(self):
         self.check_apart(self.shop("billing", project="billing"), self.shop("crm", project="crm"))
 
     def test_a_named_application_differs_from_an_unnamed_one(self):
         self.check_apart(self.shop("billing", "name='billing'"), self.shop("crm"))
-        self.assertIn("this application has no name", self.cluster.log("crm"))
 
     def test_a_project_keeps_its_jobs_and_crons_in_a_new_directory(self):
         first = self.shop("v1", project="shop")
@@ -257,17 +290,51 @@ class Applications(Case):
         for names in (first, second):
             self.assertEqual(names["delete_user"].submit().result(DEADLINE_S), "v2")
 
-    def test_unnamed_applications_keep_their_jobs_while_each_has_a_worker(self):
-        apps = {name: self.shop(name) for name in ("billing", "crm")}
-        self.start("crm")
-        # This could also be an earlier release of the same application.
-        self.assertEqual(apps["billing"]["delete_user"].submit().result(DEADLINE_S), "crm")
-        self.start("billing")
-        until(lambda: sum("tags" in each for each in self.client.workers()) == 2, "both workers")
-        time.sleep(1)  # The first worker may use its list of workers for this long.
-        jobs = [(name, apps[name]["delete_user"].submit()) for name in apps for _ in range(10)]
-        for name, job in jobs:
-            self.assertEqual(job.result(DEADLINE_S), name)
+    def test_unnamed_applications_differ_by_their_directories(self):
+        with self.assertLogs("raftq", "WARNING"):
+            self.check_apart(self.shop("billing"), self.shop("crm"))
+
+    def test_a_worker_token_needs_a_second_token_to_see_other_applications(self):
+        tokens = {
+            role: self.cluster.cli("token", "add", role, "--role", role).strip()
+            for role in ("worker", "reader")
+        }
+        billing, crm = self.shop("billing"), self.shop("crm")
+        for name in ("billing", "crm"):
+            path = self.cluster.folder / name / "tasks.py"
+            options = f"token={tokens['reader']!r}"
+            path.write_text(SHOP.format(name=name, options=f"{self.cluster.addrs}, {options}"))
+        self.check_jobs_apart(billing, crm, RAFTQ_TOKEN=tokens["worker"])
+
+    def test_a_deploy_with_another_name_directory_and_code_runs_the_queued_jobs(self):
+        releases = [self.shop("v1"), self.shop("v2", project="v2"), self.shop("v3", "name='v3'")]
+        jobs = [release["delete_user"].submit() for release in releases]
+        self.shop("v4", "name='v4'")
+        self.start("v4")
+        self.assertEqual([job.result(DEADLINE_S) for job in jobs], ["v4"] * 3)
+        self.assertRegex(self.cluster.log("v4"), r"WARNING.*runs delete_user for .*name=v3")
+
+    def test_stubs_and_shared_code_run_elsewhere_although_the_submitter_has_a_worker(self):
+        names = "ellipsis", "passes", "documented", "raises", "wrapped"
+        options = "ADDRS, name=os.environ.get('SHOP_ROLE', 'web')"
+        shared = "import os" + SHOP.format(name="shared", options=options)
+        shared += f"for name in {names}: app.task(lambda: 'shared', name=name)"
+        web = SHOP.format(name="web", options="ADDRS, name='web'")
+        self.install("web", web.replace("delete_user", "own"))
+        self.install("worker", shared)
+        self.serve("web", "worker", SHOP_ROLE="worker")
+        tasks = [self.install("copy", shared)["delete_user"]]
+        tasks += self.install("stubs", STUBS)["app"].tasks.values()
+        for task in tasks:
+            with self.subTest(task.name):
+                job = task.submit()
+                until(lambda job=job: self.ran_now(job), "the other application's worker")
+                self.assertEqual(job.result(DEADLINE_S), "shared")
+
+    def ran_now(self, job):
+        """Skips the delay after a worker that does not know the task."""
+        self.client.run_now([bytes.fromhex(job.id)])
+        return job.status == "completed"
 
     def test_an_unnamed_application_prunes_crons_from_other_directories_on_request(self):
         self.shop("billing")["app"].apply()
