@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._codec import Mismatch, UnknownField
 from ._context import Context, activated, active
-from ._core import Final, Map, RetryAfter, _redact, error_text, log
+from ._core import Final, Map, RetryAfter, _excerpt, _redact, _shows_credentials, error_text, log
 from ._errors import is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
@@ -183,13 +183,13 @@ def failure(
     if isinstance(error, RetryAfter):
         reason = error.args[1] or error.__cause__ and error_text(error.__cause__)
         return Outcome(
-            error=f"retry after {error.seconds:g} s" + (_redact(f": {reason}") if reason else ""),
+            error=f"retry after {error.seconds:g} s" + (_excerpt(f": {reason}") if reason else ""),
             retry_after_ms=round(error.seconds * 1000),
             hold_group=error.hold_group,
         )
     if isinstance(error, _Outdated):
         return Outcome(error=str(error), retry_after_ms=UNKNOWN_TASK_DELAY_MS)
-    text = _redact(str(error)) if type(error) is Final and str(error) else error_text(error)
+    text = _excerpt(str(error)) if type(error) is Final and str(error) else error_text(error)
     if isinstance(error, _GROUP):
         text += f"; the first: {error_text(error.exceptions[0])}"
     final = isinstance(error, Final) or is_final(error)
@@ -223,11 +223,6 @@ def conclude(
                 if in_test:
                     raise
                 log.exception("%s, job %s: an after_run hook failed", context.task, context.id)
-
-
-def _shows_credentials(error: BaseException) -> bool:
-    text = "".join(traceback.format_exception(type(error), error, error.__traceback__))
-    return _redact(text) != text
 
 
 def _log_failure(
@@ -264,4 +259,4 @@ def _traceback(error: BaseException) -> str:
     frame, package = error.__traceback__, os.path.dirname(__file__)
     while frame and os.path.dirname(frame.tb_frame.f_code.co_filename) == package:
         frame = frame.tb_next
-    return _redact("".join(traceback.format_exception(type(error), error, frame)))
+    return "".join(map(_excerpt, traceback.format_exception(type(error), error, frame)))

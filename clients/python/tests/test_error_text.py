@@ -45,3 +45,12 @@ class ErrorText(unittest.TestCase):
         with self.assertLogs("raftq") as logs:
             logging.getLogger("raftq").warning("failed", exc_info=HttpError())
         self.assertIn("api_key=(hidden)", logs.output[0])
+
+    def test_a_long_message_is_cut_without_exposing_a_credential(self):
+        for padding in range(16_350, 16_385, 5):
+            error = ValueError(f"{'x' * padding} db://ann:{SECRET}@host {'y' * 100_000}")
+            with self.assertLogs("raftq") as logs:
+                logging.getLogger("raftq").warning("failed", exc_info=error)
+            text = logging.Formatter().format(logs.records[0])
+            self.assertLess(len(text), 20_000)
+            self.assertNotIn("ann:", text + self.failure(error).logs)

@@ -24,7 +24,8 @@ import msgpack
 
 from ._base import (
     BATCH_BYTES_MAX, BATCH_JOBS_MAX, COMMAND_WORDS_MAX, ConnectionFailed, ERROR_BYTES_MAX, EXIT_TRY_LATER, Final,
-    HEADER, JOB_BYTES_MAX, KILL_AFTER_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, Map, NO_CLUSTER, OPTIONS, OPTION_LEVELS,
+    HEADER, JOB_BYTES_MAX, KILL_AFTER_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, MESSAGE_CHARS_MAX, Map, NO_CLUSTER, OPTIONS,
+    OPTION_LEVELS,
     OUTPUT_BYTES_MAX, RETRY_AFTER_MS_MAX, RaftqError, RetryAfter, SETUP, UNAVAILABLE, WARNING_SECONDS, _BadCredentials,
     _NEXT_STEP_KEYS, _PLAIN_OPTIONS, _QUEUE_NAME, _REQUEUE_KEYS, _TlsFailed, log)
 
@@ -474,21 +475,42 @@ _SECRET_PATTERNS = (
     rf"""((?:{_SECRET_NAMES})\\*["']?[:=][ \[]*\\*')[^'\n]{{4,}}""",
     r"(bearer )[\w.~+/=-]{16,}",
 )
+# Every match contains one of these, and searching for them is a hundred times faster.
+_SECRET_MARKS = ("://", "authorization", "cookie", "password", "secret", "token", "sig", "key", "bearer ")
 
 
 def _redact(text: str) -> str:
     """Hides recognizable credentials in an exception's text, by the same rules as the other libraries."""
+    if not any(map(text.lower().__contains__, _SECRET_MARKS)):
+        return text
     for pattern in _SECRET_PATTERNS:
         text = re.sub(pattern, r"\1(hidden)", text, flags=re.ASCII | re.IGNORECASE)
     return text
 
 
+def _excerpt(text: str) -> str:
+    """Like `_redact`, but keeps only the start of a long text."""
+    if len(text) <= MESSAGE_CHARS_MAX:
+        return _redact(text)
+    # The cut can make a credential unrecognizable: a URL loses its @, or a token becomes too short.
+    start = _redact(re.sub(r"://[^\s/]*\Z", "://", text[:MESSAGE_CHARS_MAX]))[:-16]
+    return f"{start} [raftq: the rest of {len(text)} characters is left out]" + "\n" * text.endswith("\n")
+
+
+def _shows_credentials(fault: BaseException) -> bool:
+    """Whether the messages of an exception and its causes do. Source lines such as `f(token=token)` do not count."""
+    text = "".join(traceback.format_exception(type(fault), fault, None, limit=0))
+    return _redact(text) != text
+
+
 def _redact_record(record: logging.LogRecord) -> bool:
-    """Replaces a record's exception with its redacted traceback, if it shows credentials."""
-    if record.exc_info:
-        text = logging.Formatter().formatException(record.exc_info)
-        if _redact(text) != text:
-            record.exc_info, record.exc_text = None, _redact(text)
+    """Redacts and shortens a record's traceback. It also removes the exception, if that shows credentials."""
+    if record.exc_info and record.exc_info[1] is not None:
+        parts = traceback.format_exception(*record.exc_info)
+        if (text := "".join(map(_excerpt, parts))) != "".join(parts):
+            record.exc_text = text.rstrip("\n")
+            if _shows_credentials(record.exc_info[1]):
+                record.exc_info = None
     return True
 
 
@@ -499,10 +521,10 @@ def error_text(fault: BaseException) -> str:
     """An exception as a job's error: its type, its message and its notes. A long message leaves room for the notes."""
     # Before the type and the message may stand where a SyntaxError is.
     lines = traceback.format_exception_only(type(fault), fault)
-    message = _redact(next((line for line in lines if not line.startswith(" ")), lines[-1]).strip())
+    message = _excerpt(next((line for line in lines if not line.startswith(" ")), lines[-1]).strip())
     notes = vars(fault).get("__notes__")
     notes = [note for note in notes if isinstance(note, str)] if isinstance(notes, (list, tuple)) else []
-    told = "".join("; " + " ".join(_redact(note).split()) for note in notes)
+    told = "".join("; " + " ".join(_excerpt(note).split()) for note in notes)
     room = max(ERROR_BYTES_MAX - len(told.encode(errors="replace")), ERROR_BYTES_MAX // 2)
     return message.encode(errors="replace")[:room].decode(errors="ignore") + told
 
