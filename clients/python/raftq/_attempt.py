@@ -13,9 +13,20 @@ import traceback
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from . import _sentry
 from ._codec import Mismatch, UnknownField
 from ._context import Context, activated, active
-from ._core import Final, Map, RetryAfter, _excerpt, _redact, _shows_credentials, error_text, log
+from ._core import (
+    RETRY_AFTERS_MAX,
+    Final,
+    Map,
+    RetryAfter,
+    _excerpt,
+    _redact,
+    _shows_credentials,
+    error_text,
+    log,
+)
 from ._errors import is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
@@ -46,6 +57,8 @@ class Outcome(NamedTuple):
     traceback: str = ""
     is_skipped: bool = False
     """Whether this is a failure handler that had nothing to do."""
+    is_captured: bool = False
+    """Whether the task's process has sent the failure to Sentry."""
 
 
 class TaskError(Exception):
@@ -205,10 +218,8 @@ def conclude(
     elif context.cancelled():
         ended = AttemptOutcome("interrupted", error=outcome.error)
     elif outcome.error is not None:
-        is_retried = (
-            outcome.retry_after_ms is not None or context.retries_left and not outcome.final
-        )
-        ended = AttemptOutcome("retrying" if is_retried else "failed", error=outcome.error)
+        is_last = _is_last(context, outcome)
+        ended = AttemptOutcome("failed" if is_last else "retrying", error=outcome.error)
     elif app._after_hooks and not outcome.is_skipped:
         ended = AttemptOutcome("completed", json.loads(outcome.result))
     else:
@@ -225,11 +236,31 @@ def conclude(
                 log.exception("%s, job %s: an after_run hook failed", context.task, context.id)
 
 
+def _is_postponed(context: Context, outcome: Outcome) -> bool:
+    return outcome.retry_after_ms is not None and context._can_postpone
+
+
+def _is_last(context: Context, outcome: Outcome) -> bool:
+    """Whether a failed attempt fails its job."""
+    return not _is_postponed(context, outcome) and (outcome.final or not context.retries_left)
+
+
+def _tags(context: Context) -> dict[str, str]:
+    return {"raftq_task": context.task, "raftq_job": context.id}
+
+
+def captured(context: Context, outcome: Outcome, error: BaseException | None) -> Outcome:
+    """Sends a final failure to Sentry from a task's process, which alone has its frames."""
+    if error is None or not _is_last(context, outcome) or _shows_credentials(error):
+        return outcome
+    return outcome._replace(is_captured=_sentry.capture(error, _tags(context)))
+
+
 def _log_failure(
     context: Context, outcome: Outcome, error: BaseException | None, is_last: bool
 ) -> None:
     level = logging.ERROR if is_last else logging.WARNING
-    if outcome.retry_after_ms is not None:
+    if _is_postponed(context, outcome):
         is_requested = str(outcome.error).startswith("retry after")
         level, error = logging.INFO if is_requested else level, None
     elif error is None or _shows_credentials(error):
@@ -237,21 +268,27 @@ def _log_failure(
         error.__cause__ = (
             TaskError(f"\n{outcome.traceback.rstrip()}") if outcome.traceback else None
         )
-    log.log(
-        level,
-        "%s, job %s, attempt %d: %s",
-        *(context.task, context.id, context.attempt, outcome.error),
-        exc_info=error,
-        extra={"raftq_task": context.task, "raftq_job": context.id},
-    )
+    with _sentry.muted() if outcome.is_captured else contextlib.nullcontext():
+        log.log(
+            level,
+            "%s, job %s, attempt %d: %s",
+            *(context.task, context.id, context.attempt, outcome.error),
+            exc_info=error,
+            extra=_tags(context),
+        )
 
 
-def without_retry(outcome: Outcome) -> Outcome:
-    """Returns the outcome for a job with `at_most_once`, which cannot be postponed."""
-    if outcome.error is None or outcome.retry_after_ms is None:
+def limit_delay(context: Context, outcome: Outcome, at_most_once: bool) -> Outcome:
+    """Returns the outcome, with the reason if it asks for a delay that the job cannot have."""
+    if outcome.error is None or outcome.retry_after_ms is None or context._can_postpone:
         return outcome
     error = outcome.error.removesuffix(_WAITING)
-    return Outcome(error=f"{error}; not retried, because the job has at_most_once", final=True)
+    if at_most_once:
+        error += "; not retried, because the job has at_most_once"
+        return Outcome(error=error, final=True, is_captured=outcome.is_captured)
+    # The report still asks for the delay, because only the cluster has the exact count.
+    error += f"; the job has used all of its {RETRY_AFTERS_MAX} delays"
+    return outcome._replace(error=error)
 
 
 def _traceback(error: BaseException) -> str:

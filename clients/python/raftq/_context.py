@@ -45,6 +45,8 @@ class Context:
     _timeout_error: Callable[[], str | None] = field(default=_no_timeout, repr=False)
     _payload: bytes = field(default=b"", repr=False)
     _stored_meta: Mapping[str, str] = field(default_factory=dict, repr=False)
+    _can_postpone: bool = field(default=True, repr=False)
+    """Whether a request for a delay would use no retry."""
 
     @property
     def arguments(self) -> dict[str, Any]:

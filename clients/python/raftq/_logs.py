@@ -1,4 +1,4 @@
-"""Copies what a task logs and prints into its job's stderr, and failures to Sentry."""
+"""Copies what a task logs and prints into its job's stderr."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, TextIO
 
-from ._core import _redact, log
+from ._core import _redact
 
 # A long log keeps its start, and its end with the traceback.
 HEAD_BYTES, TAIL_BYTES = 4 << 10, 12 << 10
@@ -55,19 +55,6 @@ class _Handler(logging.Handler):
                 write(_redact(text) if _has_exception(record) else text)
             except Exception:
                 self.handleError(record)
-
-
-def _send_to_sentry(record: logging.LogRecord) -> bool:
-    """Reports a final failure if the application uses Sentry. From version 3, Sentry does not take
-    events from the log by default. Where it does, it drops the second event for an exception."""
-    sentry = sys.modules.get("sentry_sdk")
-    if sentry and record.levelno >= logging.ERROR and record.exc_info:
-        tags = {name: value for name, value in vars(record).items() if name.startswith("raftq_")}
-        sentry.capture_exception(record.exc_info, tags=tags)
-    return True
-
-
-log.addFilter(_send_to_sentry)
 
 
 class _Tee:

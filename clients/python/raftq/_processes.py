@@ -16,11 +16,12 @@ from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any
 
-from ._attempt import Outcome, run_attempt
+from ._attempt import Outcome, captured, run_attempt
 from ._context import Context
 from ._core import _StopSignals, log
 from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._logs import FORMAT, TAIL_BYTES, capturing
+from ._sentry import attempt_scope
 from ._task import BaseTask
 
 if TYPE_CHECKING:
@@ -264,7 +265,10 @@ def _serve(connection: Connection, modules: list[str], log_level: int) -> None:
             context._report_progress = lambda *value: send("progress", value)
             tasks = [t for app in apps for t in app.tasks.values() if _identity(t) == identity]
             if tasks:
-                outcome, _ = run_attempt(tasks[0], context, previous, loop, write_log)
+                with attempt_scope():
+                    ended = run_attempt(tasks[0], context, previous, loop, write_log)
+                    outcome = captured(context, *ended)
+                del ended  # The exception's frames may hold much memory.
             else:
                 outcome = Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
             for stream in filter(None, (sys.stdout, sys.stderr)):

@@ -13,10 +13,10 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._attempt import Outcome, conclude, find_task, read_inputs, run_attempt, without_retry
+from ._attempt import Outcome, conclude, find_task, limit_delay, read_inputs, run_attempt
 from ._backend import check_same_task
 from ._context import Context
-from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, Map, Refused
+from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, RETRY_AFTERS_MAX, Map, Refused
 from ._errors import JobFailed
 from ._event_loop import EventLoop
 from ._handles import JobHandle
@@ -29,9 +29,6 @@ if TYPE_CHECKING:
     from ._app import App
 
 T = TypeVar("T")
-
-# The server's limit on retry-after reports that use no retry.
-POSTPONEMENTS_MAX = 1000
 
 # Stops tasks that submit each other without end.
 ATTEMPTS_PER_RUN_MAX = 100_000
@@ -177,6 +174,7 @@ class MemoryQueue:
 
     def _attempt(self, job: _Job, loop: EventLoop) -> None:
         request, log = job.request, JobLog()
+        at_most_once = request.get("at_most_once", False)
         context = Context(
             id=job.state["id"].hex(),
             task=request["meta"]["task"],
@@ -188,6 +186,7 @@ class MemoryQueue:
             meta=visible(request["meta"]),
             _payload=request["payload"],
             _stored_meta=request["meta"],
+            _can_postpone=job.postponements < RETRY_AFTERS_MAX and not at_most_once,
             _is_cancelled=lambda: job.status == "cancelled",
             _report_progress=lambda p, note: job.state.update(
                 progress={"percent": p, "note": note}
@@ -202,8 +201,7 @@ class MemoryQueue:
             outcome, job.exception = previous, None
         else:
             outcome, job.exception = run_attempt(task, context, previous, loop, log.write)
-        if request.get("at_most_once"):
-            outcome = without_retry(outcome)
+        outcome = limit_delay(context, outcome, at_most_once)
         log.write(outcome.traceback)
         conclude(self._app, context, outcome, job.exception, in_test=True)
         with self._lock:
@@ -217,7 +215,7 @@ class MemoryQueue:
         request = job.request
         if outcome.error is None:
             return self._finish(job, "completed", None)
-        if outcome.retry_after_ms is not None and job.postponements < POSTPONEMENTS_MAX:
+        if outcome.retry_after_ms is not None and job.postponements < RETRY_AFTERS_MAX:
             job.postponements += 1
             delay_ms = outcome.retry_after_ms
             if outcome.hold_group and "group" in request:

@@ -13,9 +13,9 @@ from ._attempt import (
     conclude,
     failure,
     find_task,
+    limit_delay,
     read_inputs,
     run_attempt,
-    without_retry,
 )
 from ._context import Context
 from ._core import (
@@ -36,6 +36,7 @@ from ._meta import SHARED_QUEUE, owner_of, visible
 from ._neighbours import Neighbours, with_label
 from ._processes import ProcessPool
 from ._progress import ProgressReporter
+from ._sentry import attempt_scope
 
 if TYPE_CHECKING:
     from ._app import App
@@ -99,6 +100,10 @@ class TaskWorker:
         log.info("worker %s stopped after %d attempts", worker.name, worker.finished)
 
     def _handle(self, job: Job) -> Report:
+        with attempt_scope():
+            return self._run_job(job)
+
+    def _run_job(self, job: Job) -> Report:
         progress, job_log = ProgressReporter(self._client, job), JobLog()
         job._log = job_log.contents
         context = Context(
@@ -115,13 +120,13 @@ class TaskWorker:
             _timeout_error=job._timeout_error,
             _payload=job.payload,
             _stored_meta=job.meta,
+            _can_postpone=job._can_postpone,
         )
         try:
             outcome, error = self._attempt(job, context, job_log)
         finally:
             progress.close()
-        if job.at_most_once:
-            outcome = without_retry(outcome)
+        outcome = limit_delay(context, outcome, job.at_most_once)
         if len(outcome.result) > job.keep_output:
             outcome = Outcome(
                 error=f"the result has {len(outcome.result)} bytes, and this job keeps "

@@ -25,6 +25,9 @@ class Transport(sentry_sdk.Transport):
         if event := envelope.get_event():
             errors = event.get("exception", {}).get("values", [])
             record("sentry", " | ".join(f"{each['type']}: {each['value']}" for each in errors))
+            frames = errors[-1].get("stacktrace", {}).get("frames", [{}])
+            user = event.get("user", {}).get("id")
+            record("detail", errors[-1]["type"], frames[-1].get("function"), user)
 
 
 class Exporter(SpanExporter):
@@ -82,6 +85,32 @@ def divide() -> float:
 @app.task
 def leak(key: str) -> None:
     raise OSError(f"502 for https://api.test/?api_key={key}")
+
+
+def fetch(user: str, page_token: None) -> None:
+    if user:
+        sentry_sdk.set_user({"id": user})
+    raise ConnectionError
+
+
+@app.task
+def page(user: str) -> None:
+    fetch(user, page_token=None)
+
+
+@app.task
+async def page_async(user: str) -> None:
+    fetch(user, None)
+
+
+@app.task(process=True)
+def page_in_process(user: str) -> None:
+    fetch(user, None)
+
+
+@app.task
+def postpone() -> None:
+    raise raftq.RetryAfter(0)
 
 
 @app.task(timeout="100ms")

@@ -29,7 +29,8 @@ from ._base import (
     FAILED_PRECONDITION, FAILURE, Final, HEARTBEAT, HEARTBEAT_SECONDS, HELD_MAX, HURRY_SECONDS, HandlersStuck,
     IDLE_THREAD_SECONDS, KEPT_MAX, KILL_AFTER_MS, LEASE_MS_MIN, LEASE_SECONDS, LEAVE_SECONDS, LONG_ATTEMPT_SECONDS,
     Map, OK, OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER,
-    RELEASE_JOBS, REPORTS_FIRST_SECONDS, REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RaftqError, Refused,
+    RELEASE_JOBS, REPORTS_FIRST_SECONDS, REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RETRY_AFTERS_MAX,
+    RaftqError, Refused,
     RetryAfter, STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED,
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
@@ -178,6 +179,9 @@ class Job:
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
         self.keep_output: int = sent.get("keep_output") or OUTPUT_BYTES_MAX
         self.at_most_once: bool = sent.get("at_most_once", False)
+        # The assignment does not count the delays, but they are the earlier attempts that used no retry.
+        delays = self.attempt - 1 - (self.retries - self.retries_left)
+        self._can_postpone = delays < RETRY_AFTERS_MAX and not self.at_most_once
         timeout_ms = sent.get("timeout_ms")
         self._worker, self._is_dropped = worker, False
         self._timeout = float("inf") if timeout_ms is None else timeout_ms / 1000
@@ -1074,7 +1078,7 @@ class Worker:
             if os.getpid() != self._pid:
                 _exit_forked_child(fault)
             report, next_step = Report(error=error_text(fault)), _next_step(fault)
-            if isinstance(fault, RetryAfter):
+            if isinstance(fault, RetryAfter) and job._can_postpone:
                 log.info("job %s, attempt %d: %s", job.id.hex(), job.attempt, report.error)
             else:
                 is_last = (isinstance(fault, Final) or not job.retries_left) and not job.cancelled()
