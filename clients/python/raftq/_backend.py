@@ -6,7 +6,9 @@ import asyncio
 import collections
 import contextlib
 import copy
+import functools
 import os
+import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent import futures
@@ -27,6 +29,7 @@ from ._core import (
     Result,
     log,
 )
+from ._errors import ResultTimeout
 from ._waiter import Waiter
 
 T = TypeVar("T")
@@ -55,14 +58,29 @@ def request_limit(seconds: float) -> Iterator[None]:
 
 
 class LimitedClient(Client):
-    """A client that obeys `request_limit`."""
+    """A client that obeys `request_limit`, and whose errors explain an outage."""
 
     def call(
         self, kind: int, body: Map, timeout: float | None = None, one_try: float = TRY_SECONDS
     ) -> Map:
         if (limit := _request_limit_s.get()) is not None:
             timeout = min(limit, self.timeout if timeout is None else timeout)
-        return super().call(kind, body, timeout, one_try)
+        try:
+            return super().call(kind, body, timeout, one_try)
+        except RaftqError as error:
+            if type(error) is RaftqError and error.code == UNAVAILABLE:
+                advice = "check that a node is running, and the addresses in RAFTQ_ADDRS or App"
+                error.args = (f"cannot reach the cluster ({error.args[0]}): {advice}",)
+            raise
+
+
+def unanswered(ids: Sequence[bytes]) -> ResultTimeout:
+    """Returns the error of a wait whose timeout has passed during an outage."""
+    jobs = f"job {ids[0].hex()}" if len(ids) == 1 else f"{len(ids)} jobs"
+    return ResultTimeout(
+        f"the state of {jobs} is unknown, because the cluster did not respond within the timeout: "
+        "check it with `python -m raftq status`"
+    )
 
 
 class Backend(Protocol):
@@ -111,8 +129,28 @@ class Cluster:
         self.pid = os.getpid()
         self.client = client
         self._waiter = Waiter(client)
-        self._threads = futures.ThreadPoolExecutor(REQUEST_THREADS, "raftq")
         self._submits: collections.deque[_Submit] = collections.deque()
+
+    @functools.cached_property
+    def _threads(self) -> futures.ThreadPoolExecutor:
+        return futures.ThreadPoolExecutor(REQUEST_THREADS, "raftq")
+
+    def _start(self, request: Callable[[], T]) -> futures.Future[T]:
+        """Makes a request in another thread."""
+        if threading.main_thread().is_alive():
+            return self._threads.submit(request)
+        # Python provides no executors once the main thread has returned.
+        future: futures.Future[T] = futures.Future()
+
+        def run() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(request())
+                except Exception as error:
+                    future.set_exception(error)
+
+        threading.Thread(target=run).start()
+        return future
 
     def submit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         if len(jobs) == 1:
@@ -149,7 +187,7 @@ class Cluster:
         # Concurrent submits share requests, so that a burst does not time out in the queue.
         submit = _Submit(jobs[0], self.now() + self.client.timeout, futures.Future())
         self._submits.append(submit)
-        self._threads.submit(self._send_submits)
+        self._start(self._send_submits)
         return [await self._result(submit.future)]
 
     def _send_submits(self) -> None:
@@ -221,7 +259,7 @@ class Cluster:
         try:
             return future.result(None if timeout is None else timeout + WAIT_GRACE_S)
         except futures.TimeoutError:
-            return None
+            raise unanswered(ids) from None
         finally:
             future.cancel()
 
@@ -230,7 +268,7 @@ class Cluster:
         with contextlib.suppress(asyncio.TimeoutError):
             limit = None if timeout is None else timeout + WAIT_GRACE_S
             return await asyncio.wait_for(future, limit)
-        return None
+        raise unanswered(ids)
 
     async def offload(self, request: Callable[[], T]) -> T:
         deadline = self.now() + self.client.timeout
@@ -239,7 +277,7 @@ class Cluster:
             with request_limit(deadline - self.now()):
                 return request()
 
-        return await self._result(self._threads.submit(limited))
+        return await self._result(self._start(limited))
 
     async def _result(self, future: futures.Future[T]) -> T:
         """Fails a request that no thread has started within the timeout."""

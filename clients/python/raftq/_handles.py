@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
 
-from ._backend import WAIT_GRACE_S, request_limit
+from ._backend import WAIT_GRACE_S, request_limit, unanswered
 from ._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
 from ._errors import JobCancelled, JobFailed, ResultTimeout, failed_prerequisite, is_consequence
 from ._meta import visible
@@ -162,7 +162,7 @@ class JobHandle(Generic[R]):
             try:
                 await asyncio.wait_for(check, None if seconds is None else seconds + WAIT_GRACE_S)
             except asyncio.TimeoutError as error:
-                raise self._timed_out(seconds) from error.__cause__
+                raise unanswered([self._id]) from error.__cause__
         jobs = await backend.await_jobs([self._id], _left(seconds, backend.now() - started))
         await _acheck_completed(self._app, jobs)
         return self._result(jobs, timeout)
@@ -209,7 +209,7 @@ class JobHandle(Generic[R]):
         except RaftqError as error:
             if error.is_final():
                 raise
-            raise self._timed_out(seconds) from error
+            raise unanswered([self._id]) from error
 
     def _timed_out(self, seconds: float | None) -> ResultTimeout:
         return ResultTimeout(

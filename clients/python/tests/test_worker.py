@@ -22,6 +22,17 @@ app = raftq.App()
 app.task(lambda: "green", name="colour")
 """
 
+LATE = """
+import asyncio, raftq, threading
+task = raftq.App().task(lambda: None, name="late")
+
+def submit():
+    threading.main_thread().join()
+    print(task.submit().status, asyncio.run(task.asubmit()).status)
+
+threading.Thread(target=submit).start()
+"""
+
 
 class Case(unittest.TestCase):
     def setUp(self):
@@ -66,7 +77,7 @@ class Monitored(Case):
         self.assertRegex(log, "WARNING raftq: divide, .* attempt 1: ZeroDivisionError")
         self.assertRegex(log, "ERROR raftq: divide, .* attempt 2: ZeroDivisionError")
         self.assertEqual(log.count("timed out after 0.1 s\nTimeoutError"), 1, log)
-        causes = ["ZeroDivision", "overrun timed out", "code 3", r'(?s)raise KeyError\("in a']
+        causes = ["ZeroDivision", "overrun timed out", "code 3", "KeyError: 'in a process'"]
         self.assertEqual(len(self.events("sentry")), len(causes), self.events("sentry"))
         for (event,), cause in zip(self.events("sentry"), causes):
             self.assertRegex(event, cause)
@@ -88,6 +99,26 @@ class Monitored(Case):
         _, (leak,) = self.events("sentry")
         self.assertIn("api_key=(hidden)", leak)
         self.assertNotIn("hunter2", leak + self.cluster.log("worker"))
+
+    def test_sentry_gets_the_type_frames_and_user_of_every_kind_of_task(self):
+        worker = self.start(SENTRY_LOGS="1")
+        calls = [("page", "a"), ("page_async", "b"), ("page_in_process", "c")]
+        calls.append(("page_in_process", None))  # in the same process
+        for task, user in calls:
+            self.assert_fails(self.submit(task, {"user": user or ""}), "ConnectionError")
+        self.stop(worker)
+        self.assertEqual(self.events("detail"), [["ConnectionError", "fetch", u] for _, u in calls])
+        self.assertEqual(self.cluster.log("worker").count("ERROR raftq: page"), len(calls))
+
+    def test_a_job_that_runs_out_of_delays_is_reported_as_failed(self):
+        worker = self.start()
+        job = self.submit("postpone", retries=1)
+        self.assert_fails(job, "retry after 0 s; the job has used all of its 1000 delays")
+        self.stop(worker)
+        statuses = [status for _, status, _ in self.events("outcome")]
+        self.assertEqual(statuses, ["retrying"] * 1001 + ["failed"])
+        self.assertEqual(len(self.events("sentry")), 1)
+        self.assertRegex(self.cluster.log("worker"), "ERROR raftq: postpone, .* attempt 1002")
 
     def test_sigterm_to_every_process_lets_a_process_task_finish(self):
         worker, release = self.start(), self.cluster.folder / "release"
@@ -221,3 +252,16 @@ class Outages(Case):
             self.submit("unserved").result(0)
         _python, *words = str(caught.exception).split("`")[1].split()
         self.assertIn("worker", self.cluster.run(sys.executable, *words))
+
+
+class Submitter(Case):
+    def test_a_thread_submits_after_the_main_thread_has_returned(self):
+        self.assertEqual(self.cluster.run(sys.executable, "-c", LATE).split(), ["pending"] * 2)
+
+    def test_errors_name_an_outage(self):
+        self.cluster.nodes[1].kill()
+        self.cluster.nodes[1].wait()
+        job = self.app.job("0" * 32)
+        self.assertRaisesRegex(raftq.ResultTimeout, "cluster did not respond", job.result, 0)
+        job = raftq.App(self.cluster.addrs, timeout=0.2).job(job.id)
+        self.assertRaisesRegex(raftq.RaftqError, "cannot reach the cluster .*refused", job.info)
