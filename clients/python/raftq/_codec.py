@@ -145,8 +145,14 @@ def converter(hint: Any, mode: Mode) -> Convert:
     return _Compiler(mode).compile(hint)
 
 
+def _reject_lazy(value: object) -> None:
+    if type(value).__name__ == "__proxy__":  # Django's class, whose name tells a user nothing
+        raise Mismatch("a lazy translation cannot be sent: convert it with str()")
+
+
 def _expect(value: object, classes: type | tuple[type, ...], name: str) -> None:
     if not isinstance(value, classes) or isinstance(value, bool) and classes is not bool:
+        _reject_lazy(value)
         raise Mismatch(f"expected {name}, got {type(value).__name__}")
 
 
@@ -162,6 +168,7 @@ def _plain(value: Any) -> Any:
         return _float(value)
     if value is None or isinstance(value, (str, int)):
         return value
+    _reject_lazy(value)
     raise Mismatch(f"{type(value).__name__} is not JSON: convert it, or add a type hint for it")
 
 
@@ -237,6 +244,16 @@ def _time_with_zone(value: time) -> str:
 
 def _from_base64(text: str) -> bytes:
     return base64.b64decode(text, validate=True)
+
+
+def _has_other_attributes(sent: object, rebuilt: object, fields: abc.Collection[str]) -> bool:
+    """Whether two records differ outside their fields, where `==` does not look."""
+    try:
+        for name in getattr(sent, "__dict__", {}).keys() - set(fields):
+            check_equal(getattr(sent, name), getattr(rebuilt, name, None))
+    except (TypeError, ValueError):
+        return True
+    return False
 
 
 class _Compiler:
@@ -409,6 +426,7 @@ class _Compiler:
         is_dict = issubclass(cls, dict)
         fields: dict[str, Convert] = {}
         late: list[str] = []  # the fields with `init=False`
+        init_vars: list[str] = []
         decoder = functools.cache(lambda: converter(cls, "decode"))
 
         def convert_fields(value: Any) -> Any:
@@ -424,7 +442,7 @@ class _Compiler:
             if type(value) is not cls:  # A subclass would lose its own fields.
                 raise Mismatch(f"expected {cls.__name__}, got {type(value).__name__}")
             data = convert_fields({n: getattr(value, n) for n in fields if n not in late})
-            if not late:
+            if not late and not init_vars:
                 return data
             # A worker of 0.2.0 postpones a job with such a field, so it is sent only if needed.
             rebuilt = None
@@ -436,6 +454,9 @@ class _Compiler:
                     encoded = fields[name](getattr(value, name))
                     if not hasattr(rebuilt, name) or getattr(rebuilt, name) != getattr(value, name):
                         data[name] = encoded
+            if init_vars and rebuilt is not None and _has_other_attributes(value, rebuilt, fields):
+                text = f"the InitVar {', '.join(init_vars)} is not sent: make it a field"
+                _warn(f"InitVar of {cls.__name__}", f"{cls.__name__} arrives changed, as {text}")
             return data
 
         def build(data: Any) -> Any:
@@ -454,6 +475,7 @@ class _Compiler:
         if dataclasses.is_dataclass(cls):
             names = [field.name for field in dataclasses.fields(cls)]
             late += [field.name for field in dataclasses.fields(cls) if not field.init]
+            init_vars += [n for n, hint in hints.items() if isinstance(hint, dataclasses.InitVar)]
         else:
             names = list(getattr(cls, "_fields", hints))
         fields.update({n: self.compile(hints.get(n, Any)) for n in names if n not in late})

@@ -210,6 +210,24 @@ class Examples(unittest.TestCase):
                 self.assertIn(f"take: {path}: ", str(caught.exception))
                 self.assertNotIn("hunter2", str(caught.exception))
 
+    def test_a_lost_init_var_is_a_warning(self):
+        @dataclass
+        class Scaled:
+            size: int
+            factor: dataclasses.InitVar[int] = 1
+
+            def __post_init__(self, factor):
+                self.area = self.size * factor
+
+        with self.assertLogs("raftq") as logs:
+            self.assertEqual(deliver(Scaled, Scaled(2, 5)), Scaled(2))
+        self.assertIn("InitVar factor is not sent", logs.output[0])
+
+    def test_a_lazy_translation_is_rejected_with_advice(self):
+        lazy = type("__proxy__", (), {})()
+        for hint in (str, Any):
+            self.assertRaisesRegex(TypeError, r"lazy.*str\(\)", deliver, hint, lazy)
+
     def test_a_union_selects_the_exact_class(self):
         refund = Refund(id=1, cents=5)
         self.assertEqual(deliver(Union[Event, Refund], refund), refund)
