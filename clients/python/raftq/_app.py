@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import inspect
 import os
@@ -18,6 +19,7 @@ from ._apply import RULES, Cron, apply
 from ._backend import Backend, Cluster, LimitedClient
 from ._context import Context
 from ._core import Client, Map
+from ._event_loop import EventLoop
 from ._handles import JobHandle
 from ._hooks import AttemptOutcome, Hook, Hooks, Submission
 from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, owner_of, project_of, root_of
@@ -73,6 +75,8 @@ class App:
     submit further jobs. A task process is replaced after `max_jobs_per_process` jobs, or once it
     uses more than `max_process_memory` bytes.
     """
+
+    _unknown_task_advice = ""
 
     def __init__(
         self,
@@ -275,6 +279,14 @@ class App:
 
     def _load(self) -> None:
         """Imports the tasks that the application's module does not import itself."""
+
+    def _test_loop(self, borrowed: asyncio.AbstractEventLoop | None = None) -> EventLoop:
+        """Returns what runs the async tasks of a test."""
+        return EventLoop(borrowed)
+
+    async def _test_thread(self, function: Callable[[], R]) -> R:
+        """Runs the blocking work of an async test."""
+        return await asyncio.to_thread(function)
 
     def _queues(self) -> set[str]:
         """Returns the queues that a worker serves by default."""

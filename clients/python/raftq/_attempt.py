@@ -69,8 +69,9 @@ def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
     """Returns the job's task, or the outcome if there is none."""
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
+    advice = app._unknown_task_advice
     return app.tasks.get(context.task) or Outcome(
-        error=f"this worker does not know the task {context.task!r}{_WAITING}",
+        error=f"this worker does not know the task {context.task!r}{advice}{_WAITING}",
         retry_after_ms=UNKNOWN_TASK_DELAY_MS,
     )
 

@@ -78,7 +78,7 @@ class MemoryQueue:
     """
 
     def __init__(self, app: App) -> None:
-        self._app, self._loop = app, EventLoop()
+        self._app, self._loop = app, app._test_loop()
         self._start_ms = self._now_ms = int(time.time() * 1000)
         self._lock = threading.RLock()  # not held while a task runs
         self._running = threading.RLock()
@@ -118,8 +118,8 @@ class MemoryQueue:
 
     async def arun(self, duration: Duration | None = None, *, check: bool = True) -> None:
         """Like `run`, but async tasks run on the caller's loop, and sync tasks in a thread."""
-        loop = EventLoop(asyncio.get_running_loop())
-        await asyncio.to_thread(self._run_checked, duration, check, loop)
+        loop = self._app._test_loop(asyncio.get_running_loop())
+        await self._app._test_thread(lambda: self._run_checked(duration, check, loop))
 
     def _run_checked(self, duration: Duration | None, check: bool, loop: EventLoop) -> None:
         failed = {job for job in list(self._jobs.values()) if job.status == "failed"}
@@ -341,8 +341,8 @@ class MemoryQueue:
         return self._wait(ids, timeout, self._loop)
 
     async def await_jobs(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
-        loop = EventLoop(asyncio.get_running_loop())
-        return await asyncio.to_thread(self._wait, ids, timeout, loop)
+        loop = self._app._test_loop(asyncio.get_running_loop())
+        return await self._app._test_thread(lambda: self._wait(ids, timeout, loop))
 
     def _wait(
         self, ids: Sequence[bytes], timeout: float | None, loop: EventLoop

@@ -13,6 +13,7 @@ from support import DEADLINE_S, Cluster, require, until
 require("django", "psycopg")
 
 import django  # noqa: E402
+from asgiref.sync import async_to_sync  # noqa: E402
 from django.db import connection, transaction  # noqa: E402
 from django.utils import timezone  # noqa: E402
 
@@ -91,8 +92,38 @@ class Connections(unittest.TestCase):
             self.assertEqual(shop.select.submit("SELECT txid_current()").result(), first)
             self.assertEqual(shop.query("SELECT txid_current()"), first)
 
+    def test_async_tasks_and_async_tests_keep_the_transaction(self):
+        sql = "SELECT txid_current()"
+
+        async def run(task):
+            first, second = task.submit(sql), task.submit(sql)
+            value = await first.aresult()
+            await jobs.arun()
+            return [value, await second.aresult()]
+
+        with transaction.atomic(), shop.app.testing() as jobs:
+            own = shop.query(sql)
+            self.assertEqual(shop.select_async.submit(sql).result(), own)
+            for task in (shop.select, shop.select_async):
+                self.assertEqual(async_to_sync(run)(task), [own, own])
+
 
 class Transactions(unittest.TestCase):
+    def test_a_failed_submit_does_not_drop_the_later_ones(self):
+        shop.app.client.change_queue("closed", "drain")
+        rejected = shop.select.options(queue="closed").prepare("SELECT 1")
+        message = "cannot submit select to queue closed after the commit"
+        with self.assertLogs("raftq", "ERROR"), self.assertRaisesRegex(raftq.Refused, message):
+            with transaction.atomic():
+                raftq_django.submit_on_commit(rejected)
+                result = shop.divide.enqueue(4)
+                with self.assertRaises(KeyError), transaction.atomic():
+                    raftq_django.submit_on_commit(rejected)
+                    raise KeyError
+        self.assertEqual(finished(result).return_value, [4, 1])
+        with transaction.atomic():
+            shop.divide.enqueue(4)
+
     def test_jobs_are_submitted_at_the_commit_and_not_after_a_rollback(self):
         with shop.app.testing() as jobs:
             with transaction.atomic():
@@ -127,6 +158,19 @@ class Backend(unittest.TestCase):
         self.assertEqual((result.status, result.attempts), ("FAILED", 2))
         self.assertIs(result.errors[-1].exception_class, ZeroDivisionError)
         self.assertIn("a / b", result.errors[-1].traceback)
+
+    def test_a_timeout_sends_no_signal(self):
+        result = finished(shop.overrun.enqueue())
+        self.assertEqual(result.status, "FAILED")
+        self.assertIn("state=RUNNING", result.errors[-1].traceback)
+        self.assertNotIn("state=SUCCESSFUL", result.errors[-1].traceback)
+
+    def test_an_unknown_task_names_the_setting_for_imports(self):
+        job_id = shop.app.client.submit(payload=b"{}", queue="tasks", meta={"task": "shop.other.f"})
+        job = shop.app.job(job_id.hex())
+        self.addCleanup(job.cancel)
+        until(lambda: job.info().error, "the first attempt")
+        self.assertIn('RAFTQ["imports"]', job.info().error)
 
     def test_a_deferred_task_is_ready_and_an_unknown_id_does_not_exist(self):
         result = shop.divide.using(run_after=timezone.now() + timedelta(hours=1)).enqueue(1)

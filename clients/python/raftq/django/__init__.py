@@ -12,26 +12,49 @@ from __future__ import annotations
 import asyncio
 import importlib
 import inspect
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any, TypeVar
 
 import django
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
 from django.conf import settings
-from django.db import close_old_connections, transaction
+from django.db import close_old_connections
 from django.utils.module_loading import autodiscover_modules
 
 from .._app import App
 from .._context import Context
+from .._event_loop import EventLoop
 from .._hooks import AttemptOutcome
 from .._meta import Identity
 from .._workflow import Parallel, Step
+from ._commit import on_commit
 
 __all__ = ["app", "submit_on_commit"]
 
+T = TypeVar("T")
+
+
+class _TestLoop(EventLoop):
+    """Runs a coroutine so that its queries return to the calling thread, and use its connection."""
+
+    def run(self, coroutine: Awaitable[Any], is_cancelled: Callable[[], bool]) -> Any:
+        async def run_here() -> Any:
+            loop = EventLoop(asyncio.get_running_loop())
+            return await asyncio.to_thread(loop.run, coroutine, is_cancelled)
+
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            pass
+        else:  # A coroutine has made a blocking call, so this thread cannot make queries.
+            return super().run(coroutine, is_cancelled)
+        return async_to_sync(run_here)()
+
 
 class _DjangoApp(App):
+    _unknown_task_advice = ' (list a module other than tasks.py in RAFTQ["imports"])'
+
     def __init__(self, imports: tuple[str, ...] = (), **options: Any) -> None:
         super().__init__(**options)
         if isinstance(imports, str):
@@ -55,6 +78,12 @@ class _DjangoApp(App):
     def _queues(self) -> set[str]:
         return super()._queues() | self._backend_queues
 
+    def _test_loop(self, borrowed: asyncio.AbstractEventLoop | None = None) -> EventLoop:
+        return _TestLoop(borrowed)
+
+    async def _test_thread(self, function: Callable[[], T]) -> T:
+        return await sync_to_async(function)()
+
 
 app = _DjangoApp(**getattr(settings, "RAFTQ", {}))
 
@@ -64,7 +93,7 @@ def submit_on_commit(step: Step[Any] | Parallel[Any], using: str | None = None) 
     outside a transaction. After a rollback, nothing is submitted."""
     if not isinstance(step, (Step, Parallel)):
         raise TypeError(f"invalid step {step!r}: expected task.prepare(...)")
-    transaction.on_commit(step.submit, using)
+    on_commit(step.submit, [step] if isinstance(step, Step) else step._steps, using)
 
 
 def _close_old_async_connections() -> None:

@@ -26,6 +26,7 @@ from .._handles import JobInfo, _info
 from .._meta import POSITIONAL
 from .._options import PRIORITY, binary_id
 from . import app
+from ._commit import on_commit
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
 _base = importlib.import_module(f"{_PACKAGE}.base")
@@ -83,7 +84,7 @@ class RaftqBackend(_BaseBackend):  # type: ignore[misc]
             _signals.task_enqueued.send(type(self), task_result=result)
 
         if is_deferred:
-            transaction.on_commit(submit)
+            on_commit(submit, [step])
         else:
             submit()
         return result
@@ -201,8 +202,8 @@ def _wrap(task: Any) -> Callable[..., Any]:
             if _fail(result, error):
                 _signals.task_finished.send(RaftqBackend, task_result=result)
             raise
-        _succeed(result, value)
-        _signals.task_finished.send(RaftqBackend, task_result=result)
+        if _succeed(result, value):
+            _signals.task_finished.send(RaftqBackend, task_result=result)
         return value
 
     @functools.wraps(task.func)
@@ -215,23 +216,31 @@ def _wrap(task: Any) -> Callable[..., Any]:
             if _fail(result, error):
                 await _signals.task_finished.asend(RaftqBackend, task_result=result)
             raise
-        _succeed(result, value)
-        await _signals.task_finished.asend(RaftqBackend, task_result=result)
+        if _succeed(result, value):
+            await _signals.task_finished.asend(RaftqBackend, task_result=result)
         return value
 
     return arun if inspect.iscoroutinefunction(task.func) else run
 
 
-def _succeed(result: Any, value: Any) -> None:
+def _succeed(result: Any, value: Any) -> bool:
+    """Records a success and returns True, unless the attempt has timed out or was cancelled."""
+    if current().cancelled():
+        return False
     status = _base.TaskResultStatus.SUCCESSFUL
     _update(result, status=status, finished_at=timezone.now(), _return_value=value)
+    return True
 
 
 def _fail(result: Any, error: Exception) -> bool:
-    """Records a failure and returns True, unless the job is retried."""
+    """Records a failure and returns True, unless the job is retried or the attempt is over."""
     job = current()
     is_final = isinstance(error, Final) or app.tasks[job.task]._is_final(error)
-    if isinstance(error, RetryAfter) or job.retries_left and not is_final:
+    if isinstance(error, RetryAfter):
+        is_retried = job._can_postpone or job.retries_left
+    else:
+        is_retried = job.retries_left and not is_final
+    if is_retried or job.cancelled():
         return False
     cls = type(error)
     text = "".join(traceback.format_exception(cls, error, error.__traceback__))

@@ -21,6 +21,7 @@ TASKS = {
         "BACKEND": "raftq.django.backend.RaftqBackend",
         "QUEUES": ["default", "mail"],
         "OPTIONS": {"retries": 1, "backoff": 0},
-    }
+    },
+    "brief": {"BACKEND": "raftq.django.backend.RaftqBackend", "OPTIONS": {"timeout": "200ms"}},
 }
 RAFTQ = {"defaults": {"timeout": "10m"}}

@@ -5,11 +5,13 @@
 import gc
 import importlib
 import os
+import time
 from typing import Any
 
 import django
 from asgiref.sync import sync_to_async
 from django.db import connection
+from raftq import current
 from raftq.django import app
 
 tasks = importlib.import_module("django.tasks" if django.VERSION >= (6,) else "django_tasks")
@@ -47,3 +49,9 @@ def divide(context: Any, a: int, b: int = 1) -> list[float]:
 @tasks.task
 async def a_task_whose_path_is_longer_than_a_name_can_be(text: str) -> str:
     return text.upper()
+
+
+@tasks.task(backend="brief")
+def overrun() -> None:
+    while not current().cancelled():
+        time.sleep(0.01)
