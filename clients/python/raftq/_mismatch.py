@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 from collections.abc import Mapping
@@ -43,8 +44,9 @@ def check_equal(sent: Any, received: Any) -> None:
     The hint decides the kind of a collection, so a tuple may arrive as a list. Of a model, only the
     fields count, and neither its private attributes nor its exact class.
     """
-    if (sent == received) is True:
-        return
+    with contextlib.suppress(AttributeError):  # A field with `init=False` may not be set.
+        if (sent == received) is True:
+            return
     parts: dict[Any, Any]
     others: dict[Any, Any]
     if is_model(received) and isinstance(sent, model_class(type(received))):

@@ -210,6 +210,14 @@ class Examples(unittest.TestCase):
                 self.assertIn(f"take: {path}: ", str(caught.exception))
                 self.assertNotIn("hunter2", str(caught.exception))
 
+    def test_a_field_that_is_not_set_yet_is_accepted(self):
+        @dataclass
+        class Late:
+            size: int
+            area: int = field(init=False)
+
+        self.assertEqual(vars(deliver(Late, Late(2))), {"size": 2})
+
     def test_a_lost_init_var_is_a_warning(self):
         @dataclass
         class Scaled:
