@@ -5,7 +5,7 @@ import { setMaxListeners } from 'node:events';
 import { type Applied, apply } from './apply.js';
 import type { JobContext } from './attempt.js';
 import type { Backend, JobInfo } from './backend.js';
-import { type Checked, boolean, callable, checked, wrong } from './check.js';
+import { type Checked, boolean, callable, checked, handlerFunction, wrong } from './check.js';
 import { findAddresses } from './cluster/addresses.js';
 import { HttpBackend } from './cluster/http-backend.js';
 import { type Connection, Transport } from './cluster/transport.js';
@@ -21,6 +21,7 @@ import type {
 } from './options.js';
 import { Queue } from './queue.js';
 import { type Declaration, Registry } from './registry.js';
+import type { Accepting } from './schema.js';
 import { Submitter, newCron } from './submit.js';
 import { DeclaredTask, type Handler, type Task } from './task.js';
 import { MemoryQueue, type TestQueue } from './testing.js';
@@ -56,6 +57,12 @@ export class App {
     handler: Handler<A, R>,
     ...onlyIf: IfAffected<A, R>
   ): Task<A, R>;
+  /** Declares a task with a schema, whose result is not stored. */
+  task<A = void, I = A>(
+    name: string,
+    taskOptions: TaskOptions<A> & Accepting<I> & { discardResult: true },
+    handler: Handler<A, unknown>,
+  ): Task<A | I, void>;
   /** Declares a task whose result is not stored. */
   task<A = void>(
     name: string,
@@ -72,6 +79,12 @@ export class App {
     handler: Handler<A, R>,
     ...onlyIf: IfAffected<A, R>
   ): Task<A, R>;
+  /** Declares a task with a schema. A submit can omit the fields that have a default. */
+  task<A = void, R = void, I = A>(
+    name: string,
+    taskOptions: TaskOptions<A> & Accepting<I>,
+    handler: Handler<A, R>,
+  ): Task<A | I, R>;
   /** Declares a task. The handler's types become those of `submit()` and `result()`. */
   task<A = void, R = void>(name: string, handler: Handler<A, R>): Task<A, R>;
   task<A = void, R = void>(
@@ -83,14 +96,20 @@ export class App {
     const call = `app.task('${options.name(name, 'app.task: `name`')}')`;
     const [given, handler] = rest.length < 2 ? [undefined, rest[0]] : rest;
     const taskOptions = checked(call, given, options.TASK);
-    const run = callable(handler, `${call}: \`handler\``);
+    const run = handlerFunction(handler, `${call}: \`handler\``);
     const task = this.#declare(call, name, taskOptions);
     task.handle(run);
     return task;
   }
 
-  /** Declares a task without its handler, so that a submitter need not import the handler. */
-  declare<A = void, R = void>(name: string, taskOptions?: TaskOptions<A>): DeclaredTask<A, R> {
+  /**
+   * Declares a task without its handler, so that a submitter need not import the handler. `I` is
+   * the type for a submit, if the schema adds defaults.
+   */
+  declare<A = void, R = void, I = A>(
+    name: string,
+    taskOptions?: TaskOptions<A>,
+  ): DeclaredTask<A, R, I> {
     const call = `app.declare('${options.name(name, 'app.declare: `name`')}')`;
     return this.#declare(call, name, checked(call, taskOptions, options.TASK));
   }
@@ -118,7 +137,7 @@ export class App {
     const given = checked(call, cronOptions, options.CRON);
     const { schedule, tz = 'UTC', missed = 'skip', ...rest } = given;
     if (!schedule) throw wrong(`${call}: \`schedule\``, schedule, "for example '30 2 * * *'");
-    callable(handler, `${call}: \`handler\``);
+    handlerFunction(handler, `${call}: \`handler\``);
     const task = this.#declare<void, unknown>(call, name, rest);
     task.handle((_, job) => handler(job));
     const timing = { schedule, tz, missed };
@@ -228,7 +247,7 @@ export class App {
     return (this.#testQueue = queue);
   }
 
-  #declare<A, R>(call: string, name: string, own: CheckedTask): DeclaredTask<A, R> {
+  #declare<A, R, I = A>(call: string, name: string, own: CheckedTask): DeclaredTask<A, R, I> {
     const shared = this.#options.defaults;
     // The app's retries cannot apply to a task that runs at most once.
     const retries = own.atMostOnce && shared?.retries ? { retries: 0 } : {};

@@ -65,6 +65,7 @@ export interface Assignment {
   payload?: string;
   meta?: Record<string, string>;
   group: string | null;
+  retries: number;
   retries_left: number;
   timeout_ms?: number | null | undefined;
   kill_after_ms?: number;
@@ -134,11 +135,16 @@ export function timeoutMessage(job: Assignment): string {
   return `timed out after ${job.timeout_ms ?? 0} ms`;
 }
 
+/** The assignment does not count the delays, but they are the attempts that used no retry. */
+function hasUsedAllDelays({ attempt, retries, retries_left }: Assignment): boolean {
+  return attempt - 1 - (retries - retries_left) >= RETRY_AFTERS_MAX;
+}
+
 /** Returns whether the cluster counts the outcome as a failure, and not as a request to wait. */
 export function isFailure(job: Assignment, outcome: Outcome): boolean {
   if (!('error' in outcome)) return false;
   if (outcome.retry_after_ms === undefined) return true;
-  return job.at_most_once === true || job.attempt > RETRY_AFTERS_MAX;
+  return job.at_most_once === true || hasUsedAllDelays(job);
 }
 
 export function failedAttempt(job: Assignment, outcome?: Outcome): FailedAttempt {
@@ -266,7 +272,9 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   if (error instanceof Declined) host.declined?.(error.message);
   if (error instanceof RetryAfter) {
     const hold = error.holdGroup && job.group !== null ? { hold_group: true as const } : {};
-    return { error: error.message, retry_after_ms: error.delayMs, ...hold };
+    const limit = `; the job has used all of its ${RETRY_AFTERS_MAX} delays`;
+    const text = error.message + (hasUsedAllDelays(job) ? limit : '');
+    return { error: text, retry_after_ms: error.delayMs, ...hold };
   }
   // An abort's stack trace shows only this package.
   if (!(error instanceof Aborted)) host.log(`${stackTrace(error)}\n`);

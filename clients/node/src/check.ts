@@ -1,6 +1,6 @@
 // Validates option objects at run time, for callers that the compiler has not checked.
 
-import { inspect } from 'node:util';
+import { inspect, types } from 'node:util';
 
 import { isError, summarize } from './error-text.js';
 import { isPlainObject } from './json.js';
@@ -62,6 +62,12 @@ export const boolean: Check<boolean> = (value, name) => {
 export const callable: Check<(...args: unknown[]) => unknown> = (value, name) => {
   if (typeof value !== 'function') throw wrong(name, value, 'a function');
   return value as (...args: unknown[]) => unknown;
+};
+
+/** Calling a generator function does not run its body. */
+export const handlerFunction: typeof callable = (value, name) => {
+  if (!types.isGeneratorFunction(value)) return callable(value, name);
+  throw new TypeError(`${name} is a generator, whose body would never run: use an async function`);
 };
 
 export const abortSignal: Check<AbortSignal> = (value, name) => {

@@ -46,8 +46,11 @@ export class ResultTimeout extends Error {
   override name = 'ResultTimeout';
   readonly jobId: string;
 
-  constructor(jobId: string, ms: number) {
-    super(`job ${jobId} did not finish within ${ms} ms; \`raftq why ${jobId}\` shows the reason`);
+  constructor(jobId: string, ms: number, isUnanswered = false) {
+    super(isUnanswered
+      ? `the state of job ${jobId} is unknown, because the cluster did not respond within ` +
+        `${ms} ms; check it with \`raftq cluster status\``
+      : `job ${jobId} did not finish within ${ms} ms; \`raftq why ${jobId}\` shows the reason`);
     this.jobId = jobId;
   }
 }

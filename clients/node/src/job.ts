@@ -49,7 +49,7 @@ export class Job<R = unknown> {
     const forward = () => stop.abort(signal?.reason);
     signal?.addEventListener('abort', forward);
     // The timeout also holds while no node responds.
-    const expire = () => stop.abort(new ResultTimeout(this.id, timeout));
+    const expire = () => stop.abort(new ResultTimeout(this.id, timeout, true));
     const limit = timeout + RESPONSE_MS;
     const timer = limit <= TIMER_MS_MAX ? setTimeout(expire, limit) : undefined;
     try {

@@ -19,6 +19,11 @@ export interface Schema<A> {
   };
 }
 
+/** The options of a task whose schema accepts `I`, which may lack the defaults of its output. */
+export interface Accepting<I> {
+  schema: { readonly '~standard': { readonly types?: { readonly input: I } | undefined } };
+}
+
 const ISSUES_SHOWN_MAX = 3;
 
 export const schema: Check<Schema<unknown>> = (value, name) => {

@@ -35,11 +35,12 @@ export interface Step {
 
 type Input = { value: unknown; name: string } | { from: Step | Step[] };
 
-function toPayload(call: string, { schema }: Declaration, value: unknown, name: string): string {
+/** Also returns the argument with the schema's defaults. */
+function encode(call: string, { schema }: Declaration, value: unknown, name: string) {
   const payload = toJson(value, call, name, { bytesMax: DATA_BYTES_MAX });
   const conformed = schema && conform(schema, JSON.parse(payload));
   if (typeof conformed === 'string') throw new TypeError(`${call}: invalid ${name}: ${conformed}`);
-  return payload;
+  return { payload, argument: conformed ? conformed.value : value };
 }
 
 /** Returns a unique key as the cluster stores it. Unrelated tasks share a queue's keys. */
@@ -49,7 +50,9 @@ export function storedKey(task: Declaration, key: string): string {
 
 /** Validates one job. The argument is serialized now, so later changes to it have no effect. */
 export function newStep(call: string, task: Declaration, input: Input, own: CheckedSubmit): Step {
-  const payload = 'from' in input ? 'null' : toPayload(call, task, input.value, input.name);
+  const { payload, argument } = 'from' in input
+    ? { payload: 'null', argument: undefined }
+    : encode(call, task, input.value, input.name);
   const meta: Record<string, string> = { task: task.name, ...task.defaults.meta, ...own.meta };
   // `Object.assign` is several times faster than a spread that further properties follow.
   const job: Step['job'] =
@@ -60,7 +63,7 @@ export function newStep(call: string, task: Declaration, input: Input, own: Chec
     const declared = task[key];
     if (own[key] !== undefined || declared === undefined) continue;
     if (typeof declared === 'string') job[key] = declared;
-    else if ('value' in input) job[key] = check(declared(input.value), `${call}: \`${key}\``);
+    else if ('value' in input) job[key] = check(declared(argument), `${call}: \`${key}\``);
     else {
       throw new TypeError(
         `${call}: the task computes \`${key}\` from its argument, which is not known yet: ` +

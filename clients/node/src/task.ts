@@ -2,7 +2,7 @@
 
 import type { JobContext } from './attempt.js';
 import type { ScheduleInfo, StoredCron } from './backend.js';
-import { callable, checked, wrong } from './check.js';
+import { checked, handlerFunction, wrong } from './check.js';
 import { RaftqError } from './errors.js';
 import { Flow, Parallel } from './flow.js';
 import { jobId } from './ids.js';
@@ -124,11 +124,11 @@ export class Task<in A, out R> {
 }
 
 /** A task from `app.declare()`. Only the processes that run it need its handler. */
-export class DeclaredTask<A, R> extends Task<A, Converted<R>> {
+export class DeclaredTask<A, R, I = A> extends Task<I, Converted<R>> {
   /** Sets the handler. Call this before `app.work()`. */
   handle(handler: Handler<A, R>): void {
     const call = `${this.name}.handle`;
     if (this.declaration.handler) throw new TypeError(`${call}: the task already has a handler`);
-    this.declaration.handler = callable(handler, `${call}: \`handler\``);
+    this.declaration.handler = handlerFunction(handler, `${call}: \`handler\``);
   }
 }

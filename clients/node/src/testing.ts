@@ -319,7 +319,7 @@ export class MemoryQueue implements Backend, TestQueue {
       id: job.id, queue: job.queue, attempt: info.attempt, fence: ++this.#fence,
       payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
-      at_most_once: job.atMostOnce ?? false,
+      retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
     };
     const abort = (entry.abort = new AbortController());
     const deadline = performance.now() + (job.timeout ?? Infinity);

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { App } from 'raftq';
+import { App, RetryAfter } from 'raftq';
 
 import { CASES } from './behaviour.mjs';
 import { quiet } from './support.mjs';
@@ -44,4 +44,44 @@ test('the test queue has its own clock, and runs jobs only when asked', async ()
   assert.deepEqual(queue.jobs.map((job) => job.result), [4, 2, 1, 3, 3]);
   queue.close();
   await assert.rejects(note.submit('for the cluster'), /RAFTQ_ADDRS has no address/);
+});
+
+test('a job that runs out of delays says so', async () => {
+  const app = new App({ logger: quiet });
+  const finals: unknown[] = [];
+  app.onError((_, attempt) => finals.push([attempt?.attempt, attempt?.isFinal]));
+  const task = app.task('waits', { retries: 2 }, (_: null, { attempt }) => {
+    throw attempt === 1 ? new Error('no') : new RetryAfter(0);
+  });
+  app.testing();
+  await assert.rejects((await task.submit(null)).result(), /has used all of its 1000 delays/);
+  assert.deepEqual(finals, [[1, false], [1002, false], [1003, true]]);
+});
+
+test('a generator is not a handler', () => {
+  const app = new App();
+  const options = { discardResult: true } as const;
+  async function* steps() {
+    yield await Promise.resolve(1);
+  }
+  assert.throws(() => app.task('a', options, steps), /generator/);
+  assert.throws(() => app.cron('a', { ...options, schedule: '@daily' }, steps), /generator/);
+  assert.throws(() => app.declare<null, unknown>('a').handle(steps), /generator/);
+});
+
+test("a submit can omit a schema's defaults, which its group sees", async () => {
+  type Input = { id: string; soft?: boolean };
+  const validate = (value: unknown) => ({ value: { soft: false, ...(value as Input) } });
+  const types = undefined as { input: Input; output: Required<Input> } | undefined;
+  const schema = { '~standard': { validate, types } };
+  const app = new App();
+  const task = app.task('a', { schema, group: (it) => String(it.soft) }, (it) => it.soft);
+  const silent = app.task('b', { schema, discardResult: true }, (it) => new Date(it.id));
+  const queue = app.testing();
+  const soft: boolean = await (await task.submit({ id: 'a' })).result();
+  assert.deepEqual([soft, queue.jobs[0]?.group], [false, 'false']);
+  silent.with({ id: 'a' });
+  app.declare<Required<Input>, boolean, Input>('c', { schema }).with({ id: 'a' });
+  // @ts-expect-error: only the default is optional
+  task.with({ soft: true });
 });

@@ -170,7 +170,7 @@ export class Transport {
     const deadline = performance.now() + timeoutMs + waitMs;
     const { body, isRead = method === 'GET', onUnknown } = options;
     const message = { method, path, encodeBody: bodyEncoder(body), signal, isRead, onUnknown };
-    const send = () => this.#failOver(message, waitMs, deadline);
+    const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
       signal?.throwIfAborted();
@@ -187,12 +187,13 @@ export class Transport {
     }
   }
 
-  async #failOver(message: Message, waitMs: number, deadline: number): Promise<unknown> {
+  async #failOver(message: Message, waitMs: number, retryMs: number, deadline: number) {
     const { addresses } = this.#connection;
     const failures = new Map<string, string>();
     const untrusted = new Set<string>();
     let unknown = false;
     let responseMs = RESPONSE_MS;
+    let outageEnd: number | undefined;
     for (let tries = 0; ; tries++) {
       message.signal?.throwIfAborted();
       const index = this.#current;
@@ -221,7 +222,9 @@ export class Transport {
       if (this.#current === index) this.rotate();
 
       const pauseMs = Math.min(PAUSE_MS * 2 ** tries, PAUSE_MS_MAX) * (0.5 + Math.random() / 2);
-      if (performance.now() + pauseMs >= deadline || untrusted.size === addresses.length) {
+      // The time for a long poll is not time for retries.
+      outageEnd ??= Math.min(deadline, performance.now() + retryMs);
+      if (performance.now() + pauseMs >= outageEnd || untrusted.size === addresses.length) {
         const reasons = [...failures].map(([node, reason]) => `${node}: ${reason}`).join('; ');
         const effect = unknown ? '; the request may have taken effect' : '';
         const text = `no node accepted the request (${reasons})${effect}`;
