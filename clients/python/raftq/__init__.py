@@ -37,6 +37,7 @@ from ._handles import Progress as Progress
 from ._hooks import AttemptOutcome as AttemptOutcome
 from ._hooks import Submission as Submission
 from ._options import Duration as Duration
+from ._options import Resources as Resources
 from ._task import AsyncTask as AsyncTask
 from ._task import Task as Task
 from ._testing import MemoryQueue as MemoryQueue

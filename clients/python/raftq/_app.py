@@ -18,13 +18,14 @@ from ._addresses import checked_addresses, find_addresses
 from ._apply import RULES, Cron, apply
 from ._backend import Backend, Cluster, LimitedClient
 from ._context import Context
-from ._core import Client, Map
+from ._core import Client, Map, _checked_resources
 from ._event_loop import EventLoop
 from ._handles import JobHandle
 from ._hooks import AttemptOutcome, Hook, Hooks, Submission
 from ._meta import ORIGIN, SHARED_QUEUE, Identity, fitted, is_checked, owner_of, project_of, root_of
 from ._options import (
     Duration,
+    Resources,
     TaskOptions,
     binary_id,
     checked_name,
@@ -220,20 +221,29 @@ class App:
         tags: Sequence[str] = (),
         name: str | None = None,
         grace: Duration = 10,
+        resources: Resources | None = None,
     ) -> None:
-        """Runs jobs until SIGTERM or SIGINT, as `python -m raftq worker` does."""
+        """Runs jobs until SIGTERM or SIGINT, as `python -m raftq worker` does.
+
+        `resources`, such as `{"gpu": ["0", "1"], "mem": "64GiB"}`, is what jobs can `need`.
+        """
         self._load()
         seconds = milliseconds("grace", grace) / 1000
-        TaskWorker(self, queues, slots=slots, tags=tags, name=name, grace=seconds).run()
+        TaskWorker(
+            self, queues, slots=slots, tags=tags, name=name, grace=seconds, resources=resources
+        ).run()
 
     def apply(self, *, dry_run: bool = False, prune: bool = False) -> list[str]:
         """Installs the queue rules and crons, and returns a description of each change."""
         return list(apply(self, dry_run, prune))
 
     @contextlib.contextmanager
-    def testing(self) -> Iterator[MemoryQueue]:
-        """Replaces the cluster with a queue in memory, for all threads."""
-        previous, self._memory = self._memory, MemoryQueue(self)
+    def testing(self, *, resources: Resources | None = None) -> Iterator[MemoryQueue]:
+        """Replaces the cluster with a queue in memory, for all threads.
+
+        A job receives the first devices of `resources`, and otherwise the amounts that it needs.
+        """
+        previous, self._memory = self._memory, MemoryQueue(self, _checked_resources(resources))
         memory = self._memory
         try:
             yield memory

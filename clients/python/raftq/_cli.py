@@ -25,6 +25,20 @@ def _duration(text: str) -> float | str:
     return float(text) if text.replace(".", "", 1).isdecimal() else text
 
 
+def _resources(flags: list[str]) -> dict[str, str | list[str]]:
+    """Parses the values of --resource. A comma or a first letter marks devices."""
+    resources: dict[str, str | list[str]] = {}
+    for flag in flags:
+        name, has_value, value = (part.strip() for part in flag.partition("="))
+        if not has_value:
+            raise ValueError(f"invalid --resource {flag}: expected for example gpu=0,1 or mem=8GiB")
+        if name in resources:
+            raise ValueError(f"--resource {name} is given twice: list all devices in one flag")
+        devices = [device.strip() for device in value.removesuffix(",").split(",")]
+        resources[name] = devices if "," in value or value[:1].isalpha() else value
+    return resources
+
+
 def _parser() -> argparse.ArgumentParser:
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument("app", metavar="MODULE:app", help="the module and the name of its App")
@@ -49,6 +63,13 @@ def _parser() -> argparse.ArgumentParser:
     add("--slots", type=int, default=8, metavar="N", help="concurrent jobs (default: 8)")
     add("--queue", action="append", help="serve only this queue (repeatable)")
     add("--tag", action="append", default=[], help="a tag that jobs can require (repeatable)")
+    add(
+        "--resource",
+        action="append",
+        default=[],
+        metavar="NAME=AMOUNT|A,B",
+        help="an amount or devices that jobs can need; gpu=0, is one device (repeatable)",
+    )
     add("--name", help="a name that no other running worker has (default: random)")
     add(
         "--grace",
@@ -103,7 +124,14 @@ def _run(app: App, args: argparse.Namespace) -> None:
     logging.basicConfig(level=logging.INFO, format=FORMAT)
     if args.log_level:
         logging.getLogger().setLevel(args.log_level.upper())
-    app.work(slots=args.slots, queues=args.queue, tags=args.tag, name=args.name, grace=args.grace)
+    app.work(
+        slots=args.slots,
+        queues=args.queue,
+        tags=args.tag,
+        name=args.name,
+        grace=args.grace,
+        resources=_resources(args.resource),
+    )
 
 
 def _start_dev(words: list[str]) -> int:

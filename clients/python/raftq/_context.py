@@ -47,6 +47,10 @@ class Context:
     _stored_meta: Mapping[str, str] = field(default_factory=dict, repr=False)
     _can_postpone: bool = field(default=True, repr=False)
     """Whether a request for a delay would use no retry."""
+    slots: int = 1
+    """How many of its worker's slots the job has."""
+    resources: Mapping[str, int | list[str]] = field(default_factory=dict)
+    """For each resource that the job needs: the amount, or the devices that it has received."""
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -65,6 +69,11 @@ class Context:
             raise TypeError(f"invalid note {note!r}: expected a string")
         whole = 0 if math.isnan(percent) else int(min(max(percent, 0), 100))
         self._report_progress(whole, note and note.encode(errors="replace").decode())
+
+    def devices(self, name: str) -> list[str]:
+        """Returns the job's devices of a resource. The list is empty if it has none."""
+        grant = self.resources.get(name)
+        return list(grant) if isinstance(grant, list) else []
 
     def _detached(self) -> Context:
         """Returns a copy that can be sent to another process."""

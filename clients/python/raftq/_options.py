@@ -10,7 +10,15 @@ from datetime import datetime, timedelta
 from typing import Any, Literal, TypedDict, Union
 from uuid import UUID
 
-from ._core import Map, _checked_kill_after, _checked_lease, _milliseconds, parse_job_id
+from ._core import (
+    WORKER_SLOTS_MAX,
+    Map,
+    _checked_kill_after,
+    _checked_lease,
+    _checked_need,
+    _milliseconds,
+    parse_job_id,
+)
 from ._meta import POSITIONAL, UNSET
 
 Duration = Union[float, str, timedelta]
@@ -18,6 +26,9 @@ Duration = Union[float, str, timedelta]
 
 Label = Union[str, int, UUID]
 """A group or a unique key."""
+
+Resources = Mapping[str, Union[int, str, Sequence[str]]]
+"""What a worker offers by name: an amount such as 4 or "64GiB", or a list of devices."""
 
 # The server's defaults.
 PRIORITY, BACKOFF_MS, BACKOFF_MAX_MS = 5, 1000, 600_000
@@ -35,6 +46,8 @@ class SharedOptions(TypedDict, total=False):
     kill_after: Duration | None
     lease: Duration | Literal["auto"] | None
     at_most_once: bool
+    slots: int
+    need: Mapping[str, int | str] | None
     ttl: Duration | None
     tags: Sequence[str]
     group: Label | Callable[..., Label | None] | None
@@ -214,6 +227,8 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "kill_after": ("kill_after_ms", _checked_kill_after),
     "lease": ("lease", _lease),
     "at_most_once": ("at_most_once", _flag),
+    "slots": ("slots", _integer(1, WORKER_SLOTS_MAX)),
+    "need": ("need", _checked_need),
     "ttl": ("ttl_ms", _positive_ms),
     "tags": ("tags", _tags),
     "group": ("group", _label_or_function),
@@ -240,7 +255,7 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[str, object], Any]]] = {
     "ordered": ("ordered", _flag),
 }
 _OPTIONAL = {"timeout", "ttl", "group", "unique", "unique_for", "delay", "at", "job_id"}
-_OPTIONAL |= {"kill_after", "lease"}
+_OPTIONAL |= {"kill_after", "lease", "need"}
 
 
 def convert_options(options: Mapping[str, object], known: Iterable[str]) -> Map:

@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any
 
 from ._attempt import Outcome, captured, run_attempt
 from ._context import Context
-from ._core import _StopSignals, log
+from ._core import Map, _StopSignals, log
 from ._event_loop import CANCEL_CHECK_S, EventLoop
+from ._grant import Grant, grant_of
 from ._logs import FORMAT, TAIL_BYTES, capturing
 from ._sentry import attempt_scope
 from ._task import BaseTask
@@ -43,20 +44,21 @@ class ProcessPool:
     """Child processes that run one job at a time. They are spawned, because the worker has
     threads whose locks a forked child would inherit."""
 
-    def __init__(self, app: App) -> None:
-        self._app = app
+    def __init__(self, app: App, offered: Map) -> None:
+        self._app, self._offered = app, offered
         self._lock = threading.Lock()
         self._idle: list[_Child] = []  # Some may still be importing the application.
         self._busy: set[_Child] = set()
-        self._exiting: list[threading.Thread] = []
+        self._exiting: list[tuple[threading.Thread, Grant]] = []
         self._is_closed = False
 
-    def start_spare(self) -> None:
+    def start_spare(self, grant: Grant | None = None) -> None:
         """Starts a process for the next job, unless one is idle."""
+        grant = grant or grant_of(1, {}, self._offered)
         with self._lock:
             if not self._idle and not self._is_closed:
                 try:
-                    self._idle.append(_Child(self._app))
+                    self._idle.append(_Child(self._app, grant))
                 except OSError as error:  # The next job tries again.
                     log.warning("cannot start a process for tasks: %s", error)
 
@@ -69,7 +71,11 @@ class ProcessPool:
         untimed: Callable[[], contextlib.AbstractContextManager[None]],
     ) -> Outcome:
         """Runs an attempt. Its timeout does not count inside `untimed`."""
-        child, is_intact = self._take(), False
+        grant = grant_of(context.slots, context.resources, self._offered)
+        if grant.devices:
+            with untimed():
+                self._vacate(grant)
+        child, is_intact = self._take(grant), False
         try:
             if not child.is_ready:
                 with untimed():
@@ -93,17 +99,32 @@ class ProcessPool:
                 child.kill()
             while self._idle:
                 self._retire(self._idle.pop())
-        for thread in self._exiting:
+        for thread, _ in self._exiting:
             thread.join()
 
-    def _take(self) -> _Child:
+    def _vacate(self, grant: Grant) -> None:
+        """Ends the idle processes of other grants that may still hold memory on these devices."""
+        with self._lock:
+            for child in [c for c in self._idle if c.grant.devices & grant.devices]:
+                if child.grant != grant:
+                    self._idle.remove(child)
+                    self._retire(child)
+            exiting = [thread for thread, other in self._exiting if other.devices & grant.devices]
+        for thread in exiting:
+            thread.join()
+
+    def _take(self, grant: Grant) -> _Child:
         with self._lock:
             if self._is_closed:
                 raise RuntimeError("the worker has stopped")
-            self._idle.sort(key=lambda child: child.is_ready)
-            while self._idle and self._idle[-1].has_exited(0):
-                self._idle.pop().discard()
-            child = self._idle.pop() if self._idle else _Child(self._app)
+            fitting = [child for child in self._idle if child.grant == grant]
+            for child in reversed(sorted(fitting, key=lambda child: child.is_ready)):
+                self._idle.remove(child)
+                if not child.has_exited(0):
+                    break
+                child.discard()
+            else:
+                child = _Child(self._app, grant)
             self._busy.add(child)
             return child
 
@@ -112,11 +133,14 @@ class ProcessPool:
             self._busy.remove(child)
             if not is_intact or self._is_closed:
                 child.discard()
-            elif self._is_worn(child) or len(self._idle) >= IDLE_MAX:
+            elif self._is_worn(child):
                 self._retire(child)
             else:
                 self._idle.append(child)
-        self.start_spare()
+                if len(self._idle) > IDLE_MAX:
+                    self._retire(self._idle.pop(0))
+        # Another job may get the devices, and an import could already use them.
+        self.start_spare(None if child.grant.devices else child.grant)
 
     def _is_worn(self, child: _Child) -> bool:
         jobs, memory = self._app._max_jobs_per_process, self._app._max_process_memory
@@ -129,7 +153,7 @@ class ProcessPool:
             thread.start()
         except RuntimeError:  # No thread can be started.
             return child.exit()
-        self._exiting = [*filter(threading.Thread.is_alive, self._exiting), thread]
+        self._exiting = [*(it for it in self._exiting if it[0].is_alive()), (thread, child.grant)]
 
 
 class _Cancelled(Exception):
@@ -137,11 +161,12 @@ class _Cancelled(Exception):
 
 
 class _Child:
-    def __init__(self, app: App) -> None:
+    def __init__(self, app: App, grant: Grant) -> None:
+        self.grant = grant
         spawn = multiprocessing.get_context("spawn")
         self._connection, theirs = spawn.Pipe()
         level = logging.getLogger().level
-        self._process = spawn.Process(target=_serve, args=(theirs, app._modules(), level))
+        self._process = spawn.Process(target=_serve, args=(theirs, app._modules(), level, grant))
         with _stop_signals_blocked():
             self._process.start()
         theirs.close()
@@ -227,9 +252,10 @@ def _identity(task: BaseTask[..., Any]) -> tuple[str, str, str]:
     return module, task.function.__qualname__, task.name
 
 
-def _serve(connection: Connection, modules: list[str], log_level: int) -> None:
+def _serve(connection: Connection, modules: list[str], log_level: int, grant: Grant) -> None:
     """The main function of a child."""
     _exit_with_parent()
+    grant.export()
     # A service manager signals every process, but only the worker decides when a job stops.
     _StopSignals(lambda: None).install()
     if sys.platform != "win32":

@@ -16,7 +16,15 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ._attempt import Outcome, conclude, find_task, limit_delay, read_inputs, run_attempt
 from ._backend import check_same_task
 from ._context import Context
-from ._core import ALREADY_EXISTS, FAILED_PRECONDITION, FINAL, NOT_FOUND, RETRY_AFTERS_MAX, Map, Refused
+from ._core import (
+    ALREADY_EXISTS,
+    FAILED_PRECONDITION,
+    FINAL,
+    NOT_FOUND,
+    RETRY_AFTERS_MAX,
+    Map,
+    Refused,
+)
 from ._errors import JobFailed
 from ._event_loop import EventLoop
 from ._handles import JobHandle
@@ -77,8 +85,8 @@ class MemoryQueue:
     apply timeouts, leases, tags or queue rules, and it runs process tasks in this process.
     """
 
-    def __init__(self, app: App) -> None:
-        self._app, self._loop = app, app._test_loop()
+    def __init__(self, app: App, resources: Map | None = None) -> None:
+        self._app, self._loop, self._resources = app, app._test_loop(), resources or {}
         self._start_ms = self._now_ms = int(time.time() * 1000)
         self._lock = threading.RLock()  # not held while a task runs
         self._running = threading.RLock()
@@ -184,6 +192,8 @@ class MemoryQueue:
             fence=next(self._fences),
             group=request.get("group"),
             meta=visible(request["meta"]),
+            slots=request.get("slots", 1),
+            resources=self._grant(request),
             _payload=request["payload"],
             _stored_meta=request["meta"],
             _can_postpone=job.postponements < RETRY_AFTERS_MAX and not at_most_once,
@@ -210,6 +220,16 @@ class MemoryQueue:
                 self._record(job, outcome)
         if isinstance(job.exception, KeyboardInterrupt):
             raise job.exception
+
+    def _grant(self, request: Map) -> Map:
+        """Returns a job's resources. Raises ValueError if the job could never start."""
+        grant = {}
+        for name, amount in request.get("need", {}).items():
+            offer = self._resources.get(name, amount)
+            if amount > (len(offer) if isinstance(offer, list) else offer):
+                raise ValueError(f"the job needs {name}={amount}, but the test has only {offer}")
+            grant[name] = offer[:amount] if isinstance(offer, list) else amount
+        return grant
 
     def _record(self, job: _Job, outcome: Outcome) -> None:
         request = job.request
@@ -255,6 +275,8 @@ class MemoryQueue:
     # The remaining methods implement `Backend`.
 
     def submit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
+        for request in jobs:
+            self._grant(request)
         with self._lock:
             keys = [(job["queue"], job["unique"]) for job in jobs if "unique" in job]
             if len(jobs) > 1 and (len(set(keys)) < len(keys) or any(map(self._holder, jobs))):

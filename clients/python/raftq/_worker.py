@@ -81,7 +81,7 @@ class TaskWorker:
         self._client = Client(app._addresses())
         self._neighbours = Neighbours(app, tags)
         self._loop = EventLoop()
-        self._processes = ProcessPool(app)
+        self._processes = ProcessPool(app, self._worker.resources)
 
     def run(self) -> None:
         logging.basicConfig(level=logging.INFO, format=FORMAT)
@@ -115,6 +115,8 @@ class TaskWorker:
             fence=job.fence,
             group=job.group,
             meta=visible(job.meta),
+            slots=job.slots,
+            resources=job.resources,
             _is_cancelled=job.cancelled,
             _report_progress=progress.report,
             _timeout_error=job._timeout_error,

@@ -25,8 +25,12 @@ from ._frames import *  # noqa: F403
 from ._frames import _check_at_most_once as _check_at_most_once
 from ._frames import _checked_kill_after as _checked_kill_after
 from ._frames import _checked_lease as _checked_lease
+from ._frames import _checked_need as _checked_need
+from ._frames import _checked_resources as _checked_resources
+from ._frames import _excerpt as _excerpt
 from ._frames import _milliseconds as _milliseconds
 from ._frames import _redact as _redact
+from ._frames import _shows_credentials as _shows_credentials
 from ._frames import _warn as _warn
 from ._heartbeats import *  # noqa: F403
 from ._selftest import *  # noqa: F403

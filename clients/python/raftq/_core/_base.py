@@ -61,7 +61,7 @@ import time
 import traceback
 import weakref
 import zlib
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Set, Tuple, TypeVar, Union
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple, TypeVar, Union
 
 import msgpack
 
@@ -84,8 +84,9 @@ NODES_MAX, ADDRESS_BYTES_MAX = 64, 260
 LIVE_OUTPUT_BYTES = 256 << 10  # printed and not yet read, at most
 WORKER_SLOTS_MAX, WORKER_QUEUES_MAX, TAGS_MAX = 4_096, 64, 16
 LEASE_MS_MIN, LEASE_MS_MAX, KILL_AFTER_MS_MAX, KEPT_MAX = 3_000, 86_400_000, 3_600_000, 4_096
+RESOURCES_MAX, DEVICES_MAX, AMOUNT_MAX, MEMORY_BYTES_MIN = 8, 64, 2**53 - 1, 1 << 20
 SETUP = {"chdir", "env", "kill_after", "kill_after_ms", "ok_codes", "final_codes", "stdin", "lease", "lease_ms",
-         "at_most_once"}  # sent inside the option `setup`
+         "at_most_once", "slots", "need"}  # sent inside the option `setup`
 OPTIONS = {"priority", "delay_ms", "at_ms", "ttl_ms", "timeout_ms", "retries", "backoff_ms", "backoff_max_ms", "tags",
            "unique", "unique_for_ms", "after", "after_failed", "batch", "hold",
            "interruptions", "replace", "group", "unique_until", "meta", "keep_output", "on_failure", "setup"} | SETUP
@@ -104,7 +105,7 @@ LIST_QUEUES, CHANGE_QUEUE, RETRY_JOBS, PURGE_JOBS = 0x1b, 0x1c, 0x1d, 0x1e
 READ_OUTPUT = 0x36
 REGISTER_WORKER, HEARTBEAT, RESERVE, BATCH_UPDATE_JOB_STATUS, RELEASE_JOBS = 0x20, 0x21, 0x22, 0x24, 0x25
 ADD_CRON, CHANGE_CRON, LIST_CRONS, REPORT_PROGRESS, READ_INPUTS = 0x30, 0x31, 0x32, 0x34, 0x2f
-CLOSE_BATCH = 0x26
+CLOSE_BATCH, CHECK_NEEDS = 0x26, 0x63
 STAGE_JOBS, RUN_STAGED = 0x2a, 0x2b
 RUN_NOW, CHANGE_GROUP_RULES, LIST_GROUPS = 0x28, 0x3d, 0x3e
 CHANGES = {SUBMIT_JOB, SUBMIT_BATCH, CANCEL_JOBS, CHANGE_QUEUE, RETRY_JOBS, PURGE_JOBS, REGISTER_WORKER,
@@ -115,7 +116,8 @@ ANSWER = 0x80  # the bit that makes a request's kind its answer's, except for _S
 UPDATED = 0xa3  # which answers BATCH_UPDATE_JOB_STATUS
 _SHARED_ANSWERS = {BATCH_UPDATE_JOB_STATUS: UPDATED, RUN_NOW: RETRY_JOBS | ANSWER,
                    CHANGE_GROUP_RULES: CHANGE_QUEUE | ANSWER, RUN_STAGED: STAGE_JOBS | ANSWER}
-_KIND_LEVELS = {RUN_NOW: 7, CHANGE_GROUP_RULES: 7, LIST_GROUPS: 7, READ_INPUTS: 7, STAGE_JOBS: 8, RUN_STAGED: 8}
+_KIND_LEVELS = {RUN_NOW: 7, CHANGE_GROUP_RULES: 7, LIST_GROUPS: 7, READ_INPUTS: 7, STAGE_JOBS: 8, RUN_STAGED: 8,
+                CHECK_NEEDS: 8}
 _BULK_ACTIONS = {CANCEL_JOBS: "cancel", RETRY_JOBS: "retry", RUN_NOW: "run_now", PURGE_JOBS: "purge"}
 _LEVEL_NEEDED_MAX = max(*OPTION_LEVELS.values(), *_KIND_LEVELS.values())  # `level_of` must not exceed it
 _NEXT_STEP_KEYS = {"final", "retry_after_ms", "hold_group"}  # of a report (§12); they need level 7
@@ -141,6 +143,8 @@ CONFIRM_SECONDS = 1.0  # followers must name an unreachable leader this long bef
 PROBE_SECONDS = 5.0  # between two attempts to reach the leader while requests are forwarded
 LAST_TRY_SECONDS = 0.5  # a call whose follower does not forward ends this long before its deadline
 WARNING_SECONDS = 60.0  # between two warnings about one address
+NEEDS_CHECKS_MAX = 256  # distinct needs that a client checks in WARNING_SECONDS
+NEEDS_SECONDS, NEEDS_WAIT_SECONDS = 2.0, 0.05  # the timeout of those checks, and how long a submit waits for them
 POLL_SECONDS = 0.2  # how often a long poll is repeated while it may not occupy a connection
 UNREAD_BYTES_MAX = 65_536  # read ahead from a connection
 TIMEOUT_SLACK_SECONDS = 0.005  # a socket keeps a timeout that is off by this much, which saves a system call
@@ -159,7 +163,7 @@ SILENT_SECONDS = 1.5  # a worker whose interpreter is held for so long is given 
 KILL_AFTER_MS = 5000  # default time that a handler has to return after it is cancelled (§11)
 WITHDRAWN_SECONDS = 2.0  # added to that for a withdrawn attempt, because the cluster waits this much longer anyway
 HURRY_SECONDS = 1.0  # replaces that after a second stop signal; also how long a failed worker tries to report
-OVERLAP_SECONDS = 10.0  # how long an attempt waits for the handler of an earlier attempt of its job
+OVERLAP_SECONDS = 10.0  # how long an attempt waits for the handler of an earlier attempt, or for its device
 LONG_ATTEMPT_SECONDS = 2.0  # a worker without leases asks for them again once an attempt has run this long
 ASK_SECONDS = 10.0  # at least between two such requests, because each is a log entry
 EAGER_SLOTS_MAX = 16  # a worker with up to this many slots lists a job in its heartbeats before the handler starts

@@ -22,10 +22,11 @@ from ._base import (
     REGISTER_WORKER, REPORT_PROGRESS, RESOURCE_EXHAUSTED, RETRY_JOBS, RULE_KEYS, RUN_NOW, RUN_STAGED, RaftqError,
     Refused, Rejected, Result, SETTLE_SECONDS, SOON_SECONDS, STAGE_JOBS, SUBMIT_BATCH, SUBMIT_JOB, TRY_SECONDS,
     UNAUTHENTICATED, UNAVAILABLE, WAIT_JOBS, WAIT_JOBS_MAX, WAIT_ROUND_MS, WAIT_SLICE_MS, WHY_JOB, WORKER_PAUSE_MAX,
+    CHECK_NEEDS, NEEDS_CHECKS_MAX, NEEDS_SECONDS, NEEDS_WAIT_SECONDS, WARNING_SECONDS,
     _BULK_ACTIONS, _BadCredentials, _TlsFailed, _WORKER_KINDS, clock, log)
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
-    new_job_id, parts_of, submit_body, wait_body, with_streams)
+    _needs_body, new_job_id, parts_of, submit_body, wait_body, with_streams)
 from ._connection import Connection
 from ._pool import _Connections, _Lease, _Pool
 
@@ -105,6 +106,41 @@ class _Faults:
         return last
 
 
+class _NeedsChecker:
+    """Warns about submitted jobs for which no live worker is large enough. It takes no lock, like the pool, so threads
+    that race may check twice."""
+
+    def __init__(self) -> None:
+        self._checked: Dict[str, float] = {}  # when each request was sent
+        self._busy_until = 0.0  # a slow cluster must delay neither every submit, nor collect threads
+
+    def check(self, client: Client, jobs: Iterable[Map]) -> None:
+        """Sends the requests from a thread, and waits for a moment, because a script may exit after its submit."""
+        bodies = {repr(body): body for body in map(_needs_body, jobs) if body}
+        if not bodies or (now := time.monotonic()) < self._busy_until:
+            return
+        due = [key for key in bodies if now - self._checked.get(key, -math.inf) >= WARNING_SECONDS]
+        if due:
+            recent = {key: at for key, at in self._checked.items() if now - at < WARNING_SECONDS}
+            due = due[:NEEDS_CHECKS_MAX - len(recent)]
+            self._checked = {**recent, **dict.fromkeys(due, now)}
+        if due:
+            self._busy_until = now + NEEDS_SECONDS
+            with contextlib.suppress(RuntimeError):  # no thread can be started
+                thread = threading.Thread(target=self._ask, args=(client, [bodies[key] for key in due]), daemon=True)
+                thread.start()
+                thread.join(NEEDS_WAIT_SECONDS)
+
+    def _ask(self, client: Client, bodies: List[Map]) -> None:
+        try:
+            for body in bodies:
+                if warning := client.call(CHECK_NEEDS, body, self._busy_until - time.monotonic()).get("warning"):
+                    log.warning("a job of queue %s waits, because %s", body["queue"], warning)
+            self._busy_until = 0.0
+        except Exception as error:
+            log.debug("cannot check the needs of a job: %s", error)
+
+
 class Client:
     """A client. `seeds`: some nodes, as a list or as "HOST:PORT,HOST:PORT"; `timeout`: seconds of a request over all
     its tries; `token`: replaces the token of the environment.
@@ -136,6 +172,7 @@ class Client:
         self._advertised: List[str] = []  # the latest list of nodes, once one of its addresses has worked from here
         self._named: Optional[Tuple[Map, str, float]] = None  # a leader not reached yet, who named it, and since when
         self.__pool = _Pool(max_connections)
+        self._needs = _NeedsChecker()
 
     def _process_pool(self) -> _Pool:
         """The pool of this process. The pid also reveals a fork in C code, which runs no fork hooks."""
@@ -184,9 +221,15 @@ class Client:
         `lease="10m"` or `"auto"` is how long an attempt may run without contact with the cluster. `at_most_once=True`
         fails the job wherever it would run again. Both need level 8. `kill_after="30s"` is the time that an attempt
         has to stop. These durations are seconds, a `timedelta` or text; `lease_ms` and `kill_after_ms` also work.
+
+        `slots=4` takes that many of a worker's slots, and `need={"gpu": 1, "mem": "24GiB"}` waits for its resources.
+        Both need level 8. The logger `raftq` gets a warning if no live worker is large enough.
         """
         body = submit_body(_id_or_new(job_id), queue, command, payload, options and checked_options(options))
-        return self.call(SUBMIT_JOB, body)["id"]
+        accepted = self.call(SUBMIT_JOB, body)["id"]
+        if "options" in body:
+            self._needs.check(self, (body,))
+        return accepted
 
     def submit_batch(self, jobs: Iterable[Map], atomic: bool = False) -> List[Result]:
         """Submits many jobs, in order; each a dict with what `submit` takes: `{"payload": b"...", "queue": "mail"}`.
@@ -208,7 +251,9 @@ class Client:
             if len(bodies) > ATOMIC_JOBS_MAX or size > BATCH_BYTES_MAX:
                 raise ValueError(f"{len(bodies)} jobs of {size} bytes exceed the limit of {ATOMIC_JOBS_MAX} jobs and "
                                  f"{BATCH_BYTES_MAX} bytes: submit them in parts, or without atomic")
-            return [item["ok"] for item in self.call(SUBMIT_BATCH, body)["results"]]
+            accepted = [item["ok"] for item in self.call(SUBMIT_BATCH, body)["results"]]
+            self._needs.check(self, bodies)
+            return accepted
         results: List[Result] = []
         blocked: Dict[Optional[Tuple[str, str]], RaftqError] = {}  # the error for a group's unsent jobs
         for part in parts_of(bodies):
@@ -221,6 +266,7 @@ class Client:
                     if group and group not in blocked:
                         blocked[group] = _not_sent(result)
                 results.append(result)
+        self._needs.check(self, (job for job, result in zip(bodies, results) if not isinstance(result, RaftqError)))
         return results
 
     def _submit_part(self, jobs: Sequence[Map]) -> List[Result]:

@@ -18,16 +18,16 @@ import threading
 import time
 import traceback
 import zlib
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Set, Tuple, Union
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple, Union
 
 import msgpack
 
 from ._base import (
-    BATCH_BYTES_MAX, BATCH_JOBS_MAX, COMMAND_WORDS_MAX, ConnectionFailed, ERROR_BYTES_MAX, EXIT_TRY_LATER, Final,
-    HEADER, JOB_BYTES_MAX, KILL_AFTER_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, MESSAGE_CHARS_MAX, Map, NO_CLUSTER, OPTIONS,
-    OPTION_LEVELS,
-    OUTPUT_BYTES_MAX, RETRY_AFTER_MS_MAX, RaftqError, RetryAfter, SETUP, UNAVAILABLE, WARNING_SECONDS, _BadCredentials,
-    _NEXT_STEP_KEYS, _PLAIN_OPTIONS, _QUEUE_NAME, _REQUEUE_KEYS, _TlsFailed, log)
+    AMOUNT_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, COMMAND_WORDS_MAX, ConnectionFailed, DEVICES_MAX, ERROR_BYTES_MAX,
+    EXIT_TRY_LATER, Final, HEADER, JOB_BYTES_MAX, KILL_AFTER_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, MEMORY_BYTES_MIN,
+    MESSAGE_CHARS_MAX, Map, NO_CLUSTER, OPTIONS, OPTION_LEVELS, OUTPUT_BYTES_MAX, RESOURCES_MAX, RETRY_AFTER_MS_MAX,
+    RaftqError, RetryAfter, SETUP, UNAVAILABLE, WARNING_SECONDS, WORKER_SLOTS_MAX, _BadCredentials, _NEXT_STEP_KEYS,
+    _PLAIN_OPTIONS, _QUEUE_NAME, _REQUEUE_KEYS, _TlsFailed, log)
 
 
 # --- frames (§4, §6) and bodies (§8, §11) ---------------------------------------------------------------------------
@@ -419,6 +419,75 @@ def _convert_attempt_options(setup: Map, retries: object) -> None:
         del setup["at_most_once"]
 
 
+def _parse_amount(text: str) -> Optional[int]:
+    """Reads a whole number, or a size such as 512M, 1.5GiB or 2GB. A single letter is a power of 1,024."""
+    match = re.fullmatch(r"(?=\.?[0-9])([0-9]{0,20})(?:\.([0-9]{0,20}))?\s*(?:b|([kmgt])(b|ib|i)?)?", text.strip().lower())
+    if not match:
+        return None
+    whole, fraction, prefix, suffix = match.groups("")
+    factor = (1000 if suffix == "b" else 1024) ** ("kmgt".index(prefix) + 1) if prefix else 1
+    amount, rest = divmod(int(whole + fraction) * factor, 10 ** len(fraction))
+    return None if rest and not prefix else amount + bool(rest)
+
+
+def _checked_amount(option: str, name: str, value: object) -> int:
+    amount = _parse_amount(value) if isinstance(value, str) else value
+    if not isinstance(amount, int) or isinstance(amount, bool) or not 1 <= amount <= AMOUNT_MAX:
+        raise ValueError(f'invalid {option} {name}={value!r}: expected an amount from 1 to {AMOUNT_MAX}, such as 2 or "24GiB"')
+    if name == "mem" and amount < MEMORY_BYTES_MIN:
+        raise ValueError(f'invalid {option} mem={value!r}: expected at least 1 MiB; add a unit, as in "4GiB"')
+    return amount
+
+
+def _checked_offer(option: str, name: str, value: object) -> Union[int, List[str]]:
+    if value in (0, "0"):
+        raise ValueError(f'invalid {option} {name}=0: it offers nothing; for the device 0, write ["0"], or "{name}=0," in a flag')
+    if not isinstance(value, (list, tuple)) or name == "mem":
+        return _checked_amount(option, name, value)
+    if not 1 <= len(value) <= DEVICES_MAX or not all(
+            isinstance(device, str) and re.fullmatch(r"[A-Za-z0-9_.:/-]{1,64}", device) for device in value):
+        raise ValueError(f"invalid {option} {name}={value!r}: expected 1 to {DEVICES_MAX} devices, each a string of 1 to "
+                         "64 letters, digits and _-.:/")
+    return list(value)
+
+
+def _by_resource(option: str, value: object, convert: Callable[[str, str, object], Any]) -> Map:
+    if not isinstance(value, Mapping) or len(value) > RESOURCES_MAX:
+        raise ValueError(f"invalid {option} {value!r}: expected a dict of at most {RESOURCES_MAX} resources")
+    for name in value:
+        if name == "slots":
+            raise ValueError(f"invalid {option}: slots are not a resource, so use the option slots")
+        if not isinstance(name, str) or not re.fullmatch(r"[a-z][a-z0-9_]{0,31}", name):
+            raise ValueError(f"invalid name {name!r} in {option}: expected up to 32 lowercase letters, digits and _, "
+                             "starting with a letter")
+    return {name: convert(option, name, value[name]) for name in sorted(value)}
+
+
+def _checked_need(option: str, value: object) -> Map:
+    return _by_resource(option, value, _checked_amount)
+
+
+def _checked_resources(value: object) -> Map:
+    return {} if value is None else _by_resource("resources", value, _checked_offer)
+
+
+def _convert_size(setup: Map) -> None:
+    """Checks `slots` and `need`, and removes their defaults, which need no newer cluster."""
+    slots, need = setup.pop("slots", 1), _checked_need("need", setup.pop("need", {}))
+    if not isinstance(slots, int) or isinstance(slots, bool) or not 1 <= slots <= WORKER_SLOTS_MAX:
+        raise ValueError(f"invalid slots {slots!r}: expected an integer from 1 to {WORKER_SLOTS_MAX}")
+    setup.update({"slots": slots} if slots > 1 else {}, **({"need": need} if need else {}))
+
+
+def _needs_body(job: Map) -> Optional[Map]:
+    """CHECK_NEEDS for a SUBMIT_JOB body, unless the job takes only one slot."""
+    setup = job["options"].get("setup") if "options" in job else None
+    if not setup or not (setup.get("need") or setup.get("slots")):
+        return None
+    return {"queue": job["queue"], "command": "command" in job["body"], "tags": sorted(job["options"].get("tags") or ()),
+            "slots": setup.get("slots"), "need": setup.get("need") or {}}
+
+
 def checked_options(options: Map) -> Map:
     """Options of a job by names that there are; ValueError names the others."""
     if not options:
@@ -431,6 +500,7 @@ def checked_options(options: Map) -> Map:
     setup = {name: value for name, value in options.items() if name in SETUP and value is not None}
     others = {name: value for name, value in options.items() if name not in SETUP}
     _convert_attempt_options(setup, others.get("retries"))
+    _convert_size(setup)
     if isinstance(setup.get("stdin"), str):
         raise ValueError("stdin must be bytes, not a string: stdin=text.encode()")
     plain: Dict[str, Callable[[Any], Any]] = {"chdir": os.fsdecode, "env": dict, "ok_codes": sorted,
@@ -546,7 +616,8 @@ def level_of(body: Map) -> int:
     jobs = body.get("jobs") or [body]
     options = [job["options"] for job in jobs if isinstance(job, dict) and job.get("options")]
     setups = [each["setup"] for each in options if isinstance(each.get("setup"), dict)]
-    if any(setup.get("lease") is not None or setup.get("at_most_once") for setup in setups):
+    if any(setup.get("lease") is not None or setup.get("at_most_once") or setup.get("slots") or setup.get("need")
+           for setup in setups):
         return 8
     if any(each.get("group") is not None for each in options):  # saves three passes over a batch
         return 7
@@ -598,11 +669,12 @@ def wait_body(ids: Sequence[bytes], wait_ms: int) -> Map:
 
 
 def register_body(worker: str, incarnation: int, slots: int, serves: Map, tags: Sequence[str] = (),
-                  gave_up: Optional[int] = None, process: Optional[bytes] = None, kept: Sequence[Map] = ()) -> Map:
+                  gave_up: Optional[int] = None, process: Optional[bytes] = None, kept: Sequence[Map] = (),
+                  resources: Optional[Map] = None) -> Map:
     """REGISTER_WORKER."""
     body: Map = {"worker": worker, "incarnation": incarnation, "slots": slots, "serves": serves}
     body.update({"tags": list(tags)} if tags else {})
-    optional = {"gave_up": gave_up, "process": process, "kept": list(kept) or None}
+    optional = {"gave_up": gave_up, "process": process, "kept": list(kept) or None, "resources": resources or None}
     return {**body, **{key: value for key, value in optional.items() if value is not None}}
 
 

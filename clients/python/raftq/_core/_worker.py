@@ -20,7 +20,7 @@ import tempfile
 import threading
 import time
 import traceback
-from typing import Any, Callable, Dict, Iterator, List, Optional, Sequence, Set, Union
+from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Sequence, Set, Union
 
 import msgpack
 
@@ -35,8 +35,8 @@ from ._base import (
     WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _REQUEUE_KEYS, _SECTIONS, clock,
     complain, log)
 from ._frames import (
-    Report, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn, _without_next_step, addresses,
-    error_text, heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
+    Report, _checked_resources, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn,
+    _without_next_step, addresses, error_text, heartbeat_body, level_of, register_body, report_body, reserve_body, update_body)
 from ._client import Client, _detours
 from ._heartbeats import ADDRS, Board, NEWS, ORDERS, SOURCE, TIMEOUTS, WORDS, is_open, keep_beating, timeout_body
 
@@ -160,7 +160,8 @@ class Job:
     """One attempt at a job, as its handler sees it: `id`, `queue`, `payload`, `attempt` (from 1 on) and `fence`.
     `meta` is its metadata, `cron` its cron and slot if any, and `keep_output` the bytes of output that it keeps.
     `group` is None if the job has none. `retries` is the job's option; if `retries_left` is 0, a failure is final.
-    `at_most_once` says that the job gets no other attempt.
+    `at_most_once` says that the job gets no other attempt. `slots` is how many of the worker's slots it has, and
+    `resources` has an amount or a list of devices for each resource that it needs.
 
     The fence is higher than that of every attempt before. Hand it to whatever the job writes to, so that the store can
     refuse a lower one than it has seen: `UPDATE ... SET fence = ? WHERE id = ? AND fence < ?`.
@@ -179,6 +180,10 @@ class Job:
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
         self.keep_output: int = sent.get("keep_output") or OUTPUT_BYTES_MAX
         self.at_most_once: bool = sent.get("at_most_once", False)
+        self.slots: int = sent.get("slots") or 1
+        self.resources: Dict[str, Union[int, List[str]]] = sent.get("resources") or {}
+        self._devices = [(name, device) for name, grant in self.resources.items() if isinstance(grant, list)
+                         for device in grant]  # the handler may change `resources`
         # The assignment does not count the delays, but they are the earlier attempts that used no retry.
         delays = self.attempt - 1 - (self.retries - self.retries_left)
         self._can_postpone = delays < RETRY_AFTERS_MAX and not self.at_most_once
@@ -413,6 +418,10 @@ class Worker:
     expires, and the registration keeps it. Every job runs at least once and counts exactly once: see `Job`. A worker
     never starts a job while its handler for an earlier attempt of that job is running.
 
+    `resources={"gpu": ["0", "1"], "mem": "64GiB"}` declares what jobs can request with `need`. Two jobs can share a
+    device that is listed twice. A job does not start while a cancelled handler still has its device. Amounts, including
+    `mem`, are only accounted: nothing limits what a handler uses.
+
     Threads: two for the duties, one that looks for jobs, one for each running job. A thread whose job has completed
     may run another. Each job starts with empty context variables. Handlers that do not return though their
     result does not count any more stand in the way: once there are as many as slots, no further job is begun. If
@@ -427,7 +436,8 @@ class Worker:
     """
 
     def __init__(self, addrs: Union[str, Sequence[str]], slots: int = 4, tags: Sequence[str] = (),
-                 name: Optional[str] = None, grace: float = 10.0, stuck_timeout: Optional[float] = 60.0) -> None:
+                 name: Optional[str] = None, grace: float = 10.0, stuck_timeout: Optional[float] = 60.0,
+                 resources: Optional[Mapping[str, Union[int, str, Sequence[str]]]] = None) -> None:
         self.addrs = addresses(addrs)
         self._pid, self._default_name = os.getpid(), _random_worker_name()
         self.name = name or self._default_name
@@ -442,7 +452,7 @@ class Worker:
             raise ValueError(f"{len(self.tags)} tags; at most {TAGS_MAX}")
         if stuck_timeout is not None and not stuck_timeout > 0:
             raise ValueError(f"invalid stuck_timeout {stuck_timeout!r}: expected seconds above 0, or None")
-        self.stuck_timeout = stuck_timeout
+        self.stuck_timeout, self.resources = stuck_timeout, _checked_resources(resources)
         self._stuck_error: Optional[HandlersStuck] = None
         self.finished = self.abandoned = 0  # attempts whose end was recorded; attempts dropped before their end
         self._handlers: Dict[str, Handler] = {}
@@ -715,7 +725,7 @@ class Worker:
 
     def _registration(self, incarnation: int, gave_up: Optional[int] = None, kept: Sequence[Map] = ()) -> Map:
         return register_body(self.name, incarnation, self.slots, {"payloads": sorted(self._handlers)}, self.tags,
-                             gave_up, self._secret, kept)
+                             gave_up, self._secret, kept, self.resources)
 
     def _is_draining(self) -> bool:
         """Whether the leader should assign it no more jobs."""
@@ -724,6 +734,8 @@ class Worker:
     def _should_ask_for_leases(self, now: float) -> bool:
         if self._has_leases or now < self._ask_due or self._is_draining() or self._is_drained:
             return False
+        if self.resources:  # a job may be waiting for them
+            return True
         return any(now - job._started_at >= LONG_ATTEMPT_SECONDS for job in self._running.values())
 
     def _ask_for_leases(self, incarnation: int) -> None:
@@ -1041,13 +1053,20 @@ class Worker:
                 self._withdraw([earlier.fence])  # the new attempt shows that it has ended
             if self._stops or self._fault or len(self._stuck) >= self.slots:
                 patience = PAUSE_SOON  # the leader first has to hear that it takes no more
-            elif earlier:
+            elif earlier or self._lacks_device(job):
                 patience = OVERLAP_SECONDS
             else:
                 return job
             job._due = min(job._due, clock() + patience)
             self._waiting[job.fence] = job
         return None
+
+    def _lacks_device(self, job: Job) -> bool:
+        """Whether handlers still have one of the job's devices. The cluster considers their attempts over."""
+        if not job._devices:
+            return False
+        held = collections.Counter(device for each in (job, *self._active.values()) for device in each._devices)
+        return any(held[name, device] > self.resources[name].count(device) for name, device in job._devices)
 
     def _start(self, job: Job) -> None:
         """Notes that this thread runs a job."""
@@ -1096,8 +1115,8 @@ class Worker:
             if job.fence in self._stopping:
                 self._report_stop(job, report.stderr)
             del self._active[job.id]
-            if job in self._stuck:
-                self._stuck.remove(job)
+            if job in self._stuck or job._devices and self._waiting:
+                self._stuck.discard(job)
                 self._assigned.extend(self._waiting.values())  # they may have waited for this handler
                 self._waiting.clear()
                 self._wake_handler_thread()
