@@ -21,6 +21,7 @@ import type {
 } from './options.js';
 import { Queue } from './queue.js';
 import { type Declaration, Registry } from './registry.js';
+import type { Resources } from './resources.js';
 import type { Accepting } from './schema.js';
 import { Submitter, newCron } from './submit.js';
 import { DeclaredTask, type Handler, type Task } from './task.js';
@@ -239,9 +240,13 @@ export class App {
     return apply(this.#registry, this.#transport(), this.#options.name, dryRun);
   }
 
-  /** Sends all jobs to a new in-memory queue, until that queue is closed or replaced. */
-  testing(): TestQueue {
-    const queue: MemoryQueue = new MemoryQueue(this.#registry, () => {
+  /**
+   * Sends all jobs to a new in-memory queue, until that queue is closed or replaced. A job receives
+   * the first devices of `resources`, and otherwise the amounts that it needs.
+   */
+  testing(testOptions?: { resources?: Resources | undefined }): TestQueue {
+    const { resources = {} } = checked('app.testing', testOptions, options.TESTING);
+    const queue: MemoryQueue = new MemoryQueue(this.#registry, resources, () => {
       if (this.#testQueue === queue) this.#testQueue = undefined;
     });
     return (this.#testQueue = queue);

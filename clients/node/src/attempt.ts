@@ -12,6 +12,7 @@ import { formatLog } from './log-format.js';
 import { META_VERSION, readInternal, visibleMeta } from './meta.js';
 import type { FailedAttempt } from './monitor.js';
 import type { Declaration, Registry } from './registry.js';
+import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
 
 /** How long a job waits before another worker is asked, if this worker does not understand it. */
@@ -46,6 +47,12 @@ export interface JobContext {
   readonly meta: Readonly<Record<string, string>>;
   /** The time for which a cron scheduled the job. */
   readonly slot: Date | null;
+  /** How many of its worker's slots the job has. */
+  readonly slots: number;
+  /** For each resource that the job needs: the amount, or the devices that it has received. */
+  readonly resources: Grant;
+  /** Returns the job's devices of a resource. The array is empty if it has none. */
+  readonly devices: (resource: string) => readonly string[];
   /** Aborts with an `Aborted` when the attempt must stop, such as on a timeout or lost lease. */
   readonly signal: AbortSignal;
   /** Like `signal.throwIfAborted()`, but also works while the handler blocks the event loop. */
@@ -73,6 +80,8 @@ export interface Assignment {
   at_most_once?: boolean;
   keep_output?: number;
   slot_ms?: number;
+  slots?: number | null;
+  resources?: Grant;
 }
 
 /** The fields of a report that describe how an attempt ended. */
@@ -213,6 +222,9 @@ function newContext(job: Assignment, task: string, host: Host): JobContext {
     fence: BigInt(job.fence),
     meta: visibleMeta(job.meta),
     slot: job.slot_ms === undefined ? null : new Date(job.slot_ms),
+    slots: job.slots ?? 1,
+    resources: job.resources ?? {},
+    devices: (resource) => devicesOf(job.resources, resource),
     signal: host.signal,
     throwIfAborted: () => {
       host.poll();

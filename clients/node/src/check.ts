@@ -45,7 +45,9 @@ export function checked<C extends Record<string, Check<unknown>>>(
     const check = Object.hasOwn(checks, key) ? checks[key] : undefined;
     if (!check) {
       const known = Object.keys(checks);
-      const meant = known.find((name) => name === SYNONYMS.get(key));
+      // A job's `slots`, unlike a worker's, is not a concurrency.
+      const synonym = key === 'concurrency' && 'need' in checks ? 'limit' : SYNONYMS.get(key);
+      const meant = known.find((name) => name === synonym);
       const advice = meant ? `use \`${meant}\`` : `expected one of ${known.join(', ')}`;
       throw new TypeError(`${call}: unknown option \`${key}\`: ${advice}`);
     }

@@ -12,6 +12,7 @@ import { reload, runNode } from './dev.js';
 import { stackTrace } from './error-text.js';
 import { RaftqError, messageOf } from './errors.js';
 import type { WorkOptions, WorkerState } from './options.js';
+import { fromFlags } from './resources.js';
 import { watchUncaught } from './worker/uncaught.js';
 
 const USAGE = `Usage: raftq-node worker MODULE [OPTIONS]    run the app's tasks until SIGTERM
@@ -24,6 +25,8 @@ Options of worker and dev:
   --slots N      maximum number of concurrent jobs (default 10)
   --queue NAME   serve only this queue; repeatable
   --tag TAG      offer this tag; repeatable
+  --resource NAME=AMOUNT|A,B
+                 offer an amount or devices; gpu=0, is one device; repeatable
   --name NAME    a name that no other running worker has
   --grace TIME   how long jobs may continue after SIGTERM (default 10s; dev: 2s)
   --probe [HOST:]PORT
@@ -39,6 +42,7 @@ const FLAGS = {
     slots: { type: 'string' },
     queue: { type: 'string', multiple: true },
     tag: { type: 'string', multiple: true },
+    resource: { type: 'string', multiple: true },
     name: { type: 'string' },
     grace: { type: 'string' },
     probe: { type: 'string' },
@@ -104,11 +108,12 @@ async function serve(command: string, args: string[]): Promise<number> {
   }
   if (command === 'dev-reload') return reload(module, args).then(() => 0);
   const { slots, queue: queues, tag: tags, name, grace = isDev ? '2s' : undefined, probe } = values;
+  const resources = await usage(() => fromFlags(values.resource));
   const onState = probe === undefined ? undefined : await serveProbe(probe);
   const app = await load(positionals);
   if (isDev) await apply(app, false);
   const count = slots === undefined ? undefined : Number(slots);
-  await usage(() => app.work({ slots: count, queues, tags, name, grace, onState }));
+  await usage(() => app.work({ slots: count, queues, tags, resources, name, grace, onState }));
   return 0;
 }
 

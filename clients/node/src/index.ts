@@ -18,6 +18,7 @@ export type {
   SubmitOptions, TaskOptions, WorkOptions, WorkerState,
 } from './options.js';
 export type { Queue } from './queue.js';
+export type { Amount, Grant, Resources } from './resources.js';
 export type { Schema } from './schema.js';
 export type { DeclaredTask, Handler, Task } from './task.js';
 export type { TestQueue } from './testing.js';

@@ -8,6 +8,7 @@ import {
 import { type Duration, durationMs, rate, remainingMs } from './duration.js';
 import { jobId } from './ids.js';
 import { isPlainObject } from './json.js';
+import { type Amount, type Resources, need, resources } from './resources.js';
 import { type Schema, schema } from './schema.js';
 
 /** Makes each property optional, also under `exactOptionalPropertyTypes`. */
@@ -64,6 +65,10 @@ export type JobOptions = Optional<{
   lease: Duration;
   /** The job fails instead of starting a second time, even if its worker is lost. */
   atMostOnce: boolean;
+  /** How many of its worker's slots the job takes. Default 1. */
+  slots: number;
+  /** The job waits for these resources of a worker, such as `{ gpu: 1, mem: '24GiB' }`. */
+  need: Readonly<Record<string, Amount>>;
   /** The job fails unless it starts within this time. */
   ttl: Duration;
   /** Only a worker with all of these tags runs the job. */
@@ -155,6 +160,8 @@ export type WorkOptions = Optional<{
   /** Default: the queues of all tasks. */
   queues: readonly string[];
   tags: readonly string[];
+  /** What jobs can `need`, such as `{ gpu: ['0', '1'], mem: '64GiB' }`. It limits no handler. */
+  resources: Resources;
   /** Must be unique among running workers. Default: the host name, process id and random digits. */
   name: string;
   /** The worker's token, if the app's own token is for submitting from handlers. */
@@ -184,6 +191,7 @@ const UNIQUE_BYTES_MAX = 191;
 const LEASE_MS_MIN = 3000;
 const LEASE_MS_MAX = 86_400_000;
 
+const SLOTS_MAX = 4096;
 const LIMIT_MAX = 1 << 24;
 export const WORKER_QUEUES_MAX = 64;
 
@@ -314,6 +322,8 @@ const JOB = {
   killAfter: durationIn(0, 3_600_000),
   lease,
   atMostOnce: boolean,
+  slots: integer(1, SLOTS_MAX),
+  need,
   ttl: durationIn(1),
   tags,
   uniqueFor: durationIn(1),
@@ -375,7 +385,8 @@ export const SUBMIT = {
 } satisfies Checks<SubmitOptions>;
 
 export const WORK = {
-  slots: integer(1, 4096),
+  slots: integer(1, SLOTS_MAX),
+  resources,
   queues: list(name, WORKER_QUEUES_MAX),
   tags,
   name,
@@ -386,6 +397,8 @@ export const WORK = {
   stuckTimeout: nullable(durationMs),
   onState: callable,
 } satisfies Checks<WorkOptions>;
+
+export const TESTING = { resources };
 
 export const RESULT = { timeout: remainingMs, signal: abortSignal };
 

@@ -18,6 +18,7 @@ import { JobLog } from './job-log.js';
 import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
 import type { Registry } from './registry.js';
+import type { Grant } from './resources.js';
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
 const ATTEMPTS_MAX = 100_000;
@@ -76,6 +77,7 @@ function unlessStuck(running: Promise<Outcome>, signal: AbortSignal, killAfterMs
 export class MemoryQueue implements Backend, TestQueue {
   readonly close: () => void;
   readonly #app: Registry;
+  readonly #resources: Map<string, Grant[string]>;
   readonly #entries = new Map<string, Entry>();
   readonly #paused = new Set<string>();
   readonly #crons = new Map<string, Cron>();
@@ -83,8 +85,9 @@ export class MemoryQueue implements Backend, TestQueue {
   #nowMs = Date.now();
   #fence = 0;
 
-  constructor(app: Registry, close: () => void) {
+  constructor(app: Registry, resources: Grant, close: () => void) {
     this.#app = app;
+    this.#resources = new Map(Object.entries(resources));
     this.close = close;
   }
 
@@ -114,6 +117,7 @@ export class MemoryQueue implements Backend, TestQueue {
     await Promise.resolve();
     const identity = (job: NewJob) => ({ ...job, meta: null });
     for (const job of jobs) {
+      this.#grant(job);
       const known = this.#entries.get(job.id)?.job;
       if (known && !isDeepStrictEqual(identity(known), identity(job))) {
         throw new RaftqError('ALREADY_EXISTS', `job ${job.id} exists with other content`);
@@ -123,6 +127,7 @@ export class MemoryQueue implements Backend, TestQueue {
   }
 
   openBatch(callback: NewJob): Promise<Accepted> {
+    this.#grant(callback);
     return Promise.resolve(this.#add(callback, true));
   }
 
@@ -236,6 +241,18 @@ export class MemoryQueue implements Backend, TestQueue {
     return entry;
   }
 
+  /** Returns a job's resources. Throws if the job could never start. */
+  #grant({ need = {} }: NewJob): Grant {
+    return Object.fromEntries(Object.entries(need).map(([name, amount]) => {
+      const offer = this.#resources.get(name) ?? amount;
+      const most = typeof offer === 'number' ? offer : offer.length;
+      if (amount > most) {
+        throw new TypeError(`the job needs ${name}=${amount}, but the test queue has only ${most}`);
+      }
+      return [name, typeof offer === 'number' ? amount : offer.slice(0, amount)];
+    }));
+  }
+
   #keyHolder({ queue, unique }: NewJob): Entry | undefined {
     if (unique === undefined) return undefined;
     return [...this.#entries.values()].findLast(({ job, info }) => {
@@ -320,6 +337,7 @@ export class MemoryQueue implements Backend, TestQueue {
       payload: job.payload, meta: job.meta, group: info.group, timeout_ms: job.timeout,
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
       retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
+      slots: job.slots ?? 1, resources: this.#grant(job),
     };
     const abort = (entry.abort = new AbortController());
     const deadline = performance.now() + (job.timeout ?? Infinity);

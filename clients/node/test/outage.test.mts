@@ -8,8 +8,9 @@ import { App } from 'raftq';
 import { freePorts, quiet } from './support.mjs';
 
 const [port] = await freePorts(1);
+const addrs = `127.0.0.1:${String(port)}`;
 const job = (requestTimeout: string) =>
-  new App({ addrs: `127.0.0.1:${String(port)}`, requestTimeout, logger: quiet }).job('0'.repeat(32));
+  new App({ addrs, requestTimeout, logger: quiet }).job('0'.repeat(32));
 
 test('the timeout of a result names the outage', async () => {
   const expected = { name: 'ResultTimeout', message: /cluster did not respond/ };

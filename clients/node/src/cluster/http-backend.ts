@@ -8,6 +8,7 @@ import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
 import { watchFailures } from './failures.js';
 import { type JobBody, cronBody, jobLine, rulesBody, stored } from './job-format.js';
+import { NeedsChecker, isSized } from './needs.js';
 import { SubmitQueue } from './submit-queue.js';
 import type { Transport } from './transport.js';
 import { Waiters } from './waiters.js';
@@ -36,15 +37,27 @@ export class HttpBackend implements Backend {
   readonly #transport: Transport;
   readonly #submits: SubmitQueue;
   readonly #waiters: Waiters;
+  readonly #needs: NeedsChecker;
 
   constructor(transport: Transport) {
     this.warn = transport.warn;
     this.#transport = transport;
     this.#submits = new SubmitQueue(transport);
     this.#waiters = new Waiters(transport);
+    this.#needs = new NeedsChecker(transport);
   }
 
   submit(jobs: NewJob[]): Promise<Accepted[]> {
+    if (!jobs.some(isSized)) return this.#send(jobs);
+    return this.#send(jobs).then((accepted) => {
+      for (const [index, job] of jobs.entries()) {
+        this.#needs.check(job, accepted[index]?.id ?? job.id);
+      }
+      return accepted;
+    });
+  }
+
+  #send(jobs: NewJob[]): Promise<Accepted[]> {
     const line = (job: NewJob) => jobLine(job, job.id);
     const [first] = jobs;
     if (first && jobs.length === 1) {
@@ -55,10 +68,13 @@ export class HttpBackend implements Backend {
     return this.#transport.request<Results>('POST', 'jobs:batch', { body }).then((it) => it.jobs);
   }
 
-  openBatch(callback: NewJob): Promise<Accepted> {
+  async openBatch(callback: NewJob): Promise<Accepted> {
     // By default, a callback also runs if members of its batch have failed.
     const body = { ...jobLine(callback), 'after-failed': 'fail' };
-    return this.#transport.request('PUT', `batches/${callback.id}`, { body });
+    const path = `batches/${callback.id}`;
+    const accepted = await this.#transport.request<Accepted>('PUT', path, { body });
+    this.#needs.check(callback, accepted.id);
+    return accepted;
   }
 
   async closeBatch(id: string): Promise<void> {

@@ -5,6 +5,7 @@ import {
 } from '../backend.js';
 import { visibleMeta } from '../meta.js';
 import type { CheckedRules } from '../options.js';
+import { isEmpty } from '../resources.js';
 
 export interface JobBody {
   id: string;
@@ -46,6 +47,8 @@ export function jobLine(job: Omit<NewJob, 'id'>, id?: string): Record<string, un
     'lease_ms': job.lease === 'auto' ? undefined : job.lease,
     // An older node rejects the key, whatever its value.
     'at-most-once': job.atMostOnce ? true : undefined,
+    'slots': job.slots === 1 ? undefined : job.slots,
+    'need': job.need && !isEmpty(job.need) ? job.need : undefined,
     'retries': job.retries,
     'backoff': time(job.backoff),
     'backoff-max': time(job.backoffMax),

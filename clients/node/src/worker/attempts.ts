@@ -7,14 +7,15 @@ import {
 import { durationText } from '../duration.js';
 import type { AbortCause } from '../errors.js';
 import { JobLog } from '../job-log.js';
+import { type Grant, devicesOf } from '../resources.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS, abortAfterMs } from './lease.js';
-import { PULSE_MS, type ToRunner } from './messages.js';
+import { PULSE_MS, type Settings, type ToRunner } from './messages.js';
 import type { AttemptId, Reporter } from './reporter.js';
 
 /** Maximum number of jobs in one heartbeat. */
 const HELD_MAX = 256;
 
-/** How long an attempt waits for the handler of its job's earlier attempt. */
+/** How long an attempt waits for the handler of its job's earlier attempt, or for a device. */
 const PREDECESSOR_MS = 10_000;
 
 /** `uncaught` means that code which the handler started has thrown an error that nothing caught. */
@@ -33,6 +34,12 @@ interface Attempt {
    */
   deadline: number;
   aborted?: { why: Cause; message: string };
+}
+
+/** A handler that has not returned, and since when it has delayed a later attempt. */
+interface Handler {
+  job: Assignment;
+  blocksSince?: number;
 }
 
 /** What the attempts need from the worker. */
@@ -56,6 +63,7 @@ function abortReason(why: Cause, message: string): { why: AbortCause; message: s
 
 export class Attempts {
   readonly #slots: number;
+  readonly #resources: Grant;
   readonly #reporter: Reporter;
   readonly #owner: Owner;
   /** The leader refills a cancelled job's slot before the handler has stopped. */
@@ -65,13 +73,14 @@ export class Attempts {
   readonly #returned = new Map<string, Attempt & { outcome: Outcome }>();
   /** Handlers that have ignored their abort. Their attempts are over. */
   readonly #stuck = new Map<string, Assignment>();
-  /** By job id: the running and stuck handlers, and since when each has delayed a later attempt. */
-  readonly #handlers = new Map<string, { blocksSince?: number }>();
+  /** By job id: the running and stuck handlers. */
+  readonly #handlers = new Map<string, Handler>();
   #heldOffset = 0;
   #isAbandoned = false;
 
-  constructor(slots: number, reporter: Reporter, owner: Owner) {
+  constructor({ slots, resources }: Settings, reporter: Reporter, owner: Owner) {
     this.#slots = slots;
+    this.#resources = resources;
     this.#reporter = reporter;
     this.#owner = owner;
   }
@@ -104,7 +113,7 @@ export class Attempts {
   /** If the worker does nothing but wait for stuck handlers, returns since when it has waited. */
   get stalledSince(): number {
     if (this.#running.size > 0) return Infinity;
-    const since = ({ job }: Attempt) => this.#handlers.get(job.id)?.blocksSince ?? Infinity;
+    const since = ({ job }: Attempt) => this.#blocker(job)?.blocksSince ?? Infinity;
     return Math.min(...[...this.#waiting.values()].map(since));
   }
 
@@ -125,8 +134,7 @@ export class Attempts {
   add(job: Assignment): void {
     const key = String(job.fence);
     const leaseMs = job.lease_ms ?? ORDINARY_LEASE_MS;
-    const predecessor = this.#handlers.get(job.id);
-    if (predecessor) predecessor.blocksSince ??= performance.now();
+    this.#mustWait(job);
     const deadline = performance.now() + PREDECESSOR_MS;
     this.#waiting.set(key, { key, job, log: new JobLog(), leaseMs, deadline });
   }
@@ -137,11 +145,11 @@ export class Attempts {
     const jobs: Assignment[] = [];
     for (const [key, attempt] of this.#waiting) {
       if (this.#running.size >= this.#slots) break;
-      if (this.#handlers.has(attempt.job.id)) continue;
+      if (this.#mustWait(attempt.job)) continue;
       attempt.deadline = Infinity;
       this.#waiting.delete(key);
       this.#running.set(key, attempt);
-      this.#handlers.set(attempt.job.id, {});
+      this.#handlers.set(attempt.job.id, { job: attempt.job });
       jobs.push(attempt.job);
     }
     if (jobs.length > 0) this.#owner.send({ type: 'start', jobs });
@@ -261,13 +269,38 @@ export class Attempts {
       this.#report(attempt, { error: aborted.message });
     }
     for (const { key, job, deadline } of this.#waiting.values()) {
-      if (now < deadline || !this.#handlers.has(job.id)) continue;
-      const reason = 'its worker still runs an earlier attempt';
+      if (now < deadline || !this.#blocker(job)) continue;
+      const reason = this.#handlers.has(job.id)
+        ? 'its worker still runs an earlier attempt'
+        : 'another job still uses its device';
       this.#owner.send({ type: 'warn', message: `returning ${label(job)}: ${reason}` });
       this.#waiting.delete(key);
       this.#owner.giveBack(job, reason);
     }
     this.fill();
+  }
+
+  /** Returns a handler that the job must wait for. The cluster considers its attempt over. */
+  #blocker({ id, resources }: Assignment): Handler | undefined {
+    const predecessor = this.#handlers.get(id);
+    if (predecessor || !resources) return predecessor;
+    const handlers = [...this.#handlers.values()];
+    for (const name of Object.keys(resources)) {
+      for (const device of devicesOf(resources, name)) {
+        const count = (part?: Grant) => devicesOf(part, name).filter((it) => it === device).length;
+        const held = handlers.reduce((sum, { job }) => sum + count(job.resources), 0);
+        if (held + count(resources) <= count(this.#resources)) continue;
+        return handlers.find(({ job }) => count(job.resources) > 0);
+      }
+    }
+    return undefined;
+  }
+
+  /** Returns whether the job must wait, and records when its blocker first caused a wait. */
+  #mustWait(job: Assignment): boolean {
+    const blocker = this.#blocker(job);
+    if (blocker) blocker.blocksSince ??= performance.now();
+    return blocker !== undefined;
   }
 
   /** Ends an attempt whose handler was never called. */

@@ -10,6 +10,7 @@ import type { Connection } from '../cluster/transport.js';
 import type { AbortCause } from '../errors.js';
 import type { FailedAttempt } from '../monitor.js';
 import type { WorkerState } from '../options.js';
+import type { Grant } from '../resources.js';
 
 /** How often the runner shows that its event loop is turning. It also does so after a handler. */
 export const PULSE_MS = 250;
@@ -22,6 +23,7 @@ export interface Settings {
   queues: string[];
   tags: string[];
   slots: number;
+  resources: Grant;
   stuckMs: number | null;
 }
 

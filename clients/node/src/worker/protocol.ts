@@ -9,6 +9,7 @@ import {
 } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
 import type { WorkerState } from '../options.js';
+import { isEmpty } from '../resources.js';
 import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS } from './lease.js';
@@ -118,7 +119,7 @@ export class Protocol {
       refill: () => this.#refill(),
       acknowledged: () => this.#wake(),
     });
-    this.#attempts = new Attempts(settings.slots, this.#reporter, {
+    this.#attempts = new Attempts(settings, this.#reporter, {
       send,
       silenceMs: () => this.#silenceMs(),
       giveBack: (job, reason) => this.#giveBack([job], reason),
@@ -339,6 +340,8 @@ export class Protocol {
   #shouldAskForLeases(session: Session, now: number): boolean {
     if (this.#reporter.hasLeases || session.isOver || now < this.#askDue) return false;
     if (this.#isDraining() || this.#isDrained) return false;
+    // A job may be waiting for the worker's resources.
+    if (!isEmpty(this.#settings.resources)) return true;
     return now - this.#attempts.runningSince >= LONG_ATTEMPT_MS;
   }
 

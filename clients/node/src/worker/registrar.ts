@@ -4,6 +4,7 @@ import { randomBytes, randomInt } from 'node:crypto';
 
 import { ObsoleteIncarnation } from '../cluster/transport.js';
 import { RaftqError } from '../errors.js';
+import { isEmpty } from '../resources.js';
 import type { Settings } from './messages.js';
 import type { AttemptId } from './reporter.js';
 
@@ -58,7 +59,7 @@ export class Registrar {
   /** Registers a new incarnation, or retries the one whose outcome is unknown. */
   async register(kept: () => AttemptId[]): Promise<Registered | RaftqError> {
     const incarnation = String(this.#next);
-    const keys = () => ({ incarnation, process: this.#secret, kept: kept().slice(0, KEPT_MAX) });
+    const keys = () => ({ incarnation, ...this.#process(), kept: kept().slice(0, KEPT_MAX) });
     let response = await this.#request(() => ({ gave_up: this.#previous, ...keys() }));
     if (response instanceof RaftqError && response.code === 'INVALID_ARGUMENT') {
       // An older node rejects the keys that it does not know, and chooses the incarnation itself.
@@ -79,8 +80,13 @@ export class Registrar {
 
   /** Repeats a live incarnation's registration. Returns whether the cluster now grants leases. */
   async askForLeases(incarnation: Registered['incarnation']): Promise<boolean> {
-    const response = await this.#request(() => ({ incarnation, process: this.#secret }));
+    const response = await this.#request(() => ({ incarnation, ...this.#process() }));
     return !(response instanceof RaftqError) && response.leases === true;
+  }
+
+  #process(): object {
+    const { resources } = this.#settings;
+    return { process: this.#secret, resources: isEmpty(resources) ? undefined : resources };
   }
 
   #advance(current: bigint): void {

@@ -278,6 +278,7 @@ export async function work(
   options: CheckedWork,
 ): Promise<void> {
   const { name = defaultName(), slots = SLOTS_DEFAULT, tags = [], signal } = options;
+  const { resources = {} } = options;
   const { grace = GRACE_MS_DEFAULT, stuckTimeout: stuckMs = STUCK_MS_DEFAULT } = options;
   const queues = chooseQueues(app, options.queues);
   if (signal?.aborted) return;
@@ -303,7 +304,7 @@ export async function work(
   try {
     onState('connecting');
     const isNamed = options.name !== undefined;
-    await runner.run({ connection, name, isNamed, queues, tags, slots, stuckMs });
+    await runner.run({ connection, name, isNamed, queues, tags, slots, resources, stuckMs });
   } catch (error) {
     app.monitor.notify(error);
     throw error;
