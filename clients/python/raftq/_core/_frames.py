@@ -549,9 +549,13 @@ _SECRET_PATTERNS = (
 _SECRET_MARKS = ("://", "authorization", "cookie", "password", "secret", "token", "sig", "key", "bearer ")
 
 
+def _may_have_secret(text: str) -> bool:
+    return any(map(text.lower().__contains__, _SECRET_MARKS))
+
+
 def _redact(text: str) -> str:
     """Hides recognizable credentials in an exception's text, by the same rules as the other libraries."""
-    if not any(map(text.lower().__contains__, _SECRET_MARKS)):
+    if not _may_have_secret(text):
         return text
     for pattern in _SECRET_PATTERNS:
         text = re.sub(pattern, r"\1(hidden)", text, flags=re.ASCII | re.IGNORECASE)
@@ -570,7 +574,7 @@ def _excerpt(text: str) -> str:
 def _shows_credentials(fault: BaseException) -> bool:
     """Whether the messages of an exception and its causes do. Source lines such as `f(token=token)` do not count."""
     text = "".join(traceback.format_exception(type(fault), fault, None, limit=0))
-    return _redact(text) != text
+    return _may_have_secret(text) if len(text) > 4 * MESSAGE_CHARS_MAX else _redact(text) != text  # bounds the time
 
 
 def _redact_record(record: logging.LogRecord) -> bool:
