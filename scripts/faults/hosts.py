@@ -348,8 +348,12 @@ def soak(binary: str, minutes: float) -> None:
             surviving = [it for it in long if not cluster.job(it)["worker"].endswith(str(killed))]
             cluster.kill(killed)
             time.sleep(10)
-            cluster.start(killed)
-            time.sleep(minutes * 20)
+            # The node may need a snapshot, which shares the leader's link with the load.
+            began = time.monotonic()
+            cluster.start(killed, wait_s=600)
+            took = time.monotonic() - began
+            print(f"  the killed node is ready after {took:.0f} s", flush=True)
+            time.sleep(max(minutes * 20 - took, 0))
         for submitter in submitters:
             submitter.result()
         cluster.show_status()

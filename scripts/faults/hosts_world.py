@@ -49,6 +49,7 @@ class Cluster(ExitStack):
         super().__init__()
         self.binary, self.disk_mib = binary, disk_mib
         self.ids = list(range(1, nodes + 1))
+        self.slots = 4
         self.flags: list[str] = []
         self.token = ""
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
@@ -111,6 +112,10 @@ class Cluster(ExitStack):
             rule = f"qdisc replace dev eth0 root tbf rate {mbits}mbit burst 128kb latency 30ms"
             system("tc", "-n", self._namespace(node), *rule.split())
 
+    def set_link(self, node: int, state: str) -> None:
+        """Disconnects a host with "down", and connects it again with "up"."""
+        self._ip(0, f"link set v{node} {state}")
+
     def disk(self, node: int) -> Path:
         return self.root / f"disk{node}"
 
@@ -149,13 +154,13 @@ class Cluster(ExitStack):
         self.callback(process.kill)
         return process
 
-    def start(self, *nodes: int) -> None:
+    def start(self, *nodes: int, wait_s: float = 60) -> None:
         peers = ",".join(f"{node}=10.68.0.{node}:7101" for node in self.ids)
         for node in nodes or self.ids:
             where = ["--listen", "0.0.0.0:7101", "--data", self.disk(node) / "data"]
-            member = ["--id", node, "--peers", peers, "--insecure", "--slots", 4]
+            member = ["--id", node, "--peers", peers, "--insecure", "--slots", self.slots]
             self.nodes[node] = self.spawn(node, "node", *where, *member, *self.flags)
-        self.ok("cluster", "ready", "--wait", "--timeout", "60s")
+        self.ok("cluster", "ready", "--wait", "--timeout", f"{wait_s:.0f}s")
 
     def kill(self, *nodes: int) -> None:
         for node in nodes or self.ids:
