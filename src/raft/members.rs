@@ -98,7 +98,7 @@ impl Raft {
         let answers = |peer: &Peer| {
             peer.feed == ReplicationMode::Replicate
                 && peer.healing.is_none()
-                && !peer.is_rolled_back
+                && peer.rollback_signs == 0
                 && self.now - peer.contact <= self.config.election_ticks_min
         };
         self.role == Role::Leader && (id == self.config.id || self.peer(id).is_some_and(answers))
@@ -108,7 +108,15 @@ impl Raft {
     /// is running on an older copy of its directory.
     #[must_use]
     pub fn is_rolled_back(&self, id: NodeId) -> bool {
-        self.peer(id).is_some_and(|peer| peer.is_rolled_back)
+        self.peer(id).is_some_and(|peer| peer.rollback_signs > 0)
+    }
+
+    /// Like [`Self::is_rolled_back`], but not for the few rejections that can arrive out of order.
+    /// An operator is told to replace such a member.
+    #[must_use]
+    pub fn stays_rolled_back(&self, id: NodeId) -> bool {
+        const SIGNS_MIN: u8 = 5;
+        self.peer(id).is_some_and(|peer| peer.rollback_signs >= SIGNS_MIN)
     }
 
     /// Returns the other voters.

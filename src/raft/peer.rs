@@ -81,8 +81,8 @@ pub(super) struct Peer {
     /// The token of the peer's process while it is healing. The peer then receives entries, but
     /// does not count towards a quorum.
     pub(super) healing: Option<u64>,
-    /// The peer's last response rejected entries that it had acknowledged earlier.
-    pub(super) is_rolled_back: bool,
+    /// How many responses in a row have rejected entries that the peer had acknowledged earlier.
+    pub(super) rollback_signs: u8,
     pub(super) lag: Lag,
     /// The leader's snapshot index when the last transfer began.
     pub(super) offered_index: Index,
@@ -112,7 +112,7 @@ impl Peer {
             heartbeat: false,
             read: None,
             healing: None,
-            is_rolled_back: false,
+            rollback_signs: 0,
             lag: Lag::default(),
             offered_index: Index(0),
             failed_transfers: 0,
@@ -146,7 +146,7 @@ impl Peer {
     /// Clears the leader-only state. The next leader will probe the peer again.
     pub(super) fn forget(&mut self) {
         self.healing = None;
-        self.is_rolled_back = false;
+        self.rollback_signs = 0;
         self.match_index = Index(0);
         self.probe(Index(1), self.session);
     }
@@ -187,7 +187,7 @@ impl Peer {
 
     /// Records that the peer's log is durable up to `match_index`.
     pub(super) fn accepted(&mut self, match_index: Index) {
-        self.is_rolled_back = false;
+        self.rollback_signs = 0;
         self.match_index = self.match_index.max(match_index);
         self.next_index = self.next_index.max(self.match_index.next());
         while let Some((last_index, bytes)) = self.inflight.front().copied() {
@@ -230,7 +230,7 @@ impl Peer {
             id: _,
             dir: _,
             is_voter: _,
-            is_rolled_back: _,
+            rollback_signs: _,
             lag: _,
             offered_index: _,
             failed_transfers: _,

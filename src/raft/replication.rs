@@ -433,7 +433,7 @@ impl Raft {
             // This response may have been overtaken by a later response. Otherwise, the follower
             // has lost acknowledged data without noticing, and has lost its votes too. Such a
             // follower gets no entries until it returns as a healing node.
-            peer.is_rolled_back = true;
+            peer.rollback_signs = peer.rollback_signs.saturating_add(1);
             return;
         }
         let hint_index = hint_index.min(prev_index.prev());

@@ -93,7 +93,7 @@ impl<W> Replica<W> {
         };
         match status.role {
             _ if heals => "healing",
-            _ if self.raft.is_rolled_back(member.id) => "rolled-back",
+            _ if self.raft.stays_rolled_back(member.id) => "rolled-back",
             _ if self.cluster.damaged.contains(&member.id) => "damaged",
             _ if status.leader == Some(member.id) => "leader",
             _ if member.is_observer => "observer",

@@ -74,13 +74,14 @@ fn faulty_worlds_preserve_invariants() {
 }
 
 /// Regression cases that once found a bug: seed, nodes, world.
-const ONCE_RED: [(u64, u64, u64); 6] = [
+const ONCE_RED: [(u64, u64, u64); 7] = [
     (81, 5, 0),
     (20, 7, 0),
     (5_000_022, 3, 20),
     (1_000_001, 5, 16),
     (1000, 3, 256),
     (1000, 3, 1084),
+    (7001, 3, 229),
 ];
 
 #[test]
