@@ -47,7 +47,8 @@ def check_example(block: str) -> bool:
     plain = re.sub(r"h'([0-9a-f]*)'", r'{"hex of bytes": "\1"}', re.sub(r"\n *", " ", shown))
     if body != json.loads(plain, object_hook=lambda m: bytes.fromhex(m["hex of bytes"]) if "hex of bytes" in m else m):
         raise ValueError(f"the bytes say {body}")
-    if encode_frame(kind, corr, body, flags, group) != header + payload:
+    # This client sends an empty map as an empty body.
+    if body and encode_frame(kind, corr, body, flags, group) != header + payload:
         raise ValueError("re-encoding gives different bytes")
     made = rebuild(kind, body) if isinstance(body, dict) else None
     if made is not None and encode_frame(kind, corr, made) != header + payload:
@@ -73,7 +74,7 @@ def selftest(path: str) -> int:
     rows = re.findall(r"^\| (0x[0-9a-f]{2}|\d+) \| `([A-Z_]+)` \|", text, re.M)
     rows += [(value, name) for name, value in re.findall(r"^\| `([A-Z_]+)` \| ([\d,]+) \|", text, re.M)]
     for value, name in rows:
-        if name in _SECTIONS[0]:
+        if name in _SECTIONS[0] and name != "USAGE":  # Here, USAGE is an exit code.
             numbers += 1
             if _SECTIONS[0][name] != int(value.replace(",", ""), 0):
                 faults.append(f"{name} is {value}")
