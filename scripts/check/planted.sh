@@ -51,6 +51,8 @@ model_too=" old-term-commit change-uncommitted "
 declare -A unit_tests=(
     [bulk-notifies-early]=queue::apply::bulk::tests::result_equals_that_of_one_entry
     [neighbour-blamed]=worker::supervisor::tests::worker_blames_a_job_on_probation_only_if_the_cluster_cannot
+    [place-ignores-reservation]=queue::apply::resources::tests::reservation_leaves_the_rest_to_other_jobs_and_is_explained
+    [small-jobs-use-turn]=queue::apply::resources::tests::small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job
 )
 
 # Has the model search for a bug; says what it saw.

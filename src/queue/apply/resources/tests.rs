@@ -219,6 +219,22 @@ fn large_job_starts_once_one_worker_has_finished_its_jobs() {
 }
 
 #[test]
+fn small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job() {
+    crate::seeded_bugs::plant_for_test();
+    let mut rig = Rig::new(&[("a", 2, "gpu=0,1"), ("b", 1, "")]);
+    let first = rig.submit("q", sized(1, "gpu=1"));
+    rig.submit("q", sized(1, "gpu=2"));
+    assert_eq!(rig.start(), [first]);
+    for _ in 0..2 {
+        let plain = rig.submit("q", Options::default());
+        assert_eq!(rig.start(), [plain]);
+        rig.finish(plain);
+    }
+    rig.submit("other", sized(1, "gpu=1"));
+    assert_eq!(rig.start(), []);
+}
+
+#[test]
 fn reservation_leaves_the_rest_to_other_jobs_and_is_explained() {
     crate::seeded_bugs::plant_for_test();
     let mut rig = Rig::new(&[("a", 4, "gpu=0,1")]);
