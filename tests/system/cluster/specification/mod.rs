@@ -427,7 +427,9 @@ fn freeze_leader(cluster: &Cluster, client: &Client, ids: &[JobId]) -> Option<()
     let began = Instant::now();
     cluster.signal(leader, "STOP");
     let leads = |node: &usize| cluster.text_value(*node, "raft", "role").unwrap() == "leader";
-    until("another leader", || rest.iter().any(leads).then_some(()));
+    let next = until("another leader", || rest.iter().copied().find(leads));
+    // A leader renews no lease before its first commit, which a linearizable read also waits for.
+    cluster.text(next, "workers\n");
     let was_prompt = began.elapsed() < Duration::from_secs(1);
     std::thread::sleep(Duration::from_millis(4500).saturating_sub(began.elapsed()));
     cluster.signal(leader, "CONT");
