@@ -113,8 +113,8 @@ impl Raft {
 
     /// Like [`Self::is_rolled_back`], but not for the few rejections that can arrive out of order.
     /// An operator is told to replace such a member.
-    #[must_use]
-    pub fn stays_rolled_back(&self, id: NodeId) -> bool {
+    #[cfg(feature = "server")]
+    pub(crate) fn stays_rolled_back(&self, id: NodeId) -> bool {
         const SIGNS_MIN: u8 = 5;
         self.peer(id).is_some_and(|peer| peer.rollback_signs >= SIGNS_MIN)
     }
