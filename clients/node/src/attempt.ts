@@ -47,12 +47,6 @@ export interface JobContext {
   readonly meta: Readonly<Record<string, string>>;
   /** The time for which a cron scheduled the job. */
   readonly slot: Date | null;
-  /** How many of its worker's slots the job has. */
-  readonly slots: number;
-  /** For each resource that the job needs: the amount, or the devices that it has received. */
-  readonly resources: Grant;
-  /** Returns the job's devices of a resource. The array is empty if it has none. */
-  readonly devices: (resource: string) => readonly string[];
   /** Aborts with an `Aborted` when the attempt must stop, such as on a timeout or lost lease. */
   readonly signal: AbortSignal;
   /** Like `signal.throwIfAborted()`, but also works while the handler blocks the event loop. */
@@ -61,6 +55,16 @@ export interface JobContext {
   readonly log: (...values: unknown[]) => void;
   /** Reports progress, clamped to 0 to 100. Frequent reports are coalesced. */
   readonly progress: (percent: number, note?: string) => void;
+}
+
+/** What a handler receives. The type is separate, so that a hand-built `JobContext` stays valid. */
+export interface RunningJob extends JobContext {
+  /** How many of its worker's slots the job has. */
+  readonly slots: number;
+  /** For each resource that the job needs: the amount, or the devices that it has received. */
+  readonly resources: Grant;
+  /** Returns the job's devices of a resource. The array is empty if it has none. */
+  readonly devices: (resource: string) => readonly string[];
 }
 
 /** An item of the response to `reserve`. Integers above 2^53 are strings. */
@@ -211,7 +215,7 @@ export async function whyDeclined(
   return undefined;
 }
 
-function newContext(job: Assignment, task: string, host: Host): JobContext {
+function newContext(job: Assignment, task: string, host: Host): RunningJob {
   return {
     id: job.id,
     task,
@@ -294,7 +298,7 @@ function failure(error: unknown, job: Assignment, task: Served | undefined, host
   return isFinal ? { ...outcome, final: true } : outcome;
 }
 
-async function callHandler(task: Served, job: Assignment, context: JobContext, host: Host) {
+async function callHandler(task: Served, job: Assignment, context: RunningJob, host: Host) {
   const value = conformed(task, await readArgument(job, () => host.inputs()));
   const { parse } = task;
   const argument = parse ? await orFinal('invalid argument', () => parse(value)) : value;

@@ -3,7 +3,7 @@
 export { App } from './app.js';
 export type { Applied } from './apply.js';
 export { currentJob } from './attempt.js';
-export type { JobContext } from './attempt.js';
+export type { JobContext, RunningJob } from './attempt.js';
 export type { JobInfo, JobStatus, QueueCounts, ScheduleInfo } from './backend.js';
 export type { Duration } from './duration.js';
 export { Aborted, Final, JobFailed, RaftqError, ResultTimeout, RetryAfter } from './errors.js';
@@ -20,5 +20,5 @@ export type {
 export type { Queue } from './queue.js';
 export type { Amount, Grant, Resources } from './resources.js';
 export type { Schema } from './schema.js';
-export type { DeclaredTask, Handler, Task } from './task.js';
+export type { DeclaredTask, Handler, Task, TaskHandler } from './task.js';
 export type { TestQueue } from './testing.js';
