@@ -15,7 +15,7 @@ import type { Declaration, Registry } from './registry.js';
 import { type Grant, devicesOf } from './resources.js';
 import { conform } from './schema.js';
 
-/** How long a job waits before another worker is asked, if this worker does not understand it. */
+/** The mean wait before another worker is asked, if this worker does not understand a job. */
 export const DECLINED_MS = 2000;
 
 /** The cluster counts further requests for a delay as ordinary failures. */
@@ -170,7 +170,8 @@ export function failedAttempt(job: Assignment, outcome?: Outcome): FailedAttempt
 /** Leaves a job to a worker of another release. */
 class Declined extends RetryAfter {
   constructor(reason: string) {
-    super(DECLINED_MS);
+    // Workers take turns, so with a fixed delay, two jobs could each return to the wrong worker.
+    super(Math.round(DECLINED_MS * (0.5 + Math.random())));
     this.message = reason;
   }
 }

@@ -9,6 +9,7 @@ import inspect
 import json
 import logging
 import os
+import random
 import traceback
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -38,7 +39,7 @@ from ._task import KEEP_OUTPUT_BYTES, BaseTask
 if TYPE_CHECKING:
     from ._app import App
 
-# The delay before a job that this worker's code cannot run is offered again.
+# The mean delay before a job that this worker's code cannot run is offered again.
 UNKNOWN_TASK_DELAY_MS = 5000
 
 _WAITING = ": waiting for another version"
@@ -65,14 +66,20 @@ class TaskError(Exception):
     """Stands in for an exception that was raised in another process, or that shows credentials."""
 
 
+def declined(reason: str, mean_delay_ms: int = UNKNOWN_TASK_DELAY_MS) -> Outcome:
+    """Leaves a job to another worker. Workers take turns, so with a fixed delay, two jobs could
+    each return to the wrong worker forever."""
+    factor = random.SystemRandom().uniform(0.5, 1.5)  # A task may seed the default generator.
+    return Outcome(error=reason, retry_after_ms=round(mean_delay_ms * factor))
+
+
 def find_task(app: App, context: Context) -> BaseTask[..., Any] | Outcome:
     """Returns the job's task, or the outcome if there is none."""
     if not context.task:
         return Outcome(error="the job names no task: submit it with --meta task=NAME", final=True)
     advice = app._unknown_task_advice
-    return app.tasks.get(context.task) or Outcome(
-        error=f"this worker does not know the task {context.task!r}{advice}{_WAITING}",
-        retry_after_ms=UNKNOWN_TASK_DELAY_MS,
+    return app.tasks.get(context.task) or declined(
+        f"this worker does not know the task {context.task!r}{advice}{_WAITING}"
     )
 
 
@@ -202,7 +209,7 @@ def failure(
             hold_group=error.hold_group,
         )
     if isinstance(error, _Outdated):
-        return Outcome(error=str(error), retry_after_ms=UNKNOWN_TASK_DELAY_MS)
+        return declined(str(error))
     text = _excerpt(str(error)) if type(error) is Final and str(error) else error_text(error)
     if isinstance(error, _GROUP):
         text += f"; the first: {error_text(error.exceptions[0])}"

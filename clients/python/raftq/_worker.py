@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from ._attempt import (
     Outcome,
     conclude,
+    declined,
     failure,
     find_task,
     limit_delay,
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
 # The delay before a job whose inputs could not be read is tried again.
 INPUTS_DELAY_S = 1.0
 
-# The delay before a job that another application's worker should run is offered again.
+# The mean delay before a job that another application's worker should run is offered again.
 NEIGHBOUR_DELAY_MS = 500
 
 
@@ -153,7 +154,7 @@ class TaskWorker:
         label, implementation = owner_of(job.meta)
         if self._neighbours.should_leave(context.task, label, implementation):
             error = f"the job belongs to another application ({label}): give each its own queue"
-            return Outcome(error=error, retry_after_ms=NEIGHBOUR_DELAY_MS), None
+            return declined(error, NEIGHBOUR_DELAY_MS), None
         task = find_task(self._app, context)
         if isinstance(task, Outcome):
             return task, None

@@ -294,6 +294,14 @@ class Applications(Case):
         with self.assertLogs("raftq", "WARNING"):
             self.check_apart(self.shop("billing"), self.shop("crm"))
 
+    def test_two_jobs_at_the_wrong_workers_do_not_stay_in_step(self):
+        tasks = {name: self.shop(name, f"name={name!r}")["delete_user"] for name in ("a", "b")}
+        self.serve("a", "b")
+        # The workers take turns, so one of the two orders gives each job to the wrong worker.
+        for order in ("ab", "ba") * 2:
+            jobs = [tasks[name].submit() for name in order]
+            self.assertEqual("".join(job.result(DEADLINE_S) for job in jobs), order)
+
     def test_a_worker_token_needs_a_second_token_to_see_other_applications(self):
         tokens = {
             role: self.cluster.cli("token", "add", role, "--role", role).strip()

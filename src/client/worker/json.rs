@@ -126,10 +126,16 @@ fn dispatcher(tasks: Tasks) -> Handler {
             Some(handler) => handler(context, payload),
             None => {
                 let why = format!("this worker does not know the task {name}");
-                failed(Failure::retry_after(RETRY_DELAY, why))
+                failed(declined(why))
             }
         }
     })
+}
+
+/// Leaves a job to another worker. Workers take turns, so with a fixed delay, two jobs could each
+/// return to the wrong worker forever.
+fn declined(why: String) -> Failure {
+    Failure::retry_after(RETRY_DELAY.mul_f64(0.5 + fastrand::f64()), why)
 }
 
 fn of_json<H, A, F, R>(handler: H) -> Handler
@@ -192,10 +198,7 @@ async fn argument<A: DeserializeOwned>(context: &Context, payload: Bytes) -> Res
         }
     };
     decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
-        true => Failure::retry_after(
-            RETRY_DELAY,
-            format!("this worker does not know the argument: {why}"),
-        ),
+        true => declined(format!("this worker does not know the argument: {why}")),
         false => Failure::final_(format!("cannot parse the argument: {why}")),
     })
 }
@@ -324,9 +327,14 @@ mod tests {
 
     #[test]
     fn an_unknown_task_waits_for_another_worker() {
-        let (next, error) = run(task("new", "null"), &[]).unwrap_err();
-        assert_eq!(next, Failure::retry_after(RETRY_DELAY, "").next());
-        assert_eq!(error, "this worker does not know the task new");
+        let delay_ms = |_| {
+            let (next, error) = run(task("new", "null"), &[]).unwrap_err();
+            assert_eq!(error, "this worker does not know the task new");
+            next.retry_after_ms().unwrap()
+        };
+        let delays: Vec<u64> = (0..16).map(delay_ms).collect();
+        assert!(delays.iter().all(|ms| (1000..=3000).contains(ms)), "{delays:?}");
+        assert!(delays.iter().any(|ms| *ms != delays[0]), "{delays:?}");
     }
 
     #[test]
@@ -337,7 +345,7 @@ mod tests {
             (r#"{"reason":"Late"}"#, "reason: unknown variant `Late`"),
         ] {
             let (next, error) = run(task("refund", payload), &[]).unwrap_err();
-            assert_eq!(next, Failure::retry_after(RETRY_DELAY, "").next(), "{error}");
+            assert!(next.retry_after_ms().is_some(), "{error}");
             assert!(error.contains(text), "{error}");
         }
     }
