@@ -152,6 +152,7 @@ pub use crate::{
     client::worker::failure::Failure,
     client::worker::test_attempt::TestAttempt,
     client::worker_protocol::{StopReason, StopReport},
+    jobs::checkpoints::{Checkpoint, CheckpointKind},
     jobs::cron::{CronOrigin, CronOutcome, CronView, Missed},
     jobs::dependencies::inputs::Input,
     jobs::dependencies::{AfterFailed, Members},
@@ -161,6 +162,7 @@ pub use crate::{
     jobs::metadata::Metadata,
     jobs::options::{Options, UniqueUntil},
     jobs::reason::{Explanation, Reason},
+    jobs::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage},
     types::{
         CronName, Fence, GroupName, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
     },
@@ -171,7 +173,9 @@ pub use crate::{
 
 #[cfg(feature = "json")]
 #[doc(inline)]
-pub use crate::client::{fan_in::SubmittedFanIn, json::ResultError, task::Task};
+pub use crate::client::{
+    fan_in::SubmittedFanIn, json::ResultError, task::Task, worker::checkpoints::Cursor,
+};
 
 /// The types for managing a cluster, its queues, its workers and its tokens with a [`Client`].
 pub mod admin {

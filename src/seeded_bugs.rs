@@ -141,10 +141,20 @@ pub enum Bug {
     PlaceIgnoresReservation,
     /// The start of a small job uses up the turn of its queue's large jobs.
     SmallJobsUseTurn,
+    /// A second save replaces the value of a step.
+    StepOverwritten,
+    /// A manual retry discards the checkpoints, although no restart was requested.
+    RetryDiscardsSteps,
+    /// A checkpoint is saved regardless of its fence.
+    StaleAttemptSaves,
+    /// A cursor is saved regardless of its version.
+    CursorRewinds,
+    /// An assignment says that a released job has no checkpoints.
+    AssignmentHidesSteps,
 }
 
 impl Bug {
-    pub const ALL: [Self; 62] = [
+    pub const ALL: [Self; 67] = [
         Self::AckBeforeSync,
         Self::VoteNotPersisted,
         Self::OldTermCommit,
@@ -207,6 +217,11 @@ impl Bug {
         Self::NoReservation,
         Self::PlaceIgnoresReservation,
         Self::SmallJobsUseTurn,
+        Self::StepOverwritten,
+        Self::RetryDiscardsSteps,
+        Self::StaleAttemptSaves,
+        Self::CursorRewinds,
+        Self::AssignmentHidesSteps,
     ];
 
     #[must_use]
@@ -274,6 +289,11 @@ impl Bug {
             Self::NoReservation => "no-reservation",
             Self::PlaceIgnoresReservation => "place-ignores-reservation",
             Self::SmallJobsUseTurn => "small-jobs-use-turn",
+            Self::StepOverwritten => "step-overwritten",
+            Self::RetryDiscardsSteps => "retry-discards-steps",
+            Self::StaleAttemptSaves => "stale-attempt-saves",
+            Self::CursorRewinds => "cursor-rewinds",
+            Self::AssignmentHidesSteps => "assignment-hides-steps",
         }
     }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::cli::show;
+use crate::cli::support::checkpoints;
 use crate::cli::support::deadline::Deadline;
 use crate::cli::support::exit::{Exit, Failure, Outcome, narrate, worse};
 use crate::cli::support::job_ids;
@@ -159,7 +160,8 @@ pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     let lease = leases::of_job(&job, args.reads, session);
     let usage = resources::usage_of(&job, args.reads, session);
     if session.json() {
-        out.json(&JobShape::whole(&job).with_lease(lease).with_usage(usage.as_ref()))?;
+        let shape = JobShape::whole(&job).with_lease(lease).with_usage(usage.as_ref());
+        out.json(&shape.with_checkpoints(&checkpoints::of_job(&job, args.reads, session)))?;
     } else {
         let mut fields = show::options_and_lease(&job, lease, session);
         fields.extend(show::usage_fields(&job, usage.as_ref(), session));

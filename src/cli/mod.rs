@@ -8,6 +8,7 @@ pub mod batches;
 pub mod bench;
 #[cfg(feature = "tls")]
 pub mod cert;
+mod checkpoints;
 pub mod cluster;
 pub mod config;
 pub mod cron;
@@ -38,6 +39,7 @@ pub mod watch;
 pub mod why;
 pub mod worker;
 pub mod workers;
+mod workflows;
 
 pub use crate::compat::cli::*;
 
@@ -52,6 +54,7 @@ use crate::cli::batches::BatchArgs;
 use crate::cli::bench::args::BenchArgs;
 #[cfg(feature = "tls")]
 use crate::cli::cert::CertArgs;
+use crate::cli::checkpoints::{CursorArgs, StepArgs};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::cron::CronArgs;
 use crate::cli::dead::DeadArgs;
@@ -79,6 +82,7 @@ use crate::cli::watch::WatchArgs;
 use crate::cli::why::WhyArgs;
 use crate::cli::worker::WorkerArgs;
 use crate::cli::workers::WorkersArgs;
+use crate::cli::workflows::WorkflowArgs;
 use crate::format::job_references::Named;
 use crate::format::values::{Addresses, addresses, limit};
 use crate::worker::guard;
@@ -181,6 +185,8 @@ pub enum Verb {
     Why(WhyArgs),
     /// List, retry or purge failed jobs.
     Dead(DeadArgs),
+    /// Show, retry or cancel all jobs that are connected to a job.
+    Workflow(WorkflowArgs),
     /// List, pause, drain or limit queues.
     Queue(QueueArgs),
     /// Submit jobs on a schedule.
@@ -191,6 +197,10 @@ pub enum Verb {
     Worker(WorkerArgs),
     /// List workers.
     Workers(WorkersArgs),
+    /// Run a command inside a job, unless an earlier attempt has finished it.
+    Step(StepArgs),
+    /// Save or print a position from inside a job.
+    Cursor(CursorArgs),
     /// Report progress from inside a job.
     Progress(ProgressArgs),
     /// Request a delayed retry from inside a job.
@@ -237,11 +247,11 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Jobs",
         &[
             "submit", "get", "list", "wait", "cancel", "run-now", "logs", "result", "inputs",
-            "show", "why", "dead",
+            "show", "why", "dead", "workflow",
         ],
     ),
     ("Queues and schedules", &["queue", "cron", "batch"]),
-    ("Workers", &["worker", "workers", "progress", "retry-after"]),
+    ("Workers", &["worker", "workers", "step", "cursor", "progress", "retry-after"]),
     ("Monitoring", &["top", "watch", "health", "log"]),
     ("Cluster", &["node", "cluster", "config", "backup", "doctor", "recover"]),
     ("Access", &["token", "auth", "cert"]),
@@ -256,6 +266,7 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
     let outcome = match &cli.verb {
         Verb::Node(args) => return node::run(args.clone()).map(process_code),
         Verb::Dev(args) => return dev::run(args, target(cli).ok(), cli.global.timeout, json),
+        Verb::Step(args) => return checkpoints::step(args, &session()?, out),
         Verb::Guard(args) => {
             return Ok(process_code(guard::guard_main(Surroundings {
                 addrs: cli.global.addrs.as_ref().map(|it| it.0.join(",")),
@@ -276,6 +287,7 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
         Verb::Cron(args) => {
             cron::run_with(args, cron::import::on_failure(matches), &session()?, out)
         }
+        Verb::Cursor(args) => checkpoints::cursor(args, &session()?, out),
         Verb::Dead(args) => dead::run(args, &session()?, out),
         Verb::Doctor(args) => doctor::run(args, json, out),
         Verb::Get(args) => jobs::get(args, &session()?, out),
@@ -311,6 +323,7 @@ fn dispatch(cli: &Cli, matches: &ArgMatches) -> Result<u8, Failure> {
         Verb::Why(args) => why::run(args, &session()?, out),
         Verb::Worker(args) => worker::run_with(args, matches, &session()?, out),
         Verb::Workers(args) => workers::run(args, &session()?, out),
+        Verb::Workflow(args) => workflows::run(args, &session()?, out),
     };
     outcome.map(Exit::code)
 }
@@ -325,7 +338,9 @@ fn open(cli: &Cli) -> Result<Session, Failure> {
 fn open_in_job(cli: &Cli) -> Option<Session> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows nothing else")]
     let (named, shows_details) = match &cli.verb {
-        Verb::Progress(_) | Verb::RetryAfter(_) => (&[][..], false),
+        Verb::Progress(_) | Verb::RetryAfter(_) | Verb::Step(_) | Verb::Cursor(_) => {
+            (&[][..], false)
+        }
         Verb::Inputs(args) if args.is_for_own_job() => (&[][..], false),
         Verb::Result(args) => (std::slice::from_ref(&args.id), false),
         Verb::Wait(args) => (&args.ids[..], false),

@@ -3,6 +3,7 @@
 pub use crate::compat::cli_show::*;
 use clap::Args;
 
+use crate::cli::support::checkpoints;
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::job_ids;
 use crate::cli::support::job_ids::Purpose;
@@ -19,6 +20,7 @@ use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
 use crate::format::resources::usage_in_words;
 use crate::format::timeline::asked_until;
+use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::intake::Progress;
@@ -32,14 +34,16 @@ use crate::types::{Millis, WorkerId};
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Shows the last attempt and up to 8 earlier ones. For the job's output, use: \
+    after_help = "Shows the last attempt and up to 8 earlier ones, and any saved steps. For the job's output, use: \
         raftq get ID\n\n\
         With --json, the output is the same as for `raftq get`. Its \"timeline\" lists these \
         events in order:\n  submitted (at_ms), held (until_ms), waits (until_ms), ended (at_ms \
         status),\n  attempt (attempt worker fence started_ms ended_ms exit_code error note).\n\
         The \"note\" key describes cleanup after an attempt that completed. A running job also \
         has \"attempt_lease\" (lease_ms worker_too_old detached_ms expires_ms) and any \
-        \"resources\". A finished command has \"cpu_ms\" and \"peak_memory_bytes\"."
+        \"resources\". A finished command has \"cpu_ms\" and \"peak_memory_bytes\". \
+        \"checkpoints\" lists any saved steps and cursors (name kind attempt fence saved_ms \
+        duration_ms version value_bytes)."
 )]
 pub struct ShowArgs {
     /// The job's id, or its first or last digits.
@@ -58,6 +62,7 @@ pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
         &job,
         leases::of_job(&job, args.reads, session),
         resources::usage_of(&job, args.reads, session).as_ref(),
+        &checkpoints::of_job(&job, args.reads, session),
         args.reads.when(),
         session,
         out,
@@ -66,19 +71,30 @@ pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).
 pub fn show(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outcome {
-    show_with_lease(job, None, None, when, session, out)
+    show_with_lease(
+        job,
+        None,
+        None,
+        &checkpoints::of_job(job, ReadArgs::default(), session),
+        when,
+        session,
+        out,
+    )
 }
 
 fn show_with_lease(
     job: &JobView,
     lease: Option<AttemptLeaseShape>,
     usage: Option<&JobUsage>,
+    saved: &[Checkpoint],
     when: &str,
     session: &Session,
     out: &mut Out,
 ) -> Outcome {
     if session.json() {
-        out.json(&JobShape::whole(job).with_lease(lease).with_usage(usage))?;
+        out.json(
+            &JobShape::whole(job).with_lease(lease).with_usage(usage).with_checkpoints(saved),
+        )?;
         return out.flush().map(|()| Exit::Ok);
     }
     let fields = [
@@ -94,6 +110,7 @@ fn show_with_lease(
     for (at, what) in in_words(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
     }
+    checkpoints::show(saved, out)?;
     out.flush().map(|()| Exit::Ok)
 }
 

@@ -76,7 +76,7 @@ impl Client {
     }
 
     /// Cancels jobs and returns how many were cancelled. Skips jobs that have just finished.
-    async fn cancel_counting(&self, ids: &[JobId]) -> Result<u64, Error> {
+    pub(super) async fn cancel_counting(&self, ids: &[JobId]) -> Result<u64, Error> {
         let mut count = 0;
         for result in self.cancel(ids).await? {
             match result {

@@ -22,6 +22,7 @@ use crate::client::worker::Worker;
 use crate::client::worker_protocol::StopReport;
 use crate::jobs::access::{KeyChange, TokenView};
 use crate::jobs::change::{Event, Position};
+use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::command::Limits;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
@@ -32,6 +33,7 @@ use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Explanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
+use crate::jobs::workflow::Workflow;
 use crate::tasks::block_on;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::members::{MemberChange, MembersChanged};
@@ -247,6 +249,46 @@ impl Client {
     /// Same as the async version.
     pub fn retry_ignoring_after(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
         block_on(self.inner.retry_ignoring_after(ids))
+    }
+
+    /// See [`client::Client::restart`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn restart(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
+        block_on(self.inner.restart(ids))
+    }
+
+    /// See [`client::Client::checkpoints`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn checkpoints(&self, id: JobId) -> Result<Vec<Checkpoint>, Error> {
+        block_on(self.inner.checkpoints(id))
+    }
+
+    /// See [`client::Client::workflow`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn workflow(&self, id: JobId) -> Result<Workflow, Error> {
+        block_on(self.inner.workflow(id))
+    }
+
+    /// See [`client::Client::retry_workflow`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
+        block_on(self.inner.retry_workflow(id))
+    }
+
+    /// See [`client::Client::cancel_workflow`].
+    ///
+    /// # Errors
+    /// Same as the async version.
+    pub fn cancel_workflow(&self, id: JobId) -> Result<u64, Error> {
+        block_on(self.inner.cancel_workflow(id))
     }
 
     /// See [`client::Client::run_now`].

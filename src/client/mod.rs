@@ -10,6 +10,7 @@ mod batch_cancel;
 pub mod blocking;
 pub(crate) mod bulk;
 pub mod call;
+mod checkpoints;
 #[expect(clippy::module_inception, reason = "the file is named for the module's main type")]
 pub mod client;
 pub(crate) mod clock;
@@ -29,6 +30,7 @@ pub(crate) mod json;
 pub(crate) mod leases;
 pub mod moment;
 pub mod output;
+pub(crate) mod output_server;
 pub(crate) mod poll_interval;
 pub mod reads;
 mod resources;
@@ -38,5 +40,6 @@ pub(crate) mod wait;
 pub mod watch;
 pub mod worker;
 pub mod worker_protocol;
+mod workflows;
 
 pub use crate::compat::client::*;

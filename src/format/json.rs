@@ -9,11 +9,13 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::format::catch_up::Behind;
+use crate::format::checkpoints::CheckpointShape;
 use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
 use crate::format::resources::JobUsageShape;
 use crate::format::schema;
 use crate::format::timeline::{Event, error_and_note, timeline};
+use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
@@ -81,6 +83,9 @@ pub struct JobShape {
     attempt_lease: Option<AttemptLeaseShape>,
     #[serde(flatten)]
     usage: JobUsageShape,
+    /// The saved steps and cursors. Present only if a single job was requested.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    checkpoints: Vec<CheckpointShape>,
     /// In lists: the start of the command or payload, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     preview: Option<String>,
@@ -127,6 +132,10 @@ impl JobShape {
         Self { usage: shape.unwrap_or_default(), ..self }
     }
 
+    pub(crate) fn with_checkpoints(self, all: &[Checkpoint]) -> Self {
+        Self { checkpoints: all.iter().map(CheckpointShape::without_value).collect(), ..self }
+    }
+
     pub(crate) fn with_lease(self, attempt_lease: Option<AttemptLeaseShape>) -> Self {
         Self { attempt_lease, ..self }
     }
@@ -169,6 +178,7 @@ impl From<&JobView> for JobShape {
             interrupted: job.interrupted,
             attempt_lease: None,
             usage: JobUsageShape::default(),
+            checkpoints: Vec::new(),
             preview: job.preview.clone(),
             body: None,
             timeline: None,

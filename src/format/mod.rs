@@ -2,6 +2,7 @@
 
 pub mod catch_up;
 pub mod change;
+pub(crate) mod checkpoints;
 pub mod cron;
 pub mod crontab;
 pub mod display;
@@ -26,5 +27,6 @@ pub mod times;
 pub mod values;
 pub mod variable;
 pub mod why;
+pub(crate) mod workflow;
 
 pub use crate::compat::format::*;

@@ -22,6 +22,44 @@ pub enum Action {
     RetryIgnoringAfter = 2,
     RunNow = 3,
     Purge = 4,
+    Restart = 5,
+    RestartIgnoringAfter = 6,
+}
+
+/// How a manual retry differs from the plain one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RetryMode {
+    /// The jobs do not wait for prerequisites, batches or start times.
+    pub(crate) ignores_after: bool,
+    /// The jobs lose their checkpoints.
+    pub(crate) restarts: bool,
+}
+
+#[cfg(feature = "server")]
+impl RetryMode {
+    pub(crate) fn action(self) -> Action {
+        match (self.restarts, self.ignores_after) {
+            (false, false) => Action::Retry,
+            (false, true) => Action::RetryIgnoringAfter,
+            (true, false) => Action::Restart,
+            (true, true) => Action::RestartIgnoringAfter,
+        }
+    }
+}
+
+impl Action {
+    /// Returns `None` unless this action is a retry.
+    pub(crate) fn retry_mode(self) -> Option<RetryMode> {
+        let ignores_after = matches!(self, Self::RetryIgnoringAfter | Self::RestartIgnoringAfter);
+        let restarts = matches!(self, Self::Restart | Self::RestartIgnoringAfter);
+        (ignores_after || restarts || self == Self::Retry)
+            .then_some(RetryMode { ignores_after, restarts })
+    }
+
+    /// Returns whether this is a retry after which the jobs wait for their prerequisites again.
+    pub(crate) fn is_ordered_retry(self) -> bool {
+        self.retry_mode().is_some_and(|mode| !mode.ignores_after)
+    }
 }
 
 /// One part of an operation's ids. The part at offset 0 creates the operation.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
+use crate::jobs::checkpoints::{CheckpointOutcome, CheckpointWrite};
 use crate::jobs::clock_change::{ClockChange, CronMove};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
@@ -176,6 +177,10 @@ commands! {
         ChangeClock(change: ClockChange) = 47,
         /// Corrects the next slots of crons after a step of the wall clocks.
         MoveCrons(moves: Vec<CronMove>) = 48 as List,
+        /// Saves or claims checkpoints, independently and in order.
+        WriteCheckpoints(writes: Vec<CheckpointWrite>) = 49 as List,
+        /// Retries jobs, and discards their checkpoints. See [`Command::RetryJobIgnoringAfter`].
+        RestartJob(ids: Vec<JobId>, ignores_after: bool) = 50,
     }
 }
 
@@ -191,6 +196,7 @@ impl Command {
             | Self::CancelJob(_)
             | Self::RetryJob(_)
             | Self::RetryJobIgnoringAfter(_)
+            | Self::RestartJob(..)
             | Self::ChangeLimits(_)
             | Self::ChangeGroupRules(..)
             | Self::RunNow(_)
@@ -224,6 +230,7 @@ impl Command {
             | Self::ExpireLeases(_)
             | Self::ChangeClock(_)
             | Self::MoveCrons(_)
+            | Self::WriteCheckpoints(_)
             | Self::By(..) => false,
         }
     }
@@ -262,6 +269,8 @@ impl Command {
             | Self::ExpireLeases(_)
             | Self::ChangeClock(_)
             | Self::MoveCrons(_)
+            | Self::WriteCheckpoints(_)
+            | Self::RestartJob(..)
             | Self::ForgetWorker(_) => Level::RESILIENCE,
             Self::AssignJob(_)
             | Self::RegisterWorker(_)
@@ -290,6 +299,7 @@ impl Command {
             Self::CancelJob(ids)
             | Self::RetryJob(ids)
             | Self::RetryJobIgnoringAfter(ids)
+            | Self::RestartJob(ids, _)
             | Self::RunNow(ids) => ids,
             Self::CloseBatch(callback) => std::slice::from_ref(callback),
             _ => &[],
@@ -314,7 +324,9 @@ impl Command {
             | Self::RetryJobIgnoringAfter(ids)
             | Self::PurgeJob(ids)
             | Self::RunNow(ids)
+            | Self::RestartJob(ids, _)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
+            Self::WriteCheckpoints(writes) => describe_list(writes, |write| write.job),
             Self::ExtendAttempt(it) => format!("{} by {}", it.job, in_words(it.total_ms)),
             Self::ExpireAttempts(attempts) => describe_list(attempts, |(job, _)| job),
             Self::MarkDraining(workers) => describe_list(workers, |(worker, ..)| worker),
@@ -542,6 +554,7 @@ pub enum Outcome {
     BatchClosed(CloseOutcome),
     KeysChanged(KeyOutcome),
     Bulk(BulkOutcome),
+    Checkpoints(Vec<CheckpointOutcome>),
     /// Nothing changed, because this job is a command and the caller's token allows no commands.
     CommandDenied(JobId),
 }

@@ -116,6 +116,8 @@ pub struct JobDetails {
     pub slots: Option<u32>,
     /// The resources that the attempt has received.
     pub resources: Resources,
+    /// The job has saved steps or cursors. Otherwise its worker need not read them.
+    pub has_checkpoints: bool,
 }
 
 impl JobDetails {
@@ -130,6 +132,7 @@ impl JobDetails {
         at_most_once: false,
         slots: None,
         resources: Resources::NONE,
+        has_checkpoints: false,
     };
 }
 

@@ -470,6 +470,8 @@ struct AssignmentBody<Q, B> {
     slots: Option<u32>,
     #[serde(default, skip_serializing_if = "Resources::is_empty")]
     resources: Resources,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_checkpoints: bool,
     body: B,
 }
 
@@ -486,6 +488,7 @@ impl Serialize for Assignment {
             at_most_once,
             slots,
             resources,
+            has_checkpoints,
         } = self.details().clone();
         let Self { id, ref queue, attempt, fence, timeout_ms, ref setup, clean, ref body } = *self;
         let setup = setup.clone().filter(|setup| setup.has_settings());
@@ -507,6 +510,7 @@ impl Serialize for Assignment {
             at_most_once,
             slots,
             resources,
+            has_checkpoints,
             body,
         }
         .serialize(serializer)
@@ -533,6 +537,7 @@ impl<'de> Deserialize<'de> for Assignment {
             at_most_once,
             slots,
             resources,
+            has_checkpoints,
             body,
         } = AssignmentBody::deserialize(deserializer)?;
         let setup = with_details(
@@ -548,6 +553,7 @@ impl<'de> Deserialize<'de> for Assignment {
                 at_most_once,
                 slots,
                 resources,
+                has_checkpoints,
             },
         );
         Ok(Self { id, queue, attempt, fence, timeout_ms, setup, clean, body })

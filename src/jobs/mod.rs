@@ -3,6 +3,7 @@
 pub mod access;
 pub(crate) mod bulk;
 pub mod change;
+pub(crate) mod checkpoints;
 pub(crate) mod clock_change;
 pub mod command;
 pub mod command_setup;
@@ -29,5 +30,6 @@ pub mod terminal;
 pub mod text_search;
 #[cfg(feature = "server")]
 pub mod token_format;
+pub(crate) mod workflow;
 
 pub use crate::compat::jobs::*;

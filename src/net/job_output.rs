@@ -11,6 +11,7 @@ use futures::future::{Either, select};
 use crate::jobs::access::Pass;
 use crate::jobs::change::Position;
 use crate::jobs::job::{Body, JobView, Status};
+use crate::jobs::output_layout::Stream;
 use crate::net::output_source::Printed;
 use crate::net::replica_queries;
 use crate::net::session::{admission, forward};
@@ -314,6 +315,15 @@ impl<'a> Reading<'a> {
     fn kept(&self, job: &JobView) -> Output {
         let end = job.output.len() as u64;
         let is_asked = job.fence.is_some() && job.fence == self.asked.fence;
+        let is_handler = matches!(job.body, Some(Body::Payload(_))) && job.exit_code.is_none();
+        if is_handler && is_asked && !self.asked.over && self.asked.from > 0 && !job.output_cut {
+            // A handler's live output is its log, so the rest of the log precedes the result.
+            let log = job.layout.only(Stream::Stderr, &job.output);
+            let rest = usize::try_from(self.asked.from).ok().and_then(|from| log.get(from..));
+            let bytes = [rest.unwrap_or_default(), &job.stdout()].concat().into();
+            let (from, shown) = (self.asked.from, Self::shown(job, &Place::Ended));
+            return Output { from, bytes, source: Source::Kept, over: true, ..shown };
+        }
         let from = match (is_asked, self.asked.over) {
             (true, true) => end,
             // Truncated output has no known offset, so the next match arm returns all of the stored

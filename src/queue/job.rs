@@ -20,6 +20,7 @@ use crate::queue::index::ready_lines::{Class, Lane, Work};
 use crate::queue::index::unique_keys;
 use crate::queue::job_extra::{Extra, Past, options_weight};
 use crate::queue::payload_store::{Kept, Whole, stored_bytes};
+use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{Fence, GroupName, Incarnation, JobId, Millis, QueueName, WorkerId};
 
 /// The fixed overhead of a job in all byte limits. It covers the job's record, its map entries and
@@ -574,9 +575,11 @@ impl Job {
         lease_ms: Option<u64>,
         resources: Resources,
     ) -> Assignment {
+        let is_hidden = is_planted(Bug::AssignmentHidesSteps) && self.attempt == 1;
+        let has_checkpoints = self.checkpoint_records().is_some() && !is_hidden;
         let details = match self.asked() {
-            Some(_) => JobDetails { lease_ms, resources, ..self.details() },
-            None => JobDetails { lease_ms, ..JobDetails::NONE },
+            Some(_) => JobDetails { lease_ms, resources, has_checkpoints, ..self.details() },
+            None => JobDetails { lease_ms, has_checkpoints, ..JobDetails::NONE },
         };
         Assignment {
             id: self.id,
@@ -607,6 +610,7 @@ impl Job {
             at_most_once,
             slots: self.options().setup.as_ref().and_then(|setup| setup.slots),
             resources: Resources::NONE,
+            has_checkpoints: false,
         }
     }
 

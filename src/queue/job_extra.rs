@@ -8,6 +8,7 @@ use crate::jobs::intake::Progress;
 use crate::jobs::job::{AttemptView, PAST_MAX};
 use crate::jobs::options::Options;
 use crate::jobs::resources::{AttemptUsage, Usage};
+use crate::queue::checkpoints::Checkpoints;
 use crate::queue::constraints::Constraints;
 use crate::queue::digest::{Content, Fold};
 use crate::queue::kept_output::KeptOutput;
@@ -42,8 +43,8 @@ pub struct Extra {
     pub held_ms: Option<Millis>,
     /// The job fails at this log time unless it has started.
     pub expires_ms: Option<Millis>,
-    /// The number of attempts before the last manual retry. These attempts no longer count toward
-    /// the retry limit.
+    /// The number of attempts before the last manual retry or checkpoint. These attempts no longer
+    /// count toward the retry limit.
     pub forgiven: u32,
     /// Up to [`PAST_MAX`] earlier attempts, oldest first.
     pub past: VecDeque<Past>,
@@ -67,6 +68,8 @@ pub struct Extra {
     pub retained_for: Option<Box<JobId>>,
     /// What the latest attempts have used, by ascending fence.
     pub usage: Box<[AttemptUsage]>,
+    /// Never empty.
+    pub checkpoints: Option<Arc<Checkpoints>>,
 }
 
 /// An earlier attempt.
@@ -159,7 +162,9 @@ impl Extra {
         let constraints = self.constraints.as_ref().map_or(0, |_| CONSTRAINTS_BYTES);
         let output = self.output.as_ref().map_or(0, |output| output.weight());
         let usage = self.usage.len() as u64 * USAGE_BYTES;
-        EXTRA_BYTES + options + past + progress + members + edges + constraints + output + usage
+        let checkpoints = self.checkpoints.as_ref().map_or(0, |it| it.weight());
+        let records = past + progress + output + usage + checkpoints;
+        EXTRA_BYTES + options + members + edges + constraints + records
     }
 
     /// Hashes the fields that the job's content hash does not cover.
@@ -186,6 +191,7 @@ impl Extra {
             output: None,
             retained_for: None,
             usage,
+            checkpoints: None,
         } = self
         else {
             return false;
@@ -211,6 +217,7 @@ impl Extra {
             output,
             retained_for,
             usage,
+            checkpoints,
         } = self;
         let time = |at: &Option<Millis>| at.map_or(0, |at| at.0.saturating_add(1));
         let mut fold = Fold::new(b'x');
@@ -253,6 +260,9 @@ impl Extra {
             for value in [cpu_ms, peak_memory_bytes, output_bytes] {
                 fold.u8(value.is_some().into()).u64(value.unwrap_or_default());
             }
+        }
+        if let Some(checkpoints) = checkpoints {
+            fold.u8(b'k').id(&checkpoints.hash());
         }
         Content::of(&fold)
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::jobs::access::By;
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::change::Change;
 use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
 use crate::jobs::job::{JobView, NewJob, Status};
@@ -325,8 +326,21 @@ impl Machine {
             Command::ChangeQueue(name, change) => {
                 Outcome::QueueChanged(self.change_queue(name, *change))
             }
-            Command::RetryJob(ids) => Outcome::Retried(self.retry(ids, false, events)),
-            Command::RetryJobIgnoringAfter(ids) => Outcome::Retried(self.retry(ids, true, events)),
+            Command::RetryJob(ids) => {
+                Outcome::Retried(self.retry(ids, RetryMode::default(), events))
+            }
+            Command::RetryJobIgnoringAfter(ids) => {
+                let mode = RetryMode { ignores_after: true, restarts: false };
+                Outcome::Retried(self.retry(ids, mode, events))
+            }
+            &Command::RestartJob(ref ids, ignores_after) => Outcome::Retried(self.retry(
+                ids,
+                RetryMode { ignores_after, restarts: true },
+                events,
+            )),
+            Command::WriteCheckpoints(writes) => {
+                Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
+            }
             Command::DropJob(ids) => {
                 Outcome::Purged(ids.iter().map(|id| self.drop_job(*id)).collect())
             }

@@ -5,6 +5,7 @@
 
 pub mod apply;
 pub(crate) mod calendar;
+mod checkpoints;
 pub mod codec;
 mod codec_fast_path;
 pub mod constraints;

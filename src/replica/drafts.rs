@@ -1,5 +1,6 @@
-//! Collects the submits and the reports of one turn into shared log entries.
+//! Collects the submits, reports and checkpoints of one turn into shared log entries.
 
+use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::command::{Command, StatusUpdate};
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
 use crate::jobs::next_step::AttemptReport;
@@ -23,17 +24,18 @@ const SHARED_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Drafts<W> {
     jobs: Draft<NewJob, Submit<W>>,
     updates: Draft<AttemptReport, Report<W>>,
+    checkpoints: Draft<CheckpointWrite, W>,
 }
 
 impl<W> Default for Drafts<W> {
     fn default() -> Self {
-        Self { jobs: Draft::default(), updates: Draft::default() }
+        Self { jobs: Draft::default(), updates: Draft::default(), checkpoints: Draft::default() }
     }
 }
 
 impl<W> Drafts<W> {
     pub(super) fn bytes(&self) -> usize {
-        self.jobs.bytes + self.updates.bytes
+        self.jobs.bytes + self.updates.bytes + self.checkpoints.bytes
     }
 }
 
@@ -116,6 +118,22 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Adds a checkpoint to the next entry.
+    pub(super) fn write_checkpoint(&mut self, write: CheckpointWrite, waiter: W, arrived: Ticks) {
+        let Some(waiter) = self.admit(waiter, arrived) else { return };
+        let bytes = write.name.len() + write.value.len() + ITEM_OVERHEAD_BYTES;
+        let refusal = write.fault().map(Refusal::invalid);
+        let refusal = refusal.or_else(|| self.below_level(Level::RESILIENCE));
+        if let Some(refusal) = refusal.or_else(|| self.no_disk_for_checkpoint(bytes)) {
+            return self.refuse(waiter, refusal);
+        }
+        self.drafts.checkpoints.requests.push(waiter);
+        self.drafts.checkpoints.add(write, bytes, arrived);
+        if self.drafts.checkpoints.is_full() {
+            self.propose_checkpoints();
+        }
+    }
+
     /// Rejects a report with more output than its job can keep. The state machine truncates up to
     /// [`OUTPUT_BYTES_MAX`] bytes instead, because older workers know no other limit.
     pub(super) fn oversized_output(&self, update: &StatusUpdate) -> Option<Refusal> {
@@ -138,8 +156,8 @@ impl<W> Replica<W> {
         })
     }
 
-    /// Proposes this turn's drafts. Reports go first, because they drain the queue and there may be
-    /// room for only one entry.
+    /// Proposes this turn's drafts. Submits go last, because the others drain the queue and there
+    /// may be room for only one entry. A checkpoint must precede its attempt's report.
     pub(super) fn propose_drafts(&mut self) {
         self.propose_updates();
         self.propose_jobs();
@@ -163,7 +181,16 @@ impl<W> Replica<W> {
         }
     }
 
+    fn propose_checkpoints(&mut self) {
+        let draft = std::mem::take(&mut self.drafts.checkpoints);
+        if let Some(arrived) = draft.arrived {
+            let waits = Waits::Checkpoints(draft.requests);
+            self.propose(Command::WriteCheckpoints(draft.items), arrived, waits);
+        }
+    }
+
     fn propose_updates(&mut self) {
+        self.propose_checkpoints();
         let draft = std::mem::take(&mut self.drafts.updates);
         if let Some(arrived) = draft.arrived {
             let waits = Waits::Reports(draft.requests);

@@ -3,6 +3,7 @@
 use crate::jobs::access::TOKENS_MAX;
 use crate::jobs::bulk::{Action, BulkOutcome, Rejection};
 use crate::jobs::change::Position;
+use crate::jobs::checkpoints::CheckpointOutcome;
 use crate::jobs::command::{
     AtomicOutcome, CancelOutcome, ChangeError, CloseOutcome, CronAddOutcome, KeyOutcome, NotTaken,
     Outcome, PurgeOutcome, QueueOutcome, RetryOutcome, SubmitOutcome, Untied, UpdateOutcome,
@@ -57,6 +58,7 @@ pub(super) fn reply(outcome: &Outcome) -> Option<Reply> {
         Outcome::Submitted(_)
         | Outcome::SubmittedAtomic(_)
         | Outcome::Updated(_)
+        | Outcome::Checkpoints(_)
         | Outcome::Registered(_)
         | Outcome::ProcessRegistered(_)
         | Outcome::CronChanged(_)
@@ -202,6 +204,20 @@ pub(super) fn updated(outcome: &UpdateOutcome) -> Result<(), Refusal> {
     }
 }
 
+pub(super) fn checkpoint_written(outcome: &CheckpointOutcome) -> Reply {
+    Reply::Refused(match outcome {
+        CheckpointOutcome::Applied(listing) => return Reply::Checkpoints(listing.clone()),
+        CheckpointOutcome::NotRunning(why) => updated(why).expect_err("the fence was rejected"),
+        CheckpointOutcome::Conflict(text) => Refusal::already_exists(text.clone()),
+        CheckpointOutcome::Invalid(text) => Refusal::invalid(text.clone()),
+        CheckpointOutcome::Exhausted => Refusal::exhausted(
+            "the cluster has no room for more checkpoints: retry when jobs have finished, or raise \
+             the limit with `raftq cluster limits --resident-max SIZE`",
+            1000,
+        ),
+    })
+}
+
 pub(super) fn cancelled(outcome: &CancelOutcome) -> Result<Status, Refusal> {
     match outcome {
         CancelOutcome::Cancelled => Ok(Status::Cancelled),
@@ -307,7 +323,10 @@ fn bulk_result(action: Action, why: Rejection) -> Result<(), Refusal> {
         Rejection::Cycle(other) => retried(&RetryOutcome::Cycle(other)),
         Rejection::Status(status) => match action {
             Action::Cancel => cancelled(&CancelOutcome::Ended(status)).map(drop),
-            Action::Retry | Action::RetryIgnoringAfter => retried(&RetryOutcome::Refused(status)),
+            Action::Retry
+            | Action::RetryIgnoringAfter
+            | Action::Restart
+            | Action::RestartIgnoringAfter => retried(&RetryOutcome::Refused(status)),
             Action::Purge => purged(&PurgeOutcome::Open(status)),
             Action::RunNow => Err(Refusal::failed_precondition(format!(
                 "the job is {}: only a pending job has a delay to skip",

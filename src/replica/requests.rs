@@ -53,6 +53,7 @@ impl<W> Replica<W> {
             Request::NoteAttempt(note) => {
                 self.propose_single(Command::NoteAttempt(note), waiter, arrived)
             }
+            Request::WriteCheckpoint(write) => self.write_checkpoint(*write, waiter, arrived),
             Request::RunNow { ids } => self.propose_single(Command::RunNow(ids), waiter, arrived),
             Request::ChangeGroupRules { queue, change } => {
                 self.propose_single(Command::ChangeGroupRules(queue, change), waiter, arrived);
@@ -63,7 +64,13 @@ impl<W> Replica<W> {
             Request::CancelJobs { ids } => {
                 self.propose_single(Command::CancelJob(ids), waiter, arrived);
             }
-            Request::RetryJobs { ids } => self.retry_jobs(ids, waiter, arrived),
+            Request::RetryJobs { ids } => self.retry_jobs(ids, Command::RetryJob, waiter, arrived),
+            Request::RestartJobs { ids, ignore_after: false } => {
+                self.retry_jobs(ids, |ids| Command::RestartJob(ids, false), waiter, arrived);
+            }
+            Request::RestartJobs { ids, ignore_after: true } => {
+                self.propose_single(Command::RestartJob(ids, true), waiter, arrived);
+            }
             Request::RetryJobsIgnoringAfter { ids } => {
                 self.propose_single(Command::RetryJobIgnoringAfter(ids), waiter, arrived);
             }
@@ -115,6 +122,8 @@ impl<W> Replica<W> {
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }
+            | Request::GetWorkflow { .. }
+            | Request::ReadCheckpoints { .. }
             | Request::ListResources { .. }
             | Request::CheckNeeds { .. }
             | Request::PreviewPurge { .. }
@@ -220,12 +229,18 @@ impl<W> Replica<W> {
         }
     }
 
-    fn retry_jobs(&mut self, ids: Vec<JobId>, waiter: W, arrived: Ticks) {
+    fn retry_jobs(
+        &mut self,
+        ids: Vec<JobId>,
+        command: fn(Vec<JobId>) -> Command,
+        waiter: W,
+        arrived: Ticks,
+    ) {
         let joined = self.machine.batches_to_search(ids.iter().copied());
         if self.raft.role() == Role::Leader && self.machine.is_too_much_to_join(&joined) {
             return self.refuse(waiter, too_much_to_join(joined));
         }
-        self.propose_single(Command::RetryJob(ids), waiter, arrived);
+        self.propose_single(command(ids), waiter, arrived);
     }
 
     /// Proposes a command that belongs to one request, unless the cluster's level is too low.

@@ -79,6 +79,12 @@ impl<W> Replica<W> {
             (Waits::Reports(reports), Some(Outcome::Updated(results))) => {
                 self.answer_reports(reports, results);
             }
+            (Waits::Checkpoints(waiters), Some(Outcome::Checkpoints(results))) => {
+                assert_eq!(waiters.len(), results.len(), "each write has an outcome");
+                for (waiter, result) in waiters.into_iter().zip(results) {
+                    self.answer(waiter, outcomes::checkpoint_written(result));
+                }
+            }
             (Waits::Atomic { waiter, ids }, Some(Outcome::SubmittedAtomic(result))) => {
                 let reply = submitted_atomic(&ids, result, self.machine.applied_index());
                 self.answer(waiter, reply);

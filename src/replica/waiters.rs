@@ -41,6 +41,7 @@ pub enum Waits<W> {
     Nobody,
     Submits(Vec<Submit<W>>),
     Reports(Vec<Report<W>>),
+    Checkpoints(Vec<W>),
     /// An atomic submit.
     Atomic {
         waiter: W,
@@ -82,6 +83,7 @@ impl<W> Waits<W> {
                 submits.into_iter().map(waiter).collect()
             }
             Self::Reports(reports) => reports.into_iter().map(|report| report.waiter).collect(),
+            Self::Checkpoints(waiters) => waiters,
             Self::Atomic { waiter, .. }
             | Self::Registration { waiter, .. }
             | Self::Cron { waiter, .. }

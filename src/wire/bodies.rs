@@ -8,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::KeyChange;
+use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::NewCron;
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
@@ -113,6 +114,7 @@ impl Request {
                 let updates = reports.iter().map(UpdateBody::from).collect();
                 named::append(&UpdatesBody { updates }, out);
             }
+            Self::WriteCheckpoint(write) => named::append(write, out),
             Self::NoteAttempt(note) => named::append(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::append(&ReleaseBody::from(release), out),
             Self::ReadAt { consistency, read } => reads::append(*consistency, read, out),
@@ -172,6 +174,7 @@ impl Request {
             kind::GET_LIMITS => named::decode(name, body).map(|Nothing {}| Self::GetLimits),
             kind::CHANGE_LIMITS => change_limits(name, body),
             kind::LIST_QUEUES => list_queues(name, body),
+            kind::WRITE_CHECKPOINT => write_checkpoint(name, body),
             kind::NOTE_ATTEMPT => note_attempt(name, body),
             kind::ADD_CRON => add_cron(name, body),
             kind::LIST_CRONS => list_crons(name, body),
@@ -273,6 +276,12 @@ fn list_queues(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let limit_max = u32::try_from(LIST_QUEUES_MAX).unwrap_or(u32::MAX);
     let limit = if filter.limit == 0 { limit_max } else { filter.limit.min(limit_max) };
     Ok(Request::ListQueues(QueueFilter { limit, ..filter }))
+}
+
+fn write_checkpoint(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
+    let write: CheckpointWrite = named::decode(name, body)?;
+    check_fault(name, write.fault())?;
+    Ok(Request::WriteCheckpoint(Box::new(write)))
 }
 
 fn note_attempt(name: &'static str, body: &[u8]) -> Result<Request, WireError> {

@@ -25,6 +25,8 @@ impl Action {
             Self::Cancel => Request::CancelJobs { ids },
             Self::Retry => Request::RetryJobs { ids },
             Self::RetryIgnoringAfter => Request::RetryJobsIgnoringAfter { ids },
+            Self::Restart => Request::RestartJobs { ids, ignore_after: false },
+            Self::RestartIgnoringAfter => Request::RestartJobs { ids, ignore_after: true },
             Self::RunNow => Request::RunNow { ids },
             Self::Purge => Request::PurgeJobs { ids },
         }

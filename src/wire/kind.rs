@@ -182,6 +182,14 @@ kinds! {
     READ_FULL_OUTPUT = 0x64 in crate,
     /// Finds the output files that a worker can delete.
     CHECK_OUTPUT_FILES = 0x65 in crate,
+    /// Reads a job's steps and cursors.
+    READ_CHECKPOINTS = 0x66 in crate,
+    /// Saves a step or a cursor, or claims a step.
+    WRITE_CHECKPOINT = 0x67 in crate,
+    /// Requeues failed or cancelled jobs without their checkpoints.
+    RESTART_JOBS = 0x68 in crate,
+    /// Reads the jobs that are connected to one job.
+    GET_WORKFLOW = 0x69 in crate,
 
     /// An error response to any request.
     REFUSED = 0x80,
@@ -277,6 +285,10 @@ kinds! {
     FULL_OUTPUT = 0xe4 in crate,
     /// The response to `CHECK_OUTPUT_FILES`.
     UNUSED_OUTPUT_FILES = 0xe5 in crate,
+    /// The response to `READ_CHECKPOINTS` and `WRITE_CHECKPOINT`.
+    CHECKPOINTS = 0xe6 in crate,
+    /// The response to `GET_WORKFLOW`.
+    WORKFLOW = 0xe9 in crate,
 }
 
 /// Set in the kind of every response.

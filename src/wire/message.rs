@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::TokenView;
 use crate::jobs::change::{Event, Position};
+use crate::jobs::checkpoints::JobCheckpoints;
 use crate::jobs::command::Limits;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
@@ -18,6 +19,7 @@ use crate::jobs::queue_rules::{Rate, Retain, in_words};
 use crate::jobs::reason::Explanation;
 use crate::jobs::reason::details::DetailedExplanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
+use crate::jobs::workflow::Workflow;
 use crate::msgpack::unpack::list;
 use crate::types::{
     ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,
@@ -157,6 +159,8 @@ pub enum Reply {
     /// The reads of live output that a worker should answer.
     OutputWanted(OutputWanted),
     Usage(Box<JobUsage>),
+    Checkpoints(Box<JobCheckpoints>),
+    Workflow(Box<Workflow>),
     /// The live workers that have declared resources.
     Resources(Vec<WorkerResources>),
     /// Why no live worker is large enough, if none is.

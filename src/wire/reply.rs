@@ -88,6 +88,8 @@ impl Reply {
             Self::Output(_) => kind::OUTPUT,
             Self::OutputWanted(_) => kind::OUTPUT_WANTED,
             Self::Usage(_) => kind::USAGE,
+            Self::Checkpoints(_) => kind::CHECKPOINTS,
+            Self::Workflow(_) => kind::WORKFLOW,
             Self::Resources(_) => kind::RESOURCES,
             Self::NeedsChecked(_) => kind::NEEDS_CHECKED,
             Self::FullOutput(_) => kind::FULL_OUTPUT,
@@ -189,6 +191,14 @@ impl Reply {
             Self::ExplainedInDetail(it) => it.plain.reasons.len().saturating_mul(REASON_BYTES_MAX),
             Self::Output(output) => ITEM_OVERHEAD_BYTES + output.bytes.len(),
             Self::OutputWanted(wanted) => (1 + wanted.reads.len()) * RESULT_BYTES,
+            Self::Checkpoints(it) => {
+                let each = it.checkpoints.iter().map(|it| ITEM_OVERHEAD_BYTES + it.value.len());
+                ITEM_OVERHEAD_BYTES + each.sum::<usize>()
+            }
+            Self::Workflow(it) => {
+                let ids = it.retryable.len() + it.unfinished.len() + it.queues.len();
+                (1 + it.stages.len()) * ITEM_OVERHEAD_BYTES + ids * RESULT_BYTES
+            }
             Self::Usage(it) => {
                 (1 + it.attempts.len()) * ITEM_OVERHEAD_BYTES + it.resources.memory()
             }
@@ -318,6 +328,8 @@ impl Reply {
             kind::PROGRESS_NOTED => named::decode(name, body).map(|Nothing {}| Self::ProgressNoted),
             kind::OUTPUT => named::decode(name, body).map(Self::Output),
             kind::OUTPUT_WANTED => named::decode(name, body).map(Self::OutputWanted),
+            kind::CHECKPOINTS => named::decode(name, body).map(Self::Checkpoints),
+            kind::WORKFLOW => named::decode(name, body).map(Self::Workflow),
             kind::USAGE => named::decode(name, body).map(Self::Usage),
             kind::RESOURCES => {
                 named::decode(name, body).map(|ResourcesBody { workers }| Self::Resources(workers))
@@ -427,6 +439,8 @@ impl Reply {
             Self::ExplainedInDetail(why) => reasons::write(why),
             Self::Output(output) => named::encode(&**output),
             Self::OutputWanted(wanted) => named::encode(wanted),
+            Self::Checkpoints(listing) => named::encode(listing),
+            Self::Workflow(workflow) => named::encode(workflow),
             Self::Usage(usage) => named::encode(usage),
             Self::Resources(workers) => named::encode(&ResourcesBody { workers: workers.clone() }),
             Self::NeedsChecked(warning) => named::encode(&CheckedBody { warning: warning.clone() }),
@@ -452,6 +466,7 @@ impl Reply {
                 | Self::Workers(_)
                 | Self::Leases { .. }
                 | Self::Resources(_)
+                | Self::Workflow(_)
                 | Self::ClusterStatus(_)
                 | Self::Health { .. }
                 | Self::Log(_)

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::jobs::access::{By, KeyChange, Right};
 use crate::jobs::bulk::{Action, OperationId};
 use crate::jobs::change::Position;
+use crate::jobs::checkpoints::{CheckpointWrite, name_fault};
 use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::inputs::ReadInputs;
@@ -175,6 +176,8 @@ requests! {
         ReportAttempts(Vec<AttemptReport>),
         /// Leaves a note on a running attempt: `Reply::ProgressNoted`. Leader only.
         NoteAttempt(AttemptNote),
+        /// Saves or claims a running attempt's checkpoint: `Reply::Checkpoints`. Leader only.
+        WriteCheckpoint(Box<CheckpointWrite>),
         /// Requeues a worker's jobs: `Reply::Released`. Leader only.
         ReleaseJobs(Release),
         /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
@@ -450,6 +453,27 @@ requests! {
             #[serde(deserialize_with = "list")]
             attempts: Vec<(JobId, Fence)>,
         } = CHECK_OUTPUT_FILES,
+        /// Reads a job's steps and cursors: `Reply::Checkpoints`. Linearizable on any node.
+        ReadCheckpoints {
+            id: JobId,
+            /// The caller's running attempt. With it, a worker's token is enough.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            fence: Option<Fence>,
+            /// Read only this checkpoint.
+            #[serde(skip_serializing_if = "Option::is_none")]
+            name: Option<String>,
+        } = READ_CHECKPOINTS,
+        /// Like [`Request::RetryJobs`], but the jobs lose their checkpoints.
+        RestartJobs {
+            /// At most [`WAIT_JOBS_MAX`].
+            #[serde(deserialize_with = "list")]
+            ids: Vec<JobId>,
+            /// See [`Request::RetryJobsIgnoringAfter`].
+            #[serde(default)]
+            ignore_after: bool,
+        } = RESTART_JOBS,
+        /// Reads the jobs that are connected to a job: `Reply::Workflow`. Linearizable on any node.
+        GetWorkflow { id: JobId } = GET_WORKFLOW,
     }
 }
 
@@ -477,14 +501,15 @@ impl Request {
         Some(Self::CheckNeeds { queue, command, tags, slots: Some(size.slots()), need: size.needs })
     }
 
-    /// Returns the total size of the outputs that this request reports.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only reports have outputs")]
+    /// Returns the total size of the outputs and values that this request stores.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other requests store neither")]
     pub(crate) fn output_bytes(&self) -> usize {
         let bytes = |update: &StatusUpdate| update.verdict.output.len();
         match self.plain() {
             Self::UpdateJobStatus(update) => bytes(update),
             Self::BatchUpdateJobStatus(updates) => updates.iter().map(bytes).sum(),
             Self::ReportAttempts(reports) => reports.iter().map(|it| bytes(&it.update)).sum(),
+            Self::WriteCheckpoint(write) => write.value.len(),
             _ => 0,
         }
     }
@@ -511,6 +536,7 @@ impl Request {
             // Repeating the request would retry a job that has failed again in the meantime.
             Self::RetryJobs { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry") },
             Self::RetryJobsIgnoringAfter { .. } => const { &row((k::RETRY_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "retry").since(Level::ORDERING) },
+            Self::RestartJobs { .. } => const { &row((k::RESTART_JOBS, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "restart").since(Level::RESILIENCE) },
             // Repeating the request could skip the job's next backoff too.
             Self::RunNow { .. } => const { &row((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, CHANGES | BEGINS | ONCE | SIGNED, "skip the delay of").since(Level::GROUPS) },
             Self::PurgeJobs { .. } => const { &row((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, CHANGES | SIGNED, "purge") },
@@ -546,6 +572,9 @@ impl Request {
             Self::ReadOutputAtLeader(_) => const { &row((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, BEGINS, "read the output of") },
             Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of").since(Level::RESULTS) },
             Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &row((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of").since(Level::RESULTS) },
+            Self::ReadCheckpoints { fence: None, .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of").since(Level::RESILIENCE) },
+            Self::ReadCheckpoints { fence: Some(_), .. } => const { &row((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Work, 0, "read the checkpoints of an attempt of").since(Level::RESILIENCE) },
+            Self::GetWorkflow { .. } => const { &row((k::GET_WORKFLOW, k::WORKFLOW), Follower, Reads, Read, 0, "read the workflow of").since(Level::RESILIENCE) },
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
@@ -556,6 +585,7 @@ impl Request {
             Self::BatchUpdateJobStatus(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of") },
             Self::ReportAttempts(_) => const { &row((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, CHANGES, "report the result of").since(Level::GROUPS) },
             Self::NoteAttempt(_) => const { &row((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "leave a note on").since(Level::GROUPS) },
+            Self::WriteCheckpoint(_) => const { &row((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, CHANGES, "write a checkpoint of").since(Level::RESILIENCE) },
             Self::ReportProgress(_) => const { &row((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "report the progress of") },
             Self::ExtendAttempt(_) => const { &row((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, CHANGES, "extend the timeout of").since(Level::ORDERING) },
             Self::ReleaseJobs(_) => const { &row((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, CHANGES, "release the jobs of") },
@@ -586,6 +616,7 @@ impl Request {
             Self::CancelJobs { ids }
             | Self::PurgeJobs { ids }
             | Self::RunNow { ids }
+            | Self::RestartJobs { ids, .. }
             | Self::StageJobs { ids, .. } => {
                 check_count(name, "ids", ids.len(), WAIT_JOBS_MAX)?;
             }
@@ -613,6 +644,9 @@ impl Request {
             Self::CheckOutputFiles { attempts, .. } => {
                 check_count(name, "attempts", attempts.len(), CHECKED_MAX)?;
             }
+            Self::ReadCheckpoints { name: wanted, .. } => {
+                check_fault(name, wanted.as_deref().and_then(name_fault))?;
+            }
             Self::ListLog { limit, .. } => *limit = LIST_LOG_MAX.min(*limit),
             Self::ChangeQueue { change, .. } => check_fault(name, change.fault())?,
             Self::ChangeGroupRules { change, .. } => check_fault(name, change.fault())?,
@@ -632,6 +666,7 @@ impl Request {
             | Self::ForgetWorker { .. }
             | Self::ListLeases { .. }
             | Self::GetUsage { .. }
+            | Self::GetWorkflow { .. }
             | Self::ListResources { .. }
             | Self::ReadFullOutput { .. }
             | Self::ChangeCron { .. } => {}
@@ -647,6 +682,7 @@ impl Request {
             | Self::BatchUpdateJobStatus(_)
             | Self::ReportAttempts(_)
             | Self::NoteAttempt(_)
+            | Self::WriteCheckpoint(_)
             | Self::ReleaseJobs(_)
             | Self::ListJobs(_)
             | Self::ListWorkers
@@ -732,6 +768,18 @@ impl Request {
         }
     }
 
+    /// Returns the attempt, if this is a write that a command may make with its job token.
+    #[cfg(feature = "server")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a job token allows no other write")]
+    pub(crate) fn written_attempt(&self) -> Option<(JobId, Fence)> {
+        match self {
+            Self::ReportProgress(ProgressReport { job, fence, .. })
+            | Self::NoteAttempt(AttemptNote { job, fence, .. }) => Some((*job, *fence)),
+            Self::WriteCheckpoint(write) => Some((write.job, write.fence)),
+            _ => None,
+        }
+    }
+
     /// Returns the registration, if this request registers a worker.
     pub(crate) fn registration(&self) -> Option<&Registration> {
         if let Self::RegisterWorker(new) | Self::RegisterProcess(new, _) = self {
@@ -783,6 +831,8 @@ impl Request {
             Self::GetJob { id }
             | Self::WhyJob { id }
             | Self::GetUsage { id }
+            | Self::GetWorkflow { id }
+            | Self::ReadCheckpoints { id, .. }
             | Self::ReadFullOutput { id, .. }
             | Self::CloseBatch { id }
             | Self::ReadOutput(ReadOutput { id, .. })
@@ -796,10 +846,12 @@ impl Request {
             | Self::RetryJobsIgnoringAfter { ids }
             | Self::RunNow { ids }
             | Self::StageJobs { ids, .. }
+            | Self::RestartJobs { ids, .. }
             | Self::PurgeJobs { ids } => ids.clone(),
             Self::UpdateJobStatus(update) => vec![update.job],
             Self::ExtendAttempt(extension) => vec![extension.job],
             Self::NoteAttempt(note) => vec![note.job],
+            Self::WriteCheckpoint(write) => vec![write.job],
             Self::ReportAttempts(reports) => reports.iter().map(|it| it.update.job).collect(),
             Self::ReportProgress(report) => vec![report.job],
             Self::BatchUpdateJobStatus(updates) => {

@@ -216,6 +216,16 @@ pub fn shown(pass: &Pass, reply: Reply) -> Reply {
     match reply {
         Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(no_job(job.id)),
         Reply::Usage(usage) if !pass.is_for(&usage.queue) => Reply::Refused(no_job(usage.id)),
+        Reply::Checkpoints(it) if !pass.is_for(&it.queue) => Reply::Refused(no_job(it.id)),
+        Reply::Workflow(it) => match it.queues.iter().position(|queue| !pass.is_for(queue)) {
+            None => Reply::Workflow(it),
+            Some(0) => Reply::Refused(no_job(it.id)),
+            Some(_) => Reply::Refused(denied(format!(
+                "the token of {} is limited to {}, but this workflow has jobs in other queues",
+                pass.name,
+                pass.queues_in_words()
+            ))),
+        },
         Reply::Explained(why) if !pass.is_for(&why.queue) => Reply::Refused(no_job(why.id)),
         Reply::ExplainedInDetail(why) if !pass.is_for(&why.plain.queue) => {
             Reply::Refused(no_job(why.plain.id))

@@ -21,8 +21,6 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use crate::client::client::{CallOptions, Client};
 use crate::jobs::access::Secret;
 use crate::jobs::dependencies::inputs::ReadInputs;
-use crate::jobs::intake::ProgressReport;
-use crate::jobs::next_step::AttemptNote;
 use crate::jobs::token_format;
 use crate::tasks;
 use crate::types::{ClusterId, DirId, Fence, JobId, Level, NodeId};
@@ -201,11 +199,10 @@ impl Server {
         #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
         let reply = match &request {
             Request::Ping => Reply::Pong,
-            Request::ReportProgress(ProgressReport { job, fence, .. })
-            | Request::NoteAttempt(AttemptNote { job, fence, .. })
-                if (*job, *fence) == own =>
-            {
-                self.call(request).await?
+            _ if request.written_attempt() == Some(own) => self.call(request).await?,
+            Request::ReadCheckpoints { id, name, .. } if *id == own.0 => {
+                let (fence, name) = (Some(own.1), name.clone());
+                self.call(Request::ReadCheckpoints { id: *id, fence, name }).await?
             }
             Request::ReadInputs(read) if read.id == own.0 => {
                 self.call(Request::ReadInputs(ReadInputs { fence: Some(own.1), ..*read })).await?
@@ -215,9 +212,9 @@ impl Server {
             | Request::ReadOutput(_)
             | Request::ReadAt { .. } => return self.read(own, &request).await,
             _ => {
-                let text = "a job token allows a command only to report progress, read its own \
-                            job, and read the results of that job's inputs: use a regular token \
-                            for other requests";
+                let text = "a job token allows a command only to report progress, save \
+                            checkpoints, read its own job, and read the results of that job's \
+                            inputs: use a regular token for other requests";
                 return Err(Refusal::new(Code::PermissionDenied, text));
             }
         };

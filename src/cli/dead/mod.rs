@@ -23,6 +23,7 @@ use crate::format::job_references::Named;
 use crate::format::json::JobShape;
 use crate::format::number::Number;
 use crate::format::values;
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::{JobView, Status};
 use crate::types::{GroupName, JobId, Millis, QueueName};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
@@ -66,9 +67,9 @@ pub enum DeadVerb {
     ///
     /// A retried job keeps its place in the queue and gets all its attempts again. It still waits
     /// for its start time and for its dependencies (--after). If a dependency has failed, the job
-    /// waits until that dependency is retried and completes.
+    /// waits until that dependency is retried and completes. Saved steps do not run again.
     #[command(
-        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after]",
+        override_usage = "raftq dead retry ID... [--cancelled] [--ignore-after] [--restart]\n       raftq dead retry --all [--queue Q] [--group NAME] [--after ID] [--ignore-after] [--restart]",
         after_help = format!(
             "{PICK_HELP} A retry skips and reports a job that cannot run and would block an \
              ordered group; the exit code is then 1."
@@ -79,6 +80,7 @@ pub enum DeadVerb {
     #[command(
         override_usage = "raftq dead purge ID... [--cancelled]\n       raftq dead purge --all [--queue Q] [--group NAME] [--after ID]",
         mut_arg("ignore_after", |arg| arg.hide(true)),
+        mut_arg("restart", |arg| arg.hide(true)),
         after_help = PICK_HELP
     )]
     Purge(PickArgs),
@@ -148,6 +150,10 @@ pub struct PickArgs {
     #[arg(long)]
     pub ignore_after: bool,
 
+    /// Discard the saved steps and cursors, so that the jobs start from the beginning.
+    #[arg(long)]
+    pub restart: bool,
+
     /// Also accept jobs that were cancelled.
     #[arg(long, conflicts_with = "all")]
     pub cancelled: bool,
@@ -163,16 +169,14 @@ impl DeadArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
-    Retry,
-    RetryIgnoringAfter,
+    Retry(RetryMode),
     Purge,
 }
 
 impl Operation {
     fn send(self, ids: &[JobId], session: &Session) -> Result<Vec<Result<(), Failure>>, Failure> {
         match self {
-            Self::Retry => session.retry(ids),
-            Self::RetryIgnoringAfter => session.retry_ignoring_after(ids),
+            Self::Retry(mode) => session.retry_in_mode(ids, mode),
             Self::Purge => session.purge(ids),
         }
     }
@@ -180,7 +184,16 @@ impl Operation {
     /// Returns whether the operation applies to a job in this status. For a pending job, the
     /// cluster decides.
     fn applies_to(self, status: Status) -> bool {
-        status == Status::Failed || status == Status::Pending && self == Self::RetryIgnoringAfter
+        status == Status::Failed || status == Status::Pending && self.ignores_after()
+    }
+
+    fn ignores_after(self) -> bool {
+        matches!(self, Self::Retry(mode) if mode.ignores_after)
+    }
+
+    /// Returns whether the jobs wait for their prerequisites again.
+    fn keeps_order(self) -> bool {
+        self != Self::Purge && !self.ignores_after()
     }
 
     /// Returns how many jobs are changed at once. A retry is one operation. A purge starts no job
@@ -192,21 +205,21 @@ impl Operation {
     /// The job's status after the operation.
     fn word(self) -> &'static str {
         match self {
-            Self::Retry | Self::RetryIgnoringAfter => "pending",
+            Self::Retry(_) => "pending",
             Self::Purge => "purged",
         }
     }
 
     fn not_done(self) -> &'static str {
         match self {
-            Self::Retry | Self::RetryIgnoringAfter => "not retried",
+            Self::Retry(_) => "not retried",
             Self::Purge => "not purged",
         }
     }
 
     fn done(self) -> &'static str {
         match self {
-            Self::Retry | Self::RetryIgnoringAfter => "retried",
+            Self::Retry(_) => "retried",
             Self::Purge => "purged",
         }
     }
@@ -224,13 +237,14 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
             }
             show::show(&job, "now", session, out)
         }
-        DeadVerb::Retry(args) if args.ignore_after => {
-            pick(Operation::RetryIgnoringAfter, args, session, out)
+        DeadVerb::Retry(args) => {
+            let mode = RetryMode { ignores_after: args.ignore_after, restarts: args.restart };
+            pick(Operation::Retry(mode), args, session, out)
         }
-        DeadVerb::Purge(args) if args.ignore_after => {
-            Err(Failure::usage("--ignore-after applies only to `dead retry`"))
+        DeadVerb::Purge(args) if args.ignore_after || args.restart => {
+            let flag = if args.restart { "--restart" } else { "--ignore-after" };
+            Err(Failure::usage(format!("{flag} applies only to `dead retry`")))
         }
-        DeadVerb::Retry(args) => pick(Operation::Retry, args, session, out),
         DeadVerb::Purge(args) => pick(Operation::Purge, args, session, out),
     }
 }
@@ -342,7 +356,7 @@ fn named(
                     return Err(not_dead(&job, session));
                 }
                 picked.push(job.id);
-                if deed == Operation::Retry && dependents::options(&job).is_tied() {
+                if deed.keeps_order() && dependents::options(&job).is_tied() {
                     tied.push(job.id);
                 }
                 outlines.push(Outline::of(job));
@@ -419,14 +433,12 @@ fn all(deed: Operation, args: &PickArgs, session: &Session, out: &mut Out) -> Ou
         progress.show(&format!("{done} of {} {}", counted_jobs(total), deed.done()));
     }
     drop(progress);
-    let tied = dead
-        .iter()
-        .map(|it| &it.job)
-        .filter(|job| deed == Operation::Retry && job.options().is_tied());
+    let tied =
+        dead.iter().map(|it| &it.job).filter(|job| deed.keeps_order() && job.options().is_tied());
     dependents::explain_blocked(&tied.map(|job| job.id).collect::<Vec<_>>(), session);
     if session.json() {
         let (retried, purged) = match deed {
-            Operation::Retry | Operation::RetryIgnoringAfter => (Some(Number(done)), None),
+            Operation::Retry(_) => (Some(Number(done)), None),
             Operation::Purge => (None, Some(Number(done))),
         };
         out.json(&CountShape { retried, purged, left: Number(left) })?;
@@ -445,7 +457,7 @@ fn prepare_retry(
     session: &Session,
 ) -> Result<BTreeMap<JobId, String>, Failure> {
     let remove_blocked = |dead: &mut Vec<FailedJob>| -> Result<_, Failure> {
-        if deed == Operation::RetryIgnoringAfter {
+        if deed.ignores_after() {
             return Ok(BTreeMap::new());
         }
         let jobs: Vec<_> = dead.iter().map(|it| it.job.clone()).collect();
@@ -506,9 +518,11 @@ fn still_dead(dead: &[FailedJob], session: &Session) -> Result<Vec<JobId>, Failu
 /// Returns the command that resumes after a job.
 fn rest(deed: Operation, args: &PickArgs, after: Option<JobId>, session: &Session) -> String {
     let verb = match deed {
-        Operation::Retry => "retry",
-        Operation::RetryIgnoringAfter => "retry --ignore-after",
-        Operation::Purge => "purge",
+        Operation::Retry(RetryMode { ignores_after, restarts }) => {
+            let flag = |is_set, flag| if is_set { flag } else { "" };
+            ["retry", flag(ignores_after, " --ignore-after"), flag(restarts, " --restart")].concat()
+        }
+        Operation::Purge => "purge".into(),
     };
     let queue = args.queue.as_ref().map(|queue| format!(" --queue {queue}")).unwrap_or_default();
     let group = args.group.as_ref().map(|name| format!(" --group={}", quote(name.as_str())));

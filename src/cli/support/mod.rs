@@ -2,6 +2,7 @@
 
 pub mod addresses;
 pub(super) mod change_wait;
+pub(super) mod checkpoints;
 pub(super) mod container_init;
 pub mod credentials;
 pub mod deadline;

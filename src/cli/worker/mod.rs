@@ -25,6 +25,7 @@ use crate::cli::support::session::{Session, failure_of};
 use crate::cli::worker::commands::CommandFlags;
 use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
 use crate::cli::workers::{self, WorkersArgs};
+use crate::client::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
 use crate::clock;
 use crate::format::display::counted_jobs;
@@ -38,8 +39,8 @@ use crate::wire::message::{Code, WorkerView};
 use crate::worker::equipment::{Equipment, EquipmentArgs};
 use crate::worker::live_output::Live;
 use crate::worker::output_files::Janitor;
-use crate::worker::output_server::OutputServer;
 use crate::worker::runner::{Config, Jobs, Runner};
+use crate::worker::served_output::ServedOutput;
 use crate::worker::stop_signals::without_echoes;
 
 /// Options of `worker`.
@@ -444,7 +445,8 @@ fn work(args: &WorkerArgs, flags: &CommandFlags, session: &Session) -> Outcome {
         (start_exec(args, config, equipment, host), queues.join(", "))
     };
     let runner = runner.map_err(cannot)?;
-    let _output = OutputServer::start(client.clone(), name.clone(), live, files.clone());
+    let output = std::sync::Arc::new(ServedOutput { live, files: files.clone() });
+    let _output = OutputServer::start(client.clone(), name.clone(), output);
     let _janitor = Janitor::start(files, client.sibling(), name.clone());
     let slots = args.slots;
     narrate(&format!(

@@ -29,7 +29,7 @@ type Results = Vec<Result<(), Refusal>>;
 impl Client {
     /// Applies an action to jobs. From level 8 on, the result does not depend on the number or the
     /// order of the ids.
-    pub(super) async fn change_jobs(
+    pub(crate) async fn change_jobs(
         &self,
         action: Action,
         ids: &[JobId],
@@ -41,7 +41,7 @@ impl Client {
             match self.change_in_one_entry(action, ids).await {
                 // The searches for cycles are too much work for one entry.
                 Err(error)
-                    if action == Action::Retry && has_code(&error, Code::InvalidArgument) => {}
+                    if action.is_ordered_retry() && has_code(&error, Code::InvalidArgument) => {}
                 // A bulk operation rejects only the jobs that the token may not change.
                 Err(error) if ids.len() > 1 && has_code(&error, Code::PermissionDenied) => {}
                 result => return result,

@@ -10,6 +10,8 @@ use futures::future::{FutureExt, Shared};
 use crate::client::clock;
 use crate::client::inputs::{InputReader, InputSource};
 use crate::client::moment::Moment;
+#[cfg(feature = "json")]
+use crate::client::worker::checkpoints::Ledger;
 use crate::client::worker::job_log::JobLog;
 use crate::client::worker_protocol::Overtime;
 use crate::jobs::command_setup::{JobDetails, KILL_AFTER_MS_DEFAULT};
@@ -111,6 +113,8 @@ struct SharedState {
     log: Arc<Mutex<JobLog>>,
     /// Each [`Execution`] holds a clone.
     executions: Arc<()>,
+    #[cfg(feature = "json")]
+    ledger: Ledger,
 }
 
 impl SharedState {
@@ -250,6 +254,8 @@ impl Context {
             said: Mutex::new((PendingUpdates::default(), wake)),
             log: Arc::default(),
             executions: Arc::default(),
+            #[cfg(feature = "json")]
+            ledger: Ledger::default(),
         });
         state.prolong(state.details.lease_ms);
         (Self { state: Arc::clone(&state) }, ContextHandle { state, _over: sender })
@@ -284,9 +290,14 @@ impl Context {
     }
 
     /// Returns how many retries remain if this attempt fails. If it is 0, an ordinary failure fails
-    /// the job. Nodes of earlier releases always report 0.
+    /// the job. Saving a step or changing a cursor restores all retries. Nodes of earlier releases
+    /// always report 0.
     #[must_use]
     pub fn retries_left(&self) -> u32 {
+        #[cfg(feature = "json")]
+        if self.state.ledger.has_progress() {
+            return self.retries();
+        }
         self.state.details.retries_left
     }
 
@@ -362,14 +373,18 @@ impl Context {
         self.state.say(|said| said.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
-    /// Adds a line to the job's log, which `raftq logs` shows once the attempt has ended. The log
-    /// keeps its last 16 KiB. A cancelled or interrupted attempt stores its log from level 8 on.
+    /// Adds a line to the job's log, which keeps its last 16 KiB. From level 8 on, `raftq logs` shows
+    /// the log of a running attempt, and a cancelled or interrupted attempt stores its log.
     ///
     /// A completed job keeps its log only if it has [`Job::keep_output`](crate::Job::keep_output),
     /// as every job of `Job::json` does.
     pub fn log(&self, line: impl AsRef<str>) {
         let line = line.as_ref();
         self.state.log().push_line(line);
+    }
+
+    pub(super) fn shared_log(&self) -> Arc<Mutex<JobLog>> {
+        Arc::clone(&self.state.log)
     }
 
     /// Copies the log into the attempt's verdict.
@@ -419,6 +434,22 @@ impl Context {
         // The sender never sends; it is only dropped.
         let _gone = self.state.over.clone().await.is_err();
         self.why_abandoned().unwrap_or(Abandoned::TakenAway)
+    }
+}
+
+#[cfg(feature = "json")]
+impl Context {
+    pub(super) fn ledger(&self) -> &Ledger {
+        &self.state.ledger
+    }
+
+    pub(super) fn has_checkpoints(&self) -> bool {
+        self.state.details.has_checkpoints
+    }
+
+    /// Returns the cluster, or what replaces it in a test.
+    pub(super) fn source(&self) -> &InputSource {
+        &self.state.inputs
     }
 }
 

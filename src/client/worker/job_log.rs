@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use crate::jobs::job::Verdict;
 use crate::jobs::output_layout::{Layout, Span, Stream};
 
@@ -13,13 +15,24 @@ const LOG_BYTES_MAX: usize = 16 << 10;
 pub(super) struct JobLog {
     bytes: VecDeque<u8>,
     is_truncated: bool,
+    /// The number of bytes logged, including those that were dropped.
+    total: u64,
 }
 
 impl JobLog {
     pub(super) fn push_line(&mut self, line: &str) {
         let start = line.len().saturating_sub(LOG_BYTES_MAX);
         self.bytes.extend(line.as_bytes().iter().skip(start).chain(b"\n"));
+        self.total += line.len() as u64 + 1;
         self.keep_last(LOG_BYTES_MAX);
+    }
+
+    /// Returns what is left of the log from an offset on, and the offset at which that starts.
+    pub(super) fn since(&self, from: u64) -> (u64, Bytes) {
+        let first = self.total - self.bytes.len() as u64;
+        let from = from.clamp(first, self.total);
+        let skipped = usize::try_from(from - first).unwrap_or(usize::MAX);
+        (from, self.bytes.iter().skip(skipped).copied().collect())
     }
 
     /// Puts the log before the verdict's result. The log gives way if both exceed `output_max`.

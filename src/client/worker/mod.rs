@@ -1,5 +1,7 @@
 //! The library worker, which runs Rust handlers for payload jobs.
 
+#[cfg(feature = "json")]
+pub(crate) mod checkpoints;
 pub mod context;
 mod executor;
 pub(crate) mod failure;
@@ -7,6 +9,7 @@ pub mod handler;
 mod job_log;
 #[cfg(feature = "json")]
 mod json;
+mod live_logs;
 mod monitoring;
 pub(super) mod panic_trace;
 mod redaction;
@@ -17,6 +20,7 @@ pub(crate) mod test_attempt;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,9 +34,11 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::moment::Moment;
+use crate::client::output_server::OutputServer;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
 use crate::client::worker::executor::{Attempt, Spawner};
 use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
+use crate::client::worker::live_logs::LiveLogs;
 use crate::client::worker::monitoring::{OutageWarnings, log_failure};
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
@@ -288,6 +294,8 @@ impl Worker {
     /// [`Error::Invalid`] for a bad configuration.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<StopReport, Error> {
         let worker = self.check()?;
+        let logs = Arc::new(LiveLogs::default());
+        let output = OutputServer::start(self.client.clone(), worker.clone(), logs.clone());
         let profile = Profile {
             worker,
             serves: Serves::Payloads(self.handlers.keys().cloned().collect()),
@@ -317,10 +325,12 @@ impl Worker {
             ended,
             wake,
             lease: Lease::default(),
+            logs,
             grace: self.grace,
         };
         let work = shift.work(protocol, endings, woken, stopped.map(drop)).boxed();
         let report = executor::run(work, attempts, self.spawner, shutdown, stop).await;
+        drop(output);
         self.client.close().await;
         bulk_client.close().await;
         Ok(report)
@@ -333,6 +343,8 @@ type PendingCall = BoxFuture<'static, (Ask, Result<Reply, Error>)>;
 struct Running {
     abort: AbortHandle,
     hold: ContextHandle,
+    fence: Fence,
+    logs: Arc<LiveLogs>,
 }
 
 impl Drop for Running {
@@ -341,6 +353,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.hold.let_go(Abandoned::TakenAway);
         self.abort.abort();
+        self.logs.end(self.fence);
     }
 }
 
@@ -360,6 +373,7 @@ struct WorkerLoop {
     /// Signals that a handler has pending updates.
     wake: mpsc::Sender<()>,
     lease: Lease,
+    logs: Arc<LiveLogs>,
     grace: Duration,
 }
 
@@ -493,9 +507,10 @@ impl WorkerLoop {
             self.wake.clone(),
         );
         let execution = context.execution();
+        self.logs.add(assignment.id, fence, assignment.attempt, context.shared_log());
         let (handling, abort) = abortable(run(&self.handlers, context, assignment));
         let (ended, mut wake) = (self.ended.clone(), self.wake.clone());
-        self.running.insert(fence, Running { abort, hold });
+        self.running.insert(fence, Running { abort, hold, fence, logs: Arc::clone(&self.logs) });
         let attempt = async move {
             let handled = handling.await;
             drop(execution);

@@ -51,10 +51,11 @@ impl TestAttempt {
         Ok(Self::start(job.into_new()?, 1, Vec::new()))
     }
 
-    /// Sets the attempt number, which starts at 1. The fence has the same value.
+    /// Sets the attempt number, which starts at 1. The fence has the same value. Saved steps and
+    /// cursors are kept, so calling the handler again tests how it resumes.
     #[must_use]
     pub fn attempt(self, number: u32) -> Self {
-        Self::start(self.job, number, self.inputs)
+        Self::start(self.job, number, self.inputs).resuming(&self.context)
     }
 
     /// Sets the results of the job's inputs, all of which have completed.
@@ -68,7 +69,27 @@ impl TestAttempt {
             result: result.into(),
             cut: false,
         };
-        Self::start(self.job, self.context.attempt(), results.into_iter().map(input).collect())
+        let inputs = results.into_iter().map(input).collect();
+        Self::start(self.job, self.context.attempt(), inputs).resuming(&self.context)
+    }
+
+    /// Returns the value of a saved step or cursor.
+    ///
+    /// # Panics
+    /// Panics if the value does not match `T`.
+    #[cfg(feature = "json")]
+    #[must_use]
+    pub fn saved<T: serde::de::DeserializeOwned>(&self, name: &str) -> Option<T> {
+        let saved = self.context.ledger().saved().remove(name)?;
+        Some(serde_json::from_slice(&saved.value).expect("the saved value matches its type"))
+    }
+
+    /// Takes over the checkpoints of an earlier attempt.
+    #[cfg_attr(not(feature = "json"), expect(unused_variables, reason = "steps need JSON"))]
+    fn resuming(self, earlier: &Context) -> Self {
+        #[cfg(feature = "json")]
+        self.context.ledger().load(earlier.ledger().saved().into_values());
+        self
     }
 
     /// Returns the context to pass to the handler.
@@ -105,6 +126,7 @@ impl TestAttempt {
             at_most_once: options.setup.as_ref().is_some_and(|setup| setup.at_most_once),
             slots: options.setup.as_ref().and_then(|setup| setup.slots),
             resources: needs.map(|(name, it)| (name.to_owned(), Resource::Amount(it))).collect(),
+            has_checkpoints: false,
         };
         let assignment = Assignment {
             id: job.id,

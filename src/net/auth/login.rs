@@ -153,7 +153,8 @@ pub(crate) async fn check_readable(
 
 /// Returns the error for a request that a job token does not allow.
 pub(crate) fn beyond_job_token() -> Refusal {
-    let text = "a job token allows a command only to report progress, read its own job, and read \
-                the results of that job's inputs: use a regular token for other requests";
+    let text = "a job token allows a command only to report progress, save checkpoints, read its \
+                own job, and read the results of that job's inputs: use a regular token for other \
+                requests";
     Refusal::new(Code::PermissionDenied, text)
 }

@@ -57,6 +57,8 @@ pub(super) fn memory_of_answer(request: &Request) -> usize {
         Request::ListWorkers
         | Request::ListLeases { job: None, .. }
         | Request::ListResources { .. }
+        | Request::ReadCheckpoints { name: None, .. }
+        | Request::GetWorkflow { .. }
         | Request::ListQueues(_)
         | Request::ListGroups { .. }
         | Request::ListCrons(_) => LIST_JOBS_MAX,

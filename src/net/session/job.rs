@@ -10,9 +10,7 @@ use futures::StreamExt;
 
 use crate::jobs::access::Pass;
 use crate::jobs::dependencies::inputs::ReadInputs;
-use crate::jobs::intake::ProgressReport;
 use crate::jobs::job::JobView;
-use crate::jobs::next_step::AttemptNote;
 use crate::net::auth::job_token::Attempt;
 use crate::net::auth::login;
 use crate::net::connection;
@@ -51,16 +49,18 @@ pub(super) async fn respond(
     #[expect(clippy::wildcard_enum_match_arm, reason = "everything else is denied")]
     let ids = match &request {
         Request::Ping => return Ok(Reply::Pong),
-        Request::ReportProgress(ProgressReport { job, fence, .. })
-        | Request::NoteAttempt(AttemptNote { job, fence, .. })
-            if Attempt { job: *job, fence: *fence } == attempt =>
-        {
+        request if request.written_attempt() == Some((attempt.job, attempt.fence)) => {
             let pass = Arc::new(Pass::full(""));
-            return Ok(forward::to_leader(ctx, &pass, request).await);
+            return Ok(forward::to_leader(ctx, &pass, request.clone()).await);
         }
         Request::ReadInputs(read) if read.id == attempt.job => {
             let read = ReadInputs { fence: Some(attempt.fence), ..*read };
             return replica_queries::reply(ctx, Request::ReadInputs(read), Duration::ZERO).await;
+        }
+        Request::ReadCheckpoints { id, name, .. } if *id == attempt.job => {
+            let fence = Some(attempt.fence);
+            let read = Request::ReadCheckpoints { id: *id, fence, name: name.clone() };
+            return replica_queries::reply(ctx, read, Duration::ZERO).await;
         }
         Request::ReadOutput(read) => return output(ctx, attempt, read.clone()).await,
         Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,

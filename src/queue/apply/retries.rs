@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::command::{ChangeError, Event, PurgeOutcome, RetryOutcome, UpdateOutcome};
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
@@ -205,7 +206,7 @@ impl Machine {
     pub(in crate::queue) fn retry(
         &mut self,
         ids: &[JobId],
-        ignores_after: bool,
+        RetryMode { ignores_after, restarts }: RetryMode,
         events: &mut Vec<Event>,
     ) -> Vec<RetryOutcome> {
         let place = |id: JobId| {
@@ -235,9 +236,12 @@ impl Machine {
                 }
             }
         }
-        for (_, id, outcome) in &outcomes {
-            if self.level < Level::ORDERING && *outcome == RetryOutcome::Retried {
+        for (_, id, _) in outcomes.iter().filter(|(.., it)| *it == RetryOutcome::Retried) {
+            if self.level < Level::ORDERING {
                 self.release_again(*id);
+            }
+            if restarts || is_planted(Bug::RetryDiscardsSteps) {
+                self.discard_checkpoints(*id);
             }
         }
         outcomes.sort_unstable_by_key(|(at, ..)| *at);

@@ -37,7 +37,8 @@ impl InputUse {
 ///   `member_counts` counts them.
 /// - `cron_jobs` has every job with the `cron` option.
 /// - `dependents` has every unfinished job once for each prerequisite, by prerequisite and sequence
-///   number. `failed_dependents` has the same for [`InputUse::Failed`].
+///   number. `failed_dependents` has the same for [`InputUse::Failed`], and `done_dependents` for
+///   all other jobs.
 /// - `failed_readers` and `finished_readers` have the ids for which jobs are retained, if their use
 ///   is [`InputUse::Failed`] and [`InputUse::Done`] respectively.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +48,7 @@ pub(in crate::queue) struct Relations {
     cron_jobs: Ordered<(CronName, JobId), ()>,
     dependents: Ordered<(JobId, u64), JobId>,
     failed_dependents: Ordered<(JobId, u64), JobId>,
+    done_dependents: Ordered<(JobId, u64), JobId>,
     failed_readers: Ordered<JobId, ()>,
     finished_readers: Ordered<JobId, ()>,
 }
@@ -60,9 +62,7 @@ impl Relations {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.insert((cron.name.clone(), job.id), ());
         }
-        if InputUse::of(job) != InputUse::Done {
-            self.update_dependent(job);
-        }
+        self.update_dependent(job);
     }
 
     /// Removes a finished job.
@@ -77,20 +77,30 @@ impl Relations {
         if let Some(cron) = &job.options().cron {
             self.cron_jobs.remove(&(cron.name.clone(), job.id));
         }
-        self.set_dependent(job, InputUse::Done);
+        self.set_dependent(job, None);
     }
 
     /// Updates the dependents after a job's [`InputUse`] has changed.
     pub(in crate::queue) fn update_dependent(&mut self, job: &Job) {
-        self.set_dependent(job, InputUse::of(job));
+        self.set_dependent(job, Some(InputUse::of(job)));
     }
 
-    fn set_dependent(&mut self, job: &Job, usage: InputUse) {
+    fn set_dependent(&mut self, job: &Job, usage: Option<InputUse>) {
+        let id_if = |wanted| (usage == Some(wanted)).then_some(job.id);
         for id in job.options().after.as_slice() {
             let key = (*id, job.sequence);
-            set(&mut self.dependents, key, (usage == InputUse::Unfinished).then_some(job.id));
-            set(&mut self.failed_dependents, key, (usage == InputUse::Failed).then_some(job.id));
+            set(&mut self.dependents, key, id_if(InputUse::Unfinished));
+            set(&mut self.failed_dependents, key, id_if(InputUse::Failed));
+            set(&mut self.done_dependents, key, id_if(InputUse::Done));
         }
+    }
+
+    /// Iterates over all jobs that have `job` as a prerequisite.
+    pub(in crate::queue) fn dependents_of(&self, job: &Job) -> impl Iterator<Item = JobId> {
+        let start = (job.id, job.sequence);
+        let all = [&self.dependents, &self.failed_dependents, &self.done_dependents];
+        let of_job = all.map(|it| it.above(&start).take_while(move |((id, _), _)| *id == start.0));
+        of_job.into_iter().flatten().map(|(_, dependent)| *dependent)
     }
 
     /// Returns the newest job with this use that has `job` as a prerequisite. A dependent that is

@@ -89,7 +89,7 @@ impl Job {
 
     /// Iterates over the attempts that were used up because their worker died. A released attempt
     /// does not count, because the job restarts with the same attempt number. Neither do timeouts,
-    /// or attempts before a manual retry.
+    /// or attempts before a manual retry or a checkpoint.
     pub(crate) fn deaths(&self) -> impl Iterator<Item = &Past> {
         self.extra.iter().flat_map(|extra| {
             let next = extra.past.iter().skip(1).map(|past| past.attempt).chain([self.attempt]);

@@ -51,7 +51,10 @@ impl Machine {
 
     /// Iterates over a job's stored prerequisites and their positions. A newer job only reuses the
     /// id of a purged prerequisite.
-    fn stored_prerequisites<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = (u64, &'a Job)> {
+    pub(super) fn stored_prerequisites<'a>(
+        &'a self,
+        job: &'a Job,
+    ) -> impl Iterator<Item = (u64, &'a Job)> {
         (0..).zip(job.options().after.in_order()).filter_map(move |(position, id)| {
             let other = self.jobs.get(&id).filter(|other| other.sequence < job.sequence)?;
             Some((position, &**other))

@@ -12,3 +12,4 @@ mod why_leases;
 mod why_resources;
 mod why_slots;
 mod why_suspects;
+pub(crate) mod workflow;

@@ -3,9 +3,9 @@
 //!
 //! A record is the MessagePack value `[code, argument]`. The order is: header, queue rules, crons,
 //! workers, leases, jobs, purged ids, timed unique keys, pending notifications, tokens,
-//! revocations, stopping attempts, draining workers, kept outputs, retained jobs, groups, sweeps,
-//! the number of starts, turns, bulk operations, the calendar, offers and grants of resources, and
-//! a trailer with the counts and the digest. Each kind is sorted by key.
+//! revocations, stopping attempts, draining workers, kept outputs, retained jobs, checkpoints,
+//! groups, sweeps, the number of starts, turns, bulk operations, the calendar, offers and grants of
+//! resources, and a trailer with the counts and the digest. Each kind is sorted by key.
 //!
 //! Indexes, counts and hashes are not written. A restore rebuilds these values with the normal
 //! update code, and the digest verifies the result.
@@ -123,6 +123,8 @@ pub(in crate::queue) const LEASES: u8 = 20;
 pub(in crate::queue) const CALENDAR: u8 = 21;
 /// Offers and grants of resources, from [`Level::RESILIENCE`] on.
 pub(in crate::queue) const RESOURCES: u8 = 22;
+/// Checkpoints as (job, record), from [`Level::RESILIENCE`] on.
+pub(in crate::queue) const CHECKPOINTS: u8 = 23;
 
 /// An invalid image. The partly restored state is dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -467,6 +469,7 @@ impl Machine {
             .chain(grouped(DRAINING, self.draining.iter()))
             .chain(self.output_parts())
             .chain(grouped(RETAINED, self.indexes.results().retained()))
+            .chain(self.checkpoint_parts())
             .chain(self.group_parts())
             .chain(grouped(BULK, self.bulk.records()))
             .chain((self.calendar != Calendar::default()).then(|| part(CALENDAR, &self.calendar)))
@@ -523,7 +526,7 @@ pub(super) fn record<T: Serialize>(code: u8, argument: &T) -> Vec<u8> {
     bytes
 }
 
-fn part<T: Serialize>(code: u8, argument: &T) -> Result<Part, JobId> {
+pub(super) fn part<T: Serialize>(code: u8, argument: &T) -> Result<Part, JobId> {
     Ok(Part::of(record(code, argument)))
 }
 
@@ -641,7 +644,8 @@ fn job_out<'a>(job: &'a Job, body: &'a [u8]) -> JobRecord<'a> {
 /// Returns whether any field is set that [`ExtraRecord`] stores. The others have their own records.
 fn has_record(extra: &Extra) -> bool {
     extra.options.is_some()
-        || !Extra { output: None, retained_for: None, ..extra.clone() }.is_empty()
+        || !Extra { output: None, retained_for: None, checkpoints: None, ..extra.clone() }
+            .is_empty()
 }
 
 fn extra_out(extra: &Extra) -> ExtraRecord<'_> {

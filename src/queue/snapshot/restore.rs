@@ -32,10 +32,10 @@ use crate::queue::payload_store::{Kept, Placed};
 use crate::queue::queues::{RULED_QUEUES_MAX, Rules};
 use crate::queue::snapshot::groups::{GroupRecord, TurnRecord};
 use crate::queue::snapshot::image::{
-    BULK, CALENDAR, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord, FORGOTTEN,
-    ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES, OUTPUTS,
-    QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS, TRAILER,
-    TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
+    BULK, CALENDAR, CHECKPOINTS, COUNTER_MAX, CRONS, CronRecord, DRAINING, DUE, DueRecord,
+    FORGOTTEN, ForgottenRecord, GROUPS, HEADER, Header, ImageError, JOBS, JobRecord, KEYS, LEASES,
+    OUTPUTS, QUEUES, RECORD_BYTES_MAX, RESOURCES, RETAINED, REVOKED, STARTS, STOPPING, SWEEPS,
+    TRAILER, TURNS, Trailer, UNIQUES, UniqueIn, WORKERS, WorkerRecord, level_of,
 };
 use crate::queue::snapshot::restore_job::{
     SharedNames, contradiction, ending_in, fence_is_past, fits,
@@ -106,15 +106,15 @@ impl Restore {
         let place = |code: u8| match code {
             TRAILER => (u8::MAX, 0),
             LEASES => (WORKERS, code),
-            OUTPUTS | RETAINED => (DRAINING, code),
+            OUTPUTS | RETAINED | CHECKPOINTS => (DRAINING, code),
             _ => (code, 0),
         };
         if place(code) < place(self.last) || (code == HEADER) != self.machine.is_none() {
             return Err(ImageError::Order(
                 "expected header, queues, crons, workers, leases, jobs, purged ids, unique keys, \
                  notifications, tokens, revocations, stopping attempts, draining workers, \
-                 kept outputs, retained jobs, groups, sweeps, starts, turns, bulk operations, \
-                 calendar, resources, trailer",
+                 kept outputs, retained jobs, checkpoints, groups, sweeps, starts, turns, bulk \
+                 operations, calendar, resources, trailer",
             ));
         }
         self.last = code;
@@ -173,6 +173,10 @@ impl Restore {
             RESOURCES => {
                 let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
                 records.into_iter().try_for_each(|it| machine.restore_resources(it))
+            }
+            CHECKPOINTS => {
+                let (machine, List(records)) = (machine(&mut self.machine)?, argument(record)?);
+                records.into_iter().try_for_each(|(id, it)| machine.restore_checkpoint(id, it))
             }
             BULK => self.bulk_operations(record),
             CALENDAR => self.calendar(argument(record)?),

@@ -126,6 +126,7 @@ impl SharedNames for BTreeSet<WorkerId> {
             output: None,
             retained_for: None,
             usage: it.usage.as_slice().into(),
+            checkpoints: None,
         };
         let usage_max = if machine.level < Level::RESILIENCE { 0 } else { PAST_MAX + 1 };
         if it.usage.len() > usage_max {

@@ -324,6 +324,14 @@ impl<W> Replica<W> {
                 note.fence = self.own_fence(owner, note.job, note.fence)?;
                 Ok(Request::NoteAttempt(note))
             }
+            Request::WriteCheckpoint(mut write) => {
+                write.fence = self.own_fence(owner, write.job, write.fence)?;
+                Ok(Request::WriteCheckpoint(write))
+            }
+            Request::ReadCheckpoints { id, fence: Some(fence), name } => {
+                let fence = Some(self.own_fence(owner, id, fence)?);
+                Ok(Request::ReadCheckpoints { id, fence, name })
+            }
             Request::ReportProgress(mut report) => {
                 report.fence = self.own_fence(owner, report.job, report.fence)?;
                 Ok(Request::ReportProgress(report))

@@ -75,6 +75,12 @@ impl<W> Replica<W> {
         Some(Refusal::exhausted(text, RETRY_AFTER_MS))
     }
 
+    /// Rejects a checkpoint only if there is no room for output either. Jobs that save steps can
+    /// therefore drain a queue that has filled the disks.
+    pub(in crate::replica) fn no_disk_for_checkpoint(&self, bytes: usize) -> Option<Refusal> {
+        self.no_disk().filter(|_| self.quorum_output_room() < bytes as u64)
+    }
+
     /// Returns how many bytes of completed jobs to purge for a majority to have room. A node that
     /// is still deleting its own files needs none, and a lone leader hands over instead.
     pub(super) fn bytes_to_purge(&self) -> u64 {

@@ -75,6 +75,7 @@ impl Refills {
             | Command::UpdateJobStatus(_)
             | Command::BatchUpdateJobStatus(_)
             | Command::ReportProgress(_)
+            | Command::WriteCheckpoints(_)
             | Command::ExtendAttempt(_)
             | Command::GrowLeases(_)
             | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })

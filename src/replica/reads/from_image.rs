@@ -54,6 +54,13 @@ pub(crate) fn answer_for(machine: &Machine, request: &Request, pass: Option<&Pas
             Some(job) => Reply::Usage(Box::new(machine.job_usage(job))),
             None => Reply::Refused(no_such_job(machine, *id)),
         },
+        Request::ReadCheckpoints { id, fence, name } => {
+            checkpoints(machine, *id, *fence, name.as_deref()).unwrap_or_else(Reply::Refused)
+        }
+        Request::GetWorkflow { id } => match machine.workflow(*id) {
+            Some(graph) => Reply::Workflow(Box::new(graph.summary())),
+            None => Reply::Refused(no_such_job(machine, *id)),
+        },
         Request::ListResources { worker } => {
             let all = machine.allocations().offers().map(|(name, _)| name);
             let wanted = all.filter(|name| worker.as_ref().is_none_or(|worker| worker == *name));
@@ -130,15 +137,8 @@ fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
     }
 }
 
-fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
-    let ReadInputs { id, fence, cursor, limit, partial } = *read;
-    if machine.level() < Level::RESULTS {
-        return Err(Refusal::failed_precondition(format!(
-            "reading inputs needs level {}, but the cluster has level {}; see `raftq cluster level`",
-            Level::RESULTS,
-            machine.level()
-        )));
-    }
+/// Looks up a job. If `fence` is set, it must be that of the running attempt.
+fn job_of_attempt(machine: &Machine, id: JobId, fence: Option<Fence>) -> Result<&Job, Refusal> {
     // A worker may not learn anything about other jobs, not even whether they exist.
     let is_running = |fence: Fence| {
         machine.job(id).is_some_and(|it| it.status == Status::Running && it.fence() == Some(fence))
@@ -148,7 +148,30 @@ fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
             "the caller has no such running attempt of job {id}"
         )));
     }
-    let job = machine.job(id).ok_or_else(|| no_such_job(machine, id))?;
+    machine.job(id).map(|job| &**job).ok_or_else(|| no_such_job(machine, id))
+}
+
+fn checkpoints(
+    machine: &Machine,
+    id: JobId,
+    fence: Option<Fence>,
+    name: Option<&str>,
+) -> Result<Reply, Refusal> {
+    let job = job_of_attempt(machine, id, fence)?;
+    let named = |name| job.checkpoint(name).cloned().into_iter().collect();
+    Ok(Reply::Checkpoints(job.listing(name.map_or_else(|| job.checkpoints(), named))))
+}
+
+fn inputs(machine: &Machine, read: &ReadInputs) -> Result<Reply, Refusal> {
+    let ReadInputs { id, fence, cursor, limit, partial } = *read;
+    if machine.level() < Level::RESULTS {
+        return Err(Refusal::failed_precondition(format!(
+            "reading inputs needs level {}, but the cluster has level {}; see `raftq cluster level`",
+            Level::RESULTS,
+            machine.level()
+        )));
+    }
+    let job = job_of_attempt(machine, id, fence)?;
     let purged = machine.purged_inputs(job);
     if purged > 0 && !partial {
         return Err(Refusal::failed_precondition(format!(

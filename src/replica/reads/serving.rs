@@ -185,6 +185,8 @@ impl<W> Replica<W> {
             | Request::GetLimits
             | Request::ListLeases { .. }
             | Request::GetUsage { .. }
+            | Request::GetWorkflow { .. }
+            | Request::ReadCheckpoints { .. }
             | Request::ListResources { .. }
             | Request::CheckNeeds { .. }
             | Request::ReadInputs(_)

@@ -95,6 +95,8 @@ fn single_entry(action: Action, ids: Vec<JobId>) -> Command {
         Action::Cancel => Command::CancelJob(ids),
         Action::Retry => Command::RetryJob(ids),
         Action::RetryIgnoringAfter => Command::RetryJobIgnoringAfter(ids),
+        Action::Restart => Command::RestartJob(ids, false),
+        Action::RestartIgnoringAfter => Command::RestartJob(ids, true),
         Action::RunNow => Command::RunNow(ids),
         Action::Purge => Command::PurgeJob(ids),
     }

@@ -12,6 +12,7 @@ use crate::format::job_options::JobOptions;
 use crate::format::json::{ChangedShape, FailedShape};
 use crate::format::number::Number;
 use crate::format::schema::merge_variants;
+use crate::jobs::bulk::RetryMode;
 use crate::types::JobId;
 use crate::web::api::jobs;
 use crate::web::api::json_payloads::WithPayloads;
@@ -202,17 +203,17 @@ pub(super) struct RetryBody {
     /// Start the jobs regardless of their prerequisites, batch members and start times.
     #[serde(default)]
     ignore_after: bool,
+    /// Discard the saved steps and cursors.
+    #[serde(default)]
+    restart: bool,
 }
 
 pub(super) async fn retry(call: Call, body: RetryBody) -> Result<Json<Results<'static>>, Refusal> {
     call.query.end()?;
-    let RetryBody { ids, ignore_after } = body;
+    let RetryBody { ids, ignore_after, restart } = body;
     let ids = parse_ids(&ids)?;
-    let results = if ignore_after {
-        call.client().retry_ignoring_after(&ids).await?
-    } else {
-        call.client().retry(&ids).await?
-    };
+    let mode = RetryMode { ignores_after: ignore_after, restarts: restart };
+    let results = call.client().change_jobs(mode.action(), &ids).await?;
     Ok(changed(&ids, &results, |()| "pending"))
 }
 

@@ -129,6 +129,7 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
         let usage = machine.job(id).map(|job| machine.job_usage(job));
         Ok(JobShape::whole(&job)
             .with_usage(usage.as_ref())
+            .with_checkpoints(&machine.job(id).map(|job| job.checkpoints()).unwrap_or_default())
             .with_lease(why.and_then(|why| AttemptLeaseShape::of(&job, &why))))
     })
     .await

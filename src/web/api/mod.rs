@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 mod batch;
+mod checkpoints;
 mod cluster;
 mod crons;
 pub(crate) mod events;
@@ -9,6 +10,7 @@ mod fan_in;
 mod handler;
 pub(crate) mod jobs;
 mod json_payloads;
+mod live_logs;
 mod lossy_text;
 mod openapi;
 mod operation;
@@ -22,3 +24,4 @@ pub(crate) mod routes;
 mod wait;
 mod worker_admin;
 mod workers;
+mod workflows;

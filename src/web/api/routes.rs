@@ -11,8 +11,8 @@ use crate::web::api::handler::Handler;
 use crate::web::api::responses::Description;
 use crate::web::api::route::{Access, Route};
 use crate::web::api::{
-    backup, batch, cluster, crons, events, fan_in, jobs, openapi, output, parameters, queues, wait,
-    worker_admin, workers,
+    backup, batch, checkpoints, cluster, crons, events, fan_in, jobs, live_logs, openapi, output,
+    parameters, queues, wait, worker_admin, workers, workflows,
 };
 use crate::web::request::Call;
 use crate::web::response;
@@ -53,6 +53,12 @@ pub(super) const ROUTES: &[Route] = routes! {
         "getJobResult", "Get the exact result of a completed job, or 409 if it was truncated.";
     GET "jobs/{id}/inputs" [FENCE, CURSOR, INPUTS_LIMIT, PARTIAL_INPUTS] => fan_in::inputs, Any,
         "listJobInputs", "List the results of a job's prerequisites and batch members.";
+    GET "jobs/{id}/checkpoints" [FENCE] => checkpoints::list, Any,
+        "listCheckpoints", "List a job's saved steps and cursors, with their values.";
+    POST "jobs/{id}:save-step" => checkpoints::save_step, Work,
+        "saveStep", "Save the result of a running attempt's step. Safe to retry.";
+    POST "jobs/{id}:save-cursor" => checkpoints::save_cursor, Work,
+        "saveCursor", "Save a running attempt's position in a loop.";
     POST "jobs/{id}:progress" => jobs::progress, Work,
         "reportProgress", "Report the progress of a running attempt.";
     POST "jobs:batch" => batch::submit, Submit,
@@ -76,6 +82,13 @@ pub(super) const ROUTES: &[Route] = routes! {
         "closeBatch", "Close a batch. Its callback runs when all its jobs have finished.";
     POST "batches/{id}:cancel" => fan_in::cancel_batch, Submit,
         "cancelBatch", "Cancel the unfinished jobs of a batch.";
+
+    GET "workflows/{id}" => workflows::get, Queue,
+        "getWorkflow", "Get the stages and the first error of all jobs connected to this job.";
+    POST "workflows/{id}:retry" => workflows::retry, Submit,
+        "retryWorkflow", "Retry the failed and cancelled jobs that are connected to this job.";
+    POST "workflows/{id}:cancel" => workflows::cancel, Submit,
+        "cancelWorkflow", "Cancel the unfinished jobs that are connected to this job.";
 
     GET "queues" [AFTER_QUEUE] => queues::list, All,
         "listQueues", "List the queues that have jobs or rules.";
@@ -102,6 +115,10 @@ pub(super) const ROUTES: &[Route] = routes! {
         "reportJobs", "Report finished attempts, and optionally get the next jobs.";
     POST "workers/{name}:release" => workers::release, Work,
         "releaseJobs", "Release jobs back to their queues.";
+    POST "workers/{name}:await-log-reads" => live_logs::await_reads, Work,
+        "awaitLogReads", "Wait until somebody reads the log of a running attempt.";
+    POST "workers/{name}:answer-log-read" => live_logs::answer, Work,
+        "answerLogRead", "Send a piece of a running attempt's log to its reader.";
 
     GET "crons" => crons::list, All,
         "listCrons", "List the crons.";

@@ -261,6 +261,9 @@ struct AssignedShape {
     /// The amounts and devices that the attempt has received.
     #[serde(skip_serializing_if = "Resources::is_empty")]
     resources: Resources,
+    /// The job has saved steps or cursors, which the worker should read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_checkpoints: bool,
     #[serde(flatten)]
     #[schemars(with = "Option<Setup>")]
     setup: Option<SetupShape>,
@@ -288,6 +291,7 @@ impl From<&Assignment> for AssignedShape {
             slot_ms: details.cron.as_ref().map(|cron| Number(cron.slot_ms.0)),
             lease_ms: details.lease_ms.map(Number),
             resources: details.resources.clone(),
+            has_checkpoints: details.has_checkpoints,
             // The setup's keys are flattened into the assignment.
             setup: setup.as_deref().map(|setup| {
                 SetupShape(Arc::new(Setup {

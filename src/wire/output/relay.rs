@@ -33,6 +33,14 @@ pub(crate) struct OutputRead {
     pub(crate) full: bool,
 }
 
+impl OutputRead {
+    /// Returns an answer without output.
+    pub(crate) fn answer(&self, found: Found) -> OutputAnswer {
+        let (ticket, bytes) = (self.ticket, Bytes::new());
+        OutputAnswer { ticket, found, attempt: 0, from: 0, bytes, over: false }
+    }
+}
+
 /// A worker's answer to one read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputAnswer {

@@ -18,6 +18,7 @@ use crate::client::output::Heard;
 use crate::client::watch::From;
 use crate::format::display::{plain, quote};
 use crate::jobs::access::{KeyChange, TokenView};
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::change::Event;
 use crate::jobs::command::Limits;
 use crate::jobs::cron::{CronChange, CronView, NewCron, Placing};
@@ -285,12 +286,13 @@ impl Session {
         self.each_written(self.client.retry(ids))
     }
 
-    /// Like [`Session::retry`], but the jobs do not wait for their prerequisites.
-    pub(in crate::cli) fn retry_ignoring_after(
+    pub(in crate::cli) fn retry_in_mode(
         &self,
         ids: &[JobId],
+        mode: RetryMode,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        self.each_written(self.client.retry_ignoring_after(ids))
+        let changing = self.async_client().change_jobs(mode.action(), ids);
+        self.each_written(async_std::task::block_on(changing))
     }
 
     pub(in crate::cli) fn run_now(

@@ -146,7 +146,7 @@ impl Machine {
     /// Removes the jobs that this entry changes from an operation, and returns them with their
     /// positions in the client's list.
     fn take_step(&self, operation: &mut Operation) -> Vec<(u32, JobId)> {
-        let is_retry = operation.header.action == Action::Retry;
+        let is_retry = operation.header.action.is_ordered_retry();
         let mut next: Vec<_> = operation.remaining().take(CHANGED_PER_ENTRY_MAX).collect();
         // One job is never too much, so the step is not empty.
         while is_retry
@@ -188,7 +188,7 @@ impl Machine {
         ids: &[JobId],
         events: &mut Vec<Event>,
     ) -> Vec<Option<Rejection>> {
-        if let Action::Retry | Action::RetryIgnoringAfter = action {
+        if let Some(mode) = action.retry_mode() {
             let rejection = |outcome| match outcome {
                 RetryOutcome::Retried => None,
                 RetryOutcome::Refused(status) => Some(Rejection::Status(status)),
@@ -196,7 +196,7 @@ impl Machine {
                 RetryOutcome::Cycle(other) => Some(Rejection::Cycle(other)),
                 RetryOutcome::NotFound => Some(Rejection::NotFound),
             };
-            let outcomes = self.retry(ids, action == Action::RetryIgnoringAfter, events);
+            let outcomes = self.retry(ids, mode, events);
             return outcomes.into_iter().map(rejection).collect();
         }
         let each = ids.iter().map(|&id| {
@@ -204,7 +204,10 @@ impl Machine {
                 Action::Cancel => self.cancel(id, events) == CancelOutcome::Cancelled,
                 Action::RunNow => self.run_now(id).is_ok(),
                 Action::Purge => self.purge(id) == PurgeOutcome::Purged,
-                Action::Retry | Action::RetryIgnoringAfter => unreachable!("handled above"),
+                Action::Retry
+                | Action::RetryIgnoringAfter
+                | Action::Restart
+                | Action::RestartIgnoringAfter => unreachable!("handled above"),
             };
             let why =
                 || self.job(id).map_or(Rejection::NotFound, |it| Rejection::Status(it.status));

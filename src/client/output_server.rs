@@ -1,13 +1,11 @@
-//! Serves the live output of an external worker's commands to the leader (`wire-spec.md` §12,
-//! `SERVE_OUTPUT`).
+//! Serves the live output of a worker's attempts to the leader (`wire-spec.md` §12, `SERVE_OUTPUT`).
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::RemoteHandle;
+use futures::future::{BoxFuture, RemoteHandle};
 
 use crate::client::call::known_nodes::Addr;
 use crate::client::client::{CallOptions, Client, misplaced};
@@ -16,13 +14,7 @@ use crate::client::error::Error;
 use crate::tasks;
 use crate::types::WorkerId;
 use crate::wire::message::{Code, Reply, Request, WAIT_MS_MAX};
-use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
-use crate::worker::guard::output_buffers::PIECE_BYTES_MAX;
-use crate::worker::guard_protocol::Piece;
-use crate::worker::live_output::{Live, Seen};
-use crate::worker::output_files::OutputFiles;
-
-const _: () = assert!(PIECE_BYTES_MAX <= ANSWER_BYTES_MAX);
+use crate::wire::output::relay::{OutputAnswer, OutputRead};
 
 /// Maximum reads in progress. The leader times out on further reads.
 const READS_MAX: usize = 1024;
@@ -43,6 +35,12 @@ const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 /// The interval between checks for a new leader. These checks send nothing.
 const LEADER_CHECK: Duration = Duration::from_millis(250);
 
+/// The output of a worker's attempts.
+pub(crate) trait OutputSource: Send + Sync {
+    /// Answers a read, within its wait.
+    fn read<'a>(&'a self, read: &'a OutputRead) -> BoxFuture<'a, OutputAnswer>;
+}
+
 /// Serves output until it is dropped.
 #[derive(Debug)]
 pub(crate) struct OutputServer {
@@ -52,20 +50,20 @@ pub(crate) struct OutputServer {
 impl OutputServer {
     /// `client` must be the one that sends the worker's heartbeats, because it finds a new leader
     /// first.
-    pub(crate) fn start(client: Client, worker: WorkerId, live: Live, files: OutputFiles) -> Self {
-        let (run, task) = run(client, worker, live, files).remote_handle();
+    pub(crate) fn start(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) -> Self {
+        let (run, task) = run(client, worker, source).remote_handle();
         tasks::spawn(run);
         Self { _task: task }
     }
 }
 
-async fn run(client: Client, worker: WorkerId, live: Live, files: OutputFiles) -> Infallible {
+async fn run(client: Client, worker: WorkerId, source: Arc<dyn OutputSource>) -> Infallible {
     loop {
         let leader = client.known_leader();
         // Answers have their own connection, so that they never delay a heartbeat. It is opened
         // for the first answer.
-        let (answers, worker, live) = (client.sibling(), worker.clone(), live.clone());
-        let reader = Arc::new(Reader { answers, worker, live, files: files.clone() });
+        let (answers, worker) = (client.sibling(), worker.clone());
+        let reader = Arc::new(Reader { answers, worker, source: Arc::clone(&source) });
         // A deposed or frozen leader would hold the poll until it times out.
         futures::select_biased! {
             never = keep_polling(&client, &reader).fuse() => return never,
@@ -121,39 +119,16 @@ fn is_unsupported(error: &Error) -> bool {
 struct Reader {
     answers: Client,
     worker: WorkerId,
-    live: Live,
-    files: OutputFiles,
+    source: Arc<dyn OutputSource>,
 }
 
 impl Reader {
-    async fn look(&self, read: &OutputRead) -> Seen {
-        let OutputRead { job, fence, from, wait_ms, full, .. } = *read;
-        if full {
-            let piece = |(from, bytes)| Seen::Piece(Piece { attempt: 0, from, bytes, over: false });
-            let read = self.files.read(&self.live, (job, fence), from).await;
-            let warn = |error: &_| log::warn!("cannot read the output of job {job}: {error}");
-            return read.inspect_err(warn).map_or(Seen::Busy, piece);
-        }
-        let look = |wait| self.live.look(job, fence, from, wait);
-        match look(Duration::from_millis(wait_ms.min(WAIT_MS_MAX))).await {
-            Seen::Nothing => look(Duration::ZERO).await,
-            seen @ (Seen::Piece(_) | Seen::Unknown | Seen::Busy) => seen,
-        }
-    }
-
     async fn answer(self: Arc<Self>, read: OutputRead) {
-        let (seen, OutputRead { ticket, job, .. }) = (self.look(&read).await, read);
-        let empty = Piece { attempt: 0, from: 0, bytes: Bytes::new(), over: false };
-        let (found, Piece { attempt, from, bytes, over }) = match seen {
-            Seen::Piece(piece) => (Found::Output, piece),
-            Seen::Nothing | Seen::Unknown => (Found::Nothing, empty),
-            Seen::Busy => (Found::Busy, empty),
-        };
-        let answer = Some(Box::new(OutputAnswer { ticket, found, attempt, from, bytes, over }));
+        let answer = Some(Box::new(self.source.read(&read).await));
         let request = Request::ServeOutput { worker: self.worker.clone(), answer, wait_ms: 0 };
         let until = clock::now().after(ANSWER_TIME);
         if let Err(error) = self.answers.call_until(request, None, until).await {
-            log::debug!("cannot send the output of job {job}: {error}");
+            log::debug!("cannot send the output of job {}: {error}", read.job);
         }
     }
 }

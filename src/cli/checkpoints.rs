@@ -1,0 +1,258 @@
+//! The `step` and `cursor` subcommands, with which a script resumes where it stopped.
+
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_std::task::{block_on, sleep};
+use bytes::Bytes;
+use clap::Args;
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
+use crate::cli::support::output::Out;
+use crate::cli::support::own_attempt::own_attempt;
+use crate::cli::support::session::Session;
+use crate::client::error::Error;
+use crate::clock;
+use crate::jobs::checkpoints::{
+    CheckpointKind, CheckpointWrite, Operation, VALUE_BYTES_MAX, name_fault, other_kind,
+    value_fault,
+};
+use crate::jobs::next_step::{AttemptNote, NextStep, Note};
+use crate::types::{Fence, JobId};
+use crate::wire::message::{Code, Request};
+
+/// The pause before a request is repeated while the cluster is unavailable.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// The exit codes of a shell for a program that does not exist, or cannot be executed.
+const EXIT_NOT_FOUND: u8 = 127;
+const EXIT_CANNOT_EXECUTE: u8 = 126;
+
+/// Options of `step`.
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Runs COMMAND. If it exits with 0, saves its stdout (up to 64 KiB) under NAME, \
+        and then prints it. If an earlier attempt of this job has saved NAME, only prints the saved \
+        output.\n\n\
+        A step runs at least once: if the host dies before the save, the step runs again. Local \
+        files do not follow a job to another host. Use `set -e`, so that the script stops when a \
+        step fails.\n\n\
+        The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
+        unavailable, this waits. A step that receives SIGTERM waits for COMMAND, and is not \
+        saved.\n\n\
+        Example:\n  \
+        dump=$(raftq step dump -- ./dump-to-storage)\n  \
+        raftq step verify --stream -- ./verify \"$dump\""
+)]
+#[non_exhaustive]
+pub struct StepArgs {
+    /// 1 to 128 bytes. An attempt may use each name only once.
+    #[arg(value_name = "NAME", value_parser = name)]
+    name: String,
+
+    /// Pass stdout through as it is written, and save only that the step has finished.
+    #[arg(long)]
+    stream: bool,
+
+    /// The program and its arguments.
+    #[arg(value_name = "COMMAND", last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+/// Options of `cursor`.
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "With VALUE, saves it under NAME. Without, prints the value that this or an \
+        earlier attempt of the job has saved last. The exit code is 1 if this attempt no longer owns \
+        the job. While the cluster is unavailable, this waits.\n\n\
+        Example:\n  \
+        rows=$(raftq cursor rows --default 0)\n  \
+        while ./import --skip \"$rows\" --count 5000; do\n    \
+        rows=$((rows + 5000)); raftq cursor rows \"$rows\"\n  \
+        done"
+)]
+#[non_exhaustive]
+pub struct CursorArgs {
+    /// 1 to 128 bytes.
+    #[arg(value_name = "NAME", value_parser = name)]
+    name: String,
+
+    /// The new value, up to 64 KiB. Put -- before a value that starts with a hyphen.
+    #[arg(value_name = "VALUE", allow_negative_numbers = true)]
+    value: Option<OsString>,
+
+    /// What to print if nothing is saved. The default is to print nothing.
+    #[arg(long, value_name = "VALUE", conflicts_with = "value", allow_hyphen_values = true)]
+    default: Option<OsString>,
+}
+
+fn name(text: &str) -> Result<String, String> {
+    name_fault(text).map_or_else(|| Ok(text.into()), Err)
+}
+
+/// Runs `step`, and returns the exit code.
+pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<u8, Failure> {
+    let attempt = Attempt { session, id: own_attempt("step")? };
+    let claim = CheckpointWrite {
+        call: fastrand::u64(1..),
+        ..CheckpointWrite::new(attempt.id, Operation::ClaimStep, &args.name)
+    };
+    let send = |write: &CheckpointWrite| {
+        let request = Request::WriteCheckpoint(Box::new(write.clone()));
+        attempt.until_decided(|| session.async_client().ask_checkpoints(request.clone()))
+    };
+    if let Some(saved) = send(&claim)?.pop() {
+        narrate(&format!("raftq: step {:?} was saved by attempt {}", args.name, saved.attempt));
+        return out.bytes(&saved.value).and_then(|()| out.flush()).map(|()| 0);
+    }
+    let started = clock::monotonic();
+    let Ran { code, output, output_bytes } = match run_command(args) {
+        Ok(ran) => ran,
+        Err(error) => {
+            narrate(&format!("raftq: step {:?} cannot run its command: {error}", args.name));
+            let is_missing = error.kind() == io::ErrorKind::NotFound;
+            return Ok(if is_missing { EXIT_NOT_FOUND } else { EXIT_CANNOT_EXECUTE });
+        }
+    };
+    if code == 0 {
+        if let Some(fault) = value_fault(CheckpointKind::Step, &args.name, output_bytes) {
+            let hint = "If the script does not need the output, use: raftq step NAME --stream";
+            return Err(attempt.fail_for_good(fault).hint(hint));
+        }
+        let duration = clock::monotonic().saturating_sub(started);
+        let (operation, duration_ms) = (Operation::SaveStep, duration.as_millis().try_into().ok());
+        send(&CheckpointWrite { operation, value: output.clone(), duration_ms, ..claim })?;
+    }
+    out.bytes(&output).and_then(|()| out.flush()).map(|()| code)
+}
+
+pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Outcome {
+    let attempt = Attempt { session, id: own_attempt("cursor")? };
+    let (client, name) = (session.async_client(), args.name.as_str());
+    if let Some(value) = &args.value {
+        if let Some(fault) = value_fault(CheckpointKind::Cursor, name, value.len()) {
+            return Err(attempt.fail_for_good(fault));
+        }
+        let value = Bytes::copy_from_slice(value.as_bytes());
+        attempt.until_decided(|| client.save_cursor(attempt.id, name, value.clone()))?;
+        return Ok(Exit::Ok);
+    }
+    let (id, fence) = attempt.id;
+    let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
+    let saved = attempt.until_decided(|| client.ask_checkpoints(read.clone()))?.pop();
+    if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != CheckpointKind::Cursor) {
+        return Err(attempt.fail_for_good(other_kind(saved)));
+    }
+    let default = args.default.as_deref().map(OsStrExt::as_bytes);
+    if let Some(value) = saved.as_ref().map(|saved| &*saved.value).or(default) {
+        out.bytes(&[value, b"\n"].concat())?;
+    }
+    out.flush().map(|()| Exit::Ok)
+}
+
+/// The attempt that this process belongs to.
+struct Attempt<'a> {
+    session: &'a Session,
+    id: (JobId, Fence),
+}
+
+impl Attempt<'_> {
+    /// Repeats a request until the cluster decides it, unless `--timeout` is set. The attempt's
+    /// lease bounds the wait, because the worker stops this process when the lease expires.
+    fn until_decided<T, F>(&self, request: impl Fn() -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut has_warned = false;
+        loop {
+            let error = match block_on(request()) {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            if let Some(refusal) = error.refusal()
+                && matches!(refusal.code, Code::AlreadyExists | Code::InvalidArgument)
+            {
+                return Err(self.fail_for_good(refusal.message.clone()));
+            }
+            if self.session.limit().is_some() || error.is_definite() && !error.is_retryable() {
+                return self.session.told(Err(error), Effect::Writes);
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                narrate(&format!("raftq: waiting for the cluster: {error}"));
+            }
+            block_on(sleep(RETRY_PAUSE));
+        }
+    }
+
+    /// Returns an error that every retry would repeat, and asks the cluster not to retry.
+    fn fail_for_good(&self, why: String) -> Failure {
+        let note = AttemptNote::new(self.id.0, self.id.1, Note::Next(NextStep::Final));
+        // Without the note, the job only uses up its retries first.
+        let _is_noted = self.session.note_attempt(note, None).is_ok();
+        Failure::other(why)
+    }
+}
+
+/// The result of a step's command.
+struct Ran {
+    /// As a shell reports it.
+    code: u8,
+    /// Empty if the output is too large to save.
+    output: Bytes,
+    output_bytes: usize,
+}
+
+fn run_command(args: &StepArgs) -> io::Result<Ran> {
+    // A worker signals all processes of a job. If this one exited first, the script would end, and
+    // the command would lose its time to clean up.
+    let (signal, has_ended) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    for number in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_usize(
+            number,
+            Arc::clone(&signal),
+            number.unsigned_abs() as usize,
+        )?;
+        signal_hook::flag::register_conditional_default(number, Arc::clone(&has_ended))?;
+    }
+    let (program, words) = args.command.split_first().expect("COMMAND is required");
+    let stdout = if args.stream { Stdio::inherit() } else { Stdio::piped() };
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{program:?}: {error}"));
+    let mut child = Command::new(program).args(words).stdout(stdout).spawn().map_err(named)?;
+    let captured = capture(&mut child);
+    let code = shell_code(child.wait()?);
+    has_ended.store(true, Ordering::SeqCst);
+    let (output, output_bytes) = captured?;
+    // A command that stops early on request may exit with 0, although its work is not done.
+    let signal = u8::try_from(signal.load(Ordering::SeqCst)).unwrap_or_default();
+    Ok(Ran {
+        code: if code == 0 && signal > 0 { 128 + signal } else { code },
+        output,
+        output_bytes,
+    })
+}
+
+/// Reads a command's stdout, and returns it with its size. Output that is too large to save goes to
+/// stderr instead, so that it is in the job's log, and the script does not use it.
+fn capture(child: &mut Child) -> io::Result<(Bytes, usize)> {
+    let Some(mut stdout) = child.stdout.take() else { return Ok((Bytes::new(), 0)) };
+    let mut output = Vec::new();
+    let start = stdout.by_ref().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut output)?;
+    if start <= VALUE_BYTES_MAX {
+        return Ok((output.into(), start));
+    }
+    io::stderr().write_all(&output)?;
+    let rest = io::copy(&mut stdout, &mut io::stderr())?;
+    Ok((Bytes::new(), start.saturating_add(rest.try_into().unwrap_or(usize::MAX))))
+}
+
+fn shell_code(status: ExitStatus) -> u8 {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| code.try_into().ok()).unwrap_or(Exit::Failure.code())
+}

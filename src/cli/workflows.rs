@@ -1,0 +1,120 @@
+//! The `workflow` subcommand, which shows, retries and cancels all jobs connected to one job.
+
+use async_std::task::block_on;
+use clap::{Args, Subcommand};
+
+use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
+use crate::cli::support::job_ids::{self, Purpose};
+use crate::cli::support::output::{Column, Out, Table};
+use crate::cli::support::session::Session;
+use crate::format::display::{counted_jobs, grouped, plain};
+use crate::format::job_references::Named;
+use crate::format::workflow::{WorkflowChangedShape, WorkflowShape, counts_in_words};
+use crate::jobs::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::types::JobId;
+
+/// Options of `workflow`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "A workflow is all jobs that --after and batches connect, in either \
+    direction. Name it by any of its jobs.\n\n\
+    Examples:\n  \
+    raftq workflow show ID      show the stages and the first real error\n  \
+    raftq workflow retry ID     run the failed and cancelled jobs again\n  \
+    raftq workflow cancel ID    cancel the unfinished jobs")]
+#[non_exhaustive]
+pub struct WorkflowArgs {
+    #[command(subcommand)]
+    verb: WorkflowVerb,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum WorkflowVerb {
+    /// Show a workflow's stages and its first real error.
+    ///
+    /// A stage is the jobs that have the same task or program, and are equally far from the start.
+    Show(Member),
+    /// Retry all failed and cancelled jobs of a workflow.
+    ///
+    /// Completed jobs do not run again, and saved steps are kept. Prints the number of jobs.
+    Retry(Member),
+    /// Cancel all pending and running jobs of a workflow.
+    ///
+    /// Prints the number of jobs.
+    Cancel(Member),
+}
+
+#[derive(Clone, Debug, Args)]
+struct Member {
+    /// Any job of the workflow: its id, or its last 8 digits.
+    #[arg(value_name = "ID")]
+    id: Named,
+}
+
+pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outcome {
+    let client = session.async_client();
+    match &args.verb {
+        WorkflowVerb::Show(member) => {
+            let id = job_ids::to_see(&member.id, session)?;
+            let workflow = session.told(block_on(client.workflow(id)), Effect::Reads)?;
+            match session.json() {
+                true => out.json(&WorkflowShape::from(workflow))?,
+                false => show(&workflow, session, out)?,
+            }
+        }
+        WorkflowVerb::Retry(member) => {
+            let id = job_ids::one(&member.id, Purpose::Change, session)?;
+            let count = session.told(block_on(client.retry_workflow(id)), Effect::Writes)?;
+            show_count(id, count, session, out)?;
+        }
+        WorkflowVerb::Cancel(member) => {
+            let id = job_ids::one(&member.id, Purpose::Change, session)?;
+            let count = session.told(block_on(client.cancel_workflow(id)), Effect::Writes)?;
+            show_count(id, count, session, out)?;
+        }
+    }
+    out.flush().map(|()| Exit::Ok)
+}
+
+fn show_count(id: JobId, count: u64, session: &Session, out: &mut Out) -> Result<(), Failure> {
+    match session.json() {
+        true => out.json(&WorkflowChangedShape::new(id, count)),
+        false => out.line(&count.to_string()),
+    }
+}
+
+fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Failure> {
+    let counts = workflow.counts;
+    out.line(&format!("{}: {}", counted_jobs(counts.total()), counts_in_words(counts)))?;
+    if let Some(first) = &workflow.first_failure {
+        let (name, error) = (plain(&first.name), plain(&first.error));
+        out.line(&format!("first {}: {name}, job {}: {error}", first.status.as_str(), first.id))?;
+    }
+    out.line("")?;
+    let mut table = Table::new(&[
+        Column::Right("STAGE"),
+        Column::Left("NAME"),
+        Column::Left("AFTER"),
+        Column::Left("JOBS"),
+        Column::Left("EXAMPLE"),
+    ]);
+    for (stage, number) in workflow.stages.iter().zip(1_u32..) {
+        let after: Vec<_> = stage.after.iter().map(|at| at.saturating_add(1).to_string()).collect();
+        let after = if after.is_empty() { "-".into() } else { after.join(",") };
+        let (name, jobs) = (plain(&stage.name), counts_in_words(stage.counts));
+        table.row(vec![number.to_string(), name, after, jobs, stage.job.to_string()]);
+    }
+    table.write(out, true)?;
+    out.flush()?;
+    if workflow.omitted_stages > 0 {
+        narrate(&format!("{} more stages are not shown.", grouped(workflow.omitted_stages)));
+    }
+    if workflow.too_large {
+        narrate(&format!(
+            "Only the nearest {WORKFLOW_JOBS_MAX} of the connected jobs are counted."
+        ));
+    } else if !workflow.retryable.is_empty() {
+        let program = session.program();
+        narrate(&format!("To run what did not complete: {program} workflow retry {}", workflow.id));
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Client methods that read, save and discard checkpoints.
+
+#[cfg(feature = "server")]
+use bytes::Bytes;
+
+use crate::client::client::{Client, misplaced};
+use crate::client::error::Error;
+use crate::jobs::bulk::Action;
+use crate::jobs::checkpoints::Checkpoint;
+#[cfg(feature = "server")]
+use crate::jobs::checkpoints::{CheckpointWrite, Operation};
+#[cfg(feature = "server")]
+use crate::types::Fence;
+use crate::types::JobId;
+use crate::wire::message::{Refusal, Reply, Request};
+
+impl Client {
+    /// Returns the steps and cursors that a job has saved, in the order of their first saves.
+    /// Requires cluster level 8.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist.
+    pub async fn checkpoints(&self, id: JobId) -> Result<Vec<Checkpoint>, Error> {
+        self.ask_checkpoints(Request::ReadCheckpoints { id, fence: None, name: None }).await
+    }
+
+    /// Like [`Client::retry`], but discards the jobs' checkpoints, so that all their steps run
+    /// again. Requires cluster level 8.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] lists the jobs that may have been retried.
+    pub async fn restart(&self, ids: &[JobId]) -> Result<Vec<Result<(), Refusal>>, Error> {
+        self.change_jobs(Action::Restart, ids).await
+    }
+
+    /// Sends a request that reads or writes checkpoints.
+    pub(crate) async fn ask_checkpoints(&self, request: Request) -> Result<Vec<Checkpoint>, Error> {
+        let Reply::Checkpoints(listing) = self.ask(request).await? else { return Err(misplaced()) };
+        Ok(listing.checkpoints)
+    }
+
+    /// Saves a cursor for a caller that does not know its version.
+    #[cfg(feature = "server")]
+    pub(crate) async fn save_cursor(
+        &self,
+        (id, fence): (JobId, Fence),
+        name: &str,
+        value: Bytes,
+    ) -> Result<(), Error> {
+        let write = CheckpointWrite::new((id, fence), Operation::SaveCursor, name);
+        let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
+        let saved = self.ask_checkpoints(read).await?.pop().map_or(0, |saved| saved.version);
+        let write = CheckpointWrite { value, version: saved.saturating_add(1), ..write };
+        self.ask_checkpoints(Request::WriteCheckpoint(Box::new(write))).await.map(drop)
+    }
+}

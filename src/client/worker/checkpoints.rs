@@ -1,0 +1,290 @@
+//! Steps and cursors, with which a handler resumes where an earlier attempt stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::client::clock;
+use crate::client::inputs::InputSource;
+use crate::client::json::{decode, encode};
+use crate::client::worker::context::Context;
+use crate::client::worker::failure::Failure;
+use crate::jobs::checkpoints::{
+    Checkpoint, CheckpointKind, CheckpointWrite, Operation, name_fault, other_kind, totals_fault,
+    used_twice,
+};
+use crate::tasks;
+use crate::types::Millis;
+use crate::wire::message::{Code, Request};
+
+/// The pause before a request is repeated while the cluster is unavailable.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// What an attempt knows about its job's checkpoints.
+#[derive(Debug, Default)]
+pub(super) struct Ledger(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// `None` until the checkpoints of earlier attempts are read.
+    saved: Option<BTreeMap<String, Checkpoint>>,
+    /// The names of this attempt's cursors, and of its running and finished steps.
+    used: BTreeSet<String>,
+    has_progress: bool,
+}
+
+impl Ledger {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether this attempt has saved a step or changed a cursor.
+    pub(super) fn has_progress(&self) -> bool {
+        self.state().has_progress
+    }
+
+    pub(super) fn saved(&self) -> BTreeMap<String, Checkpoint> {
+        self.state().saved.clone().unwrap_or_default()
+    }
+
+    /// Sets the checkpoints of earlier attempts, unless they are known.
+    pub(super) fn load(&self, saved: impl IntoIterator<Item = Checkpoint>) {
+        let by_name = || saved.into_iter().map(|it| (it.name.clone(), it)).collect();
+        self.state().saved.get_or_insert_with(by_name);
+    }
+}
+
+/// Marks a name as used. Dropping the value frees the name, so that a failed step can be repeated.
+struct Claim<'a> {
+    ledger: &'a Ledger,
+    name: Option<&'a str>,
+}
+
+impl Claim<'_> {
+    fn keep(mut self) {
+        self.name = None;
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        if let Some(name) = self.name {
+            self.ledger.state().used.remove(name);
+        }
+    }
+}
+
+impl Context {
+    /// Runs `work` and saves its result, unless an earlier attempt has done so. Either way, returns
+    /// the value as it is decoded from JSON. An error is not saved. Requires cluster level 8.
+    ///
+    /// A step runs **at least once**: if the worker dies before the save, the step runs again. A
+    /// blocking handler can call this through any `block_on`.
+    ///
+    /// ```
+    /// use raftq::{Context, Failure};
+    ///
+    /// async fn fulfil(job: Context, order: u64) -> Result<String, Failure> {
+    ///     let receipt: String = job.step("charge", || charge(order)).await?;
+    ///     job.step("ship", || ship(&receipt)).await
+    /// }
+    /// # async fn charge(order: u64) -> Result<String, Failure> { Ok(format!("receipt {order}")) }
+    /// # async fn ship(receipt: &str) -> Result<String, Failure> { Ok(receipt.into()) }
+    /// # let attempt = raftq::TestAttempt::new(raftq::Job::payload("orders", "")).unwrap();
+    /// # assert_eq!(async_std::task::block_on(fulfil(attempt.context(), 7)).unwrap(), "receipt 7");
+    /// ```
+    ///
+    /// # Errors
+    /// The error of `work`. A final failure if the name is invalid or was already used in this
+    /// attempt, if the value exceeds a limit, or if it does not match `T`. An ordinary failure if
+    /// the attempt was abandoned. While the cluster is unavailable, the call waits.
+    pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Failure>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<Failure>,
+        F: Future<Output = Result<T, E>>,
+    {
+        let (claim, saved) = self.claim(CheckpointKind::Step, name).await?;
+        if let Some(saved) = saved {
+            claim.keep();
+            return decoded(name, &saved.value);
+        }
+        let started = clock::now();
+        let value = encoded(name, &work().await.map_err(Into::into)?)?;
+        let duration_ms = Some(clock::now().0.saturating_sub(started.0));
+        // A value that no later attempt could read must not be saved.
+        drop(decoded::<T>(name, &value)?);
+        // From here on the step may be saved, even if this future is dropped.
+        claim.keep();
+        let write = self.write(Operation::SaveStep, name, value.clone());
+        self.save(CheckpointWrite { duration_ms, ..write }).await?;
+        decoded(name, &value)
+    }
+
+    /// Opens a cursor, which has the last saved value, or else `initial`. Requires cluster level 8.
+    ///
+    /// ```
+    /// # async fn import(job: raftq::Context) -> Result<(), raftq::Failure> {
+    /// let mut rows = job.cursor("rows", 0_u64).await?;
+    /// while *rows.value() < 1_000_000 {
+    ///     // Import the next 5,000 rows.
+    ///     rows.save(rows.value() + 5000).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Context::step`].
+    pub async fn cursor<T>(&self, name: &str, initial: T) -> Result<Cursor<T>, Failure>
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        let (claim, saved) = self.claim(CheckpointKind::Cursor, name).await?;
+        claim.keep();
+        let (value, version) = match saved {
+            Some(saved) => (decoded(name, &saved.value)?, saved.version),
+            None => (initial, 0),
+        };
+        Ok(Cursor { context: self.clone(), name: name.into(), value, version })
+    }
+
+    /// Marks a name as used, and returns what an earlier attempt has saved under it.
+    async fn claim<'a>(
+        &'a self,
+        kind: CheckpointKind,
+        name: &'a str,
+    ) -> Result<(Claim<'a>, Option<Checkpoint>), Failure> {
+        if let Some(fault) = name_fault(name) {
+            return Err(Failure::final_(fault));
+        }
+        let ledger = self.ledger();
+        if self.has_checkpoints() && ledger.state().saved.is_none() {
+            let (id, fence) = (self.id(), Some(self.fence()));
+            ledger.load(self.ask(Request::ReadCheckpoints { id, fence, name: None }).await?);
+        }
+        self.check_not_abandoned()?;
+        let mut state = ledger.state();
+        let saved = state.saved.get_or_insert_default().get(name).cloned();
+        if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != kind) {
+            return Err(Failure::final_(other_kind(saved)));
+        }
+        if !state.used.insert(name.into()) {
+            return Err(Failure::final_(used_twice(name)));
+        }
+        Ok((Claim { ledger, name: Some(name) }, saved))
+    }
+
+    fn write(&self, operation: Operation, name: &str, value: Bytes) -> CheckpointWrite {
+        CheckpointWrite {
+            value,
+            ..CheckpointWrite::new((self.id(), self.fence()), operation, name)
+        }
+    }
+
+    async fn save(&self, write: CheckpointWrite) -> Result<(), Failure> {
+        if let Some(fault) = write.fault().or_else(|| self.fault_in_test(&write)) {
+            return Err(Failure::final_(fault));
+        }
+        self.ask(Request::WriteCheckpoint(Box::new(write.clone()))).await?;
+        let CheckpointWrite { operation, name, value, version, duration_ms, fence, .. } = write;
+        let (kind, attempt, saved_ms) = (operation.kind(), self.attempt(), Millis(0));
+        let (name, mut state) = (name.to_string(), self.ledger().state());
+        let saved = state.saved.get_or_insert_default();
+        let is_progress = saved.get(&name).is_none_or(|former| former.value != value);
+        let new = Checkpoint { name, kind, value, attempt, fence, saved_ms, duration_ms, version };
+        saved.insert(new.name.clone(), new);
+        state.has_progress |= is_progress;
+        Ok(())
+    }
+
+    /// Enforces the limits of a whole job if there is no cluster to do so.
+    fn fault_in_test(&self, write: &CheckpointWrite) -> Option<String> {
+        let InputSource::Fixed(_) = self.source() else { return None };
+        let state = self.ledger().state();
+        let others = state.saved.iter().flatten().filter(|(name, _)| **name != *write.name);
+        let bytes: usize = others.clone().map(|(_, saved)| saved.value.len()).sum();
+        totals_fault(&write.name, others.count() + 1, bytes + write.value.len())
+    }
+
+    /// Repeats a request until the cluster decides it, or the attempt is abandoned.
+    async fn ask(&self, request: Request) -> Result<Vec<Checkpoint>, Failure> {
+        let mut has_warned = false;
+        loop {
+            self.check_not_abandoned()?;
+            let InputSource::Cluster(client) = self.source() else { return Ok(Vec::new()) };
+            let error = match client.ask_checkpoints(request.clone()).await {
+                Ok(checkpoints) => return Ok(checkpoints),
+                Err(error) => error,
+            };
+            match error.refusal().map(|refusal| refusal.code) {
+                _ if error.is_retryable() || !error.is_definite() => {}
+                Some(Code::AlreadyExists | Code::InvalidArgument) => {
+                    return Err(Failure::final_(error));
+                }
+                Some(_) | None => return Err(Failure::new(error)),
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                log::warn!("job {} is waiting for the cluster: {error}", self.id());
+            }
+            tasks::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn check_not_abandoned(&self) -> Result<(), Failure> {
+        match self.is_abandoned() {
+            true => Err(Failure::new("the attempt was abandoned, so it runs and saves no step")),
+            false => Ok(()),
+        }
+    }
+}
+
+/// A position in a loop that outlives the attempt. See [`Context::cursor`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Cursor<T> {
+    context: Context,
+    name: String,
+    value: T,
+    version: u64,
+}
+
+impl<T: Serialize + DeserializeOwned> Cursor<T> {
+    /// Returns the last saved value, or else the initial one.
+    pub fn value(&self) -> &T {
+        &self.value
+    }
+
+    /// Replaces the value, and returns once a majority of the nodes has it on disk.
+    ///
+    /// # Errors
+    /// As for [`Context::step`].
+    pub async fn save(&mut self, value: T) -> Result<(), Failure> {
+        let bytes = encoded(&self.name, &value)?;
+        let value = decoded(&self.name, &bytes)?;
+        // Counted first, because a save whose future is dropped may still be applied.
+        self.version = self.version.saturating_add(1);
+        let write = self.context.write(Operation::SaveCursor, &self.name, bytes);
+        self.context.save(CheckpointWrite { version: self.version, ..write }).await?;
+        self.value = value;
+        Ok(())
+    }
+}
+
+fn encoded<T: Serialize>(name: &str, value: &T) -> Result<Bytes, Failure> {
+    encode(value).map_err(|why| Failure::final_(format!("cannot save {name:?}: {why}")))
+}
+
+fn decoded<T: DeserializeOwned>(name: &str, value: &[u8]) -> Result<T, Failure> {
+    decode(value).map_err(|why| {
+        Failure::final_(format!(
+            "the value of {name:?} does not match its type: {why}. If the type has changed, run \
+             `raftq dead retry --restart`"
+        ))
+    })
+}

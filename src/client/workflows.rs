@@ -1,0 +1,89 @@
+//! Client methods that read, retry and cancel a workflow.
+
+use std::collections::BTreeSet;
+
+use crate::client::client::{Client, misplaced};
+use crate::client::error::Error;
+use crate::jobs::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::types::JobId;
+use crate::wire::message::{Refusal, Reply, Request};
+
+/// Running jobs can add jobs, so a workflow is read again until nothing is left to cancel. This is
+/// the maximum number of passes.
+const PASSES_MAX: usize = 16;
+
+impl Client {
+    /// Returns the jobs that prerequisites and batches connect to this one, in either direction.
+    /// Requires cluster level 8.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist, or with `PERMISSION_DENIED` if
+    /// the token does not allow all of the workflow's queues.
+    pub async fn workflow(&self, id: JobId) -> Result<Workflow, Error> {
+        let Reply::Workflow(workflow) = self.ask(Request::GetWorkflow { id }).await? else {
+            return Err(misplaced());
+        };
+        Ok(*workflow)
+    }
+
+    /// Retries all failed and cancelled jobs of a job's [workflow](Client::workflow) as one
+    /// operation, and returns their number. Completed jobs do not run again.
+    ///
+    /// # Errors
+    /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
+    /// because of its unique key. The other jobs are retried all the same.
+    pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
+        let ids = self.whole_workflow(id).await?.retryable;
+        let results = self.retry(&ids).await?;
+        let count = results.iter().flatten().count();
+        if count < ids.len() {
+            // Somebody else may have retried or purged a job, which is not an error.
+            let left = BTreeSet::from_iter(self.workflow(id).await?.retryable);
+            let mut rejected = ids.iter().zip(results).filter_map(|(id, it)| Some((id, it.err()?)));
+            if let Some((id, refusal)) = rejected.find(|(id, _)| left.contains(id)) {
+                let message = format!(
+                    "retried {count} of {} jobs, but not job {id}: {}",
+                    ids.len(),
+                    refusal.message
+                );
+                return Err(rejection(Refusal { message, ..refusal }));
+            }
+        }
+        Ok(count as u64)
+    }
+
+    /// Cancels all pending and running jobs of a job's [workflow](Client::workflow) as one
+    /// operation, and returns their number.
+    ///
+    /// # Errors
+    /// As for [`Client::workflow`]. After another error, some jobs may be cancelled, and the call can
+    /// be repeated.
+    pub async fn cancel_workflow(&self, id: JobId) -> Result<u64, Error> {
+        let mut total = 0;
+        for _ in 0..PASSES_MAX {
+            let ids = self.whole_workflow(id).await?.unfinished;
+            if ids.is_empty() {
+                return Ok(total);
+            }
+            total += self.cancel_counting(&ids).await?;
+        }
+        Err(rejection(Refusal::failed_precondition(format!(
+            "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits them"
+        ))))
+    }
+
+    async fn whole_workflow(&self, id: JobId) -> Result<Workflow, Error> {
+        let workflow = self.workflow(id).await?;
+        if workflow.too_large {
+            return Err(rejection(Refusal::failed_precondition(format!(
+                "nothing was changed, because more than {WORKFLOW_JOBS_MAX} jobs are connected to \
+                 job {id}: retry or cancel them by queue or by batch"
+            ))));
+        }
+        Ok(workflow)
+    }
+}
+
+fn rejection(refusal: Refusal) -> Error {
+    Error::Refused { refusal: Box::new(refusal), story: Box::default() }
+}

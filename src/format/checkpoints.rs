@@ -1,0 +1,81 @@
+//! Checkpoints in JSON and in words.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::format::number::Number;
+use crate::format::schema;
+use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
+use crate::jobs::queue_rules::in_words;
+use crate::jobs::resources::bytes_in_words;
+
+/// Maximum length of a value that is shown in one line.
+const SHOWN_CHARS_MAX: usize = 60;
+
+/// A step or cursor that an attempt has saved.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Checkpoint")]
+pub(crate) struct CheckpointShape {
+    name: String,
+    #[schemars(extend("enum" = ["step", "cursor"]))]
+    kind: &'static str,
+    /// The attempt that saved the value.
+    attempt: u32,
+    fence: Number,
+    saved_ms: Number,
+    /// How long a step ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    duration_ms: Option<Number>,
+    /// Rises with every save of a cursor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Number>,
+    value_bytes: Number,
+    /// The value, if it is UTF-8. A job lists its checkpoints without their values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// The value, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<schema::Base64>")]
+    value_base64: Option<String>,
+}
+
+impl CheckpointShape {
+    pub(crate) fn without_value(saved: &Checkpoint) -> Self {
+        Self {
+            name: saved.name.clone(),
+            kind: saved.kind.as_str(),
+            attempt: saved.attempt,
+            fence: Number(saved.fence.0),
+            saved_ms: Number(saved.saved_ms.0),
+            duration_ms: saved.duration_ms.map(Number),
+            version: (saved.kind == CheckpointKind::Cursor).then_some(Number(saved.version)),
+            value_bytes: Number(saved.value.len() as u64),
+            value: None,
+            value_base64: None,
+        }
+    }
+
+    pub(crate) fn with_value(saved: &Checkpoint) -> Self {
+        let value = str::from_utf8(&saved.value).ok().map(String::from);
+        let value_base64 = value.is_none().then(|| BASE64_STANDARD.encode(&saved.value));
+        Self { value, value_base64, ..Self::without_value(saved) }
+    }
+}
+
+/// Returns how long a step ran. Empty if that is unknown.
+pub(crate) fn duration_in_words(saved: &Checkpoint) -> String {
+    // Milliseconds are noise beside a minute.
+    let round = |ms: u64| if ms < 60_000 { ms } else { ms - ms % 1000 };
+    saved.duration_ms.map(round).map(in_words).unwrap_or_default()
+}
+
+/// Returns a value if it is one short line of text, and its size otherwise.
+pub(crate) fn value_in_words(saved: &Checkpoint) -> String {
+    let is_short =
+        |text: &&str| !text.contains('\n') && text.chars().nth(SHOWN_CHARS_MAX).is_none();
+    let text = str::from_utf8(&saved.value).ok().map(|text| text.trim_end_matches('\n'));
+    let size = || format!("({})", bytes_in_words(saved.value.len() as u64));
+    text.filter(is_short).map_or_else(size, String::from)
+}

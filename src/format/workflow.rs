@@ -1,0 +1,123 @@
+//! A workflow in JSON and in words.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::format::display::grouped;
+use crate::format::number::Number;
+use crate::jobs::job::Status;
+use crate::jobs::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage};
+use crate::types::JobId;
+
+/// All jobs that prerequisites and batches connect to one job, in either direction.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Workflow")]
+pub(crate) struct WorkflowShape {
+    #[schemars(with = "JobId")]
+    id: String,
+    counts: CountsShape,
+    /// The first job that failed by itself, rather than because of an input. Without such a job,
+    /// the first that was cancelled, or else the first that failed because of an input.
+    first_failure: Option<FailureShape>,
+    /// The first 500 stages, each after the stages that it waits for.
+    stages: Vec<StageShape>,
+    omitted_stages: Number,
+    /// More than 100,000 jobs are connected, and only the nearest 100,000 are described.
+    too_large: bool,
+}
+
+/// A number of jobs for each status.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "StatusCounts")]
+struct CountsShape {
+    pending: Number,
+    running: Number,
+    completed: Number,
+    failed: Number,
+    cancelled: Number,
+}
+
+/// A job that failed or was cancelled.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "WorkflowFailure")]
+struct FailureShape {
+    #[schemars(with = "JobId")]
+    id: String,
+    name: String,
+    #[schemars(with = "Status")]
+    status: &'static str,
+    error: String,
+}
+
+/// The jobs of a workflow that have the same name and depth.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "WorkflowStage")]
+struct StageShape {
+    /// The jobs' task, or else their program, or else their queue.
+    name: String,
+    /// The length of the longest chain of inputs that leads to these jobs.
+    depth: u32,
+    counts: CountsShape,
+    /// The stage's first failure, or else its first job.
+    #[schemars(with = "JobId")]
+    job: String,
+    /// The positions of the stages that this one waits for, counted from 0.
+    after: Vec<u32>,
+}
+
+/// The number of jobs that were retried or cancelled.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "WorkflowChanged")]
+pub(crate) struct WorkflowChangedShape {
+    #[schemars(with = "JobId")]
+    id: String,
+    changed: Number,
+}
+
+impl WorkflowChangedShape {
+    pub(crate) fn new(id: JobId, changed: u64) -> Self {
+        Self { id: id.to_string(), changed: Number(changed) }
+    }
+}
+
+impl From<StatusCounts> for CountsShape {
+    fn from(counts: StatusCounts) -> Self {
+        let [pending, running, completed, failed, cancelled] =
+            [counts.pending, counts.running, counts.completed, counts.failed, counts.cancelled]
+                .map(Number);
+        Self { pending, running, completed, failed, cancelled }
+    }
+}
+
+impl From<Workflow> for WorkflowShape {
+    fn from(workflow: Workflow) -> Self {
+        let failure = |WorkflowFailure { id, name, status, error }| FailureShape {
+            id: id.to_string(),
+            name,
+            status: status.as_str(),
+            error,
+        };
+        let stage = |WorkflowStage { name, depth, counts, job, after }| StageShape {
+            name,
+            depth,
+            counts: counts.into(),
+            job: job.to_string(),
+            after,
+        };
+        Self {
+            id: workflow.id.to_string(),
+            counts: workflow.counts.into(),
+            first_failure: workflow.first_failure.map(failure),
+            stages: workflow.stages.into_iter().map(stage).collect(),
+            omitted_stages: Number(workflow.omitted_stages),
+            too_large: workflow.too_large,
+        }
+    }
+}
+
+/// Formats counts as in `998 completed, 2 failed`.
+pub(crate) fn counts_in_words(counts: StatusCounts) -> String {
+    let present = Status::ALL.into_iter().filter(|status| counts.of(*status) > 0);
+    let each = present.map(|status| format!("{} {}", grouped(counts.of(status)), status.as_str()));
+    each.collect::<Vec<_>>().join(", ")
+}

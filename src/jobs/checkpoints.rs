@@ -1,0 +1,194 @@
+//! Checkpoints: the steps and cursors that a running attempt saves for its job's later attempts.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::jobs::command::UpdateOutcome;
+use crate::msgpack::unpack::list;
+use crate::types::{Fence, JobId, Millis, QueueName};
+
+pub(crate) const NAME_BYTES_MAX: usize = 128;
+
+pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum number of checkpoints per job.
+pub(crate) const CHECKPOINTS_MAX: usize = 1000;
+
+/// Maximum size of all values of one job.
+pub(crate) const JOB_BYTES_MAX: usize = 1 << 20;
+
+/// Whether a [`Checkpoint`] can change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CheckpointKind {
+    /// The result of a finished step. It never changes.
+    Step,
+    /// A position in a loop. Each save replaces it.
+    Cursor,
+}
+
+impl CheckpointKind {
+    /// Returns `step` or `cursor`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Step => "step",
+            Self::Cursor => "cursor",
+        }
+    }
+}
+
+/// A step or cursor that an attempt has saved.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Checkpoint {
+    /// Unique within the job.
+    pub name: String,
+    /// Whether this is a step or a cursor.
+    pub kind: CheckpointKind,
+    /// The saved bytes. The task libraries save JSON.
+    pub value: Bytes,
+    /// The number of the attempt that saved the value.
+    pub attempt: u32,
+    /// The fence of that attempt.
+    pub fence: Fence,
+    /// When the value was saved.
+    pub saved_ms: Millis,
+    /// How long a step ran, if its worker said so.
+    pub duration_ms: Option<u64>,
+    /// Rises with every save of a cursor. It is 0 for a step.
+    pub version: u64,
+}
+
+/// Some or all checkpoints of a job, in the order of their first saves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobCheckpoints {
+    pub(crate) id: JobId,
+    pub(crate) queue: QueueName,
+    #[serde(deserialize_with = "list")]
+    pub(crate) checkpoints: Vec<Checkpoint>,
+}
+
+/// What a [`CheckpointWrite`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Operation {
+    SaveStep,
+    SaveCursor,
+    /// Looks up a step, and marks its name as used by this call. A shell script needs this, because
+    /// it cannot remember the names that it has used.
+    ClaimStep,
+}
+
+impl Operation {
+    pub(crate) fn kind(self) -> CheckpointKind {
+        match self {
+            Self::SaveStep | Self::ClaimStep => CheckpointKind::Step,
+            Self::SaveCursor => CheckpointKind::Cursor,
+        }
+    }
+}
+
+/// A running attempt's change to one checkpoint. Repeating a write is harmless.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckpointWrite {
+    pub(crate) job: JobId,
+    pub(crate) fence: Fence,
+    pub(crate) operation: Operation,
+    pub(crate) name: Arc<str>,
+    #[serde(default)]
+    pub(crate) value: Bytes,
+    /// A cursor's new version. It must exceed the saved one, so that a delayed request cannot
+    /// rewind the cursor.
+    #[serde(default)]
+    pub(crate) version: u64,
+    /// Distinguishes a repeated request from a second use of a step's name in the same attempt.
+    #[serde(default)]
+    pub(crate) call: u64,
+    #[serde(default)]
+    pub(crate) duration_ms: Option<u64>,
+}
+
+impl CheckpointWrite {
+    pub(crate) fn new((job, fence): (JobId, Fence), operation: Operation, name: &str) -> Self {
+        let (name, value) = (name.into(), Bytes::new());
+        Self { job, fence, operation, name, value, version: 0, call: 0, duration_ms: None }
+    }
+
+    /// Returns an error message if the write is invalid in any state.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let (kind, name) = (self.operation.kind(), &self.name);
+        name_fault(name).or_else(|| value_fault(kind, name, self.value.len())).or_else(|| {
+            let has_version = (self.version > 0) == (kind == CheckpointKind::Cursor);
+            (!has_version).then(|| "a cursor needs a `version` above 0, and a step has none".into())
+        })
+    }
+}
+
+pub(crate) fn name_fault(name: &str) -> Option<String> {
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+        let bytes = name.len();
+        return Some(format!(
+            "the name of a step or cursor has {bytes} bytes: expected 1 to {NAME_BYTES_MAX}"
+        ));
+    }
+    let has_control = name.chars().any(|it| it.is_ascii_control());
+    has_control.then(|| format!("invalid name {name:?}: remove its control characters"))
+}
+
+pub(crate) fn value_fault(kind: CheckpointKind, name: &str, bytes: usize) -> Option<String> {
+    (bytes > VALUE_BYTES_MAX).then(|| {
+        format!(
+            "{} {name:?} has a value of {bytes} bytes, and the limit is {VALUE_BYTES_MAX}: store \
+             the data elsewhere, and save a reference to it",
+            kind.as_str()
+        )
+    })
+}
+
+/// Returns an error message if a save would leave a job with this many checkpoints and bytes.
+pub(crate) fn totals_fault(name: &str, count: usize, value_bytes: usize) -> Option<String> {
+    let (limit, advice) = if count > CHECKPOINTS_MAX {
+        (format!("{CHECKPOINTS_MAX} steps and cursors"), "use one cursor for a loop")
+    } else if value_bytes > JOB_BYTES_MAX {
+        (format!("{JOB_BYTES_MAX} bytes of saved values"), "save references to the data")
+    } else {
+        return None;
+    };
+    Some(format!("cannot save {name:?}, because a job may have at most {limit}: {advice}"))
+}
+
+/// Returns the error for a name that one attempt uses twice.
+pub(crate) fn used_twice(name: &str) -> String {
+    format!(
+        "the name {name:?} is used twice in this attempt: give each step and cursor its own name, \
+         for example with the loop's item in it"
+    )
+}
+
+/// Returns the error for a name that was saved as the other kind.
+pub(crate) fn other_kind(saved: &Checkpoint) -> String {
+    format!(
+        "{:?} was saved as a {}: use another name, or discard the job's checkpoints with `raftq \
+         dead retry --restart`",
+        saved.name,
+        saved.kind.as_str()
+    )
+}
+
+/// The result of a [`CheckpointWrite`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckpointOutcome {
+    /// Lists the claimed step if it is saved, and nothing otherwise.
+    Applied(Box<JobCheckpoints>),
+    NotRunning(UpdateOutcome),
+    /// The write contradicts what is saved.
+    Conflict(String),
+    /// The write is invalid, or exceeds a limit of the job.
+    Invalid(String),
+    /// The cluster has no memory for more checkpoints.
+    Exhausted,
+}

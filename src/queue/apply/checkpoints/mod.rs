@@ -1,0 +1,141 @@
+//! Saves, claims and discards checkpoints, from [`crate::types::Level::RESILIENCE`] on.
+
+#[cfg(test)]
+mod tests;
+
+use crate::jobs::checkpoints::{
+    Checkpoint, CheckpointOutcome, CheckpointWrite, Operation, other_kind, totals_fault, used_twice,
+};
+use crate::queue::checkpoints::{Checkpoints, Record};
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::seeded_bugs::{Bug, is_planted};
+use crate::types::JobId;
+
+/// Checkpoints may exceed the resident limit by this fraction of it. Submits cannot use that room,
+/// so the jobs of a full queue can still save their steps and finish.
+const HEADROOM_PART: u64 = 4;
+
+impl Machine {
+    pub(in crate::queue) fn write_checkpoint(
+        &mut self,
+        write: &CheckpointWrite,
+    ) -> CheckpointOutcome {
+        let rejection = self.rejection_unless_running(write.job, write.fence);
+        let is_let_through =
+            is_planted(Bug::StaleAttemptSaves) && self.jobs.contains_key(&write.job);
+        if let Some(rejection) = rejection.filter(|_| !is_let_through) {
+            return CheckpointOutcome::NotRunning(rejection);
+        }
+        if let Some(fault) = write.fault() {
+            return CheckpointOutcome::Invalid(fault);
+        }
+        let job = self.jobs.get(&write.job).expect("a running job exists");
+        let former = job.checkpoint_records().and_then(|it| it.get(&write.name));
+        if let Some(conflict) = former.and_then(|former| conflict(former, write)) {
+            return CheckpointOutcome::Conflict(conflict);
+        }
+        let mut listing = job.listing(Vec::new());
+        match (write.operation, former) {
+            (Operation::ClaimStep, None) => {}
+            (Operation::ClaimStep, Some(former)) => {
+                listing.checkpoints.push(former.saved.clone());
+                let record = Record { user: (write.fence, write.call), ..former.clone() };
+                self.change(write.job, |job| job.put_checkpoint(record));
+            }
+            (_, Some(former)) if is_repeated(former, write) => {}
+            (Operation::SaveStep | Operation::SaveCursor, _) => {
+                let is_progress = former.is_none_or(|former| former.saved.value != write.value);
+                let record = match self.new_record(job, former, write) {
+                    Ok(record) => record,
+                    Err(rejection) => return rejection,
+                };
+                self.change(write.job, |job| {
+                    job.put_checkpoint(record);
+                    if is_progress {
+                        job.forgive_earlier_attempts();
+                    }
+                });
+            }
+        }
+        CheckpointOutcome::Applied(listing)
+    }
+
+    /// Builds the record that a save stores, unless it exceeds a limit.
+    fn new_record(
+        &self,
+        job: &Job,
+        former: Option<&Record>,
+        write: &CheckpointWrite,
+    ) -> Result<Record, CheckpointOutcome> {
+        let (count, bytes) = job.checkpoint_records().map_or((0, 0), Checkpoints::totals);
+        let bytes = bytes + write.value.len() - former.map_or(0, |it| it.saved.value.len());
+        if let Some(fault) = totals_fault(&write.name, count + usize::from(former.is_none()), bytes)
+        {
+            return Err(CheckpointOutcome::Invalid(fault));
+        }
+        let saved = Checkpoint {
+            name: write.name.to_string(),
+            kind: write.operation.kind(),
+            value: write.value.clone(),
+            attempt: job.attempt,
+            fence: write.fence,
+            saved_ms: self.wall(),
+            duration_ms: write.duration_ms,
+            version: write.version,
+        };
+        let position = former.map_or(count as u64, |former| former.position);
+        let record = Record { saved, position, user: (write.fence, write.call) };
+        let growth = record.weight().saturating_sub(former.map_or(0, Record::weight));
+        let limit = self.limits.resident_bytes_max;
+        let limit = limit.saturating_add(limit / HEADROOM_PART);
+        if growth > 0 && self.resident_bytes().saturating_add(growth) > limit {
+            return Err(CheckpointOutcome::Exhausted);
+        }
+        Ok(record)
+    }
+
+    pub(super) fn discard_checkpoints(&mut self, id: JobId) {
+        if self.jobs.get(&id).is_some_and(|job| job.checkpoint_records().is_some()) {
+            self.change(id, |job| job.with_extra(|extra| extra.checkpoints = None));
+        }
+    }
+}
+
+impl Job {
+    /// Makes the running attempt count as the job's first, because the job has made progress.
+    fn forgive_earlier_attempts(&mut self) {
+        let earlier = self.attempt.saturating_sub(1);
+        self.with_extra(|extra| (extra.forgiven, extra.put_off) = (earlier, 0));
+        self.with_constraints(|it| it.timed_retries = 0);
+    }
+}
+
+fn is_repeated(former: &Record, write: &CheckpointWrite) -> bool {
+    former.saved.version == write.version && former.saved.value == write.value
+}
+
+/// Explains why a write contradicts the saved record, if it does.
+fn conflict(former: &Record, write: &CheckpointWrite) -> Option<String> {
+    let Record { saved, user: (fence, call), .. } = former;
+    let is_used = *fence == write.fence && *call != write.call;
+    match write.operation {
+        operation if operation.kind() != saved.kind => Some(other_kind(saved)),
+        Operation::ClaimStep | Operation::SaveStep if is_used => Some(used_twice(&saved.name)),
+        Operation::ClaimStep => None,
+        _ if is_repeated(former, write) => None,
+        Operation::SaveStep if is_planted(Bug::StepOverwritten) => None,
+        Operation::SaveStep => Some(format!(
+            "step {:?} is already saved with another value, and a step never changes: use the \
+             saved value, or another name",
+            saved.name
+        )),
+        Operation::SaveCursor if write.version > saved.version => None,
+        Operation::SaveCursor if is_planted(Bug::CursorRewinds) => None,
+        Operation::SaveCursor => Some(format!(
+            "cursor {:?} already has version {}, so version {} was not saved: save a cursor from \
+             only one place at a time",
+            saved.name, saved.version, write.version
+        )),
+    }
+}

@@ -1,0 +1,215 @@
+//! Finds the jobs that are connected to one job, and groups them into stages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::jobs::job::Status;
+use crate::jobs::workflow::{
+    STAGES_MAX, StatusCounts, WORKFLOW_JOBS_MAX, Workflow, WorkflowFailure, WorkflowStage,
+};
+use crate::queue::job::{Job, Kind, cut};
+use crate::queue::machine::Machine;
+use crate::types::JobId;
+
+/// Maximum length of a stage's name.
+const NAME_BYTES_MAX: usize = 128;
+
+/// The jobs of a workflow, and the stages that they form.
+#[derive(Debug)]
+pub(crate) struct WorkflowGraph<'a> {
+    origin: &'a Job,
+    /// In the order of submission.
+    pub(crate) jobs: Vec<&'a Job>,
+    /// By ascending depth.
+    pub(crate) stages: Vec<Stage<'a>>,
+    /// Set if the search stopped at [`WORKFLOW_JOBS_MAX`].
+    pub(crate) is_too_large: bool,
+}
+
+/// See [`WorkflowStage`].
+#[derive(Debug)]
+pub(crate) struct Stage<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) depth: u32,
+    /// In the order of submission, and never empty.
+    pub(crate) jobs: Vec<&'a Job>,
+    /// Positions in [`WorkflowGraph::stages`].
+    pub(crate) after: BTreeSet<usize>,
+}
+
+impl Machine {
+    /// Returns a job's workflow. This takes time in proportion to its size, so call it on an image.
+    pub(crate) fn workflow(&self, id: JobId) -> Option<WorkflowGraph<'_>> {
+        let origin = &**self.jobs.get(&id)?;
+        let (mut jobs, is_too_large) = self.connected_jobs(origin);
+        jobs.sort_unstable_by_key(|job| job.sequence);
+        let position = |job: &Job| jobs.binary_search_by_key(&job.sequence, |it| it.sequence).ok();
+        let readers: Vec<Vec<usize>> =
+            jobs.iter().map(|job| self.readers_of(job).filter_map(position).collect()).collect();
+        let stages = stages(&jobs, &readers);
+        Some(WorkflowGraph { origin, jobs, stages, is_too_large })
+    }
+
+    /// Searches breadth first, and returns whether it stopped at the limit.
+    fn connected_jobs<'a>(&'a self, origin: &'a Job) -> (Vec<&'a Job>, bool) {
+        let (mut jobs, mut seen) = (vec![origin], BTreeSet::from([origin.sequence]));
+        let mut visited = 0;
+        while let Some(&job) = jobs.get(visited) {
+            for other in self.inputs_of(job).chain(self.readers_of(job)) {
+                if seen.insert(other.sequence) {
+                    if jobs.len() == WORKFLOW_JOBS_MAX {
+                        return (jobs, true);
+                    }
+                    jobs.push(other);
+                }
+            }
+            visited += 1;
+        }
+        (jobs, false)
+    }
+
+    /// Returns whether any stored job is connected to this one.
+    pub(crate) fn is_in_workflow(&self, job: &Job) -> bool {
+        self.inputs_of(job).chain(self.readers_of(job)).next().is_some()
+    }
+
+    /// Iterates over a job's prerequisites, and the members of its batch.
+    fn inputs_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+        let members = job.members().map(|_| self.relations.members_after(job.id, job.sequence));
+        let members = members.into_iter().flatten().filter_map(|(_, id)| self.jobs.get(&id));
+        self.stored_prerequisites(job).map(|(_, other)| other).chain(members.map(|it| &**it))
+    }
+
+    /// Iterates over a job's dependents, and the callback of its batch.
+    fn readers_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+        let callback = job.options().batch.and_then(|id| self.jobs.get(&id));
+        let callback = callback.filter(|it| it.sequence < job.sequence && it.members().is_some());
+        let dependents = self.relations.dependents_of(job).filter_map(|id| self.jobs.get(&id));
+        dependents.chain(callback).map(|it| &**it)
+    }
+}
+
+/// Groups jobs by depth and name. `readers` has the positions of each job's readers.
+#[expect(clippy::indexing_slicing, reason = "all positions are below the number of jobs")]
+fn stages<'a>(jobs: &[&'a Job], readers: &[Vec<usize>]) -> Vec<Stage<'a>> {
+    let depths = depths(readers);
+    let mut order: Vec<usize> = (0..jobs.len()).collect();
+    order.sort_by_key(|at| depths[*at]);
+    let (mut stages, mut positions) = (Vec::new(), BTreeMap::new());
+    let mut stage_of = vec![0; jobs.len()];
+    for at in order {
+        let (depth, name) = (depths[at], jobs[at].stage_name());
+        stage_of[at] = *positions.entry((depth, name)).or_insert_with(|| {
+            stages.push(Stage { name, depth, jobs: Vec::new(), after: BTreeSet::new() });
+            stages.len() - 1
+        });
+        stages[stage_of[at]].jobs.push(jobs[at]);
+    }
+    for (at, readers) in readers.iter().enumerate() {
+        for reader in readers.iter().filter(|reader| depths[**reader] > depths[at]) {
+            stages[stage_of[*reader]].after.insert(stage_of[at]);
+        }
+    }
+    stages
+}
+
+/// Returns the length of the longest path to each job (Kahn's algorithm). A cancelled job can close
+/// a cycle, whose jobs keep the depth that they have from outside it.
+#[expect(clippy::indexing_slicing, reason = "all positions are below the number of jobs")]
+fn depths(readers: &[Vec<usize>]) -> Vec<u32> {
+    let (mut depths, mut inputs) = (vec![0_u32; readers.len()], vec![0_usize; readers.len()]);
+    readers.iter().flatten().for_each(|reader| inputs[*reader] += 1);
+    let mut ready: Vec<usize> = (0..readers.len()).filter(|at| inputs[*at] == 0).collect();
+    while let Some(at) = ready.pop() {
+        for &reader in &readers[at] {
+            depths[reader] = depths[reader].max(depths[at] + 1);
+            inputs[reader] -= 1;
+            if inputs[reader] == 0 {
+                ready.push(reader);
+            }
+        }
+    }
+    depths
+}
+
+impl Job {
+    /// Returns the job's task, or else its program, or else its queue.
+    pub(crate) fn stage_name(&self) -> &str {
+        let program = || {
+            let words = Some(self.body.start()).filter(|_| self.kind == Kind::Command)?;
+            str::from_utf8(words.split(|byte| *byte == 0).next()?).ok()?.rsplit('/').next()
+        };
+        let name = self.options().meta.get("task").or_else(program);
+        cut(name.filter(|name| !name.is_empty()).unwrap_or(self.queue.as_str()), NAME_BYTES_MAX)
+    }
+
+    /// Returns whether the job ended while it was waiting for its inputs, and so never ran.
+    pub(crate) fn ended_waiting(&self) -> bool {
+        self.status.is_final() && self.extra.as_ref().is_some_and(|extra| extra.is_tied_up())
+    }
+}
+
+/// Returns the job that best explains why these jobs did not all complete. See
+/// [`Workflow::first_failure`].
+pub(crate) fn first_failure<'a>(jobs: &[&'a Job]) -> Option<&'a Job> {
+    let rank = |job: &Job| match job.status {
+        Status::Failed if !job.ended_waiting() => 0,
+        Status::Cancelled => 1,
+        Status::Failed | Status::Pending | Status::Running | Status::Completed => 2,
+    };
+    let order = |job: &Job| job.ending.as_ref().map(|ending| ending.order);
+    jobs.iter().copied().filter(|job| is_retryable(job)).min_by_key(|job| (rank(job), order(job)))
+}
+
+fn is_retryable(job: &Job) -> bool {
+    matches!(job.status, Status::Failed | Status::Cancelled)
+}
+
+pub(crate) fn status_counts(jobs: &[&Job]) -> StatusCounts {
+    let mut counts = StatusCounts::default();
+    jobs.iter().for_each(|job| *counts.of_mut(job.status) += 1);
+    counts
+}
+
+impl WorkflowGraph<'_> {
+    pub(crate) fn summary(&self) -> Workflow {
+        let ids = |is_wanted: fn(&Job) -> bool| {
+            self.jobs.iter().filter(|job| is_wanted(job)).map(|job| job.id).collect()
+        };
+        let others = self.jobs.iter().map(|job| &job.queue).filter(|it| **it != self.origin.queue);
+        let others: BTreeSet<_> = others.collect();
+        let failure = |job: &Job| WorkflowFailure {
+            id: job.id,
+            name: job.stage_name().into(),
+            status: job.status,
+            error: job
+                .ending
+                .as_ref()
+                .and_then(|it| it.error.as_deref())
+                .unwrap_or_default()
+                .into(),
+        };
+        Workflow {
+            id: self.origin.id,
+            queues: std::iter::once(&self.origin.queue).chain(others).cloned().collect(),
+            counts: status_counts(&self.jobs),
+            stages: self.stages.iter().take(STAGES_MAX).filter_map(Stage::summary).collect(),
+            omitted_stages: self.stages.len().saturating_sub(STAGES_MAX) as u64,
+            first_failure: first_failure(&self.jobs).map(failure),
+            retryable: ids(is_retryable),
+            unfinished: ids(|job| !job.status.is_final()),
+            too_large: self.is_too_large,
+        }
+    }
+}
+
+impl Stage<'_> {
+    fn summary(&self) -> Option<WorkflowStage> {
+        Some(WorkflowStage {
+            name: self.name.into(),
+            depth: self.depth,
+            counts: status_counts(&self.jobs),
+            job: first_failure(&self.jobs).or(self.jobs.first().copied())?.id,
+            after: self.after.iter().filter_map(|at| u32::try_from(*at).ok()).collect(),
+        })
+    }
+}

@@ -1,0 +1,57 @@
+//! Writes and restores the snapshot records of checkpoints.
+
+use crate::jobs::checkpoints::{name_fault, totals_fault, value_fault};
+use crate::queue::checkpoints::{Checkpoints, Record};
+use crate::queue::job::Job;
+use crate::queue::machine::Machine;
+use crate::queue::snapshot::image::{CHECKPOINTS, GROUP_BYTES, ImageError, Part, part};
+use crate::queue::snapshot::restore_job::{contradiction, fence_is_past};
+use crate::types::{JobId, Level};
+
+impl Machine {
+    /// Scans all jobs, so call this on an image.
+    pub(crate) fn jobs_with_checkpoints(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.values().map(|job| &**job).filter(|job| job.checkpoint_records().is_some())
+    }
+
+    /// Iterates over the records of all checkpoints, by job and name.
+    pub(super) fn checkpoint_parts(&self) -> impl Iterator<Item = Result<Part, JobId>> + '_ {
+        let jobs = self.jobs_with_checkpoints();
+        let jobs = jobs.filter_map(|job| Some((job.id, job.checkpoint_records()?)));
+        let mut all = jobs.flat_map(|(id, all)| all.records().map(move |record| (id, record)));
+        std::iter::from_fn(move || {
+            let (mut group, mut bytes) = (Vec::new(), 0);
+            while bytes < GROUP_BYTES as u64
+                && let Some((id, record)) = all.next()
+            {
+                bytes += record.weight();
+                group.push((id, record));
+            }
+            (!group.is_empty()).then(|| part(CHECKPOINTS, &group))
+        })
+    }
+
+    pub(super) fn restore_checkpoint(
+        &mut self,
+        id: JobId,
+        record: Record,
+    ) -> Result<(), ImageError> {
+        let saved = &record.saved;
+        let has_room = |job: &Job| {
+            let (count, bytes) = job.checkpoint_records().map_or((0, 0), Checkpoints::totals);
+            job.checkpoint(&saved.name).is_none()
+                && totals_fault(&saved.name, count + 1, bytes + saved.value.len()).is_none()
+        };
+        let is_valid = self.level >= Level::RESILIENCE
+            && name_fault(&saved.name).is_none()
+            && value_fault(saved.kind, &saved.name, saved.value.len()).is_none()
+            && fence_is_past(self, saved.fence)
+            && self.jobs.get(&id).is_some_and(|job| has_room(job));
+        if !is_valid {
+            return Err(contradiction(&format!("job {id} has an invalid checkpoint")));
+        }
+        self.change(id, |job| job.put_checkpoint(record));
+        self.indexes.take_touched();
+        Ok(())
+    }
+}

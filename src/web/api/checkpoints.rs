@@ -1,0 +1,118 @@
+//! API routes that read and save a job's steps and cursors.
+
+use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::format::checkpoints::CheckpointShape;
+use crate::format::new_job::decoded;
+use crate::format::number::Number;
+use crate::format::{schema, values};
+use crate::jobs::checkpoints::{CheckpointWrite, Operation};
+use crate::types::{Fence, JobId};
+use crate::web::api::jobs::Empty;
+use crate::web::api::responses::Json;
+use crate::web::request::Call;
+use crate::wire::message::{Refusal, Request};
+
+/// A job's steps and cursors, in the order of their first saves.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Checkpoints")]
+pub(super) struct CheckpointsShape {
+    checkpoints: Vec<CheckpointShape>,
+}
+
+pub(super) async fn list(mut call: Call) -> Result<Json<CheckpointsShape>, Refusal> {
+    let (id, fence) = (call.name()?, call.query.by("fence", values::number)?.map(Fence));
+    call.query.end()?;
+    let all = call.client().ask_checkpoints(Request::ReadCheckpoints { id, fence, name: None });
+    let checkpoints = all.await?.iter().map(CheckpointShape::with_value).collect();
+    Ok(Json::new(&CheckpointsShape { checkpoints }))
+}
+
+/// The result of a step.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "SaveStep")]
+pub(super) struct StepBody {
+    /// The running attempt's fence.
+    fence: Number,
+    /// 1 to 128 bytes, and unique within the job.
+    name: String,
+    /// Up to 64 KiB of text. The default is an empty value.
+    #[serde(default)]
+    value: Option<String>,
+    /// The value, if it is binary.
+    #[serde(default)]
+    #[schemars(with = "Option<schema::Base64>")]
+    value_base64: Option<String>,
+    /// How long the step ran, for display.
+    #[serde(default)]
+    duration_ms: Option<Number>,
+}
+
+pub(super) async fn save_step(call: Call, body: StepBody) -> Result<Json<Empty>, Refusal> {
+    let id: JobId = call.name()?;
+    call.query.end()?;
+    let write = CheckpointWrite {
+        value: value(body.value, body.value_base64)?,
+        duration_ms: body.duration_ms.map(|ms| ms.0),
+        ..CheckpointWrite::new((id, Fence(body.fence.0)), Operation::SaveStep, &body.name)
+    };
+    save(&call, write).await
+}
+
+/// The new value of a cursor.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "SaveCursor")]
+pub(super) struct CursorBody {
+    /// The running attempt's fence.
+    fence: Number,
+    /// 1 to 128 bytes, and unique within the job.
+    name: String,
+    /// Up to 64 KiB of text. The default is an empty value.
+    #[serde(default)]
+    value: Option<String>,
+    /// The value, if it is binary.
+    #[serde(default)]
+    #[schemars(with = "Option<schema::Base64>")]
+    value_base64: Option<String>,
+    /// Must exceed the saved version, which is 0 at first. By default the node chooses the next one.
+    /// Set it if you resend requests, so that a delayed one cannot rewind the cursor.
+    #[serde(default)]
+    version: Option<Number>,
+}
+
+pub(super) async fn save_cursor(call: Call, body: CursorBody) -> Result<Json<Empty>, Refusal> {
+    let attempt = (call.name()?, Fence(body.fence.0));
+    call.query.end()?;
+    let write = CheckpointWrite {
+        value: value(body.value, body.value_base64)?,
+        version: body.version.map_or(1, |version| version.0),
+        ..CheckpointWrite::new(attempt, Operation::SaveCursor, &body.name)
+    };
+    if body.version.is_some() || write.fault().is_some() {
+        return save(&call, write).await;
+    }
+    call.client().save_cursor(attempt, &write.name, write.value).await?;
+    Ok(Json::new(&Empty {}))
+}
+
+async fn save(call: &Call, write: CheckpointWrite) -> Result<Json<Empty>, Refusal> {
+    if let Some(fault) = write.fault() {
+        return Err(Refusal::invalid(fault));
+    }
+    call.ask(Request::WriteCheckpoint(Box::new(write))).await?;
+    Ok(Json::new(&Empty {}))
+}
+
+fn value(text: Option<String>, base64: Option<String>) -> Result<Bytes, Refusal> {
+    match (text, base64) {
+        (Some(_), Some(_)) => {
+            Err(Refusal::invalid("specify only one of `value` and `value_base64`"))
+        }
+        (None, Some(text)) => decoded(&text).map_err(Refusal::invalid),
+        (text, None) => Ok(text.unwrap_or_default().into()),
+    }
+}

@@ -1,0 +1,122 @@
+//! API routes with which an HTTP worker serves the logs of its running attempts.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::format::new_job::decoded;
+use crate::format::number::Number;
+use crate::format::schema;
+use crate::types::{JobId, WorkerId};
+use crate::web::api::jobs::Empty;
+use crate::web::api::responses::Json;
+use crate::web::request::{Call, parse_wait_ms};
+use crate::web::response::misplaced;
+use crate::wire::message::{Refusal, Reply, Request};
+use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
+
+/// The longest poll that this node sends to the leader, so that it soon notices a new leader.
+const POLL_MS_MAX: u64 = 3000;
+
+/// A request for the reads of a worker's logs.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "AwaitLogReads")]
+pub(super) struct AwaitBody {
+    /// How long to wait for a read, up to 30s.
+    #[serde(default)]
+    #[schemars(with = "Option<schema::Duration>")]
+    wait: Option<String>,
+}
+
+/// A read of one attempt's log.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LogRead")]
+struct ReadShape {
+    /// Identifies the answer.
+    ticket: String,
+    #[schemars(with = "JobId")]
+    id: String,
+    fence: Number,
+    /// The offset of the first wanted byte.
+    from: Number,
+    /// How long to wait for that byte.
+    wait_ms: Number,
+}
+
+/// The reads that the worker should answer.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LogReads")]
+pub(super) struct ReadsShape {
+    reads: Vec<ReadShape>,
+}
+
+pub(super) async fn await_reads(call: Call, body: AwaitBody) -> Result<Json<ReadsShape>, Refusal> {
+    let worker: WorkerId = call.name()?;
+    call.query.end()?;
+    let mut left_ms = parse_wait_ms(body.wait.as_deref())?;
+    loop {
+        let wait_ms = left_ms.min(POLL_MS_MAX);
+        let poll = Request::ServeOutput { worker: worker.clone(), answer: None, wait_ms };
+        let Reply::OutputWanted(wanted) = call.ask(poll).await? else { return Err(misplaced()) };
+        left_ms -= wait_ms;
+        let mut reads = Vec::new();
+        for read in wanted.reads {
+            let OutputRead { ticket, job, fence, from, wait_ms, full } = read;
+            if full {
+                // An HTTP worker keeps no output files.
+                send(&call, worker.clone(), read.answer(Found::Nothing)).await?;
+                continue;
+            }
+            let [fence, from, wait_ms] = [fence.0, from, wait_ms].map(Number);
+            reads.push(ReadShape {
+                ticket: ticket.to_string(),
+                id: job.to_string(),
+                fence,
+                from,
+                wait_ms,
+            });
+        }
+        if !reads.is_empty() || left_ms == 0 {
+            return Ok(Json::new(&ReadsShape { reads }));
+        }
+    }
+}
+
+/// A piece of an attempt's log.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "LogAnswer")]
+pub(super) struct AnswerBody {
+    /// The read's ticket.
+    ticket: String,
+    #[serde(default)]
+    attempt: u32,
+    /// The offset of the piece. It exceeds the read's offset if the worker has dropped lines.
+    #[serde(default)]
+    from: Option<Number>,
+    /// Up to 256 KiB, which may be empty. Omit this if the attempt is not running.
+    #[serde(default)]
+    #[schemars(with = "Option<schema::Base64>")]
+    log_base64: Option<String>,
+}
+
+pub(super) async fn answer(call: Call, body: AnswerBody) -> Result<Json<Empty>, Refusal> {
+    let worker: WorkerId = call.name()?;
+    call.query.end()?;
+    let AnswerBody { ticket, attempt, from, log_base64 } = body;
+    let ticket = ticket.parse().map_err(|_| Refusal::invalid("`ticket` must be that of a read"))?;
+    let found = if log_base64.is_some() { Found::Output } else { Found::Nothing };
+    let bytes = decoded(&log_base64.unwrap_or_default()).map_err(Refusal::invalid)?;
+    if bytes.len() > ANSWER_BYTES_MAX {
+        let text = format!("the piece has {} bytes; the limit is {ANSWER_BYTES_MAX}", bytes.len());
+        return Err(Refusal::invalid(text));
+    }
+    let from = from.map_or(0, |from| from.0);
+    send(&call, worker, OutputAnswer { ticket, found, attempt, from, bytes, over: false }).await?;
+    Ok(Json::new(&Empty {}))
+}
+
+async fn send(call: &Call, worker: WorkerId, answer: OutputAnswer) -> Result<(), Refusal> {
+    let answer = Some(Box::new(answer));
+    call.ask(Request::ServeOutput { worker, answer, wait_ms: 0 }).await.map(drop)
+}

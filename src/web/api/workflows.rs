@@ -1,0 +1,40 @@
+//! API routes that read, retry and cancel a workflow.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::format::workflow::{WorkflowChangedShape, WorkflowShape};
+use crate::types::JobId;
+use crate::web::api::responses::Json;
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+pub(super) async fn get(call: Call) -> Result<Json<WorkflowShape>, Refusal> {
+    let id: JobId = call.name()?;
+    call.query.end()?;
+    Ok(Json::new(&call.client().workflow(id).await?.into()))
+}
+
+/// A request to retry or cancel a workflow.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ChangeWorkflow")]
+pub(super) struct ChangeBody {}
+
+pub(super) async fn retry(
+    call: Call,
+    _: ChangeBody,
+) -> Result<Json<WorkflowChangedShape>, Refusal> {
+    let id: JobId = call.name()?;
+    call.query.end()?;
+    Ok(Json::new(&WorkflowChangedShape::new(id, call.client().retry_workflow(id).await?)))
+}
+
+pub(super) async fn cancel(
+    call: Call,
+    _: ChangeBody,
+) -> Result<Json<WorkflowChangedShape>, Refusal> {
+    let id: JobId = call.name()?;
+    call.query.end()?;
+    Ok(Json::new(&WorkflowChangedShape::new(id, call.client().cancel_workflow(id).await?)))
+}
