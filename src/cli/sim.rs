@@ -192,7 +192,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 28] {
+fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 30] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -222,6 +222,8 @@ fn figures(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 28] {
         ("leases_forgotten", leases.forgotten),
         ("at_most_once_starts", leases.started_at_most_once),
         ("sized_starts", leases.sized_starts),
+        ("checkpoints_saved", leases.checkpoints_saved),
+        ("attempts_resumed", leases.resumed),
     ]
 }
 

@@ -50,6 +50,9 @@ const WHOLE_MS_MAX: u64 = 400_000;
 /// have then grown before many of the faults.
 const LONG_ROUND_MS: u64 = 40_000;
 
+/// Selects the quarter of all worlds in which jobs save checkpoints.
+const CHECKPOINTS_SALT: u64 = 405;
+
 /// A world's parameters. The same plan gives the same world.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -271,6 +274,9 @@ impl World {
             plan: Plan { nodes, ..plan },
             rng,
         };
+        if mix(CHECKPOINTS_SALT, world.plan.seed).is_multiple_of(4) {
+            world.actors.use_checkpoints();
+        }
         world.start_on_old_version();
         world.begin_with_spares();
         for id in 1..=nodes {

@@ -16,6 +16,7 @@ use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::crons;
 use crate::sim::actors::leases::with_lease_options;
 use crate::sim::actors::resources::with_size;
+use crate::sim::actors::steps;
 use crate::sim::history::generate::{seen, tagged};
 use crate::sim::history::job_model::{Asks, Cancelled, Op, Submitted};
 use crate::sim::history::recorder::{Recorder, new_id};
@@ -82,6 +83,7 @@ pub struct Client {
     /// When the client stopped starting new calls.
     quiet_since: Option<u64>,
     bulk: BulkCaller,
+    uses_checkpoints: bool,
 }
 
 impl Client {
@@ -103,7 +105,12 @@ impl Client {
             enforces_timeouts: false,
             quiet_since: None,
             bulk: BulkCaller::default(),
+            uses_checkpoints: false,
         }
+    }
+
+    pub(super) fn use_checkpoints(&mut self) {
+        self.uses_checkpoints = true;
     }
 
     /// Processes responses and collects outgoing requests. Starts due calls only if `more` is set.
@@ -182,7 +189,11 @@ impl Client {
     }
 
     fn begin(&mut self, now: u64, recorder: &mut Recorder) {
-        if let Some(request) = admin_requests::draw(now, self.enforces_timeouts, &mut self.rng) {
+        let change = match self.uses_checkpoints && self.rng.u32(0..3) == 0 {
+            true => Some(steps::draw(now, &mut self.rng)),
+            false => admin_requests::draw(now, self.enforces_timeouts, &mut self.rng),
+        };
+        if let Some(request) = change {
             let began = recorder.moment(now);
             self.rules_changed = true;
             let request = self.bulk.replace(request, &mut self.rng);

@@ -12,6 +12,7 @@ mod job_behaviour;
 mod leases;
 pub mod newcomer;
 pub(super) mod resources;
+mod steps;
 pub(super) mod tokens;
 pub mod watcher;
 pub mod worker;
@@ -129,7 +130,14 @@ impl Actors {
     /// Tells the checks what has happened to the workers' attempts.
     pub(super) fn pass_observations(&mut self, checks: &mut Checks) -> Result<(), Violation> {
         let mut observations = self.workers.iter_mut().flat_map(Worker::take_observations);
-        observations.try_for_each(|observation| checks.observe(observation))
+        observations.try_for_each(|observation| checks.observe(observation))?;
+        let mut steps = self.workers.iter_mut().flat_map(Worker::take_step_events);
+        steps.try_for_each(|event| checks.observe_step(event))
+    }
+
+    /// Makes the clients submit jobs that save checkpoints.
+    pub(super) fn use_checkpoints(&mut self) {
+        self.clients.iter_mut().for_each(Client::use_checkpoints);
     }
 
     /// Sets whether new attempts may run for many seconds.

@@ -18,8 +18,10 @@ use crate::replica::view::{Notice, View};
 use crate::sim::actors::calls::{Calling, Done, Sending, Up};
 use crate::sim::actors::job_behaviour::JobBehaviour;
 use crate::sim::actors::resources;
+use crate::sim::actors::steps::StepRunner;
 use crate::sim::actors::worker_clock::WorkerClock;
 use crate::sim::actors::worker_process::{Call, Legacy, Process};
+use crate::sim::checks::checkpoints::StepEvent;
 use crate::sim::checks::holders::Holders;
 use crate::sim::checks::worker_leases::{Observation, WorkerLeases};
 use crate::sim::history::generate::{result_of, tagged};
@@ -64,6 +66,8 @@ enum Purpose {
     /// A request of the worker protocol.
     Duty(Ask),
     Progress,
+    /// A request for checkpoints, and the attempt that awaits the response.
+    Checkpoint(Option<Fence>),
     /// A duplicate report, a late report, or a report with the wrong fence. Networks and faulty
     /// programs produce such reports.
     Late,
@@ -118,6 +122,7 @@ pub struct Worker {
     home: Option<Home>,
     clock: WorkerClock,
     leases: WorkerLeases,
+    steps: StepRunner,
     /// All requests and responses are lost until this time.
     disconnected_until: u64,
     /// The name of the host that this one has replaced, and when to run `worker forget` for it.
@@ -172,6 +177,7 @@ impl Worker {
             reports: 0,
             home: None,
             leases: WorkerLeases::default(),
+            steps: StepRunner::default(),
             disconnected_until: 0,
             replaced: None,
         }
@@ -234,6 +240,7 @@ impl Worker {
         }
         self.keep_node();
         self.leases.reset();
+        self.steps.reset();
         self.running.clear();
         self.late.clear();
         self.waiting.clear();
@@ -273,6 +280,10 @@ impl Worker {
     /// Returns what the checks of leases must learn before the cluster's next step.
     pub(super) fn take_observations(&mut self) -> Vec<Observation> {
         self.leases.take_observations()
+    }
+
+    pub(super) fn take_step_events(&mut self) -> Vec<StepEvent> {
+        self.steps.take_events()
     }
 
     pub fn die_with_node(&mut self, now: u64, recorder: &mut Recorder, holders: &mut Holders) {
@@ -382,7 +393,10 @@ impl Worker {
         let (running, has_ended) = (process.running(is_awake, local), process.has_ended());
         calls.into_iter().for_each(|call| self.call(call, now, recorder));
         let begun = self.follow(running, now, holders);
-        begun.iter().for_each(|fence| self.leases.started(*fence));
+        for (job, fence, _) in self.running.iter().filter(|it| begun.contains(&it.1)) {
+            self.leases.started(*fence);
+            self.steps.start(*job, *fence, now, &mut self.rng);
+        }
         self.expose_attempts(now);
         self.running.iter().for_each(|(job, fence, _)| self.leases.protect(*job, *fence));
         if has_ended {
@@ -433,7 +447,7 @@ impl Worker {
     #[must_use]
     pub fn wake_at(&self) -> u64 {
         let calls = self.late.iter().map(|(at, _)| *at).fold(self.calling.wake_at(), u64::min);
-        calls.max(self.asleep_until).min(self.due)
+        calls.min(self.steps.wake_at()).max(self.asleep_until).min(self.due)
     }
 
     /// Starts the worker's process if necessary, and collects its inputs.
@@ -472,6 +486,10 @@ impl Worker {
         }
         self.speak_late(now, recorder);
         self.report_progress(now, recorder);
+        for (fence, request) in self.steps.take_due(now) {
+            let (purpose, began) = (Purpose::Checkpoint(fence), recorder.moment(now));
+            self.calling.begin(purpose, request, now, Duration::from_secs(2), began);
+        }
         if self.rng.u32(0..LEAVES_ONE_IN) == 0 {
             self.leave();
         }
@@ -577,6 +595,9 @@ impl Worker {
             if let Ok(Reply::Reserved(assignments)) = &done.result {
                 self.write_assignments(assignments, done.began, now, recorder);
             }
+            if let Purpose::Checkpoint(Some(fence)) = done.tag {
+                self.steps.answered(fence, &done.request, &done.result, now, &mut self.rng);
+            }
             if let Purpose::Duty(ask) = done.tag {
                 self.judge(ask, &done.result, now)?;
                 if let Ok(reply) = &done.result {
@@ -663,6 +684,7 @@ impl Worker {
     ) {
         for assignment @ Assignment { id, attempt, fence, .. } in assignments {
             self.leases.told(*fence, assignment.details().lease_ms.unwrap_or_default());
+            self.steps.assigned(assignment);
             let op = Op::Assigned { attempt: *attempt, fence: fence.0 };
             recorder.write(self.client(), *id, began, Some(now), op);
         }

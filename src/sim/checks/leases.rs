@@ -36,6 +36,9 @@ pub(crate) struct LeaseCounts {
     pub(crate) started_at_most_once: u64,
     /// Started with several slots or with resources.
     pub(crate) sized_starts: u64,
+    pub(crate) checkpoints_saved: u64,
+    /// Started with the checkpoints of an earlier attempt.
+    pub(crate) resumed: u64,
 }
 
 impl LeaseCounts {
@@ -47,6 +50,8 @@ impl LeaseCounts {
         self.forgotten += other.forgotten;
         self.started_at_most_once += other.started_at_most_once;
         self.sized_starts += other.sized_starts;
+        self.checkpoints_saved += other.checkpoints_saved;
+        self.resumed += other.resumed;
     }
 }
 

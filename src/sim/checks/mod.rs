@@ -1,7 +1,8 @@
 //! The invariants that are checked after every step and at the end of each round.
 
-mod bounded;
+pub(super) mod bounded;
 mod bulk;
+pub(super) mod checkpoints;
 pub(super) mod expiries;
 mod fairness;
 mod groups;
@@ -31,6 +32,7 @@ use crate::sim::actors::crons::is_of_cron;
 use crate::sim::actors::tokens::is_token_queue;
 use crate::sim::actors::watcher::Told;
 use crate::sim::actors::workflows::is_workflow;
+use crate::sim::checks::checkpoints::StepEvent;
 use crate::sim::checks::holders::Holders;
 use crate::sim::checks::leases::LeaseCounts;
 use crate::sim::checks::reference::Reference;
@@ -80,6 +82,10 @@ impl Checks {
     /// Checks what a worker has observed about one of its attempts.
     pub(super) fn observe(&mut self, observation: Observation) -> Result<(), Violation> {
         self.reference.observe(observation)
+    }
+
+    pub(super) fn observe_step(&self, event: StepEvent) -> Result<(), Violation> {
+        self.reference.observe_step(event)
     }
 
     pub(super) fn lease_counts(&self) -> LeaseCounts {

@@ -21,6 +21,7 @@ use crate::sim::actors::crons::CronWatch;
 use crate::sim::actors::watcher::Told;
 use crate::sim::checks::bounded::keep_last;
 use crate::sim::checks::bulk::BulkStep;
+use crate::sim::checks::checkpoints::{CheckpointWatch, StepEvent, running_fences};
 use crate::sim::checks::fairness::FairnessWatch;
 use crate::sim::checks::groups::{Failures, GroupWatch};
 use crate::sim::checks::inputs::InputWatch;
@@ -128,6 +129,7 @@ pub struct Reference {
     fairness: FairnessWatch,
     leases: LeaseWatch,
     resources: ResourceWatch,
+    checkpoints: CheckpointWatch,
 }
 
 impl Reference {
@@ -169,13 +171,19 @@ impl Reference {
         self.leases.observe(&self.machine, observation)
     }
 
+    pub(super) fn observe_step(&self, event: StepEvent) -> Result<(), Violation> {
+        self.checkpoints.observe(event)
+    }
+
     /// Returns the attempts whose long leases have ended since the last call.
     pub(super) fn take_ended_leases(&mut self) -> Vec<(JobId, Fence)> {
         self.leases.take_ended()
     }
 
     pub(super) fn lease_counts(&self) -> LeaseCounts {
-        LeaseCounts { sized_starts: self.resources.sized_starts(), ..self.leases.counts() }
+        let (checkpoints_saved, resumed) = self.checkpoints.counts();
+        let sized_starts = self.resources.sized_starts();
+        LeaseCounts { sized_starts, checkpoints_saved, resumed, ..self.leases.counts() }
     }
 
     fn note_proposals<W>(&mut self, node: NodeId, replica: &Replica<W>) {
@@ -222,7 +230,9 @@ impl Reference {
                     let before = Before::of(&self.machine, command);
                     let failures = Failures::of(&self.machine, command);
                     let bulk = BulkStep::before(&self.machine, command)?;
+                    let running = running_fences(&self.machine, command);
                     let applied = self.machine.apply(entry.index, &stamped);
+                    self.checkpoints.applied(&self.machine, command, &running, &applied)?;
                     bulk.check_starts(&self.machine, &applied.events)?;
                     self.leases.applied(&self.machine, command, &applied.events)?;
                     self.order.applied(&self.machine, command, before)?;
@@ -285,7 +295,9 @@ impl Reference {
         )]
         match command {
             Command::ChangeCron(_, CronChange::Trigger(job), _) => self.place(*job, index),
-            Command::RetryJob(ids) | Command::RetryJobIgnoringAfter(ids) => {
+            Command::RetryJob(ids)
+            | Command::RetryJobIgnoringAfter(ids)
+            | Command::RestartJob(ids, _) => {
                 ids.iter().for_each(|job| self.place(*job, index));
             }
             Command::AssignJob(pairs) => {
@@ -364,6 +376,7 @@ impl Reference {
         self.order.jump();
         self.leases.jump(machine);
         self.resources.jump(machine);
+        self.checkpoints.jump(machine);
         self.inputs = InputWatch::default();
         self.groups.jump(machine);
         self.fairness = FairnessWatch::default();

@@ -1,0 +1,184 @@
+//! Checks checkpoints against a model that follows the log:
+//!
+//! 1. An acknowledged step never changes, and disappears only in a purge or a restart.
+//! 2. Only the running attempt writes, and a cursor never returns to an earlier save.
+//! 3. No attempt executes a step that was saved before its assignment.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::jobs::checkpoints::{CheckpointOutcome, CheckpointWrite, Operation};
+use crate::jobs::command::{Command, Event, Outcome, RetryOutcome};
+use crate::jobs::job::Status;
+use crate::queue::machine::{Applied, Machine};
+use crate::sim::checks::bounded::keep_last;
+use crate::sim::violation::Violation;
+use crate::types::{Fence, JobId};
+
+/// Maximum number of attempts or writes that are remembered.
+const REMEMBERED_MAX: usize = 8192;
+
+/// What a worker tells [`CheckpointWatch`].
+#[derive(Clone, Debug)]
+pub(in crate::sim) enum StepEvent {
+    /// An attempt has run the code of the step with this name.
+    Executed(Fence, String),
+    Acknowledged(CheckpointWrite),
+}
+
+/// A job's values and versions, by name.
+type Saved = BTreeMap<String, (Bytes, u64)>;
+
+#[derive(Debug, Default)]
+pub(super) struct CheckpointWatch {
+    /// By sequence number, because an id can be used again.
+    jobs: BTreeMap<u64, Saved>,
+    /// The names that were saved when each attempt was assigned, unless there were none.
+    inherited: BTreeMap<Fence, Vec<String>>,
+    /// The values of the applied writes, by fence, name and version.
+    written: BTreeMap<(Fence, String, u64), Bytes>,
+    /// The writes of earlier attempts may have been in entries that this checker did not see.
+    checked_from: Fence,
+    /// The numbers of applied saves, and of attempts that had checkpoints to resume from.
+    counts: (u64, u64),
+}
+
+/// Returns the running attempt of each job that a command writes to.
+pub(super) fn running_fences(machine: &Machine, command: &Command) -> Vec<Option<Fence>> {
+    let Command::WriteCheckpoints(writes) = command else { return Vec::new() };
+    let running = |id| machine.job(id).filter(|job| job.status == Status::Running)?.fence();
+    writes.iter().map(|write| running(write.job)).collect()
+}
+
+fn stored(machine: &Machine, id: JobId) -> Saved {
+    let all = machine.job(id).map(|job| job.checkpoints()).unwrap_or_default();
+    all.into_iter().map(|it| (it.name, (it.value, it.version))).collect()
+}
+
+impl CheckpointWatch {
+    pub(super) fn counts(&self) -> (u64, u64) {
+        self.counts
+    }
+
+    /// Adopts a machine's checkpoints without checking them.
+    pub(super) fn jump(&mut self, machine: &Machine) {
+        self.checked_from = Fence::new(machine.applied_index().next(), 0);
+        self.jobs = machine
+            .jobs_with_checkpoints()
+            .map(|job| (job.sequence, stored(machine, job.id)))
+            .collect();
+    }
+
+    /// Follows one entry. `running` is the result of [`running_fences`] before the entry.
+    pub(super) fn applied(
+        &mut self,
+        machine: &Machine,
+        command: &Command,
+        running: &[Option<Fence>],
+        applied: &Applied,
+    ) -> Result<(), Violation> {
+        let mut touched: Vec<JobId> = applied.changes.iter().filter_map(|it| it.job).collect();
+        if let (Command::WriteCheckpoints(writes), Outcome::Checkpoints(outcomes)) =
+            (command, &applied.outcome)
+        {
+            for ((write, outcome), running) in writes.iter().zip(outcomes).zip(running) {
+                touched.push(write.job);
+                if matches!(outcome, CheckpointOutcome::Applied(_)) {
+                    self.write(machine, write, *running)?;
+                }
+            }
+        }
+        if let (Command::RestartJob(ids, _), Outcome::Retried(outcomes)) =
+            (command, &applied.outcome)
+        {
+            let retried = ids.iter().zip(outcomes).filter(|(_, it)| **it == RetryOutcome::Retried);
+            for job in retried.filter_map(|(id, _)| machine.job(*id)) {
+                self.jobs.remove(&job.sequence);
+            }
+        }
+        for event in &applied.events {
+            if let Event::Assigned { job, fence, .. } = event
+                && let Some(saved) = machine.job(*job).and_then(|job| self.jobs.get(&job.sequence))
+            {
+                self.inherited.insert(*fence, saved.keys().cloned().collect());
+                self.counts.1 += 1;
+            }
+        }
+        keep_last(&mut self.inherited, REMEMBERED_MAX);
+        touched.into_iter().try_for_each(|id| self.compare(machine, id))
+    }
+
+    fn write(
+        &mut self,
+        machine: &Machine,
+        write: &CheckpointWrite,
+        running: Option<Fence>,
+    ) -> Result<(), Violation> {
+        let CheckpointWrite { job, fence, name, value, version, .. } = write;
+        let Some(sequence) =
+            machine.job(*job).map(|job| job.sequence).filter(|_| running == Some(*fence))
+        else {
+            return Err(format!(
+                "an attempt that is not running writes a checkpoint: {name} of job {job}, with fence \
+                 {fence}"
+            ));
+        };
+        if write.operation == Operation::ClaimStep {
+            return Ok(());
+        }
+        let new = (value.clone(), *version);
+        let former = self.jobs.entry(sequence).or_default().insert(name.to_string(), new.clone());
+        if former.is_some_and(|former| former != new && former.1 >= new.1) {
+            return Err(match write.operation {
+                Operation::SaveCursor => format!("a cursor returns to an earlier save: job {job}"),
+                Operation::SaveStep | Operation::ClaimStep => {
+                    format!("a saved step changes: {name} of job {job}")
+                }
+            });
+        }
+        self.counts.0 += 1;
+        self.written.insert((*fence, name.to_string(), *version), value.clone());
+        if self.written.len() > REMEMBERED_MAX
+            && let Some(((oldest, ..), _)) = self.written.pop_first()
+        {
+            self.checked_from = self.checked_from.max(Fence(oldest.0 + 1));
+        }
+        Ok(())
+    }
+
+    fn compare(&self, machine: &Machine, id: JobId) -> Result<(), Violation> {
+        let Some(job) = machine.job(id) else { return Ok(()) };
+        let (stored, none) = (stored(machine, id), Saved::new());
+        let expected = self.jobs.get(&job.sequence).unwrap_or(&none);
+        if stored != *expected {
+            return Err(format!(
+                "a job's checkpoints differ from what was saved: job {id} has {:?}, not {:?}",
+                stored.keys(),
+                expected.keys()
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn observe(&self, event: StepEvent) -> Result<(), Violation> {
+        match event {
+            StepEvent::Executed(fence, name) => {
+                if self.inherited.get(&fence).is_some_and(|names| names.contains(&name)) {
+                    return Err(format!("a saved step runs again: {name}, under fence {fence}"));
+                }
+            }
+            StepEvent::Acknowledged(CheckpointWrite {
+                job, fence, name, value, version, ..
+            }) => {
+                let written = self.written.get(&(fence, name.to_string(), version));
+                if fence >= self.checked_from && written != Some(&value) {
+                    return Err(format!(
+                        "an acknowledged checkpoint is not in the log: {name} of job {job}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
