@@ -155,6 +155,7 @@ pub use crate::{
     jobs::checkpoints::{Checkpoint, CheckpointKind},
     jobs::cron::{CronOrigin, CronOutcome, CronView, Missed},
     jobs::dependencies::inputs::Input,
+    jobs::dependencies::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage},
     jobs::dependencies::{AfterFailed, Members},
     jobs::intake::{Progress, ProgressReport},
     jobs::job::{AttemptView, Body, JobView, Status},
@@ -162,7 +163,6 @@ pub use crate::{
     jobs::metadata::Metadata,
     jobs::options::{Options, UniqueUntil},
     jobs::reason::{Explanation, Reason},
-    jobs::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage},
     types::{
         CronName, Fence, GroupName, Index, JobId, Millis, QueueName, Tag, UniqueKey, WorkerId,
     },

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_std::task::{block_on, sleep};
 use bytes::Bytes;
 use clap::Args;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -20,11 +19,10 @@ use crate::cli::support::own_attempt::own_attempt;
 use crate::cli::support::session::Session;
 use crate::client::error::Error;
 use crate::clock;
-use crate::jobs::checkpoints::{
-    CheckpointKind, CheckpointWrite, Operation, VALUE_BYTES_MAX, name_fault, other_kind,
-    value_fault,
-};
+use crate::jobs::checkpoints::limits::{VALUE_BYTES_MAX, name_fault, value_fault};
+use crate::jobs::checkpoints::{CheckpointKind, CheckpointWrite, Operation, other_kind};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
+use crate::tasks::block_on;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Code, Request};
 
@@ -37,10 +35,9 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
 
 /// Options of `step`.
 #[derive(Clone, Debug, Args)]
-#[command(
-    after_help = "Runs COMMAND. If it exits with 0, saves its stdout (up to 64 KiB) under NAME, \
-        and then prints it. If an earlier attempt of this job has saved NAME, only prints the saved \
-        output.\n\n\
+#[command(after_help = "Runs COMMAND. If it exits with 0, saves its stdout (up to 64 KiB) under \
+        NAME, and then prints it. If an earlier attempt of this job has saved NAME, only prints \
+        the saved output.\n\n\
         A step runs at least once: if the host dies before the save, the step runs again. Local \
         files do not follow a job to another host. Use `set -e`, so that the script stops when a \
         step fails.\n\n\
@@ -49,8 +46,7 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         saved.\n\n\
         Example:\n  \
         dump=$(raftq step dump -- ./dump-to-storage)\n  \
-        raftq step verify --stream -- ./verify \"$dump\""
-)]
+        raftq step verify --stream -- ./verify \"$dump\"")]
 #[non_exhaustive]
 pub struct StepArgs {
     /// 1 to 128 bytes. An attempt may use each name only once.
@@ -70,8 +66,8 @@ pub struct StepArgs {
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "With VALUE, saves it under NAME. Without, prints the value that this or an \
-        earlier attempt of the job has saved last. The exit code is 1 if this attempt no longer owns \
-        the job. While the cluster is unavailable, this waits.\n\n\
+        earlier attempt of the job has saved last. The exit code is 1 if this attempt no longer \
+        owns the job. While the cluster is unavailable, this waits.\n\n\
         Example:\n  \
         rows=$(raftq cursor rows --default 0)\n  \
         while ./import --skip \"$rows\" --count 5000; do\n    \
@@ -122,9 +118,9 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
         }
     };
     if code == 0 {
-        if let Some(fault) = value_fault(CheckpointKind::Step, &args.name, output_bytes) {
+        if let Some(fault) = value_fault("step", &args.name, output_bytes) {
             let hint = "If the script does not need the output, use: raftq step NAME --stream";
-            return Err(attempt.fail_for_good(fault).hint(hint));
+            return Err(attempt.fail_permanently(fault).hint(hint));
         }
         let duration = clock::monotonic().saturating_sub(started);
         let (operation, duration_ms) = (Operation::SaveStep, duration.as_millis().try_into().ok());
@@ -137,8 +133,8 @@ pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Out
     let attempt = Attempt { session, id: own_attempt("cursor")? };
     let (client, name) = (session.async_client(), args.name.as_str());
     if let Some(value) = &args.value {
-        if let Some(fault) = value_fault(CheckpointKind::Cursor, name, value.len()) {
-            return Err(attempt.fail_for_good(fault));
+        if let Some(fault) = value_fault("cursor", name, value.len()) {
+            return Err(attempt.fail_permanently(fault));
         }
         let value = Bytes::copy_from_slice(value.as_bytes());
         attempt.until_decided(|| client.save_cursor(attempt.id, name, value.clone()))?;
@@ -148,7 +144,7 @@ pub(super) fn cursor(args: &CursorArgs, session: &Session, out: &mut Out) -> Out
     let read = Request::ReadCheckpoints { id, fence: Some(fence), name: Some(name.into()) };
     let saved = attempt.until_decided(|| client.ask_checkpoints(read.clone()))?.pop();
     if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != CheckpointKind::Cursor) {
-        return Err(attempt.fail_for_good(other_kind(saved)));
+        return Err(attempt.fail_permanently(other_kind(saved)));
     }
     let default = args.default.as_deref().map(OsStrExt::as_bytes);
     if let Some(value) = saved.as_ref().map(|saved| &*saved.value).or(default) {
@@ -179,7 +175,7 @@ impl Attempt<'_> {
             if let Some(refusal) = error.refusal()
                 && matches!(refusal.code, Code::AlreadyExists | Code::InvalidArgument)
             {
-                return Err(self.fail_for_good(refusal.message.clone()));
+                return Err(self.fail_permanently(refusal.message.clone()));
             }
             if self.session.limit().is_some() || error.is_definite() && !error.is_retryable() {
                 return self.session.told(Err(error), Effect::Writes);
@@ -187,12 +183,12 @@ impl Attempt<'_> {
             if !std::mem::replace(&mut has_warned, true) {
                 narrate(&format!("raftq: waiting for the cluster: {error}"));
             }
-            block_on(sleep(RETRY_PAUSE));
+            std::thread::sleep(RETRY_PAUSE);
         }
     }
 
     /// Returns an error that every retry would repeat, and asks the cluster not to retry.
-    fn fail_for_good(&self, why: String) -> Failure {
+    fn fail_permanently(&self, why: String) -> Failure {
         let note = AttemptNote::new(self.id.0, self.id.1, Note::Next(NextStep::Final));
         // Without the note, the job only uses up its retries first.
         let _is_noted = self.session.note_attempt(note, None).is_ok();

@@ -34,8 +34,8 @@ use crate::types::{Millis, WorkerId};
 /// Options of `show`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Shows the last attempt and up to 8 earlier ones, and any saved steps. For the job's output, use: \
-        raftq get ID\n\n\
+    after_help = "Shows the last attempt and up to 8 earlier ones, and any saved steps. For the \
+        job's output, use: raftq get ID\n\n\
         With --json, the output is the same as for `raftq get`. Its \"timeline\" lists these \
         events in order:\n  submitted (at_ms), held (until_ms), waits (until_ms), ended (at_ms \
         status),\n  attempt (attempt worker fence started_ms ended_ms exit_code error note).\n\

@@ -1,6 +1,5 @@
 //! The `workflow` subcommand, which shows, retries and cancels all jobs connected to one job.
 
-use async_std::task::block_on;
 use clap::{Args, Subcommand};
 
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
@@ -9,8 +8,8 @@ use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
 use crate::format::display::{counted_jobs, grouped, plain};
 use crate::format::job_references::Named;
-use crate::format::workflow::{WorkflowChangedShape, WorkflowShape, counts_in_words};
-use crate::jobs::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape, counts_in_words};
+use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::types::JobId;
 
 /// Options of `workflow`.
@@ -51,11 +50,11 @@ struct Member {
 }
 
 pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outcome {
-    let client = session.async_client();
+    let client = session.client();
     match &args.verb {
         WorkflowVerb::Show(member) => {
             let id = job_ids::to_see(&member.id, session)?;
-            let workflow = session.told(block_on(client.workflow(id)), Effect::Reads)?;
+            let workflow = session.told(client.workflow(id), Effect::Reads)?;
             match session.json() {
                 true => out.json(&WorkflowShape::from(workflow))?,
                 false => show(&workflow, session, out)?,
@@ -63,12 +62,12 @@ pub(super) fn run(args: &WorkflowArgs, session: &Session, out: &mut Out) -> Outc
         }
         WorkflowVerb::Retry(member) => {
             let id = job_ids::one(&member.id, Purpose::Change, session)?;
-            let count = session.told(block_on(client.retry_workflow(id)), Effect::Writes)?;
+            let count = session.told(client.retry_workflow(id), Effect::Writes)?;
             show_count(id, count, session, out)?;
         }
         WorkflowVerb::Cancel(member) => {
             let id = job_ids::one(&member.id, Purpose::Change, session)?;
-            let count = session.told(block_on(client.cancel_workflow(id)), Effect::Writes)?;
+            let count = session.told(client.cancel_workflow(id), Effect::Writes)?;
             show_count(id, count, session, out)?;
         }
     }

@@ -25,7 +25,7 @@ use crate::jobs::change::{Event, Position};
 use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::command::Limits;
 use crate::jobs::dependencies::Members;
-use crate::jobs::dependencies::inputs::Input;
+use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
@@ -33,7 +33,6 @@ use crate::jobs::limits::LimitsChange;
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Explanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
-use crate::jobs::workflow::Workflow;
 use crate::tasks::block_on;
 use crate::types::{Index, JobId, NodeId, QueueName, WorkerId};
 use crate::wire::members::{MemberChange, MembersChanged};
@@ -410,14 +409,6 @@ impl Client {
     #[must_use]
     pub fn inputs(&self, id: JobId) -> InputReader {
         self.inner.inputs(id)
-    }
-
-    /// See [`client::Client::failed_steps`].
-    ///
-    /// # Errors
-    /// Same as the async version.
-    pub fn failed_steps(&self, id: JobId) -> Result<Vec<Input>, Error> {
-        block_on(self.inner.failed_steps(id))
     }
 
     /// See [`client::Client::report_progress`].

@@ -1,20 +1,14 @@
-//! Reads a job's inputs page by page, and follows them to the causes of a failure.
+//! Reads a job's inputs page by page.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
-
-use bytes::Bytes;
 
 use crate::client::client::{Client, misplaced};
 use crate::client::error::Error;
 use crate::jobs::dependencies::inputs::{Input, InputPage, ReadInputs};
-use crate::jobs::job::{JobView, Status};
 use crate::tasks;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
-
-/// Maximum number of jobs that [`Client::failed_steps`] returns.
-const FAILED_STEPS_MAX: usize = 100_000;
 
 /// Reads the inputs of a job: its prerequisites in the order given, then the members of its batch
 /// in submission order. The reader holds one page at a time.
@@ -132,52 +126,5 @@ impl Client {
     #[must_use]
     pub fn inputs(&self, id: JobId) -> InputReader {
         InputReader::new(InputSource::Cluster(self.clone()), id, None)
-    }
-
-    /// Returns the failed and cancelled jobs of the chain or fan-in that ends in job `id`,
-    /// including that job. The list is empty unless that job has failed or was cancelled.
-    ///
-    /// The causes come first, so the first job has the error to show. To resume the workflow, pass
-    /// all ids to [`Client::retry`]. The list omits purged jobs, and the jobs' output.
-    ///
-    /// ```no_run
-    /// # async fn example(client: raftq::Client, id: raftq::JobId) -> Result<(), raftq::Error> {
-    /// let steps = client.failed_steps(id).await?;
-    /// let cause = steps.first().and_then(|step| step.error.as_deref());
-    /// let ids: Vec<_> = steps.iter().map(|step| step.id).collect();
-    /// let results = client.retry(&ids).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// Those of [`Client::get`], or [`Error::Invalid`] if more than 100,000 jobs have failed.
-    pub async fn failed_steps(&self, id: JobId) -> Result<Vec<Input>, Error> {
-        let has_failed = |step: &Input| matches!(step.status, Status::Failed | Status::Cancelled);
-        let JobView { status, exit_code, error, .. } = self.get(id).await?;
-        let last = Input { id, status, exit_code, error, result: Bytes::new(), cut: false };
-        let mut unvisited: VecDeque<Input> = [last].into_iter().filter(has_failed).collect();
-        let (mut seen, mut causes, mut effects) = (BTreeSet::from([id]), Vec::new(), Vec::new());
-        while let Some(step) = unvisited.pop_front() {
-            let (mut inputs, mut is_cause) = (self.inputs(step.id).partial(), true);
-            while let Some(input) = inputs.next().await? {
-                is_cause &= !has_failed(&input);
-                if has_failed(&input) && seen.insert(input.id) {
-                    unvisited.push_back(Input { result: Bytes::new(), cut: false, ..input });
-                }
-                if seen.len() > FAILED_STEPS_MAX {
-                    return Err(Error::Invalid(format!(
-                        "more than {FAILED_STEPS_MAX} jobs before job {id} have failed: read them \
-                         with Client::inputs"
-                    )));
-                }
-            }
-            match is_cause {
-                true => causes.push(step),
-                false => effects.push(step),
-            }
-        }
-        causes.sort_by_key(|step| step.status == Status::Cancelled);
-        Ok(causes.into_iter().chain(effects.into_iter().rev()).collect())
     }
 }

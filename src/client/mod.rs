@@ -30,7 +30,6 @@ pub(crate) mod json;
 pub(crate) mod leases;
 pub mod moment;
 pub mod output;
-pub(crate) mod output_server;
 pub(crate) mod poll_interval;
 pub mod reads;
 mod resources;
@@ -40,6 +39,5 @@ pub(crate) mod wait;
 pub mod watch;
 pub mod worker;
 pub mod worker_protocol;
-mod workflows;
 
 pub use crate::compat::client::*;

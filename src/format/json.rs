@@ -9,11 +9,11 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::format::catch_up::Behind;
-use crate::format::checkpoints::CheckpointShape;
 use crate::format::lease::AttemptLeaseShape;
 use crate::format::number::Number;
 use crate::format::resources::JobUsageShape;
 use crate::format::schema;
+use crate::format::shapes::checkpoints::CheckpointShape;
 use crate::format::timeline::{Event, error_and_note, timeline};
 use crate::jobs::checkpoints::Checkpoint;
 use crate::jobs::command_setup::Setup;

@@ -2,7 +2,6 @@
 
 pub mod catch_up;
 pub mod change;
-pub(crate) mod checkpoints;
 pub mod cron;
 pub mod crontab;
 pub mod display;
@@ -20,6 +19,7 @@ pub mod queue_rules;
 pub(crate) mod resources;
 pub mod schedule;
 pub(crate) mod schema;
+pub(crate) mod shapes;
 pub mod text_encoding;
 pub mod ticket;
 pub mod timeline;
@@ -27,6 +27,5 @@ pub mod times;
 pub mod values;
 pub mod variable;
 pub mod why;
-pub(crate) mod workflow;
 
 pub use crate::compat::format::*;

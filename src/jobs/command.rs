@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
 use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
-use crate::jobs::checkpoints::{CheckpointOutcome, CheckpointWrite};
+use crate::jobs::checkpoints::CheckpointWrite;
+use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::clock_change::{ClockChange, CronMove};
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;

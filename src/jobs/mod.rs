@@ -30,6 +30,5 @@ pub mod terminal;
 pub mod text_search;
 #[cfg(feature = "server")]
 pub mod token_format;
-pub(crate) mod workflow;
 
 pub use crate::compat::jobs::*;

@@ -3,7 +3,7 @@
 use crate::jobs::access::TOKENS_MAX;
 use crate::jobs::bulk::{Action, BulkOutcome, Rejection};
 use crate::jobs::change::Position;
-use crate::jobs::checkpoints::CheckpointOutcome;
+use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::command::{
     AtomicOutcome, CancelOutcome, ChangeError, CloseOutcome, CronAddOutcome, KeyOutcome, NotTaken,
     Outcome, PurgeOutcome, QueueOutcome, RetryOutcome, SubmitOutcome, Untied, UpdateOutcome,
@@ -207,7 +207,10 @@ pub(super) fn updated(outcome: &UpdateOutcome) -> Result<(), Refusal> {
 pub(super) fn checkpoint_written(outcome: &CheckpointOutcome) -> Reply {
     Reply::Refused(match outcome {
         CheckpointOutcome::Applied(listing) => return Reply::Checkpoints(listing.clone()),
-        CheckpointOutcome::NotRunning(why) => updated(why).expect_err("the fence was rejected"),
+        CheckpointOutcome::NotRunning(status) => Refusal::stale_fence(format!(
+            "the attempt was withdrawn, so it cannot save or start a step: the job is {}",
+            status.map_or("unknown or purged", Status::as_str)
+        )),
         CheckpointOutcome::Conflict(text) => Refusal::already_exists(text.clone()),
         CheckpointOutcome::Invalid(text) => Refusal::invalid(text.clone()),
         CheckpointOutcome::Exhausted => Refusal::exhausted(

@@ -10,6 +10,7 @@ use crate::jobs::command::Limits;
 use crate::jobs::cron::CronView;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::InputPage;
+use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Assignment, JobView, Serves, Status};
@@ -19,7 +20,6 @@ use crate::jobs::queue_rules::{Rate, Retain, in_words};
 use crate::jobs::reason::Explanation;
 use crate::jobs::reason::details::DetailedExplanation;
 use crate::jobs::resources::{JobUsage, WorkerResources};
-use crate::jobs::workflow::Workflow;
 use crate::msgpack::unpack::list;
 use crate::types::{
     ClusterId, Fence, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Term, WorkerId,

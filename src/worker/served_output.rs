@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::client::output_server::OutputSource;
+use crate::client::worker::output_server::OutputSource;
 use crate::wire::message::WAIT_MS_MAX;
 use crate::wire::output::relay::{ANSWER_BYTES_MAX, Found, OutputAnswer, OutputRead};
 use crate::worker::guard::output_buffers::PIECE_BYTES_MAX;

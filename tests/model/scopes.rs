@@ -306,6 +306,11 @@ pub(crate) fn planted(bug: raftq::seeded_bugs::Bug) -> Option<Scope> {
         | Bug::NoReservation
         | Bug::PlaceIgnoresReservation
         | Bug::SmallJobsUseTurn
+        | Bug::StepOverwritten
+        | Bug::RetryDiscardsSteps
+        | Bug::StaleAttemptSaves
+        | Bug::CursorRewinds
+        | Bug::AssignmentHidesSteps
         | Bug::RevocationOvertaken
         | Bug::AfterIgnored
         | Bug::BatchEarly

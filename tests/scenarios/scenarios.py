@@ -8,16 +8,22 @@ Each library implements the same tasks, in `tasks.py`, `tasks.mjs` and `worker.r
     fail {url}           fails with "cannot charge", caused by "no route to URL"
     crash {}             ends the worker's process
     quotes {count}       returns that many quotation marks
+    steps {name, count, pause_ms, hold_at}
+                         adds 1 to the cursor `starts`, and returns the values of the steps "0", "1"
+                         and so on. Step N appends `run:N:FENCE` to NAME.events, logs "in step N",
+                         pauses, and returns "N:FENCE". Step `hold_at` waits for NAME.release.
+    misuse {bytes}       runs the step "twice" twice, with a string of that length as its value
     ship {speed}         returns the speed: "standard" or, in the new version only, "express"
     added {}             exists in the new version only, and returns "added"
 """
 
 import json
+import os
 from collections.abc import Callable
 from functools import partial
 from signal import SIGCONT, SIGINT, SIGSTOP, SIGTERM
 
-from world import Proxy, World, expect, until
+from world import Job, Proxy, World, expect, until
 
 RAN_ONCE = ["start", "end"]
 
@@ -219,11 +225,59 @@ def job_waits_for_a_new_worker(world: World, task: str, argument: object, result
     expect(job.result(attempt=None), result)
 
 
+def held_steps(world: World, lease: str = "5m") -> Job:
+    """Submits three steps, and waits until the second one has started."""
+    id = os.urandom(16).hex()
+    argument = {"name": id, "count": 3, "pause_ms": 0, "hold_at": 1}
+    job = world.submit("steps", argument, "--id", id, lease=lease)
+    until("the second step runs", lambda: any(it.startswith("run:1:") for it in job.events()))
+    return job
+
+
+def job_resumes_after_its_saved_steps(world: World) -> None:
+    world.cluster()
+    worker = world.worker()
+    job = held_steps(world, lease="3s")
+    worker.kill()
+    job.release()
+    world.worker()
+    result = job.result(attempt=None)
+    saved = until("the steps", lambda: world.get(f"jobs/{job.id}/checkpoints"))["checkpoints"]
+    starts, first, second, _ = saved
+    expect(result, [f"{step['name']}:{step['fence']}" for step in saved[1:]])
+    assert first["fence"] < second["fence"] and int(starts["value"]) > 1, saved
+    assert not any(f"run:0:{step['fence']}" in job.events() for step in saved[2:]), job.events()
+
+
+def misused_step_fails_its_job_at_once(world: World) -> None:
+    world.cluster()
+    world.worker()
+    # JSON adds two quotation marks to the limit of 65,536 bytes.
+    for size, text in [(65_534, "twice in this attempt"), (65_535, "65537 bytes")]:
+        job = world.submit("misuse", {"bytes": size}, "--retries", "3")
+        assert text in job.error() and "twice" in job.error(), job.error()
+        expect(job.info()["attempt"], 1)
+
+
+def log_is_live_and_precedes_the_result(world: World) -> None:
+    world.cluster()
+    world.worker()
+    job = held_steps(world)
+    follower = world.follow(job)
+    follower.wait_for_log("in step 1")
+    job.release()
+    expect(follower.exit_code(), 0)
+    parts = ["in step 0", "in step 1", "in step 2", '["0:']
+    expect([follower.log().count(part) for part in parts], [1] * 4)
+    expect(sorted(parts, key=follower.log().index), parts)
+
+
 # The slowest rows come first, so that they overlap with the others.
 TABLE: dict[str, Callable[[World], None]] = {
     "crashes/culprit": crashing_job_spares_its_neighbour,
     "crashes/killed": killed_worker_costs_an_attempt,
     "crashes/frozen": frozen_worker_cannot_overwrite_a_result,
+    "steps/resume": job_resumes_after_its_saved_steps,
     "proxies/silence": partial(job_outlasts_a_proxy_fault, fault=Proxy.silence),
     "proxies/disconnect": partial(job_outlasts_a_proxy_fault, fault=Proxy.disconnect),
     "proxies/largest-result": largest_result_passes_a_proxy,
@@ -241,6 +295,8 @@ TABLE: dict[str, Callable[[World], None]] = {
     # A launcher such as npm forwards the Ctrl-C that the worker has already received.
     "signals/repeated-sigint": partial(stop_lets_a_job_finish, signals=[SIGINT, SIGINT]),
     "signals/end-of-grace": end_of_grace_allows_cleanup_and_costs_no_attempt,
+    "steps/misuse": misused_step_fails_its_job_at_once,
+    "logs/live": log_is_live_and_precedes_the_result,
     "failures/error": failure_reaches_the_log_with_its_cause,
     "failures/timeout": timeout_reaches_the_log,
     "failures/cancelled": cancellation_reaches_the_handler,

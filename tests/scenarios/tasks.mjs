@@ -38,6 +38,27 @@ app.task('crash', () => process.exit(70));
 
 app.task('quotes', ({ count }) => '"'.repeat(count));
 
+app.task('steps', async ({ name, count, pause_ms: pauseMs, hold_at: holdAt }, job) => {
+  const work = async (number) => {
+    record(name, `run:${number}:${job.fence}`);
+    job.log(`in step ${number}`);
+    await sleep(pauseMs);
+    while (number === holdAt && !existsSync(`${name}.release`)) await sleep(20);
+    return `${number}:${job.fence}`;
+  };
+  const starts = await job.cursor('starts', 0);
+  await starts.save(starts.value + 1);
+  const values = [];
+  for (let number = 0; number < count; number++) {
+    values.push(await job.step(String(number), () => work(number)));
+  }
+  return values;
+});
+
+app.task('misuse', async ({ bytes }, job) => {
+  for (let round = 0; round < 2; round++) await job.step('twice', () => 'x'.repeat(bytes));
+});
+
 // A Standard Schema, as Zod would provide.
 const validate = (value) =>
   speeds.includes(value.speed) ? { value } : { issues: [{ message: 'unknown speed' }] };

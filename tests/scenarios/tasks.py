@@ -1,6 +1,7 @@
 """The tasks of the scenarios, in Python. `scenarios.py` specifies them."""
 
 import enum
+import logging
 import os
 import time
 from pathlib import Path
@@ -46,6 +47,29 @@ def crash() -> None:
 @app.task
 def quotes(count: int) -> str:
     return '"' * count
+
+
+@app.task
+def steps(name: str, count: int, pause_ms: int, hold_at: int = -1) -> list[str]:
+    job = raftq.current()
+
+    def work(number: int) -> str:
+        record(name, f"run:{number}:{job.fence}")
+        logging.getLogger("tasks").warning("in step %d", number)
+        time.sleep(pause_ms / 1000)
+        while number == hold_at and not Path(f"{name}.release").exists():
+            time.sleep(0.02)
+        return f"{number}:{job.fence}"
+
+    starts = job.cursor("starts", 0)
+    starts.save(starts.value + 1)
+    return [job.step(str(number), work, number) for number in range(count)]
+
+
+@app.task
+def misuse(bytes: int) -> None:
+    for _ in range(2):
+        raftq.current().step("twice", lambda: "x" * bytes)
 
 
 @app.task

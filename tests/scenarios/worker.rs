@@ -28,6 +28,19 @@ struct Quotes {
 }
 
 #[derive(Deserialize)]
+struct Steps {
+    name: String,
+    count: u32,
+    pause_ms: u64,
+    hold_at: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct Misuse {
+    bytes: usize,
+}
+
+#[derive(Deserialize)]
 struct Order<S> {
     speed: S,
 }
@@ -84,6 +97,33 @@ fn quotes(_: Context, Quotes { count }: Quotes) -> Result<String, Failure> {
     Ok("\"".repeat(count))
 }
 
+async fn steps(job: Context, task: Steps) -> Result<Vec<String>, Failure> {
+    let work = async |number| -> io::Result<String> {
+        record(&task.name, &format!("run:{number}:{}", job.fence()))?;
+        job.log(format!("in step {number}"));
+        tokio::time::sleep(Duration::from_millis(task.pause_ms)).await;
+        while task.hold_at == Some(number) && !Path::new(&format!("{}.release", task.name)).exists()
+        {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(format!("{number}:{}", job.fence()))
+    };
+    let mut starts = job.cursor("starts", 0_u32).await?;
+    starts.save(starts.value() + 1).await?;
+    let mut values = Vec::new();
+    for number in 0..task.count {
+        values.push(job.step(&number.to_string(), || work(number)).await?);
+    }
+    Ok(values)
+}
+
+async fn misuse(job: Context, Misuse { bytes }: Misuse) -> Result<(), Failure> {
+    for _ in 0..2 {
+        job.step("twice", || async { Ok::<_, Failure>("x".repeat(bytes)) }).await?;
+    }
+    Ok(())
+}
+
 async fn ship<S>(_: Context, order: Order<S>) -> Result<S, Failure> {
     Ok(order.speed)
 }
@@ -97,7 +137,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .register_blocking(Task::new("hold"), hold)
         .register_blocking(Task::new("fail"), fail)
         .register_blocking(Task::new("crash"), crash)
-        .register_blocking(Task::new("quotes"), quotes);
+        .register_blocking(Task::new("quotes"), quotes)
+        .register(Task::new("steps"), steps)
+        .register(Task::new("misuse"), misuse);
     let worker = match env::var("SCENARIO_VERSION")? == "new" {
         true => worker
             .register(Task::new("ship"), ship::<NewSpeed>)

@@ -225,6 +225,10 @@ class World:
         name = f"worker-{self._worker_count}"
         return self._start(command, self._env | self._library.env | env, name)
 
+    def follow(self, job: Job) -> Process:
+        command = [self._binary, "--addrs", ",".join(self.addresses), "logs", "-f", job.id]
+        return self._start(command, self._env, "follower")
+
     def _start(self, command: list[str], env: dict[str, str], name: str) -> Process:
         process = Process(command, env, self.dir / f"{name}.log")
         self._exits.callback(process.kill)

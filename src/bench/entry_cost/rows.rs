@@ -1,6 +1,7 @@
 //! The most expensive known log entry of each command.
 
 use crate::jobs::bulk::{Action, OperationId, Stage};
+use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Outcome, Release, StatusUpdate};
 use crate::jobs::cron::{Missed, NewCron, Placing};
 use crate::jobs::dependencies::AFTER_MAX;
@@ -20,7 +21,7 @@ use super::node::{Cost, Fixture, Node, after, id, ids, job, payload, registratio
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 40] = [
+pub(crate) const ROWS: [Row; 41] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -91,6 +92,7 @@ pub(crate) const ROWS: [Row; 40] = [
     ("ChangeGroupRules", "set a limit that blocks all groups", blocked_groups, 2_300),
     ("ReportAttempts", "each report holds another group", held_groups, 2_400),
     ("RunNow", "delayed jobs of different groups", hurried, 31_000),
+    ("WriteCheckpoints", "one step of a job in a flooded group", saved_step, 50),
 ];
 
 /// Number of dependents of the batch whose callback is job 1. Job 3 depends on job 2, which is
@@ -693,5 +695,18 @@ fn hurried(jobs: u64) -> Cost {
     Node::new(fixture).longest(|node| {
         node.ask(Request::RunNow { ids: ids(0..count) });
         assert_eq!(node.machine().counts().held, jobs - count);
+    })
+}
+
+fn saved_step(jobs: u64) -> Cost {
+    let mut fixture = half_running(jobs / 2, GroupRuleChange::OrderedLimit(1));
+    fixture.submit((jobs..2 * jobs).map(|number| in_group(number, 0, Options::default())));
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::RESILIENCE);
+    let mut node = Node::new(fixture);
+    let StatusUpdate { job, fence, .. } = completed(&node, 0);
+    let write = CheckpointWrite::new((job, fence), Operation::SaveStep, "step");
+    node.longest(|node| {
+        node.ask(Request::WriteCheckpoint(Box::new(write)));
+        assert!(node.machine().job(job).unwrap().checkpoint("step").is_some());
     })
 }

@@ -25,7 +25,7 @@ use crate::cli::support::session::{Session, failure_of};
 use crate::cli::worker::commands::CommandFlags;
 use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, claim, look_up};
 use crate::cli::workers::{self, WorkersArgs};
-use crate::client::output_server::OutputServer;
+use crate::client::worker::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
 use crate::clock;
 use crate::format::display::counted_jobs;

@@ -3,6 +3,7 @@
 #[cfg(feature = "server")]
 mod blocked_retries;
 mod retry_order;
+mod workflows;
 
 use std::time::Duration;
 

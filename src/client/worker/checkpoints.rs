@@ -1,8 +1,6 @@
 //! Steps and cursors, with which a handler resumes where an earlier attempt stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +12,10 @@ use crate::client::inputs::InputSource;
 use crate::client::json::{decode, encode};
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
+use crate::client::worker::ledger::Ledger;
+use crate::jobs::checkpoints::limits::{name_fault, totals_fault, used_twice};
 use crate::jobs::checkpoints::{
-    Checkpoint, CheckpointKind, CheckpointWrite, Operation, name_fault, other_kind, totals_fault,
-    used_twice,
+    Checkpoint, CheckpointKind, CheckpointWrite, Operation, other_kind,
 };
 use crate::tasks;
 use crate::types::Millis;
@@ -24,40 +23,6 @@ use crate::wire::message::{Code, Request};
 
 /// The pause before a request is repeated while the cluster is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-
-/// What an attempt knows about its job's checkpoints.
-#[derive(Debug, Default)]
-pub(super) struct Ledger(Mutex<State>);
-
-#[derive(Debug, Default)]
-struct State {
-    /// `None` until the checkpoints of earlier attempts are read.
-    saved: Option<BTreeMap<String, Checkpoint>>,
-    /// The names of this attempt's cursors, and of its running and finished steps.
-    used: BTreeSet<String>,
-    has_progress: bool,
-}
-
-impl Ledger {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns whether this attempt has saved a step or changed a cursor.
-    pub(super) fn has_progress(&self) -> bool {
-        self.state().has_progress
-    }
-
-    pub(super) fn saved(&self) -> BTreeMap<String, Checkpoint> {
-        self.state().saved.clone().unwrap_or_default()
-    }
-
-    /// Sets the checkpoints of earlier attempts, unless they are known.
-    pub(super) fn load(&self, saved: impl IntoIterator<Item = Checkpoint>) {
-        let by_name = || saved.into_iter().map(|it| (it.name.clone(), it)).collect();
-        self.state().saved.get_or_insert_with(by_name);
-    }
-}
 
 /// Marks a name as used. Dropping the value frees the name, so that a failed step can be repeated.
 struct Claim<'a> {

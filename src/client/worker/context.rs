@@ -10,9 +10,9 @@ use futures::future::{FutureExt, Shared};
 use crate::client::clock;
 use crate::client::inputs::{InputReader, InputSource};
 use crate::client::moment::Moment;
-#[cfg(feature = "json")]
-use crate::client::worker::checkpoints::Ledger;
 use crate::client::worker::job_log::JobLog;
+#[cfg(feature = "json")]
+use crate::client::worker::ledger::Ledger;
 use crate::client::worker_protocol::Overtime;
 use crate::jobs::command_setup::{JobDetails, KILL_AFTER_MS_DEFAULT};
 use crate::jobs::cron::CronOrigin;
@@ -373,8 +373,8 @@ impl Context {
         self.state.say(|said| said.progress = Some((percent.min(PERCENT_MAX), note)));
     }
 
-    /// Adds a line to the job's log, which keeps its last 16 KiB. From level 8 on, `raftq logs` shows
-    /// the log of a running attempt, and a cancelled or interrupted attempt stores its log.
+    /// Adds a line to the job's log, which keeps its last 16 KiB. From level 8 on, `raftq logs`
+    /// shows the log of a running attempt, and a cancelled or interrupted attempt stores its log.
     ///
     /// A completed job keeps its log only if it has [`Job::keep_output`](crate::Job::keep_output),
     /// as every job of `Job::json` does.

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 
 use crate::client::clock;
 use crate::client::moment::Moment;
-use crate::client::output_server::OutputSource;
 use crate::client::worker::job_log::JobLog;
+use crate::client::worker::output_server::OutputSource;
 use crate::tasks;
 use crate::types::{Fence, JobId};
 use crate::wire::message::WAIT_MS_MAX;

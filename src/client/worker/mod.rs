@@ -9,8 +9,11 @@ pub mod handler;
 mod job_log;
 #[cfg(feature = "json")]
 mod json;
+#[cfg(feature = "json")]
+mod ledger;
 mod live_logs;
 mod monitoring;
+pub(crate) mod output_server;
 pub(super) mod panic_trace;
 mod redaction;
 mod returns;
@@ -34,12 +37,12 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::moment::Moment;
-use crate::client::output_server::OutputServer;
 use crate::client::worker::context::{Abandoned, Context, ContextHandle, Lease, WeakHandle};
 use crate::client::worker::executor::{Attempt, Spawner};
 use crate::client::worker::handler::{Ended, Handler, Handlers, of_async, of_blocking, run};
 use crate::client::worker::live_logs::LiveLogs;
 use crate::client::worker::monitoring::{OutageWarnings, log_failure};
+use crate::client::worker::output_server::OutputServer;
 use crate::client::worker::returns::{HandlerError, Returns};
 use crate::client::worker_protocol::{
     Ask, Interruption, Order, Profile, Runs, Source, StopReason, StopReport, Timing, WorkerProtocol,

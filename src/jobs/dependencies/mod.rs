@@ -1,6 +1,7 @@
 //! Job prerequisites and batch counts.
 
 pub mod inputs;
+pub(crate) mod workflow;
 
 use std::fmt;
 use std::str::FromStr;

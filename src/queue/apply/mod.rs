@@ -14,7 +14,7 @@ mod groups;
 mod intake_and_progress;
 pub(super) mod job_changes;
 mod jobs;
-mod leases;
+pub(super) mod leases;
 mod prediction;
 mod purge_preview;
 mod queue_rules;

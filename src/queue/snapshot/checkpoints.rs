@@ -1,6 +1,6 @@
 //! Writes and restores the snapshot records of checkpoints.
 
-use crate::jobs::checkpoints::{name_fault, totals_fault, value_fault};
+use crate::jobs::checkpoints::limits::{name_fault, totals_fault, value_fault};
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -44,7 +44,7 @@ impl Machine {
         };
         let is_valid = self.level >= Level::RESILIENCE
             && name_fault(&saved.name).is_none()
-            && value_fault(saved.kind, &saved.name, saved.value.len()).is_none()
+            && value_fault(saved.kind.as_str(), &saved.name, saved.value.len()).is_none()
             && fence_is_past(self, saved.fence)
             && self.jobs.get(&id).is_some_and(|job| has_room(job));
         if !is_valid {

@@ -18,8 +18,8 @@ use crate::sim::checks::checkpoints::StepEvent;
 use crate::types::{Fence, JobId, QueueName};
 use crate::wire::message::{Reply, Request};
 
-/// The workflow numbers of the jobs that save checkpoints. The history ignores workflow jobs, so its
-/// model need not know that progress restores a job's attempts.
+/// The workflow numbers of the jobs that save checkpoints. The history ignores workflow jobs, so
+/// its model need not know that progress restores a job's attempts.
 const NUMBERS: Range<u8> = 32..40;
 
 const STEPS: usize = 12;

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::jobs::checkpoints::{CheckpointOutcome, CheckpointWrite, Operation};
+use crate::jobs::checkpoints::outcome::CheckpointOutcome;
+use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Event, Outcome, RetryOutcome};
 use crate::jobs::job::Status;
 use crate::queue::machine::{Applied, Machine};
@@ -120,8 +121,8 @@ impl CheckpointWatch {
             machine.job(*job).map(|job| job.sequence).filter(|_| running == Some(*fence))
         else {
             return Err(format!(
-                "an attempt that is not running writes a checkpoint: {name} of job {job}, with fence \
-                 {fence}"
+                "an attempt that is not running writes a checkpoint: {name} of job {job}, with \
+                 fence {fence}"
             ));
         };
         if write.operation == Operation::ClaimStep {

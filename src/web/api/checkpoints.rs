@@ -4,9 +4,9 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::format::checkpoints::CheckpointShape;
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
+use crate::format::shapes::checkpoints::CheckpointShape;
 use crate::format::{schema, values};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::types::{Fence, JobId};
@@ -78,8 +78,8 @@ pub(super) struct CursorBody {
     #[serde(default)]
     #[schemars(with = "Option<schema::Base64>")]
     value_base64: Option<String>,
-    /// Must exceed the saved version, which is 0 at first. By default the node chooses the next one.
-    /// Set it if you resend requests, so that a delayed one cannot rewind the cursor.
+    /// Must exceed the saved version, which is 0 at first. By default the node chooses the next
+    /// one. Set it if you resend requests, so that a delayed one cannot rewind the cursor.
     #[serde(default)]
     version: Option<Number>,
 }

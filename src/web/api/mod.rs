@@ -10,7 +10,6 @@ mod fan_in;
 mod handler;
 pub(crate) mod jobs;
 mod json_payloads;
-mod live_logs;
 mod lossy_text;
 mod openapi;
 mod operation;

@@ -19,6 +19,7 @@ pub(super) fn in_path(collection: &str) -> Option<Parameter> {
     Some(match collection {
         "jobs" => typed::<JobId>("id", "The job's id."),
         "batches" => typed::<JobId>("id", "The id of the batch and of its callback."),
+        "workflows" => typed::<JobId>("id", "The id of any job of the workflow."),
         "queues" => typed::<QueueName>("name", "The queue's name."),
         "workers" => typed::<WorkerId>("name", "The worker's name."),
         "crons" => typed::<CronName>("name", "The cron's name."),

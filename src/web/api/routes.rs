@@ -11,8 +11,8 @@ use crate::web::api::handler::Handler;
 use crate::web::api::responses::Description;
 use crate::web::api::route::{Access, Route};
 use crate::web::api::{
-    backup, batch, checkpoints, cluster, crons, events, fan_in, jobs, live_logs, openapi, output,
-    parameters, queues, wait, worker_admin, workers, workflows,
+    backup, batch, checkpoints, cluster, crons, events, fan_in, jobs, openapi, output, parameters,
+    queues, wait, worker_admin, workers, workflows,
 };
 use crate::web::request::Call;
 use crate::web::response;
@@ -115,9 +115,9 @@ pub(super) const ROUTES: &[Route] = routes! {
         "reportJobs", "Report finished attempts, and optionally get the next jobs.";
     POST "workers/{name}:release" => workers::release, Work,
         "releaseJobs", "Release jobs back to their queues.";
-    POST "workers/{name}:await-log-reads" => live_logs::await_reads, Work,
+    POST "workers/{name}:await-log-reads" => workers::live_logs::await_reads, Work,
         "awaitLogReads", "Wait until somebody reads the log of a running attempt.";
-    POST "workers/{name}:answer-log-read" => live_logs::answer, Work,
+    POST "workers/{name}:answer-log-read" => workers::live_logs::answer, Work,
         "answerLogRead", "Send a piece of a running attempt's log to its reader.";
 
     GET "crons" => crons::list, All,

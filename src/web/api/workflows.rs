@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::format::workflow::{WorkflowChangedShape, WorkflowShape};
+use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape};
 use crate::types::JobId;
 use crate::web::api::responses::Json;
 use crate::web::request::Call;

@@ -1,6 +1,7 @@
 //! One sample message of each kind, for the wire protocol tests.
 
 mod bulk;
+mod checkpoints;
 mod command_workers;
 mod groups;
 mod inputs;
@@ -210,6 +211,7 @@ pub fn samples() -> Vec<(&'static str, u32, Any)> {
     samples.extend(workers());
     samples.extend(command_workers::samples());
     samples.extend(resources::samples());
+    samples.extend(checkpoints::samples());
     samples.extend(sayings());
     samples.extend(keys());
     samples.extend(peers());

@@ -22,3 +22,4 @@ mod tutorial;
 mod waiting;
 mod why;
 mod why_groups;
+mod workflows;

@@ -115,16 +115,14 @@ async fn a_failed_workflow_shows_its_cause_and_resumes() {
         let result = COLLECT.wait(&client, last, WAIT_MAX).await;
         assert!(matches!(result, Err(ResultError::Failed(_))), "{result:?}");
 
-        let steps = client.failed_steps(last).await.unwrap();
-        assert_eq!(steps[0].error.as_deref(), Some("no such address"));
-        let ids: Vec<_> = steps.iter().map(|step| step.id).collect();
-        assert_eq!(ids, [fan_in.jobs[1], fan_in.id, last]);
+        let cause = client.workflow(last).await.unwrap().first_failure.unwrap();
+        assert_eq!((cause.id, &*cause.error), (fan_in.jobs[1], "no such address"));
 
         IS_BROKEN.store(false, Ordering::SeqCst);
-        assert_eq!(client.retry(&ids).await.unwrap(), vec![Ok(()); 3]);
+        assert_eq!(client.retry_workflow(last).await.unwrap(), 3);
         let doubled: Vec<u32> = numbers.iter().map(|n| n * 2).collect();
         assert_eq!(COLLECT.wait(&client, last, WAIT_MAX).await, Ok(doubled));
-        assert!(client.failed_steps(last).await.unwrap().is_empty());
+        assert!(client.workflow(last).await.unwrap().first_failure.is_none());
     }
 }
 

@@ -1,5 +1,6 @@
 //! Workers and their guard process.
 
+mod checkpoints;
 mod commands;
 mod deaths;
 mod full_output;

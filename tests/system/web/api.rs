@@ -69,7 +69,11 @@ fn tour(ids: &[String], worker: &str) -> Vec<(&'static str, String, Value)> {
         ("POST", "jobs?wait=20s".into(), json!({"command": ["printf", "\\377"]})),
         ("POST", "jobs:wait".into(), json!({"ids": [job, held, "0".repeat(32)], "wait": "10ms"})),
         ("POST", "jobs:cancel".into(), json!({"ids": [held, "0".repeat(32)]})),
-        ("POST", "jobs:retry".into(), json!({"ids": [failed]})),
+        ("GET", format!("workflows/{failed}"), NONE),
+        ("GET", format!("workflows/{held}"), NONE),
+        ("POST", format!("workflows/{held}:retry"), json!({})),
+        ("POST", format!("workflows/{held}:cancel"), json!({})),
+        ("POST", "jobs:retry".into(), json!({"ids": [failed], "restart": true})),
         ("POST", "jobs:purge".into(), json!({"ids": [job]})),
         ("GET", "queues".into(), NONE),
         ("PATCH", "queues/q".into(), json!({"limit": 3, "rate": "100/1m", "retain": {"count": 5}})),
@@ -208,6 +212,20 @@ fn every_route_answers_as_it_is_described() {
     let progress = json!({"fence": attempt["fence"], "percent": 50, "note": "half"});
     let id = attempt["id"].as_str().unwrap();
     check("POST", &format!("jobs/{id}:progress"), &progress);
+    let fence = &attempt["fence"];
+    let step = json!({"fence": fence, "name": "a", "value_base64": "/w==", "duration_ms": 5});
+    check("POST", &format!("jobs/{id}:save-step"), &step);
+    for cursor in [json!({"value": "1", "version": 7}), json!({"value": "2"})] {
+        let mut cursor = cursor;
+        (cursor["fence"], cursor["name"]) = (fence.clone(), "rows".into());
+        check("POST", &format!("jobs/{id}:save-cursor"), &cursor);
+    }
+    let saved = check("GET", &format!("jobs/{id}/checkpoints?fence={fence}"), &NONE);
+    let [step, cursor] = saved["checkpoints"].as_array().unwrap().as_slice() else { panic!() };
+    assert_eq!((&step["value_base64"], &cursor["value"]), (&json!("/w=="), &json!("2")));
+    assert_eq!(cursor["version"], 8);
+    check("POST", "workers/tourist:await-log-reads", &json!({"wait": "10ms"}));
+    check("POST", "workers/tourist:answer-log-read", &json!({"ticket": "1", "log_base64": ""}));
     check("GET", &format!("jobs/{id}"), &NONE);
     check("GET", &format!("jobs/{id}/why"), &NONE);
     let end = json!({"id": id, "fence": attempt["fence"], "output": "done"});

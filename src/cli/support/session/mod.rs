@@ -292,7 +292,7 @@ impl Session {
         mode: RetryMode,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         let changing = self.async_client().change_jobs(mode.action(), ids);
-        self.each_written(async_std::task::block_on(changing))
+        self.each_written(crate::tasks::block_on(changing))
     }
 
     pub(in crate::cli) fn run_now(

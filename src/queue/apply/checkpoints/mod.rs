@@ -3,9 +3,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::jobs::checkpoints::{
-    Checkpoint, CheckpointOutcome, CheckpointWrite, Operation, other_kind, totals_fault, used_twice,
-};
+use crate::jobs::checkpoints::limits::{totals_fault, used_twice};
+use crate::jobs::checkpoints::outcome::CheckpointOutcome;
+use crate::jobs::checkpoints::{Checkpoint, CheckpointWrite, Operation, other_kind};
 use crate::queue::checkpoints::{Checkpoints, Record};
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
@@ -21,16 +21,17 @@ impl Machine {
         &mut self,
         write: &CheckpointWrite,
     ) -> CheckpointOutcome {
-        let rejection = self.rejection_unless_running(write.job, write.fence);
-        let is_let_through =
-            is_planted(Bug::StaleAttemptSaves) && self.jobs.contains_key(&write.job);
-        if let Some(rejection) = rejection.filter(|_| !is_let_through) {
-            return CheckpointOutcome::NotRunning(rejection);
+        let Some(job) = self.jobs.get(&write.job) else {
+            return CheckpointOutcome::NotRunning(None);
+        };
+        if self.rejection_unless_running(write.job, write.fence).is_some()
+            && !is_planted(Bug::StaleAttemptSaves)
+        {
+            return CheckpointOutcome::NotRunning(Some(job.status));
         }
         if let Some(fault) = write.fault() {
             return CheckpointOutcome::Invalid(fault);
         }
-        let job = self.jobs.get(&write.job).expect("a running job exists");
         let former = job.checkpoint_records().and_then(|it| it.get(&write.name));
         if let Some(conflict) = former.and_then(|former| conflict(former, write)) {
             return CheckpointOutcome::Conflict(conflict);

@@ -1,1 +1,168 @@
+//! Tests of steps, cursors and their limits.
 
+use bytes::Bytes;
+
+use super::*;
+use crate::jobs::checkpoints::limits::{
+    CHECKPOINTS_MAX, JOB_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX,
+};
+use crate::jobs::command::{Command, Limits, Outcome, RetryOutcome};
+use crate::jobs::job::{Status, Verdict};
+use crate::jobs::next_step::NextStep;
+use crate::jobs::options::Options;
+use crate::queue::apply::leases::tests::{Rig, id};
+
+fn running(retries: u32) -> Rig {
+    Rig::running(None, [Options { retries, backoff_ms: 0, ..Options::default() }])
+}
+
+fn step(rig: &Rig, name: &str, value: impl Into<Bytes>) -> CheckpointWrite {
+    let write = CheckpointWrite::new(rig.attempt(1), Operation::SaveStep, name);
+    CheckpointWrite { value: value.into(), ..write }
+}
+
+fn cursor(rig: &Rig, version: u64, value: &'static str) -> CheckpointWrite {
+    CheckpointWrite { operation: Operation::SaveCursor, version, ..step(rig, "rows", value) }
+}
+
+fn claim(rig: &Rig, name: &str, call: u64) -> CheckpointWrite {
+    CheckpointWrite { operation: Operation::ClaimStep, call, ..step(rig, name, "") }
+}
+
+/// Applies the writes in one entry, and returns a word for each outcome, or a claimed value.
+fn write(rig: &mut Rig, writes: impl IntoIterator<Item = CheckpointWrite>) -> Vec<String> {
+    let command = Command::WriteCheckpoints(writes.into_iter().collect());
+    let Outcome::Checkpoints(outcomes) = rig.apply(command) else { panic!() };
+    let word = |outcome| match outcome {
+        CheckpointOutcome::Applied(it) => match it.checkpoints.first() {
+            Some(found) => String::from_utf8_lossy(&found.value).into(),
+            None => "ok".into(),
+        },
+        CheckpointOutcome::NotRunning(_) => "stale".into(),
+        CheckpointOutcome::Conflict(_) => "conflict".into(),
+        CheckpointOutcome::Invalid(_) => "invalid".into(),
+        CheckpointOutcome::Exhausted => "exhausted".into(),
+    };
+    outcomes.into_iter().map(word).collect()
+}
+
+fn saved(rig: &Rig) -> Vec<String> {
+    let all = rig.0.job(id(1)).unwrap().checkpoints().into_iter();
+    all.map(|it| format!("{}={}", it.name, String::from_utf8_lossy(&it.value))).collect()
+}
+
+fn fail(rig: &mut Rig) {
+    assert!(rig.report(1, Verdict::failed("no".into()), NextStep::Usual));
+}
+
+#[test]
+fn a_step_keeps_its_first_value() {
+    let rig = &mut running(1);
+    let writes =
+        [step(rig, "b", "1"), step(rig, "b", "1"), step(rig, "b", "2"), step(rig, "a", "")];
+    assert_eq!(write(rig, writes), ["ok", "ok", "conflict", "ok"]);
+    fail(rig);
+    rig.assign(1);
+    let writes = [step(rig, "b", "2"), CheckpointWrite { name: "b".into(), ..cursor(rig, 1, "1") }];
+    assert_eq!(write(rig, writes), ["conflict", "conflict"]);
+    assert_eq!(saved(rig), ["b=1", "a="]);
+}
+
+#[test]
+fn only_the_running_attempt_writes() {
+    let rig = &mut running(1);
+    let old = [step(rig, "a", "1"), cursor(rig, 1, "1"), claim(rig, "a", 1)];
+    fail(rig);
+    assert_eq!(write(rig, old.clone()), ["stale"; 3]);
+    rig.assign(1);
+    assert_eq!(write(rig, old), ["stale"; 3]);
+    assert!(saved(rig).is_empty());
+}
+
+#[test]
+fn a_late_save_does_not_rewind_a_cursor() {
+    let rig = &mut running(0);
+    let writes = [(1, "a"), (3, "c"), (3, "c"), (1, "a"), (2, "b"), (3, "x"), (0, "y")];
+    let writes = writes.map(|(version, value)| cursor(rig, version, value));
+    let outcomes = ["ok", "ok", "ok", "conflict", "conflict", "conflict", "invalid"];
+    assert_eq!(
+        (write(rig, writes), saved(rig)),
+        (outcomes.map(String::from).into(), vec!["rows=c".into()])
+    );
+}
+
+#[test]
+fn a_name_is_used_once_in_each_attempt() {
+    let rig = &mut running(1);
+    let save = |call| CheckpointWrite { call, ..step(rig, "a", "value") };
+    let writes = [claim(rig, "a", 1), claim(rig, "a", 2), save(2), save(1), claim(rig, "a", 3)];
+    assert_eq!(write(rig, writes), ["ok", "ok", "ok", "conflict", "conflict"]);
+    fail(rig);
+    rig.assign(1);
+    let writes = [4, 4, 5].map(|call| claim(rig, "a", call));
+    assert_eq!(write(rig, writes), ["value", "value", "conflict"]);
+}
+
+#[test]
+fn only_progress_restores_the_attempts_that_lost_workers_use() {
+    let rig = &mut running(0);
+    let mut incarnations = 2..;
+    let mut lose_after = |rig: &mut Rig, save: CheckpointWrite| {
+        assert_eq!(write(rig, [save]), ["ok"]);
+        rig.register(incarnations.next().unwrap(), None, &[]);
+        rig.assign(1);
+    };
+    for number in 1..=5 {
+        lose_after(rig, step(rig, &number.to_string(), ""));
+    }
+    lose_after(rig, cursor(rig, 1, "same"));
+    assert_eq!(rig.state(1), (Status::Running, 7));
+    lose_after(rig, cursor(rig, 2, "same"));
+    lose_after(rig, step(rig, "1", ""));
+    assert_eq!(rig.state(1), (Status::Failed, 8));
+}
+
+#[test]
+fn only_a_successful_restart_discards_checkpoints() {
+    let rig = &mut running(0);
+    let (restart, retried) = (Command::RestartJob(vec![id(1)], false), vec![RetryOutcome::Retried]);
+    write(rig, [step(rig, "a", "1")]);
+    assert_ne!(rig.apply(restart.clone()), Outcome::Retried(retried.clone()));
+    fail(rig);
+    assert_eq!(rig.apply(Command::RetryJob(vec![id(1)])), Outcome::Retried(retried.clone()));
+    rig.assign(1);
+    assert_eq!(saved(rig), ["a=1"]);
+    fail(rig);
+    assert_eq!(rig.apply(restart), Outcome::Retried(retried));
+    assert!(saved(rig).is_empty());
+}
+
+#[test]
+fn limits_hold_at_their_values() {
+    let rig = &mut running(0);
+    let names =
+        ["x".repeat(NAME_BYTES_MAX), "x".repeat(NAME_BYTES_MAX + 1), "".into(), "a\n".into()];
+    assert_eq!(
+        write(rig, names.map(|it| step(rig, &it, ""))),
+        ["ok", "invalid", "invalid", "invalid"]
+    );
+    assert_eq!(write(rig, [step(rig, "large", vec![0; VALUE_BYTES_MAX + 1])]), ["invalid"]);
+    let large = (0..JOB_BYTES_MAX / VALUE_BYTES_MAX).map(|it| format!("large {it}"));
+    let large: Vec<_> = large.map(|name| step(rig, &name, vec![0; VALUE_BYTES_MAX])).collect();
+    assert!(write(rig, large).iter().all(|it| it == "ok"));
+    assert_eq!(write(rig, [step(rig, "one byte", "x")]), ["invalid"]);
+    let rest = (saved(rig).len()..CHECKPOINTS_MAX).map(|it| step(rig, &it.to_string(), ""));
+    let rest: Vec<_> = rest.collect();
+    assert!(write(rig, rest).iter().all(|it| it == "ok"));
+    assert_eq!(write(rig, [step(rig, "one more", "")]), ["invalid"]);
+}
+
+#[test]
+fn a_full_queue_has_some_room_for_checkpoints() {
+    let rig = &mut running(0);
+    write(rig, [step(rig, "filler", vec![0; 40_000])]);
+    let resident_bytes_max = rig.0.resident_bytes();
+    rig.apply(Command::SetLimits(Limits { resident_bytes_max, ..Limits::default() }));
+    let writes = ["a", "b"].map(|name| step(rig, name, vec![0; 8000]));
+    assert_eq!(write(rig, writes), ["ok", "exhausted"]);
+}

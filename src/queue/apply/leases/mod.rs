@@ -7,7 +7,7 @@
 
 mod late_reports;
 #[cfg(test)]
-mod tests;
+pub(in crate::queue) mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

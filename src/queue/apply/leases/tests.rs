@@ -18,11 +18,11 @@ use crate::types::{Incarnation, Level, QueueName};
 const MINUTE_MS: u64 = 60_000;
 
 /// A state machine that is checked, and restored from its image, after every entry.
-struct Rig(Machine);
+pub(in crate::queue) struct Rig(pub(in crate::queue) Machine);
 
 type Fault = fn(&mut Rig);
 
-fn id(number: u8) -> JobId {
+pub(in crate::queue) fn id(number: u8) -> JobId {
     JobId([number; 16])
 }
 
@@ -48,7 +48,10 @@ fn printed(completed: bool, exit_code: i32) -> Verdict {
 
 impl Rig {
     /// Starts job 1, job 2 and so on, on incarnation 1 of process 1 or of a released worker.
-    fn running(process: Option<u8>, jobs: impl IntoIterator<Item = Options>) -> Self {
+    pub(in crate::queue) fn running(
+        process: Option<u8>,
+        jobs: impl IntoIterator<Item = Options>,
+    ) -> Self {
         let mut rig = Self(Machine::new());
         rig.0.apply_level(Index(1), Level::RESILIENCE);
         rig.register(1, process, &[]);
@@ -70,11 +73,11 @@ impl Rig {
         outcome
     }
 
-    fn apply(&mut self, command: Command) -> Outcome {
+    pub(in crate::queue) fn apply(&mut self, command: Command) -> Outcome {
         self.apply_after(1, command)
     }
 
-    fn submit(&mut self, number: u8, options: Options) {
+    pub(in crate::queue) fn submit(&mut self, number: u8, options: Options) {
         let (queue, body) = (QueueName::default(), Body::Command(vec!["true".into()]));
         let job = NewJob { id: id(number), queue, body, options: Options::shared(options) };
         self.apply(Command::SubmitJob(vec![job]));
@@ -84,12 +87,17 @@ impl Rig {
         self.0.worker(&worker()).unwrap().incarnation
     }
 
-    fn assign(&mut self, number: u8) -> Outcome {
+    pub(in crate::queue) fn assign(&mut self, number: u8) -> Outcome {
         let pair = Pair { job: id(number), worker: worker(), incarnation: self.incarnation() };
         self.apply(Command::AssignJob(vec![pair]))
     }
 
-    fn register(&mut self, incarnation: u64, process: Option<u8>, kept: &[u8]) -> Outcome {
+    pub(in crate::queue) fn register(
+        &mut self,
+        incarnation: u64,
+        process: Option<u8>,
+        kept: &[u8],
+    ) -> Outcome {
         let new = Registration {
             worker: worker(),
             incarnation: Incarnation(incarnation),
@@ -114,7 +122,12 @@ impl Rig {
         self.0.applied_index()
     }
 
-    fn report(&mut self, number: u8, verdict: Verdict, next: NextStep) -> bool {
+    pub(in crate::queue) fn report(
+        &mut self,
+        number: u8,
+        verdict: Verdict,
+        next: NextStep,
+    ) -> bool {
         let (job, fence) = self.attempt(number);
         let report = AttemptReport::new(StatusUpdate { job, fence, verdict }, next);
         self.apply(Command::ReportAttempts(vec![report]))
@@ -125,11 +138,11 @@ impl Rig {
         self.0.view(id(number)).unwrap()
     }
 
-    fn attempt(&self, number: u8) -> (JobId, Fence) {
+    pub(in crate::queue) fn attempt(&self, number: u8) -> (JobId, Fence) {
         (id(number), self.view(number).fence.unwrap())
     }
 
-    fn state(&self, number: u8) -> (Status, u32) {
+    pub(in crate::queue) fn state(&self, number: u8) -> (Status, u32) {
         (self.view(number).status, self.view(number).attempt)
     }
 

@@ -1,4 +1,5 @@
-//! Serves the live output of a worker's attempts to the leader (`wire-spec.md` §12, `SERVE_OUTPUT`).
+//! Serves the live output of a worker's attempts to the leader (`wire-spec.md` §12,
+//! `SERVE_OUTPUT`).
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use crate::format::display::grouped;
 use crate::format::number::Number;
+use crate::jobs::dependencies::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage};
 use crate::jobs::job::Status;
-use crate::jobs::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage};
 use crate::types::JobId;
 
 /// All jobs that prerequisites and batches connect to one job, in either direction.

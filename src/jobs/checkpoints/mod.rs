@@ -1,23 +1,16 @@
 //! Checkpoints: the steps and cursors that a running attempt saves for its job's later attempts.
 
+pub(crate) mod limits;
+pub(crate) mod outcome;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::command::UpdateOutcome;
+use crate::jobs::checkpoints::limits::{name_fault, value_fault};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, Millis, QueueName};
-
-pub(crate) const NAME_BYTES_MAX: usize = 128;
-
-pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
-
-/// Maximum number of checkpoints per job.
-pub(crate) const CHECKPOINTS_MAX: usize = 1000;
-
-/// Maximum size of all values of one job.
-pub(crate) const JOB_BYTES_MAX: usize = 1 << 20;
 
 /// Whether a [`Checkpoint`] can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,52 +114,14 @@ impl CheckpointWrite {
     /// Returns an error message if the write is invalid in any state.
     pub(crate) fn fault(&self) -> Option<String> {
         let (kind, name) = (self.operation.kind(), &self.name);
-        name_fault(name).or_else(|| value_fault(kind, name, self.value.len())).or_else(|| {
-            let has_version = (self.version > 0) == (kind == CheckpointKind::Cursor);
-            (!has_version).then(|| "a cursor needs a `version` above 0, and a step has none".into())
-        })
-    }
-}
-
-pub(crate) fn name_fault(name: &str) -> Option<String> {
-    if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
-        let bytes = name.len();
-        return Some(format!(
-            "the name of a step or cursor has {bytes} bytes: expected 1 to {NAME_BYTES_MAX}"
-        ));
-    }
-    let has_control = name.chars().any(|it| it.is_ascii_control());
-    has_control.then(|| format!("invalid name {name:?}: remove its control characters"))
-}
-
-pub(crate) fn value_fault(kind: CheckpointKind, name: &str, bytes: usize) -> Option<String> {
-    (bytes > VALUE_BYTES_MAX).then(|| {
-        format!(
-            "{} {name:?} has a value of {bytes} bytes, and the limit is {VALUE_BYTES_MAX}: store \
-             the data elsewhere, and save a reference to it",
-            kind.as_str()
+        name_fault(name).or_else(|| value_fault(kind.as_str(), name, self.value.len())).or_else(
+            || {
+                let has_version = (self.version > 0) == (kind == CheckpointKind::Cursor);
+                (!has_version)
+                    .then(|| "a cursor needs a `version` above 0, and a step has none".into())
+            },
         )
-    })
-}
-
-/// Returns an error message if a save would leave a job with this many checkpoints and bytes.
-pub(crate) fn totals_fault(name: &str, count: usize, value_bytes: usize) -> Option<String> {
-    let (limit, advice) = if count > CHECKPOINTS_MAX {
-        (format!("{CHECKPOINTS_MAX} steps and cursors"), "use one cursor for a loop")
-    } else if value_bytes > JOB_BYTES_MAX {
-        (format!("{JOB_BYTES_MAX} bytes of saved values"), "save references to the data")
-    } else {
-        return None;
-    };
-    Some(format!("cannot save {name:?}, because a job may have at most {limit}: {advice}"))
-}
-
-/// Returns the error for a name that one attempt uses twice.
-pub(crate) fn used_twice(name: &str) -> String {
-    format!(
-        "the name {name:?} is used twice in this attempt: give each step and cursor its own name, \
-         for example with the loop's item in it"
-    )
+    }
 }
 
 /// Returns the error for a name that was saved as the other kind.
@@ -177,18 +132,4 @@ pub(crate) fn other_kind(saved: &Checkpoint) -> String {
         saved.name,
         saved.kind.as_str()
     )
-}
-
-/// The result of a [`CheckpointWrite`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CheckpointOutcome {
-    /// Lists the claimed step if it is saved, and nothing otherwise.
-    Applied(Box<JobCheckpoints>),
-    NotRunning(UpdateOutcome),
-    /// The write contradicts what is saved.
-    Conflict(String),
-    /// The write is invalid, or exceeds a limit of the job.
-    Invalid(String),
-    /// The cluster has no memory for more checkpoints.
-    Exhausted,
 }

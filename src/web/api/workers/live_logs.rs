@@ -21,7 +21,7 @@ const POLL_MS_MAX: u64 = 3000;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "AwaitLogReads")]
-pub(super) struct AwaitBody {
+pub(in crate::web::api) struct AwaitBody {
     /// How long to wait for a read, up to 30s.
     #[serde(default)]
     #[schemars(with = "Option<schema::Duration>")]
@@ -46,11 +46,14 @@ struct ReadShape {
 /// The reads that the worker should answer.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "LogReads")]
-pub(super) struct ReadsShape {
+pub(in crate::web::api) struct ReadsShape {
     reads: Vec<ReadShape>,
 }
 
-pub(super) async fn await_reads(call: Call, body: AwaitBody) -> Result<Json<ReadsShape>, Refusal> {
+pub(in crate::web::api) async fn await_reads(
+    call: Call,
+    body: AwaitBody,
+) -> Result<Json<ReadsShape>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let mut left_ms = parse_wait_ms(body.wait.as_deref())?;
@@ -86,7 +89,7 @@ pub(super) async fn await_reads(call: Call, body: AwaitBody) -> Result<Json<Read
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "LogAnswer")]
-pub(super) struct AnswerBody {
+pub(in crate::web::api) struct AnswerBody {
     /// The read's ticket.
     ticket: String,
     #[serde(default)]
@@ -100,11 +103,14 @@ pub(super) struct AnswerBody {
     log_base64: Option<String>,
 }
 
-pub(super) async fn answer(call: Call, body: AnswerBody) -> Result<Json<Empty>, Refusal> {
+pub(in crate::web::api) async fn answer(
+    call: Call,
+    body: AnswerBody,
+) -> Result<Json<Empty>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
     let AnswerBody { ticket, attempt, from, log_base64 } = body;
-    let ticket = ticket.parse().map_err(|_| Refusal::invalid("`ticket` must be that of a read"))?;
+    let ticket = ticket.parse().map_err(|error| Refusal::invalid(format!("ticket: {error}")))?;
     let found = if log_base64.is_some() { Found::Output } else { Found::Nothing };
     let bytes = decoded(&log_base64.unwrap_or_default()).map_err(Refusal::invalid)?;
     if bytes.len() > ANSWER_BYTES_MAX {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::client::client::{Client, misplaced};
 use crate::client::error::Error;
-use crate::jobs::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
 
@@ -17,8 +17,8 @@ impl Client {
     /// Requires cluster level 8.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist, or with `PERMISSION_DENIED` if
-    /// the token does not allow all of the workflow's queues.
+    /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist, or with `PERMISSION_DENIED`
+    /// if the token does not allow all of the workflow's queues.
     pub async fn workflow(&self, id: JobId) -> Result<Workflow, Error> {
         let Reply::Workflow(workflow) = self.ask(Request::GetWorkflow { id }).await? else {
             return Err(misplaced());
@@ -56,8 +56,8 @@ impl Client {
     /// operation, and returns their number.
     ///
     /// # Errors
-    /// As for [`Client::workflow`]. After another error, some jobs may be cancelled, and the call can
-    /// be repeated.
+    /// As for [`Client::workflow`]. After another error, some jobs may be cancelled, and the call
+    /// can be repeated.
     pub async fn cancel_workflow(&self, id: JobId) -> Result<u64, Error> {
         let mut total = 0;
         for _ in 0..PASSES_MAX {
@@ -68,7 +68,8 @@ impl Client {
             total += self.cancel_counting(&ids).await?;
         }
         Err(rejection(Refusal::failed_precondition(format!(
-            "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits them"
+            "cancelled {total} jobs, but the workflow keeps getting new ones: stop what submits \
+             them"
         ))))
     }
 

@@ -3,6 +3,8 @@
 //! A worker in any language can register, reserve jobs, send heartbeats and report. Fences apply to
 //! HTTP workers as to all other workers.
 
+pub(super) mod live_logs;
+
 use std::sync::Arc;
 use std::time::Duration;
 

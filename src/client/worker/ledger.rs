@@ -1,0 +1,40 @@
+//! The checkpoints that an attempt has read and saved.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::jobs::checkpoints::Checkpoint;
+
+/// What an attempt knows about its job's checkpoints.
+#[derive(Debug, Default)]
+pub(super) struct Ledger(Mutex<State>);
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    /// `None` until the checkpoints of earlier attempts are read.
+    pub(super) saved: Option<BTreeMap<String, Checkpoint>>,
+    /// The names of this attempt's cursors, and of its running and finished steps.
+    pub(super) used: BTreeSet<String>,
+    pub(super) has_progress: bool,
+}
+
+impl Ledger {
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether this attempt has saved a step or changed a cursor.
+    pub(super) fn has_progress(&self) -> bool {
+        self.state().has_progress
+    }
+
+    pub(super) fn saved(&self) -> BTreeMap<String, Checkpoint> {
+        self.state().saved.clone().unwrap_or_default()
+    }
+
+    /// Sets the checkpoints of earlier attempts, unless they are known.
+    pub(super) fn load(&self, saved: impl IntoIterator<Item = Checkpoint>) {
+        let by_name = || saved.into_iter().map(|it| (it.name.clone(), it)).collect();
+        self.state().saved.get_or_insert_with(by_name);
+    }
+}

@@ -1,0 +1,4 @@
+//! How checkpoints and workflows appear in JSON and in words.
+
+pub(crate) mod checkpoints;
+pub(crate) mod workflow;

@@ -1,0 +1,67 @@
+//! Showing, retrying and cancelling a workflow from any of its jobs.
+
+use async_std::task::block_on;
+use raftq::{Client, Job};
+use serde_json::json;
+
+use crate::support::gate::{Gate, submit};
+use crate::support::harness::Cluster;
+
+#[test]
+fn one_retry_repairs_all_stages() {
+    let cluster = Cluster::start("workflow retry", 1, &[]);
+    let fixed = cluster.dir().join("fixed");
+    let first = submit(&cluster, &["--meta", "task=fetch"], "true");
+    let work = |script: &str| submit(&cluster, &["--meta", "task=work", "--after", &first], script);
+    let (good, bad) = (work("true"), work(&format!("test -e '{}' || exit 7", fixed.display())));
+    let join = submit(&cluster, &["--after", &good, "--after", &bad], "true");
+    let last = submit(&cluster, &["--after", &join], "true");
+    cluster.raftq(&["wait", &good, &last]);
+
+    let shown = cluster.ok(&["workflow", "show", &last]);
+    assert!(
+        shown.contains(&format!("first failed: work, job {bad}: exited with code 7")),
+        "{shown}"
+    );
+    let workflow = cluster.json(&["workflow", "show", &first]);
+    assert_eq!(workflow["stages"][1]["counts"]["failed"], 1);
+    assert_eq!(workflow["stages"][2]["after"], json!([1]));
+
+    std::fs::write(fixed, "").unwrap();
+    assert_eq!(cluster.ok(&["workflow", "retry", &good]), "3\n");
+    cluster.ok(&["wait", &last]);
+    assert_eq!(cluster.json(&["get", &good])["attempt"], 1);
+    assert_eq!(cluster.ok(&["workflow", "retry", &good]), "0\n");
+}
+
+#[test]
+fn a_job_that_cannot_be_retried_is_reported() {
+    let cluster = Cluster::start("workflow key", 1, &[]);
+    let gate = Gate::new(&cluster, "gate");
+    let first = submit(&cluster, &["--unique", "key"], "false");
+    let second = submit(&cluster, &["--after", &first], "true");
+    cluster.raftq(&["wait", &second]);
+    let holder = submit(&cluster, &["--unique", "key"], &gate.shell());
+    let retry = cluster.raftq(&["workflow", "retry", &second]);
+    let error = String::from_utf8_lossy(&retry.stderr);
+    assert!(
+        !retry.status.success() && error.contains(&first) && error.contains(&holder),
+        "{error}"
+    );
+    gate.open();
+}
+
+#[test]
+fn more_jobs_than_one_request_holds_are_cancelled_and_retried() {
+    let cluster = Cluster::start("workflow large", 1, &[]);
+    let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();
+    block_on(async {
+        let root = client.submit(Job::payload("idle", "")).await.unwrap().id;
+        let jobs = (0..1500).map(|_| Job::payload("idle", "").after([root]));
+        assert!(client.submit_batch(jobs).await.unwrap().iter().all(Result::is_ok));
+        assert_eq!(client.cancel_workflow(root).await.unwrap(), 1501);
+        assert_eq!(client.workflow(root).await.unwrap().counts.cancelled, 1501);
+        assert_eq!(client.retry_workflow(root).await.unwrap(), 1501);
+        assert_eq!(client.workflow(root).await.unwrap().counts.pending, 1501);
+    });
+}

@@ -1,0 +1,154 @@
+//! `raftq step` and `raftq cursor` in real commands, and the access rules of checkpoints.
+
+use raftq::types::Fence;
+use raftq::wire::message::{Code, Request};
+use serde_json::json;
+
+use super::commands::{Process, ask, cluster, result, worker_token};
+use crate::support::gate::{Gate, runner, submit};
+use crate::support::harness::{Cluster, until};
+use crate::support::http;
+use crate::support::probe::add_token;
+
+/// Submits a script that stops at its first error.
+fn script(cluster: &Cluster, options: &[&str], text: &str) -> String {
+    let program = env!("CARGO_BIN_EXE_raftq");
+    let options = [&["--lease", "5m"], options].concat();
+    submit(cluster, &options, &format!("set -e; raftq() {{ '{program}' \"$@\"; }}; {text}"))
+}
+
+fn failed(cluster: &Cluster, id: &str) -> serde_json::Value {
+    assert_eq!(cluster.raftq(&["wait", id]).status.code(), Some(8));
+    cluster.json(&["get", id])
+}
+
+fn names(cluster: &Cluster, id: &str) -> Vec<String> {
+    let job = cluster.json(&["get", id]);
+    let all = job["checkpoints"].as_array().into_iter().flatten();
+    all.map(|it| it["name"].as_str().unwrap().to_owned()).collect()
+}
+
+const RESUMES: &str = r#"
+    first=$(raftq step first -- echo "saved by $RAFTQ_ATTEMPT")
+    rows=$(raftq cursor rows --default 0); raftq cursor rows $((rows + 5))
+    raftq step second -- test $((RAFTQ_ATTEMPT % 2)) = 0
+    echo "$first, $rows rows""#;
+
+#[test]
+fn retry_resumes_and_restart_does_not() {
+    let cluster = Cluster::start("steps", 3, &[]);
+    let [resumed, restarted] = [(); 2].map(|()| script(&cluster, &[], RESUMES));
+    for id in [&resumed, &restarted] {
+        assert_eq!(failed(&cluster, id)["exit_code"], 1);
+        assert_eq!(names(&cluster, id), ["first", "rows"]);
+    }
+    cluster.ok(&["dead", "retry", &resumed]);
+    cluster.ok(&["dead", "retry", "--restart", &restarted]);
+    assert_eq!(result(&cluster, &resumed), "saved by 1, 5 rows\n");
+    assert_eq!(result(&cluster, &restarted), "saved by 2, 0 rows\n");
+    let shown = cluster.ok(&["show", &resumed]);
+    assert!(shown.lines().any(|it| it.contains("step    first") && it.ends_with("saved by 1")));
+}
+
+#[test]
+fn a_command_of_an_external_worker_saves_with_its_job_token() {
+    let cluster = cluster("steps external", 1);
+    let (args, token) = (["worker", "--commands"], worker_token(&cluster, "w"));
+    let _worker = Process::start(&cluster, "w.log", &args, &[("RAFTQ_TOKEN", &token)]);
+    let id = script(&cluster, &["--retries", "1", "--backoff", "0s"], RESUMES);
+    assert_eq!(result(&cluster, &id), "saved by 1, 5 rows\n");
+}
+
+#[test]
+fn misuse_fails_the_job_without_a_retry() {
+    let cluster = Cluster::start("steps misuse", 1, &[]);
+    for (text, error) in [
+        ("for i in 1 2; do raftq step same -- true; done", "\"same\" is used twice"),
+        ("raftq step big -- head -c 65537 /dev/zero", "\"big\" has a value of 65537 bytes"),
+        ("raftq cursor x 1; raftq step x -- true", "was saved as a cursor"),
+        ("raftq step x -- true; raftq cursor x", "was saved as a step"),
+    ] {
+        let job = failed(&cluster, &script(&cluster, &["--retries", "3"], text));
+        assert!(job["attempt"] == 1 && job["output"].as_str().unwrap().contains(error), "{job}");
+    }
+    let text = r"raftq step big -- head -c 65536 /dev/zero | wc -c
+        raftq step bigger --stream -- head -c 99999 /dev/zero | wc -c
+        raftq step again -- sh -c 'exit 9' || echo $?
+        raftq step again -- ./missing || echo $?
+        raftq step again -- printf '\377' | od -An -tx1";
+    assert_eq!(result(&cluster, &script(&cluster, &[], text)), "65536\n99999\n9\n127\n ff\n");
+}
+
+#[test]
+fn a_step_that_is_told_to_stop_is_not_saved() {
+    let cluster = Cluster::start("steps signal", 1, &[]);
+    let text = "raftq step stopped -- sh -c 'kill -TERM $PPID; sleep 0.2; echo partial' || echo $?";
+    let id = script(&cluster, &[], text);
+    assert_eq!(result(&cluster, &id), "partial\n143\n");
+    assert!(names(&cluster, &id).is_empty());
+}
+
+#[test]
+fn a_save_outlasts_a_loss_of_quorum() {
+    let mut cluster = Cluster::start("steps outage", 3, &[]);
+    let (gate, notice) = (Gate::new(&cluster, "gate"), cluster.dir().join("notice"));
+    let text = format!("{}; raftq step late -- echo once 2>'{}'", gate.shell(), notice.display());
+    let id = script(&cluster, &[], &text);
+    let own = runner(&cluster, &id, 1);
+    until("the command has started", || {
+        let workers = cluster.raftq(&["logs", &id]);
+        workers.status.success().then_some(())
+    });
+    let others: Vec<_> = cluster.ids().into_iter().filter(|node| *node != own).collect();
+    others.iter().for_each(|node| cluster.kill(*node));
+    gate.open();
+    until("the step waits", || {
+        std::fs::read_to_string(&notice).ok()?.contains("waiting for the cluster").then_some(())
+    });
+    others.iter().for_each(|node| cluster.spawn(*node));
+    assert_eq!(result(&cluster, &id), "once\n");
+    assert_eq!(cluster.json(&["get", &id])["attempt"], 1);
+}
+
+#[test]
+fn checkpoints_and_workflows_have_the_access_rules_of_their_jobs() {
+    let cluster = Cluster::start("steps access", 3, &[]);
+    let gate = Gate::new(&cluster, "gate");
+    let text = format!("raftq step secret -- echo 1; {}", gate.shell());
+    let job = script(&cluster, &["--queue", "secret"], &text);
+    let later = submit(&cluster, &["--queue", "other", "--after", &job], "true").parse().unwrap();
+    until("the step is saved", || (names(&cluster, &job) == ["secret"]).then_some(()));
+    let number = cluster.json(&["get", &job])["fence"].clone();
+    let (id, fence) = (job.parse().unwrap(), Some(Fence(number.as_u64().unwrap())));
+    let reader = |queue| add_token(&cluster, queue, &["--role", "reader", "--queue", queue]);
+    let (own, other) = (reader("secret"), reader("other"));
+    let worker = add_token(&cluster, "w", &["--role", "worker"]);
+    let read = |fence| Request::ReadCheckpoints { id, fence, name: None };
+    for addr in cluster.ids().into_iter().map(|node| cluster.addr(node)) {
+        until("the node knows the tokens", || {
+            (ask(addr, &worker, read(None)).err() == Some(Code::PermissionDenied)).then_some(())
+        });
+        assert!(ask(addr, &own, read(None)).is_ok());
+        for (token, request, code) in [
+            (&other, read(None), Code::NotFound),
+            (&other, Request::GetWorkflow { id }, Code::NotFound),
+            (&other, Request::GetWorkflow { id: later }, Code::PermissionDenied),
+            (&worker, read(fence), Code::StaleFence),
+        ] {
+            assert_eq!(ask(addr, token, request).err(), Some(code));
+        }
+        let save = json!({"fence": number, "name": "forged"}).to_string();
+        for (token, method, path, body, status) in [
+            (&other, "GET", format!("jobs/{job}/checkpoints"), "", 404),
+            (&other, "GET", format!("workflows/{later}"), "", 403),
+            (&worker, "GET", format!("jobs/{job}/checkpoints?fence={number}"), "", 409),
+            (&worker, "POST", format!("jobs/{job}:save-step"), &save, 409),
+        ] {
+            let headers =
+                [&format!("Authorization: Bearer {token}"), "Content-Type: application/json"];
+            let response = http::request(addr, method, &format!("/api/v1/{path}"), &headers, body);
+            assert_eq!(response.status, status, "{path}: {}", response.text());
+        }
+    }
+    gate.open();
+}
