@@ -23,7 +23,7 @@ async def status(order_id: UUID) -> dict[str, str]:
     except raftq.ResultTimeout:
         return {"status": "pending"}
     except raftq.JobFailed as failure:
-        return {"status": "failed", "error": failure.error}
+        return {"status": "failed", "error": (failure.cause or failure).error}
     except raftq.Refused as error:
         if error.code == raftq.NOT_FOUND:
             raise HTTPException(404, "no such order") from error

@@ -18,6 +18,7 @@ import typing as _typing
 
 from . import _core
 from ._app import App as App
+from ._checkpoints import Checkpoint as Checkpoint
 from ._codec import register_type as register_type
 from ._context import Context as Context
 from ._context import current as current
@@ -26,6 +27,7 @@ if _typing.TYPE_CHECKING:  # This class replaces that of `_core`, but mypy keeps
     from ._errors import RetryAfter as RetryAfter
 
 from ._core import *  # type: ignore[assignment]  # noqa: F403
+from ._errors import AttemptEnded as AttemptEnded
 from ._errors import JobCancelled as JobCancelled
 from ._errors import JobFailed as JobFailed
 from ._errors import ResultTimeout as ResultTimeout
@@ -38,6 +40,7 @@ from ._hooks import AttemptOutcome as AttemptOutcome
 from ._hooks import Submission as Submission
 from ._options import Duration as Duration
 from ._options import Resources as Resources
+from ._steps import Cursor as Cursor
 from ._task import AsyncTask as AsyncTask
 from ._task import Task as Task
 from ._testing import MemoryQueue as MemoryQueue
@@ -45,6 +48,10 @@ from ._testing import SubmittedJob as SubmittedJob
 from ._workflow import Parallel as Parallel
 from ._workflow import Step as Step
 from ._workflow import gather as gather
+from ._workflow_info import StatusCounts as StatusCounts
+from ._workflow_info import WorkflowFailure as WorkflowFailure
+from ._workflow_info import WorkflowInfo as WorkflowInfo
+from ._workflow_info import WorkflowStage as WorkflowStage
 
 __version__: str
 

@@ -28,7 +28,7 @@ from ._core import (
     error_text,
     log,
 )
-from ._errors import is_consequence
+from ._errors import AttemptEnded, is_consequence
 from ._event_loop import EventLoop
 from ._hooks import AttemptOutcome
 from ._logs import sink
@@ -138,7 +138,7 @@ def run_attempt(
                 value = task.function(*args, **kwargs)
                 if inspect.iscoroutine(value):
                     value = loop.run(value, context.cancelled)
-            except asyncio.CancelledError as error:
+            except (asyncio.CancelledError, AttemptEnded) as error:
                 if reason := context._timeout_error():
                     raise TimeoutError(reason) from error
                 raise
@@ -153,6 +153,8 @@ def run_attempt(
     finally:
         active.reset(tokens[0])
         sink.reset(tokens[1])
+        if os.getpid() == pid:
+            context._end_steps()
 
 
 _NO_HOOKS = contextlib.nullcontext()

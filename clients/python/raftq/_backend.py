@@ -20,6 +20,7 @@ from ._core import (
     BATCH_BYTES_MAX,
     BATCH_JOBS_MAX,
     FAILED_PRECONDITION,
+    NOT_FOUND,
     TRY_SECONDS,
     UNAVAILABLE,
     Client,
@@ -102,8 +103,15 @@ class Backend(Protocol):
     def now(self) -> float:
         """Returns the seconds on the clock that timeouts use."""
 
-    def cancel(self, ids: Sequence[bytes]) -> int:
+    def cancel(self, ids: Sequence[bytes], missing_ok: bool = False) -> int:
         """Returns the number of jobs that are now cancelled."""
+
+    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
+        """Retries jobs as one operation, and returns `{}` or the error for each."""
+
+    def checkpoints(self, job_id: bytes) -> list[Map]: ...
+
+    def workflow(self, job_id: bytes) -> Map: ...
 
     def wait(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
         """Returns the finished jobs in order, or None after the timeout."""
@@ -247,12 +255,22 @@ class Cluster:
     def now(self) -> float:
         return time.monotonic()
 
-    def cancel(self, ids: Sequence[bytes]) -> int:
+    def cancel(self, ids: Sequence[bytes], missing_ok: bool = False) -> int:
+        finished = (FAILED_PRECONDITION, NOT_FOUND) if missing_ok else (FAILED_PRECONDITION,)
         return sum(
             _checked(result)["status"] == "cancelled"
             for result in self.client.cancel(ids).values()
-            if getattr(result, "code", None) != FAILED_PRECONDITION  # It has already finished.
+            if getattr(result, "code", None) not in finished
         )
+
+    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
+        return self.client.retry(ids, restart=restart)
+
+    def checkpoints(self, job_id: bytes) -> list[Map]:
+        return self.client.checkpoints(job_id)
+
+    def workflow(self, job_id: bytes) -> Map:
+        return self.client.workflow(job_id)
 
     def wait(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
         future = self._waiter.watch(ids, timeout)

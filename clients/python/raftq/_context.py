@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from ._checkpoints import NoStore, Store
 from ._signature import arguments_of
+from ._steps import Cursor, Ledger
+
+if TYPE_CHECKING:
+    from typing_extensions import ParamSpec
+
+    P = ParamSpec("P")
+
+T = TypeVar("T")
 
 
 def _ignore_progress(percent: int, note: str | None) -> None:
@@ -31,7 +40,7 @@ class Context:
     attempt: int = 1
     """The number of this attempt, from 1."""
     retries_left: int = 0
-    """The number of further attempts if this one fails."""
+    """The number of further attempts if this one fails. Saving progress restores all retries."""
     fence: int = 0
     """A fencing token, which is higher than that of every earlier attempt."""
     group: str | None = None
@@ -51,6 +60,10 @@ class Context:
     """How many of its worker's slots the job has."""
     resources: Mapping[str, int | list[str]] = field(default_factory=dict)
     """For each resource that the job needs: the amount, or the devices that it has received."""
+    _retries: int = field(default=0, repr=False)
+    _at_most_once: bool = field(default=False, repr=False)
+    _store: Store = field(default=NoStore(), repr=False, compare=False)
+    _has_returned: bool = field(default=False, repr=False, compare=False)
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -75,10 +88,57 @@ class Context:
         grant = self.resources.get(name)
         return list(grant) if isinstance(grant, list) else []
 
+    def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Calls a function and saves its result, unless an earlier attempt has done so. Either way,
+        returns the value as the function's return hint restores it from JSON.
+
+        A step runs at least once, and an exception is not saved. Raises Final for a repeated name
+        or a value that cannot be saved, and AttemptEnded. Waits while the cluster is unavailable.
+        """
+        result: T = self._ledger.step(name, function, args, kwargs)
+        return result
+
+    async def astep(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Like `step`, for an async function. It does not block the event loop."""
+        result: T = await self._ledger.astep(name, function, args, kwargs)
+        return result
+
+    def cursor(self, name: str, initial: T, *, hint: Any = None) -> Cursor[T]:
+        """Opens a cursor, which has the last saved value, or else `initial`.
+
+        Its values have the class of `initial`, or are plain JSON if that is. `hint` gives another
+        type, such as `list[UUID]`.
+        """
+        return self._ledger.cursor(name, initial, hint)
+
+    async def acursor(self, name: str, initial: T, *, hint: Any = None) -> Cursor[T]:
+        """Like `cursor`, without blocking the event loop."""
+        await self._ledger.aread()
+        return self._ledger.cursor(name, initial, hint)
+
+    @property
+    def _ledger(self) -> Ledger:
+        """Created at first use, because most jobs have no steps. `setdefault` is atomic."""
+        known = vars(self)
+        ledger: Ledger = known.get("_steps") or known.setdefault("_steps", Ledger(self))
+        return ledger
+
+    def _end_steps(self) -> None:
+        """Rejects the steps of threads and coroutines that outlive the task."""
+        self._has_returned = True
+        if "_steps" in vars(self):
+            self._ledger.finish_writes()
+
     def _detached(self) -> Context:
         """Returns a copy that can be sent to another process."""
         return replace(
-            self, _is_cancelled=bool, _report_progress=_ignore_progress, _timeout_error=_no_timeout
+            self,
+            _is_cancelled=bool,
+            _report_progress=_ignore_progress,
+            _timeout_error=_no_timeout,
+            _store=NoStore(),
         )
 
 

@@ -32,6 +32,14 @@ class RetryAfter(_core.RetryAfter):
         super().__init__(delay_ms("delay", seconds) / 1000, message, hold_group)
 
 
+class AttemptEnded(Exception):
+    """A step cannot start or be saved, because its attempt was cancelled, timed out or moved to
+    another worker, or because its task has returned."""
+
+    def __str__(self) -> str:
+        return "the attempt has ended, so it runs and saves no further step"
+
+
 class JobFailed(Exception):
     """A job finished without a result. `logs` has the log and traceback of its last attempt.
 

@@ -10,12 +10,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar, overload
 
-from ._backend import WAIT_GRACE_S, request_limit, unanswered
+from ._backend import WAIT_GRACE_S, Backend, request_limit, unanswered
+from ._checkpoints import Checkpoint, checkpoint_of
 from ._core import NOT_FOUND, Map, RaftqError, Refused, is_stdout_cut
 from ._errors import JobCancelled, JobFailed, ResultTimeout, failed_prerequisite, is_consequence
 from ._meta import visible
 from ._options import Duration, delay_ms
 from ._signature import arguments_of
+from ._workflow_info import WorkflowInfo, cancel_workflow, read_workflow, retry_workflow
 
 if TYPE_CHECKING:
     from ._app import App
@@ -26,6 +28,9 @@ _UNSUCCESSFUL = ("failed", "cancelled")
 
 # How long a failed workflow is searched for the step that failed first.
 CAUSE_SEARCH_S = 1.0
+
+# The search follows this many prerequisites, and then reads the whole workflow.
+CAUSE_HOPS_MAX = 8
 
 
 class Progress(NamedTuple):
@@ -96,14 +101,24 @@ def _first_failure(app: App, jobs: list[Map]) -> JobFailed | None:
     backend, first = app._backend(), failed
     deadline = backend.now() + CAUSE_SEARCH_S
     with contextlib.suppress(RaftqError):  # The step may be purged, or in another token's queue.
+        hops = 0
         while first.error and is_consequence(first.error):
+            hops += 1
             with request_limit(deadline - backend.now()):
-                step = failed_prerequisite(first.error)
+                step = _failed_first(backend, first.id) if hops == CAUSE_HOPS_MAX else None
+                step = step or failed_prerequisite(first.error)
                 step = step or backend.failed_member(bytes.fromhex(first.id))
                 if step is None or (job := backend.get(step))["status"] not in _UNSUCCESSFUL:
                     break
                 first = _info(job)
     return _failure(failed, None if first is failed else _failure(first))
+
+
+def _failed_first(backend: Backend, job_id: str) -> bytes | None:
+    with contextlib.suppress(Refused):  # The cluster is too old, or the token lacks a queue.
+        if failure := backend.workflow(bytes.fromhex(job_id)).get("first_failure"):
+            return bytes(failure["id"])
+    return None
 
 
 def _check_completed(app: App, jobs: list[Map] | None) -> None:
@@ -195,6 +210,61 @@ class JobHandle(Generic[R]):
 
     async def acancel(self) -> bool:
         return await self._app._backend().offload(self.cancel)
+
+    def retry(self, *, restart: bool = False) -> bool:
+        """Runs a failed or cancelled job again. Returns False if there was nothing to retry.
+
+        A job with inputs is retried as by `retry_workflow`, because it would otherwise wait for a
+        failed input forever. Saved steps and cursors are kept, unless `restart` is set.
+        """
+        self._check_task()
+        backend = self._app._backend()
+        job = backend.get(self._id)
+        if job["status"] not in _UNSUCCESSFUL:
+            return False
+        options = job.get("options") or {}
+        if options.get("after") or options.get("hold"):
+            return retry_workflow(backend, self._id, restart) > 0
+        result = backend.retry([self._id], restart)[self._id]
+        if isinstance(result, RaftqError) and self.status in _UNSUCCESSFUL:
+            raise result
+        return not isinstance(result, RaftqError)
+
+    async def aretry(self, *, restart: bool = False) -> bool:
+        return await self._app._backend().offload(lambda: self.retry(restart=restart))
+
+    def checkpoints(self) -> list[Checkpoint]:
+        """Reads the job's saved steps and cursors, in the order of their first saves."""
+        self._check_task()
+        return list(map(checkpoint_of, self._app._backend().checkpoints(self._id)))
+
+    async def acheckpoints(self) -> list[Checkpoint]:
+        return await self._app._backend().offload(self.checkpoints)
+
+    def workflow(self) -> WorkflowInfo:
+        """Reads the state of all jobs that are connected to this one, in either direction."""
+        self._check_task()
+        return read_workflow(self._app._backend(), self._id)
+
+    async def aworkflow(self) -> WorkflowInfo:
+        return await self._app._backend().offload(self.workflow)
+
+    def retry_workflow(self, *, restart: bool = False) -> int:
+        """Retries the workflow's failed and cancelled jobs as one operation, and returns their
+        number. If one cannot be retried, this raises Refused after retrying the others."""
+        self._check_task()
+        return retry_workflow(self._app._backend(), self._id, restart)
+
+    async def aretry_workflow(self, *, restart: bool = False) -> int:
+        return await self._app._backend().offload(lambda: self.retry_workflow(restart=restart))
+
+    def cancel_workflow(self) -> int:
+        """Cancels the workflow's unfinished jobs as one operation, and returns their number."""
+        self._check_task()
+        return cancel_workflow(self._app._backend(), self._id)
+
+    async def acancel_workflow(self) -> int:
+        return await self._app._backend().offload(self.cancel_workflow)
 
     def _check_task(self) -> None:
         if self._task:

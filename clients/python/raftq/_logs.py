@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any, TextIO
@@ -26,13 +28,26 @@ class JobLog:
     def __init__(self) -> None:
         self._data = bytearray()
         self._omitted = 0
+        self._lock = threading.RLock()  # A finalizer may print while its thread holds the lock.
+        self._pid = os.getpid()
 
     def write(self, text: str) -> None:
-        self._data += text.encode(errors="backslashreplace")
-        excess = len(self._data) - HEAD_BYTES - TAIL_BYTES
-        if excess > 0:
-            del self._data[HEAD_BYTES : HEAD_BYTES + excess]
-            self._omitted += excess
+        if os.getpid() != self._pid:  # Nothing reads a forked copy, and its lock may be held.
+            return
+        with self._lock:
+            self._data += text.encode(errors="backslashreplace")
+            excess = len(self._data) - HEAD_BYTES - TAIL_BYTES
+            if excess > 0:
+                del self._data[HEAD_BYTES : HEAD_BYTES + excess]
+                self._omitted += excess
+
+    def since(self, offset: int) -> tuple[int, bytes]:
+        """Returns the first unbroken text that is left at or after an offset, and its offset."""
+        with self._lock:
+            if self._omitted and offset < HEAD_BYTES:
+                return offset, bytes(self._data[offset:HEAD_BYTES])
+            start = max(offset - self._omitted, HEAD_BYTES if self._omitted else 0)
+            return start + self._omitted, bytes(self._data[start:])
 
     def contents(self) -> bytes:
         if not self._omitted:

@@ -17,11 +17,13 @@ from multiprocessing.connection import Connection, wait
 from typing import TYPE_CHECKING, Any
 
 from ._attempt import Outcome, captured, run_attempt
+from ._checkpoints import Write
 from ._context import Context
-from ._core import Map, _StopSignals, log
+from ._core import Final, Map, _StopSignals, log
 from ._event_loop import CANCEL_CHECK_S, EventLoop
 from ._grant import Grant, grant_of
 from ._logs import FORMAT, TAIL_BYTES, capturing
+from ._process_store import ProcessStore, Response, respond
 from ._sentry import attempt_scope
 from ._task import BaseTask
 
@@ -80,7 +82,7 @@ class ProcessPool:
             if not child.is_ready:
                 with untimed():
                     child.receive("ready", context, write_log)
-            child.send((_identity(task), context._detached(), previous))
+            child.send((_identity(task), context._detached(), previous, context._store.is_new))
             outcome = Outcome(*child.receive("outcome", context, write_log))
             is_intact = True
             return outcome
@@ -193,6 +195,9 @@ class _Child:
                 write_log(value)
             elif kind == "progress":
                 context.progress(*value)
+            elif kind == "checkpoint":
+                if response := respond(context, value):
+                    self._connection.send(response)
             elif kind == "memory":
                 self.memory_bytes = value
         raise _Cancelled
@@ -278,6 +283,13 @@ def _serve(connection: Connection, modules: list[str], log_level: int, grant: Gr
         for start in range(0, len(text), TAIL_BYTES):
             send("log", text[start : start + TAIL_BYTES])
 
+    def exchange(request: Write | None) -> Response:
+        if os.getpid() != pid:
+            raise Final("a process that a task has forked cannot use steps and cursors")
+        send("checkpoint", request)
+        response: Response = connection.recv()
+        return response
+
     with contextlib.ExitStack() as stack:
         for app in list(apps):
             if any(task._in_process for task in app.tasks.values()):
@@ -287,7 +299,8 @@ def _serve(connection: Connection, modules: list[str], log_level: int, grant: Gr
         stack.enter_context(contextlib.suppress(EOFError))
         send("ready", None)
         while request := connection.recv():
-            identity, context, previous = request
+            identity, context, previous, is_new = request
+            context._store = store = ProcessStore(is_new, exchange)
             context._report_progress = lambda *value: send("progress", value)
             tasks = [t for app in apps for t in app.tasks.values() if _identity(t) == identity]
             if tasks:
@@ -297,6 +310,7 @@ def _serve(connection: Connection, modules: list[str], log_level: int, grant: Gr
                 del ended  # The exception's frames may hold much memory.
             else:
                 outcome = Outcome(error=f"importing {identity[0]} does not define {identity[2]}")
+            store.close()
             for stream in filter(None, (sys.stdout, sys.stderr)):
                 stream.flush()
             if tasks and tasks[0].app._max_process_memory:

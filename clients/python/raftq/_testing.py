@@ -10,7 +10,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._attempt import Outcome, conclude, find_task, limit_delay, read_inputs, run_attempt
@@ -24,11 +24,13 @@ from ._core import (
     RETRY_AFTERS_MAX,
     Map,
     Refused,
+    Result,
 )
 from ._errors import JobFailed
 from ._event_loop import EventLoop
 from ._handles import JobHandle
 from ._logs import JobLog, capturing, sink
+from ._memory_jobs import MemoryJob, MemoryStore, workflow_of
 from ._meta import visible
 from ._options import BACKOFF_MAX_MS, BACKOFF_MS, PRIORITY, Duration, milliseconds
 from ._signature import arguments_of
@@ -55,34 +57,11 @@ class SubmittedJob:
     handle: JobHandle[Any]
 
 
-@dataclass(eq=False)
-class _Job:
-    request: Map
-    number: int
-    due_ms: int
-    submitted_ms: int
-    state: Map  # as `Client.get` returns it
-    inputs: list[_Job] = field(default_factory=list)
-    dependents: list[_Job] = field(default_factory=list)
-    waits_for: int = 0
-    failures: int = 0
-    postponements: int = 0
-    exception: BaseException | None = None
-
-    @property
-    def status(self) -> str:
-        return str(self.state["status"])
-
-    @property
-    def group(self) -> tuple[str, str | None]:
-        return self.request["queue"], self.request.get("group")
-
-
 class MemoryQueue:
     """Runs jobs one at a time in the calling thread. `App.testing` creates it.
 
-    It applies priorities, delays, retries, unique keys, cancellation and workflows. It does not
-    apply timeouts, leases, tags or queue rules, and it runs process tasks in this process.
+    It applies priorities, delays, retries, unique keys, cancellation, steps and workflows. It does
+    not apply timeouts, leases, tags or queue rules, and it runs process tasks in this process.
     """
 
     def __init__(self, app: App, resources: Map | None = None) -> None:
@@ -90,12 +69,13 @@ class MemoryQueue:
         self._start_ms = self._now_ms = int(time.time() * 1000)
         self._lock = threading.RLock()  # not held while a task runs
         self._running = threading.RLock()
-        self._jobs: dict[bytes, _Job] = {}
-        self._keys: dict[tuple[str, str], _Job] = {}
+        self._jobs: dict[bytes, MemoryJob] = {}
+        self._keys: dict[tuple[str, str], MemoryJob] = {}
         self._held_until_ms: dict[tuple[str, str | None], int] = {}
-        self._delayed: list[tuple[int, int, _Job]] = []
-        self._ready: list[tuple[int, int, _Job]] = []
+        self._delayed: list[tuple[int, int, MemoryJob]] = []
+        self._ready: list[tuple[int, int, MemoryJob]] = []
         self._fences = itertools.count(1)
+        self._finishes = itertools.count(1)
 
     @property
     def submitted(self) -> list[SubmittedJob]:
@@ -154,7 +134,7 @@ class MemoryQueue:
                 self._attempt(job, loop)
         raise RuntimeError(f"jobs remain after {ATTEMPTS_PER_RUN_MAX} attempts: pass a duration")
 
-    def _next(self, end_ms: float) -> _Job | None:
+    def _next(self, end_ms: float) -> MemoryJob | None:
         """Returns the next job to run, advancing the clock as far as necessary."""
         with self._lock:
             while self._ready or self._delayed and self._delayed[0][0] <= end_ms:
@@ -180,9 +160,10 @@ class MemoryQueue:
                     return job
             return None
 
-    def _attempt(self, job: _Job, loop: EventLoop) -> None:
+    def _attempt(self, job: MemoryJob, loop: EventLoop) -> None:
         request, log = job.request, JobLog()
         at_most_once = request.get("at_most_once", False)
+        store = MemoryStore(job, self._lock, lambda: self._now_ms)
         context = Context(
             id=job.state["id"].hex(),
             task=request["meta"]["task"],
@@ -197,7 +178,10 @@ class MemoryQueue:
             _payload=request["payload"],
             _stored_meta=request["meta"],
             _can_postpone=job.postponements < RETRY_AFTERS_MAX and not at_most_once,
-            _is_cancelled=lambda: job.status == "cancelled",
+            _retries=request.get("retries", 0),
+            _at_most_once=at_most_once,
+            _store=store,
+            _is_cancelled=store.is_withdrawn,
             _report_progress=lambda p, note: job.state.update(
                 progress={"percent": p, "note": note}
             ),
@@ -215,7 +199,7 @@ class MemoryQueue:
         log.write(outcome.traceback)
         conclude(self._app, context, outcome, job.exception, in_test=True)
         with self._lock:
-            if job.status == "running":
+            if not store.is_withdrawn():
                 job.state.update(stdout=outcome.result, stderr=log.contents())
                 self._record(job, outcome)
         if isinstance(job.exception, KeyboardInterrupt):
@@ -231,7 +215,7 @@ class MemoryQueue:
             grant[name] = offer[:amount] if isinstance(offer, list) else amount
         return grant
 
-    def _record(self, job: _Job, outcome: Outcome) -> None:
+    def _record(self, job: MemoryJob, outcome: Outcome) -> None:
         request = job.request
         if outcome.error is None:
             return self._finish(job, "completed", None)
@@ -250,14 +234,15 @@ class MemoryQueue:
         job.state["attempt"] += 1
         self._schedule(job, self._now_ms + delay_ms)
 
-    def _schedule(self, job: _Job, due_ms: int) -> None:
+    def _schedule(self, job: MemoryJob, due_ms: int) -> None:
         heapq.heappush(self._delayed, (due_ms, job.number, job))
 
-    def _finish(self, job: _Job, status: str, error: str | None) -> None:
+    def _finish(self, job: MemoryJob, status: str, error: str | None) -> None:
         job.state.update(status=status, error=error, finished_ms=self._now_ms)
         finished = [job]
         while finished:
             job = finished.pop()
+            job.finish_order = next(self._finishes)
             for dependent in job.dependents:
                 dependent.waits_for -= 1
                 if dependent.status != "pending":
@@ -292,7 +277,7 @@ class MemoryQueue:
     async def asubmit(self, jobs: list[Map], given_ids: Collection[bytes]) -> list[bytes]:
         return self.submit(jobs, given_ids)
 
-    def _existing(self, request: Map) -> _Job | None:
+    def _existing(self, request: Map) -> MemoryJob | None:
         """Returns the job that makes this submit a duplicate."""
         if job := self._jobs.get(request["job_id"]):
             if {**job.request, "meta": None} != {**request, "meta": None}:
@@ -309,7 +294,7 @@ class MemoryQueue:
             self._finish(holder, "cancelled", f"replaced by job {request['job_id'].hex()}")
         return None
 
-    def _holder(self, request: Map) -> _Job | None:
+    def _holder(self, request: Map) -> MemoryJob | None:
         job = self._keys.get((request["queue"], request.get("unique", "")))
         if job is None or job.state["id"] == request["job_id"]:
             return None
@@ -319,12 +304,12 @@ class MemoryQueue:
             return job if job.status == "pending" and job.state["attempt"] == 1 else None
         return None if job.status in FINAL else job
 
-    def _add(self, request: Map) -> _Job:
+    def _add(self, request: Map) -> MemoryJob:
         state = {"id": request["job_id"], "queue": request["queue"], "options": request}
         state.update(status="pending", attempt=1, stdout=b"", stderr=b"")
         state.update(body={"payload": request["payload"]}, created_ms=self._now_ms)
         due_ms = max(self._now_ms + request.get("delay_ms", 0), request.get("at_ms", 0))
-        job = _Job(request, len(self._jobs), due_ms, self._now_ms, state)
+        job = MemoryJob(request, len(self._jobs), due_ms, self._now_ms, state)
         self._jobs[request["job_id"]] = job
         if "unique" in request:
             self._keys[request["queue"], request["unique"]] = job
@@ -336,7 +321,7 @@ class MemoryQueue:
             dependent.waits_for += prerequisite.status != "completed"
         return job
 
-    def _find(self, job_id: bytes) -> _Job:
+    def _find(self, job_id: bytes) -> MemoryJob:
         if job_id not in self._jobs:
             raise Refused(f"no job {job_id.hex()}", NOT_FOUND, "NOT_FOUND")
         return self._jobs[job_id]
@@ -345,19 +330,58 @@ class MemoryQueue:
         return dict(self._find(job_id).state)
 
     def failed_member(self, callback: bytes) -> bytes | None:
-        failed = (job for job in self._find(callback).inputs if job.status in FINAL[1:])
+        failed = (job for job in self._find(callback).inputs if job.is_retryable)
         return next((job.state["id"] for job in failed), None)
 
     def now(self) -> float:
         return self.elapsed
 
-    def cancel(self, ids: Sequence[bytes]) -> int:
+    def cancel(self, ids: Sequence[bytes], missing_ok: bool = False) -> int:
         with self._lock:
             jobs = [self._find(job_id) for job_id in ids]
-            for job in jobs:
-                if job.status not in FINAL:
-                    self._finish(job, "cancelled", "cancelled")
+            unfinished = [job for job in dict.fromkeys(jobs) if job.status not in FINAL]
+            for job in unfinished:  # None of them may fail because of another.
+                job.state["status"] = "cancelled"
+            for job in unfinished:
+                self._finish(job, "cancelled", "cancelled")
             return sum(job.status == "cancelled" for job in jobs)
+
+    def retry(self, ids: Sequence[bytes], restart: bool) -> dict[bytes, Result]:
+        with self._lock:
+            results = {job_id: self._revive(self._find(job_id), restart) for job_id in ids}
+            jobs = [self._jobs[each] for each, result in results.items() if result == {}]
+            revived = set(jobs)
+            for heap in (self._delayed, self._ready):  # A cancelled job may still be there.
+                heap[:] = sorted(entry for entry in heap if entry[2] not in revived)
+            waiting = {each for job in jobs for each in job.dependents if each.waits_for}
+            for job in revived | waiting:
+                accepted = FINAL if job.request.get("after_failed") == "run" else ("completed",)
+                job.waits_for = sum(each.status not in accepted for each in job.inputs)
+            for job in jobs:
+                if not job.waits_for:
+                    self._schedule(job, job.due_ms)
+            return results
+
+    def _revive(self, job: MemoryJob, restart: bool) -> Result:
+        if not job.is_retryable or self._holder(job.request):
+            why = "another job holds its unique key" if job.is_retryable else f"it is {job.status}"
+            return Refused(why, FAILED_PRECONDITION, "FAILED_PRECONDITION")
+        job.state.update(status="pending", past=[{"error": job.state["error"]}])
+        job.state.update(attempt=job.state["attempt"] + 1, error=None, finished_ms=None)
+        job.failures, job.postponements, job.exception = 0, 0, None
+        if "unique" in job.request:
+            self._keys[job.request["queue"], job.request["unique"]] = job
+        if restart:
+            job.checkpoints.clear()
+        return {}
+
+    def checkpoints(self, job_id: bytes) -> list[Map]:
+        with self._lock:
+            return list(self._find(job_id).checkpoints.values())
+
+    def workflow(self, job_id: bytes) -> Map:
+        with self._lock:
+            return workflow_of(self._find(job_id))
 
     def wait(self, ids: Sequence[bytes], timeout: float | None) -> list[Map] | None:
         return self._wait(ids, timeout, self._loop)

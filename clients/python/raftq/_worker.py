@@ -18,10 +18,10 @@ from ._attempt import (
     read_inputs,
     run_attempt,
 )
+from ._checkpoints import ClusterStore
 from ._context import Context
 from ._core import (
     FAILED_PRECONDITION,
-    Client,
     Final,
     Job,
     Map,
@@ -32,6 +32,7 @@ from ._core import (
     log,
 )
 from ._event_loop import EventLoop
+from ._live_logs import LiveLogs
 from ._logs import FORMAT, JobLog, capturing
 from ._meta import SHARED_QUEUE, owner_of, visible
 from ._neighbours import Neighbours, with_label
@@ -50,6 +51,14 @@ NEIGHBOUR_DELAY_MS = 500
 
 
 class _Worker(Worker):
+    def __init__(self, addrs: Sequence[str], **settings: Any) -> None:
+        super().__init__(addrs, **settings)
+        self.live_logs = LiveLogs(self)
+
+    def _start_poller(self, leader: str | None) -> None:
+        super()._start_poller(leader)
+        self.live_logs.follow(leader)
+
     def _run_handlers(self) -> None:
         """Django keeps a connection for each thread, and only the garbage collector would close
         that of a thread that has exited."""
@@ -79,7 +88,7 @@ class TaskWorker:
             self._worker.task(queue)(self._handle)
             if queue not in known:
                 log.warning("no task declares the queue %s; they use %s", queue, ", ".join(known))
-        self._client = Client(app._addresses())
+        self._client = self._worker._client()
         self._neighbours = Neighbours(app, tags)
         self._loop = EventLoop()
         self._processes = ProcessPool(app, self._worker.resources)
@@ -101,12 +110,17 @@ class TaskWorker:
         log.info("worker %s stopped after %d attempts", worker.name, worker.finished)
 
     def _handle(self, job: Job) -> Report:
-        with attempt_scope():
-            return self._run_job(job)
-
-    def _run_job(self, job: Job) -> Report:
-        progress, job_log = ProgressReporter(self._client, job), JobLog()
+        job_log, live_logs = JobLog(), self._worker.live_logs
         job._log = job_log.contents
+        live_logs.add(job, job_log)
+        try:
+            with attempt_scope():
+                return self._run_job(job, job_log)
+        finally:
+            live_logs.end(job)
+
+    def _run_job(self, job: Job, job_log: JobLog) -> Report:
+        progress = ProgressReporter(self._client, job)
         context = Context(
             id=job.id.hex(),
             task=job.meta.get("task", ""),
@@ -124,6 +138,9 @@ class TaskWorker:
             _payload=job.payload,
             _stored_meta=job.meta,
             _can_postpone=job._can_postpone,
+            _retries=job.retries,
+            _at_most_once=job.at_most_once,
+            _store=ClusterStore(self._client, job),
         )
         try:
             outcome, error = self._attempt(job, context, job_log)

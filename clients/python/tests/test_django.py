@@ -159,6 +159,12 @@ class Backend(unittest.TestCase):
         self.assertIs(result.errors[-1].exception_class, ZeroDivisionError)
         self.assertIn("a / b", result.errors[-1].traceback)
 
+    def test_a_retry_resumes_after_its_step(self):
+        for task in (shop.resume, shop.resume_async):
+            result = finished(task.enqueue())
+            (step,) = shop.app.job(result.id).checkpoints()
+            self.assertEqual((result.return_value, step.attempt), ([step.value, 1], 1))
+
     def test_a_timeout_sends_no_signal(self):
         result = finished(shop.overrun.enqueue())
         self.assertEqual(result.status, "FAILED")

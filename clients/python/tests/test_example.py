@@ -94,7 +94,9 @@ class Example(unittest.TestCase):
             return request(status)
 
         self.assertEqual(order("ada", [3, 1, 2])["invoice"], "ada paid 6 cents (R3, R1, R2)")
-        self.assertEqual(order("broke", [5])["status"], "failed")
+        self.assertEqual(
+            order("broke", [5]), {"status": "failed", "error": "shop.CardDeclined: broke"}
+        )
         with self.assertRaises(HTTPError) as caught:
             request(f"http://127.0.0.1:{port}/orders/{'1' * 32}")
         with caught.exception as response:

@@ -1,5 +1,7 @@
 """Checked by `mypy --strict`, which fails if a line marked `type: ignore` is accepted."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 import raftq
@@ -41,6 +43,13 @@ async def accepted() -> None:
     assert_type(length.prepare("a").then(total.prepare([1])), raftq.Step[float])
     assert_type(length.prepare("a").on_failure(total.prepare([])), raftq.Step[int])
     assert_type(raftq.Client("host:1").submit(payload=b""), bytes)
+    job = raftq.current()
+    assert_type(job.step("a", length, "a", extra=1), int)
+    assert_type(await job.astep("b", describe, 1, unit="m"), str)
+    assert_type(job.cursor("c", 0).value, int)
+    assert_type(await job.acursor("d", ""), raftq.Cursor[str])
+    last: raftq.Cursor[str | None] = job.cursor("e", None)
+    await last.asave("a")
     raise raftq.RetryAfter("1m", hold_group=True)
 
 
@@ -56,4 +65,6 @@ def rejected() -> None:
     describe.map([1], "m").then(total)  # type: ignore[call-overload]
     raftq.App(defaults={"retries": "3"})  # type: ignore[arg-type]
     app.task(retrys=3)  # type: ignore[call-overload]
+    raftq.current().step("a", length, 1)  # type: ignore[arg-type]
+    raftq.current().cursor("b", 0).save("1")  # type: ignore[arg-type]
     raftq.Ap()  # type: ignore[attr-defined]

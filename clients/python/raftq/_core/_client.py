@@ -23,6 +23,7 @@ from ._base import (
     Refused, Rejected, Result, SETTLE_SECONDS, SOON_SECONDS, STAGE_JOBS, SUBMIT_BATCH, SUBMIT_JOB, TRY_SECONDS,
     UNAUTHENTICATED, UNAVAILABLE, WAIT_JOBS, WAIT_JOBS_MAX, WAIT_ROUND_MS, WAIT_SLICE_MS, WHY_JOB, WORKER_PAUSE_MAX,
     CHECK_NEEDS, NEEDS_CHECKS_MAX, NEEDS_SECONDS, NEEDS_WAIT_SECONDS, WARNING_SECONDS,
+    GET_WORKFLOW, READ_CHECKPOINTS, RESTART_JOBS,
     _BULK_ACTIONS, _BadCredentials, _TlsFailed, _WORKER_KINDS, clock, log)
 from ._frames import (
     _group_of, _id_or_new, _not_sent, _reject_unknown, _token, _warn, addresses, batch_body, checked_options, list_body,
@@ -419,12 +420,21 @@ class Client:
         """Cancels jobs. Returns `{"status": "cancelled"}` or the error for each id."""
         return self._in_parts(CANCEL_JOBS, ids)
 
-    def retry(self, ids: Iterable[bytes], ignore_after: bool = False) -> Dict[bytes, Result]:
+    def retry(self, ids: Iterable[bytes], ignore_after: bool = False, restart: bool = False) -> Dict[bytes, Result]:
         """Has jobs that failed or were cancelled tried again. `{}` or the error for each id; not to be repeated.
 
-        With `ignore_after`, the jobs wait neither for their prerequisites nor for their start time.
+        With `ignore_after`, the jobs wait neither for their prerequisites nor for their start time. With `restart`,
+        they lose their checkpoints, which needs level 8.
         """
-        return self._in_parts(RETRY_JOBS, ids, {"ignore_after": True} if ignore_after else None)
+        return self._in_parts(RESTART_JOBS if restart else RETRY_JOBS, ids, {"ignore_after": True} if ignore_after else None)
+
+    def checkpoints(self, job_id: bytes) -> List[Map]:
+        """A job's saved steps and cursors, in the order of their first saves. Needs level 8."""
+        return self.call(READ_CHECKPOINTS, {"id": job_id})["checkpoints"]
+
+    def workflow(self, job_id: bytes) -> Map:
+        """A summary of the jobs that prerequisites and batches connect to this one. Needs level 8."""
+        return self.call(GET_WORKFLOW, {"id": job_id})
 
     def run_now(self, ids: Iterable[bytes]) -> Dict[bytes, Result]:
         """Skips the delay or backoff of pending jobs, and ends any hold on their groups. `{}` or the error for each
@@ -527,10 +537,10 @@ class Client:
                 # A bulk operation rejects only the jobs that the token may not change, and it spreads the searches
                 # for cycles over several log entries.
                 is_partly_denied = error.code == PERMISSION_DENIED and len(order) > 1
-                is_too_much_work = error.code == INVALID_ARGUMENT and kind == RETRY_JOBS and not more
+                is_too_much_work = error.code == INVALID_ARGUMENT and kind in (RETRY_JOBS, RESTART_JOBS) and not more
                 if not is_partly_denied and not is_too_much_work:
                     raise
-        operation = self._stage("retry_ignoring_after" if more else _BULK_ACTIONS[kind], order)
+        operation = self._stage(_BULK_ACTIONS[kind] + ("_ignoring_after" if more else ""), order)
         if operation:
             return self._run_staged(operation, order, {"status": "cancelled"} if kind == CANCEL_JOBS else {})
         if len(order) > WAIT_JOBS_MAX and kind in (CANCEL_JOBS, RETRY_JOBS):
@@ -668,7 +678,7 @@ class Client:
             if maybe and not unknown and kind in (SUBMIT_JOB, SUBMIT_BATCH):
                 deadline = min(deadline, began + SETTLE_SECONDS)
             unknown = unknown or maybe
-            if maybe and kind in (RETRY_JOBS, RUN_NOW):  # done twice it is not the same as done once (§11)
+            if maybe and kind in (RETRY_JOBS, RESTART_JOBS, RUN_NOW):  # done twice it is not the same as done once (§11)
                 break
             is_full = last.code == RESOURCE_EXHAUSTED
             longest = WORKER_PAUSE_MAX if kind in _WORKER_KINDS else PAUSE_MAX

@@ -180,6 +180,7 @@ class Job:
         self.cron: Optional[Map] = sent.get("cron")  # `name` and `slot_ms`
         self.keep_output: int = sent.get("keep_output") or OUTPUT_BYTES_MAX
         self.at_most_once: bool = sent.get("at_most_once", False)
+        self.has_checkpoints: bool = sent.get("has_checkpoints", False)
         self.slots: int = sent.get("slots") or 1
         self.resources: Dict[str, Union[int, List[str]]] = sent.get("resources") or {}
         self._devices = [(name, device) for name, grant in self.resources.items() if isinstance(grant, list)

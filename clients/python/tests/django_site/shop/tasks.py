@@ -51,6 +51,24 @@ async def a_task_whose_path_is_longer_than_a_name_can_be(text: str) -> str:
     return text.upper()
 
 
+def transaction_id() -> int:
+    return int(query("SELECT txid_current()"))
+
+
+@tasks.task
+def resume() -> list[int]:
+    job = current()
+    saved = job.step("first", transaction_id)
+    return [saved, 1 // (job.attempt - 1)]
+
+
+@tasks.task
+async def resume_async() -> list[int]:
+    job = current()
+    saved = await job.astep("first", sync_to_async(transaction_id))
+    return [saved, 1 // (job.attempt - 1)]
+
+
 @tasks.task(backend="brief")
 def overrun() -> None:
     while not current().cancelled():

@@ -1,0 +1,133 @@
+"""The jobs of the test queue, with their checkpoints and workflows."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from ._checkpoints import Write, check_totals
+from ._core import FINAL, Map
+from ._errors import AttemptEnded, is_consequence
+
+# The cluster describes no more stages of a workflow.
+STAGES_MAX = 500
+
+
+@dataclass(eq=False)
+class MemoryJob:
+    request: Map
+    number: int
+    due_ms: int
+    submitted_ms: int
+    state: Map  # as `Client.get` returns it
+    inputs: list[MemoryJob] = field(default_factory=list)
+    dependents: list[MemoryJob] = field(default_factory=list)
+    waits_for: int = 0
+    failures: int = 0
+    postponements: int = 0
+    exception: BaseException | None = None
+    checkpoints: dict[str, Map] = field(default_factory=dict)
+    finish_order: int = 0
+
+    @property
+    def status(self) -> str:
+        return str(self.state["status"])
+
+    @property
+    def is_retryable(self) -> bool:
+        return self.status in FINAL[1:]
+
+    @property
+    def group(self) -> tuple[str, str | None]:
+        return self.request["queue"], self.request.get("group")
+
+
+class MemoryStore:
+    """The checkpoints of one attempt in a test."""
+
+    def __init__(self, job: MemoryJob, lock: threading.RLock, now_ms: Callable[[], int]) -> None:
+        self._job, self._lock, self._now_ms = job, lock, now_ms
+        self._attempt, self.is_new = job.state["attempt"], not job.checkpoints
+
+    def is_withdrawn(self) -> bool:
+        return self._job.status == "cancelled" or self._job.state["attempt"] != self._attempt
+
+    def read(self) -> list[Map]:
+        with self._lock:
+            return list(self._job.checkpoints.values())
+
+    def write(self, write: Write) -> None:
+        job = self._job
+        with self._lock:
+            if self.is_withdrawn():
+                raise AttemptEnded
+            check_totals(job.checkpoints, write)
+            saved = {**write._asdict(), "attempt": self._attempt, "saved_ms": self._now_ms()}
+            job.checkpoints[write.name] = saved
+            if write.is_progress:
+                job.failures = job.postponements = 0
+
+
+def workflow_of(origin: MemoryJob) -> Map:
+    """Returns a job's workflow, as `Client.workflow` does."""
+    depths = _depths(_connected(origin))
+    jobs = sorted(depths, key=lambda job: job.number)
+    grouped: dict[tuple[int, str], list[MemoryJob]] = {}
+    for job in sorted(jobs, key=depths.__getitem__):
+        grouped.setdefault((depths[job], job.request["meta"]["task"]), []).append(job)
+    positions = {job: at for at, members in enumerate(grouped.values()) for job in members}
+    stages = [
+        {
+            "name": name,
+            "depth": depth,
+            "counts": _counts(members),
+            "job": (_first_failure(members) or members[0]).state["id"],
+            "after": sorted({positions[each] for job in members for each in job.inputs}),
+        }
+        for (depth, name), members in grouped.items()
+    ]
+    first = _first_failure(jobs)
+    return {
+        "counts": _counts(jobs),
+        "stages": stages[:STAGES_MAX],
+        "omitted_stages": len(stages[STAGES_MAX:]),
+        "first_failure": first and {**first.state, "name": first.request["meta"]["task"]},
+        "retryable": [job.state["id"] for job in jobs if job.is_retryable],
+        "unfinished": [job.state["id"] for job in jobs if job.status not in FINAL],
+        "too_large": False,
+    }
+
+
+def _connected(origin: MemoryJob) -> list[MemoryJob]:
+    jobs, seen = [origin], {origin}
+    for job in jobs:
+        new = {*job.inputs, *job.dependents} - seen
+        seen |= new
+        jobs += new
+    return jobs
+
+
+def _depths(jobs: Sequence[MemoryJob]) -> dict[MemoryJob, int]:
+    """Returns the length of the longest path to each job (Kahn's algorithm)."""
+    depths, waits = dict.fromkeys(jobs, 0), {job: len(job.inputs) for job in jobs}
+    ready = [job for job in jobs if not job.inputs]
+    for job in ready:
+        for dependent in job.dependents:
+            depths[dependent] = max(depths[dependent], depths[job] + 1)
+            waits[dependent] -= 1
+            if not waits[dependent]:
+                ready.append(dependent)
+    return depths
+
+
+def _counts(jobs: Sequence[MemoryJob]) -> Map:
+    statuses = [job.status for job in jobs]
+    return {status: statuses.count(status) for status in ("pending", "running", *FINAL)}
+
+
+def _first_failure(jobs: Sequence[MemoryJob]) -> MemoryJob | None:
+    def rank(job: MemoryJob) -> tuple[bool, bool, int]:
+        return is_consequence(job.state["error"]), job.status == "cancelled", job.finish_order
+
+    return min((job for job in jobs if job.is_retryable), key=rank, default=None)

@@ -1,0 +1,44 @@
+"""A small pool of threads for requests that may block throughout an outage."""
+
+from __future__ import annotations
+
+import collections
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class Threads:
+    """Starts requests in order. Unlike an executor, it keeps no idle thread, needs no shutdown, and
+    never delays the interpreter's exit."""
+
+    def __init__(self, threads_max: int) -> None:
+        self._room = threads_max
+        self._waiting: collections.deque[tuple[Callable[[], Any], Future[Any]]]
+        self._waiting = collections.deque()
+        self._lock = threading.Lock()
+
+    def submit(self, request: Callable[[], T]) -> Future[T]:
+        future: Future[T] = Future()
+        with self._lock:
+            if self._room:
+                threading.Thread(target=self._run, daemon=True).start()
+                self._room -= 1
+            self._waiting.append((request, future))
+        return future
+
+    def _run(self) -> None:
+        while True:
+            with self._lock:
+                if not self._waiting:
+                    self._room += 1
+                    return
+                request, future = self._waiting.popleft()
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(request())
+                except BaseException as error:
+                    future.set_exception(error)
