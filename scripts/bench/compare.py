@@ -1,4 +1,4 @@
-"""Measures raftq beside release 0.2.0, xargs, Dramatiq, BullMQ, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
+"""Measures raftq beside release 0.2.0, xargs, Dramatiq, BullMQ, DBOS, etcd, RabbitMQ, NATS and the floor, on this machine and in one run."""
 
 import argparse
 import contextlib
@@ -17,7 +17,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent / "faults"))
 
 from compare_clusters import CTL_S, MARK, SYSTEMS, Failed, Ports, end_marked, found, said
-from compare_paths import PATHS, Setup, peer_version
+from compare_paths import PATHS, Postgres, Setup, peer_version
 from compare_paths_report import paths_section
 from compare_report import Results, disturbed, failure, render
 from disk_world import CANNOT_RUN, HERE, end_on_signals, program
@@ -45,7 +45,7 @@ GROUPS = {
     "engine": list(CELLS),
     "submit": [cell for cell in CELLS if cell.startswith("submit")],
 }
-NAMES = [*SYSTEMS, "xargs", "dramatiq", "bullmq"]
+NAMES = [*SYSTEMS, "xargs", "dramatiq", "bullmq", "dbos"]
 
 # The latency cell has 50 jobs a second only: it takes so many times as long.
 LATENCY_FACTOR = 2
@@ -54,7 +54,8 @@ LATENCY_FACTOR = 2
 DRIVER_S = 90
 
 # The Python packages that each system needs.
-PYTHON_PACKAGES = {"raftq": ["msgpack"], "before": ["msgpack"], "dramatiq": ["dramatiq", "redis"]}
+PYTHON_PACKAGES = {"raftq": ["msgpack"], "before": ["msgpack"], "dramatiq": ["dramatiq", "redis"], "dbos": ["dbos"]}
+PYTHON_CELLS = ("python", "app", "steps")
 
 # What the driver's build needs beside cargo: the protocol of etcd is compiled.
 BUILD_PACKAGES = ["protobuf-compiler", "libprotobuf-dev"]
@@ -73,6 +74,7 @@ The paths that users take (--cells paths):
   python     submits one at a time and a worker with 8 slots, with raftq.py and with Dramatiq on Valkey or Redis
   app        the same with a typed task of raftq.App
   node       10,000 concurrent submits and a worker with 10 slots, with the Node.js package and with BullMQ
+  steps      Python jobs of ten saved steps, with raftq.App and with DBOS on PostgreSQL
   idle       the CPU of an idle node and its guard process
 
 The engine (--cells engine):
@@ -181,7 +183,7 @@ def parse():
     parser.add_argument("--before-py", type=existing_file, metavar="FILE", help="raftq.py for --before (default: that of 0.2.0)")
     parser.add_argument("--before-driver", type=executable, metavar="BINARY", help="the driver for --before (default: the same)")
     parser.add_argument("--python", type=executable, metavar="BINARY",
-                        help="an interpreter with msgpack, dramatiq and redis (default: a virtual environment that pip fills)")
+                        help="an interpreter with msgpack, dramatiq, redis and dbos (default: a virtual environment that pip fills)")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="write the tables there, too")
     parser.add_argument("--keep-json", type=Path, metavar="FILE", help="append every result there, a line of JSON each")
     args = parser.parse_args()
@@ -217,6 +219,11 @@ def install(args):
         wanted += [package for name, package in (("node", "nodejs"), ("npm", "npm")) if not has_any([name])]
     if {"dramatiq", "bullmq"} & set(args.only) and not has_any(["valkey-server", "redis-server"]):
         wanted.append("redis-server")
+    if "dbos" in args.only:
+        try:
+            Postgres.program("postgres")
+        except Failed:
+            wanted.append("postgresql")
     if args.builds_driver and not (shutil.which("protoc") and PROTOS.exists()):
         wanted += BUILD_PACKAGES
     missing = [package for package in wanted if not is_installed(package)]
@@ -246,7 +253,7 @@ def install(args):
 
 def python_for(args, target):
     """Returns an interpreter that has the packages for the Python cell."""
-    packages = sorted({package for cell in ("python", "app") for name in args.plan.get(cell, ()) for package in PYTHON_PACKAGES[name]})
+    packages = sorted({package for cell in PYTHON_CELLS for name in args.plan.get(cell, ()) for package in PYTHON_PACKAGES[name]})
     python = args.python or str(target / "python-for-compare" / "bin" / "python")
     if said(python, "-c", f"import {', '.join(packages)}; print('ok')"):
         return python
@@ -292,7 +299,7 @@ def build(args):
         with contextlib.redirect_stdout(sys.stderr):
             before = args.before or os.environ.get(f"RAFTQ_OLD_{RELEASED}") or released(RELEASED, "dist")
         programs["before"] = str(Path(before).absolute())
-    if "python" in args.plan or "app" in args.plan:
+    if any(cell in args.plan for cell in PYTHON_CELLS):
         programs["python"] = python_for(args, target)
     if "node" in args.plan:
         programs.update(node_packages(args, target))

@@ -165,13 +165,13 @@ class Cluster:
         folder.mkdir(exist_ok=True)
         return folder
 
-    def run(self, name: str, command: Sequence[object], env=None, stdin=subprocess.DEVNULL) -> None:
+    def run(self, name: str, command: Sequence[object], env=None, stdin=subprocess.DEVNULL, user: str | None = None) -> None:
         """Starts a process in a session of its own, so that Ctrl-C is this program's alone."""
         env = {**os.environ, **(env or {}), MARK: str(self.folder)}
         with open(self.folder / f"{name}.log", "ab") as log:
             child = subprocess.Popen(
                 [str(word) for word in command], cwd=self.folder, env=env, stdin=stdin, stdout=log,
-                stderr=log, start_new_session=True,
+                stderr=log, start_new_session=True, user=user,
             )
         self.children.append((name, child))
 

@@ -5,11 +5,13 @@ Each measurement starts its own servers. It raises `Failed` unless all its jobs 
 
 from __future__ import annotations
 
+import glob
 import json
 import os
 import re
 import select
 import shutil
+import signal
 import socket
 import statistics
 import subprocess
@@ -19,6 +21,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import compare_steps
 from compare_clusters import ASK_S, MARK, NODES, READY_S, Cluster, Failed, Ports, Raftq, found, said
 from compare_cpu import Meter, process_tree, thread_times_ns
 
@@ -80,6 +83,43 @@ class Valkey(Cluster):
                 return connection.recv(16).startswith(b"+PONG")
         except OSError:
             return False
+
+
+class Postgres(Cluster):
+    """One PostgreSQL server with its defaults, which sync every commit."""
+
+    @staticmethod
+    def program(name: str) -> str:
+        """Debian keeps the server's programs out of PATH."""
+        debian = max(glob.glob("/usr/lib/postgresql/*/bin/initdb"), default=None)
+        initdb = shutil.which("initdb") or debian or found("initdb")
+        return str(Path(initdb).resolve().with_name(name))
+
+    def make(self, ports: Ports) -> None:
+        (self.port,) = ports.take(1)
+        self.user = "nobody" if os.getuid() == 0 else None  # PostgreSQL refuses to run as root.
+        if self.user:
+            self.folder.parent.chmod(0o711)
+            shutil.chown(self.folder, self.user)
+        flags = ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale"]
+        self.run("initdb", [self.program("initdb"), *flags], user=self.user)
+        if self.children.pop()[1].wait(READY_S):
+            raise Failed(f"initdb failed: {self.last_words()}")
+
+    def start(self) -> None:
+        flags = ["-D", "data", "-k", "", "-h", "127.0.0.1", "-p", self.port]
+        self.run("server", [self.program("postgres"), *flags], user=self.user)
+
+    def is_ready(self) -> bool:
+        flags = ["-q", "-U", "postgres", "-h", "127.0.0.1", "-p", str(self.port)]
+        return subprocess.call([self.program("pg_isready"), *flags]) == 0
+
+    def stop(self) -> None:
+        """Process titles overwrite the marks of the server's children, so it ends them itself."""
+        for _, child in self.children:
+            child.send_signal(signal.SIGQUIT)
+            child.wait(READY_S)
+        super().stop()
 
 
 def timed(folder: Path, command: Sequence[str]) -> tuple[float, str]:
@@ -283,6 +323,29 @@ def bullmq_rates(setup: Setup) -> Figures:
         server.stop()
 
 
+def step_rates(setup: Setup, library: str, addresses: str) -> Figures:
+    meter = Meter()
+    command = [setup.programs["python"], compare_steps.__file__, library, addresses]
+    _, figures = timed(setup.folder, command)
+    return {**json.loads(figures), "other_cores": meter.other_cores()}
+
+
+def raftq_step_rates(setup: Setup) -> Figures:
+    with raftq_cluster(setup) as cluster:
+        shutil.copytree(setup.programs["package"], setup.folder / "raftq")
+        figures = step_rates(setup, "raftq", ",".join(cluster.addrs))
+        expect_completed(cluster, compare_steps.JOBS)
+        return figures
+
+
+def dbos_rates(setup: Setup) -> Figures:
+    server = Postgres(setup.folder, setup.ports, setup.programs)
+    try:
+        return step_rates(setup, "dbos", f"127.0.0.1:{server.port}")
+    finally:
+        server.stop()
+
+
 def idle_cpu(setup: Setup) -> Figures:
     """Measures the percentage of a core that each node uses, including its guard process."""
     with raftq_cluster(setup, slots=None) as cluster:
@@ -313,6 +376,10 @@ def idle_cpu(setup: Setup) -> Figures:
 def peer_version(system: str, programs: dict[str, str]) -> str:
     if system == "xargs":
         return said("xargs", "--version").partition("\n")[0]
+    if system == "dbos":
+        script = "from importlib.metadata import version; print('DBOS', version('dbos'))"
+        server = said(Postgres.program("postgres"), "--version").strip()
+        return f"{said(programs['python'], '-c', script).strip()}, {server}"
     server = re.sub(r" server v=(\S+).*", r" \1", said(Valkey.program(), "--version").strip())
     if system == "bullmq":
         manifest = Path(programs["node-bullmq"], "package.json")
@@ -338,5 +405,6 @@ PATHS: dict[str, dict[str, Callable[[Setup], Figures]]] = {
     },
     "app": {"raftq": raftq_app_rates, "before": raftq_app_rates, "dramatiq": dramatiq_rates},
     "node": {"raftq": raftq_node_rates, "before": raftq_node_rates, "bullmq": bullmq_rates},
+    "steps": {"raftq": raftq_step_rates, "dbos": dbos_rates},  # Release 0.2.0 has no steps.
     "idle": {"raftq": idle_cpu, "before": idle_cpu},
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from compare_paths import BACKLOG, COMMANDS, NODE_JOBS, PYTHON_JOBS, SLOTS, WAIT_SAMPLES
 from compare_report import FAILED, ORDER, OURS, Results, plain, spread, table
+from compare_steps import CALLERS
 
 # The title, cell and figure of each row of the table.
 PATH_ROWS = [
@@ -18,6 +19,8 @@ PATH_ROWS = [
     ("`raftq.App` submits/s", "app", "submit_per_s"),
     ("Node.js worker, jobs/s", "node", "work_per_s"),
     ("Node.js concurrent submits/s", "node", "submit_per_s"),
+    (f"ten-step Python jobs/s, {CALLERS} callers", "steps", "jobs_per_s"),
+    ("ten-step Python job, ms", "steps", "job_ms"),
     ("idle node, % of a core", "idle", "mean_percent"),
     ("idle leader, % of a core", "idle", "leader_percent"),
     ("idle follower, % of a core", "idle", "follower_percent"),
@@ -33,7 +36,9 @@ worker process with 8
 slots or threads runs an empty handler. Node.js starts {NODE_JOBS:,} submits at once, and \
 then runs
 one worker with 10 slots. Dramatiq and BullMQ use one server with `appendfsync always`, which is
-durable but not replicated. An idle node has default flags and includes its guard process."""
+durable but not replicated. The callers of ten-step jobs wait for each result, and their process
+also runs the jobs. DBOS runs them without a queue, on one PostgreSQL server with its defaults.
+An idle node has default flags and includes its guard process."""
 
 
 def _text(values: list[float], has_failed: bool) -> str:

@@ -7,6 +7,7 @@ from unittest import mock
 
 import compare
 import compare_python
+import compare_steps
 from compare_clusters import Failed, Rabbit, Raftq, marked
 from compare_paths import expect_completed, initial_rate, timed
 from compare_paths_report import paths_section
@@ -90,6 +91,11 @@ class Verification(unittest.TestCase):
             with mock.patch.object(compare_python, "calls", calls), self.assertRaises(SystemExit):
                 compare_python.work_rate(lambda _jobs: None, 3)
 
+    def test_every_step_must_run_and_every_result_be_right(self):
+        for run, message in ((lambda n: n + 10, "0 steps ran"), (lambda n: n, "returned")):
+            with self.assertRaisesRegex(SystemExit, message):
+                compare_steps.measure(run)
+
 
 class Cleanup(unittest.TestCase):
     def test_the_version_query_leaves_no_daemon(self):
@@ -113,6 +119,7 @@ class Selection(unittest.TestCase):
         with mock.patch("sys.argv", ["compare.sh"]), mock.patch.dict("os.environ", RAFTQ=""):
             plan = compare.parse().plan
         self.assertEqual(list(plan), [*compare.PATHS, *compare.CELLS])
+        self.assertEqual(plan.pop("steps"), ["raftq", "dbos"])
         for systems in plan.values():
             self.assertEqual(systems[:2], ["before", "raftq"])
 
