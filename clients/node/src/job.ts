@@ -4,9 +4,9 @@ import { type Backend, type JobInfo, type StoredJob, isFinished } from './backen
 import { checked } from './check.js';
 import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
+import { firstFailure, incompleteSteps } from './flow-inputs.js';
 import { fromJson } from './json.js';
 import { RESULT, TIMER_MS_MAX } from './options.js';
-import { firstFailure, incompleteSteps } from './steps.js';
 
 /** Time for the last response after the timeout of `result()`. */
 const RESPONSE_MS = 1000;
