@@ -1,13 +1,15 @@
 // Runs one attempt of a task: decodes its argument, calls its handler and judges the outcome.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { setMaxListeners } from 'node:events';
 import { inspect } from 'node:util';
 
 import { wrong } from './check.js';
+import { type CheckpointStore, Checkpoints, type Cursor, type Saved } from './checkpoints.js';
 import { stackTrace, summarize } from './error-text.js';
 import { Aborted, Final, RetryAfter, messageOf } from './errors.js';
 import { around } from './hooks.js';
-import { fromJson, toJson } from './json.js';
+import { type IfStorable, fromJson, toJson } from './json.js';
 import { formatLog } from './log-format.js';
 import { META_VERSION, readInternal, visibleMeta } from './meta.js';
 import type { FailedAttempt } from './monitor.js';
@@ -40,7 +42,7 @@ export interface JobContext {
   readonly group: string | null;
   /** The number of this run, from 1. Runs that ended in `RetryAfter` count too. */
   readonly attempt: number;
-  /** No retry follows if this attempt fails. */
+  /** No retry follows if this attempt fails. Saving a step or cursor can restore the retries. */
   readonly isLastAttempt: boolean;
   /** The fencing token, which is higher than that of every earlier attempt. */
   readonly fence: bigint;
@@ -65,10 +67,32 @@ export interface RunningJob extends JobContext {
   readonly resources: Grant;
   /** Returns the job's devices of a resource. The array is empty if it has none. */
   readonly devices: (resource: string) => readonly string[];
+  /**
+   * Runs `work` and saves its result, unless an earlier attempt has done so. Either way, returns
+   * the value as it is decoded from JSON. An error is not saved. Needs cluster level 8.
+   *
+   * A step runs **at least once**: if the worker dies before the save, the step runs again.
+   *
+   * @throws {Final} if the name was already used in this attempt, or if the value cannot be stored.
+   */
+  readonly step: <T>(
+    name: string,
+    work: (() => T | PromiseLike<T>) & IfStorable<T>,
+  ) => Promise<Saved<T>>;
+  /** Opens a cursor, which has the last saved value, or else `initial`. Needs cluster level 8. */
+  // On `initial`, the intersection would give a cursor that starts at 0 the type `0`.
+  readonly cursor: <T>(name: string & IfStorable<T>, initial: T) => Promise<Cursor<T>>;
+}
+
+/** The part of an assignment that changes when the attempt reads or saves checkpoints. */
+export interface RetryBudget {
+  retries_left: number;
+  /** The number of attempts before the job's last progress. The cluster does not send it. */
+  forgiven?: number;
 }
 
 /** An item of the response to `reserve`. Integers above 2^53 are strings. */
-export interface Assignment {
+export interface Assignment extends RetryBudget {
   id: string;
   queue: string;
   attempt: number;
@@ -77,7 +101,7 @@ export interface Assignment {
   meta?: Record<string, string>;
   group: string | null;
   retries: number;
-  retries_left: number;
+  has_checkpoints?: boolean;
   timeout_ms?: number | null | undefined;
   kill_after_ms?: number;
   lease_ms?: number | null;
@@ -119,17 +143,25 @@ export interface Host {
   log(text: string): void;
   progress(percent: number, note: string): void;
   inputs(): Promise<Input[]>;
+  /** Called at the first use of a step or cursor. `signal` also aborts when the attempt ends. */
+  checkpoints(signal: AbortSignal): CheckpointStore;
+  /** Records a change of the assignment. */
+  revised?(budget: RetryBudget): void;
   /** Records why the job is left to another worker. */
   declined?(reason: string): void;
   /** Records an uncaught error from the attempt's context. Returns whether the handler runs. */
   uncaught?(error: Uncaught): boolean;
 }
 
-const current = new AsyncLocalStorage<{ context: JobContext; host: Host }>();
+const current = new AsyncLocalStorage<{ context: RunningJob; host: Host }>();
 
-/** Returns the attempt on whose behalf the calling code runs, for example in a logger. */
-export function currentJob(): JobContext | undefined {
-  return current.getStore()?.context;
+/**
+ * Returns the attempt on whose behalf the calling code runs, for example in a logger. For steps and
+ * resources, call `currentJob<RunningJob>()`. The default type also admits a hand-built context.
+ */
+// eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters
+export function currentJob<J extends JobContext = JobContext>(): J | undefined {
+  return current.getStore()?.context as J | undefined;
 }
 
 export function currentHost(): Host | undefined {
@@ -149,8 +181,10 @@ export function timeoutMessage(job: Assignment): string {
 }
 
 /** The assignment does not count the delays, but they are the attempts that used no retry. */
-function hasUsedAllDelays({ attempt, retries, retries_left }: Assignment): boolean {
-  return attempt - 1 - (retries - retries_left) >= RETRY_AFTERS_MAX;
+function hasUsedAllDelays(job: Assignment): boolean {
+  // Until the checkpoints are read, any earlier attempt may have made progress.
+  const { attempt, retries, retries_left, forgiven = job.has_checkpoints ? attempt - 1 : 0 } = job;
+  return attempt - 1 - forgiven - (retries - retries_left) >= RETRY_AFTERS_MAX;
 }
 
 /** Returns whether the cluster counts the outcome as a failure, and not as a request to wait. */
@@ -216,8 +250,45 @@ export async function whyDeclined(
   return undefined;
 }
 
-function newContext(job: Assignment, task: string, host: Host): RunningJob {
-  return {
+/** Most attempts use no checkpoints, so `end` and all that depends on it are created on demand. */
+interface Lifetime {
+  isOver: boolean;
+  end?: () => void;
+}
+
+function newCheckpoints(job: Assignment, host: Host, life: Lifetime, restored: () => void) {
+  const stop = new AbortController();
+  // Parallel steps each add a listener.
+  setMaxListeners(0, stop.signal);
+  const forward = () => stop.abort(host.signal.reason);
+  life.end = () => stop.abort(new Error('the attempt has ended: await every step and save'));
+  if (host.signal.aborted) forward();
+  else if (life.isOver) life.end();
+  else host.signal.addEventListener('abort', forward);
+  const revise = (retries_left: number, forgiven: number) => {
+    if (retries_left === job.retries_left && forgiven === job.forgiven) return;
+    Object.assign(job, { retries_left, forgiven });
+    host.revised?.({ retries_left, forgiven });
+  };
+  return new Checkpoints(host.checkpoints(stop.signal), {
+    checkRunning: () => {
+      host.poll();
+      stop.signal.throwIfAborted();
+    },
+    loaded: (saved) => revise(job.retries_left, Math.max(1, ...saved.map((it) => it.attempt)) - 1),
+    progressed: () => {
+      revise(job.retries, job.attempt - 1);
+      restored();
+    },
+  });
+}
+
+function newContext(job: Assignment, task: string, host: Host, life: Lifetime): RunningJob {
+  let opened: Checkpoints | undefined;
+  const checkpoints = () => (opened ??= newCheckpoints(job, host, life, () => {
+    Object.assign(context, { isLastAttempt: job.retries_left === 0 });
+  }));
+  const context: RunningJob = {
     id: job.id,
     task,
     queue: job.queue,
@@ -230,6 +301,8 @@ function newContext(job: Assignment, task: string, host: Host): RunningJob {
     slots: job.slots ?? 1,
     resources: job.resources ?? {},
     devices: (resource) => devicesOf(job.resources, resource),
+    step: (name, work) => checkpoints().step(name, work) as never,
+    cursor: (name, initial) => checkpoints().cursor(name, initial) as never,
     signal: host.signal,
     throwIfAborted: () => {
       host.poll();
@@ -244,6 +317,7 @@ function newContext(job: Assignment, task: string, host: Host): RunningJob {
       host.progress(Math.floor(Math.min(Math.max(percent || 0, 0), 100)), note.slice(0, read));
     },
   };
+  return context;
 }
 
 /** Runs a step whose failure would only repeat in a retry. */
@@ -321,9 +395,10 @@ async function callHandler(task: Served, job: Assignment, context: RunningJob, h
 /** Runs the attempt. Never rejects. */
 export async function runAttempt(app: Registry, job: Assignment, host: Host): Promise<Outcome> {
   let task: Served | undefined;
+  const life: Lifetime = { isOver: false };
   try {
     const served = (task = taskOf(app, job));
-    const context = newContext(job, served.name, host);
+    const context = newContext(job, served.name, host, life);
     const run = () => callHandler(served, job, context, host);
     const output = await current.run({ context, host }, () => around(app.runHooks, context, run));
     return { output };
@@ -339,5 +414,8 @@ export async function runAttempt(app: Registry, job: Assignment, host: Host): Pr
       app.monitor.notify(error, failedAttempt(job, outcome));
     }
     return outcome;
+  } finally {
+    life.isOver = true;
+    life.end?.();
   }
 }

@@ -1,5 +1,6 @@
 // What tasks and job handles need from a queue. A cluster and the test queue both provide it.
 
+import type { Checkpoint } from './checkpoints.js';
 import type { CheckedRules, CheckedSubmit } from './options.js';
 
 /** Maximum size of an argument, and of a result and its log together. */
@@ -25,6 +26,19 @@ export interface JobInfo {
   createdAt: Date;
   startedAt: Date | null;
   finishedAt: Date | null;
+}
+
+/** A step or cursor that a job has saved. */
+export interface CheckpointInfo {
+  name: string;
+  kind: 'step' | 'cursor';
+  /** A value that is not JSON, such as the output of a shell script's step, is a string. */
+  value: unknown;
+  /** The attempt that saved the value. */
+  attempt: number;
+  savedAt: Date;
+  /** How long a step ran. */
+  durationMs: number | null;
 }
 
 export interface NewJob extends CheckedSubmit {
@@ -102,7 +116,8 @@ export interface FailureWatch {
   warn(message: string): void;
 }
 
-export type JobAction = 'cancel' | 'retry' | 'run-now';
+/** `restart` is a retry that discards the checkpoints. */
+export type JobAction = 'cancel' | 'retry' | 'restart' | 'run-now';
 
 export interface Backend {
   /** Accepts all jobs or none. */
@@ -117,6 +132,8 @@ export interface Backend {
   /** Returns for each job the reason why the action did not apply, or `null`. */
   act(action: JobAction, ids: string[]): Promise<(string | null)[]>;
   why(id: string): Promise<string[]>;
+  /** Returns a job's steps and cursors, in the order of their first saves. */
+  checkpoints(id: string): Promise<Checkpoint[]>;
   counts(queue: string): Promise<QueueCounts>;
   setPaused(queue: string, isPaused: boolean): Promise<void>;
   setRules(queue: string, rules: CheckedRules): Promise<void>;

@@ -1,12 +1,14 @@
 // The handle through which an application follows a submitted job.
 
-import { type Backend, type JobInfo, type StoredJob, isFinished } from './backend.js';
+import {
+  type Backend, type CheckpointInfo, type JobInfo, type StoredJob, isFinished,
+} from './backend.js';
 import { checked } from './check.js';
 import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
 import { firstFailure, incompleteSteps } from './flow-inputs.js';
 import { fromJson } from './json.js';
-import { RESULT, TIMER_MS_MAX } from './options.js';
+import { RESULT, RETRY, TIMER_MS_MAX } from './options.js';
 
 /** Time for the last response after the timeout of `result()`. */
 const RESPONSE_MS = 1000;
@@ -14,6 +16,14 @@ const RESPONSE_MS = 1000;
 function throwIfRejected(reasons: (string | null)[]): void {
   const reason = reasons.find(Boolean);
   if (reason) throw new RaftqError('FAILED_PRECONDITION', reason);
+}
+
+function jsonOrText(text: string): unknown {
+  try {
+    return fromJson(text);
+  } catch {
+    return text;
+  }
 }
 
 /** A submitted job whose result has the type `R`. */
@@ -78,6 +88,15 @@ export class Job<R = unknown> {
     return this.#backend.why(this.id);
   }
 
+  /** Returns the job's saved steps and cursors, in the order of their first saves. */
+  async checkpoints(): Promise<CheckpointInfo[]> {
+    await this.#checkTask();
+    const saved = await this.#backend.checkpoints(this.id);
+    return saved.map(({ name, kind, value, attempt, savedMs, durationMs = null }) => (
+      { name, kind, value: jsonOrText(value), attempt, savedAt: new Date(savedMs), durationMs }
+    ));
+  }
+
   /** Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. */
   async cancel(): Promise<boolean> {
     await this.#checkTask();
@@ -90,10 +109,14 @@ export class Job<R = unknown> {
     return this.#cancel(steps.map((step) => step.id));
   }
 
-  /** Runs a failed or cancelled job again. After an earlier step has failed, use `retryFlow()`. */
-  async retry(): Promise<void> {
+  /**
+   * Runs a failed or cancelled job again. `restart` discards its saved steps and cursors. After an
+   * earlier job has failed, use `retryFlow()`.
+   */
+  async retry(options?: { restart?: boolean | undefined }): Promise<void> {
+    const action = checked('job.retry', options, RETRY).restart ? 'restart' : 'retry';
     const cause = await firstFailure(this.#backend, await this.#get()).catch(() => undefined);
-    throwIfRejected(await this.#backend.act('retry', [this.id]));
+    throwIfRejected(await this.#backend.act(action, [this.id]));
     if (!cause) return;
     this.#backend.warn(
       `job ${this.id} waits until its ${cause.status} step ${cause.id} is retried too: ` +

@@ -43,6 +43,19 @@ type IsJson<A, R> =
  */
 export type IfAffected<A, R> = [IsJson<A, R>, Converted<R>] extends [true, R] ? [never] : [];
 
+/** The parts of a type that a result cannot have. */
+type Unstorable<T, Depth extends unknown[] = []> =
+  unknown extends T ? never
+  : Depth['length'] extends 5 ? never
+  : T extends Scalar | void | HasToJson ? never
+  : T extends bigint | symbol | ((...args: never[]) => unknown) ? T
+  : T extends readonly (infer Item)[] ? Unstorable<Item, [...Depth, 0]>
+  : { [K in keyof T]-?: Unstorable<T[K], [...Depth, 0]> }[keyof T];
+
+/** Intersected with a parameter's type, rejects the argument unless JSON can store a `T`. */
+export type IfStorable<T> =
+  [Unstorable<T>] extends [never] ? unknown : { 'JSON cannot store this type': T };
+
 /** Also accepts objects from another realm, such as a test runner's sandbox. */
 export function isPlainObject(value: unknown): value is Record<string, unknown> {
   if (typeof value !== 'object' || value === null) return false;

@@ -402,6 +402,8 @@ export const TESTING = { resources };
 
 export const RESULT = { timeout: remainingMs, signal: abortSignal };
 
+export const RETRY = { restart: boolean };
+
 // In the checked forms, durations and dates are milliseconds.
 export type CheckedJob = Checked<typeof JOB>;
 export type CheckedRules = Checked<typeof RULES>;

@@ -16,7 +16,7 @@ import { type Submitter, newCron, newStep, storedKey } from './submit.js';
 
 export type Handler<A, R> = (argument: A, job: JobContext) => R | PromiseLike<R>;
 
-/** A `Handler`, or one that also reads the job's slots and resources. */
+/** A `Handler`, or one that also uses the job's steps, slots and resources. */
 export type TaskHandler<A, R> = (argument: A, job: RunningJob) => R | PromiseLike<R>;
 
 /** A task with an argument of type `A` and a result of type `R`. */

@@ -12,8 +12,9 @@ import {
   type JobFilter, type JobInfo, type NewJob, type QueueCounts, type StoredCron, type StoredJob,
   isFinished,
 } from './backend.js';
+import type { Checkpoint, CheckpointWrite } from './checkpoints.js';
 import { type Duration, durationMs } from './duration.js';
-import { Aborted, RaftqError } from './errors.js';
+import { Aborted, Final, RaftqError } from './errors.js';
 import { JobLog } from './job-log.js';
 import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
@@ -22,6 +23,10 @@ import type { Grant } from './resources.js';
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
 const ATTEMPTS_MAX = 100_000;
+
+// The cluster's limits for the checkpoints of one job.
+const CHECKPOINTS_MAX = 1000;
+const CHECKPOINT_BYTES_MAX = 1 << 20;
 
 /** Replaces the cluster until it is closed. Jobs run one at a time, and only when asked to. */
 export interface TestQueue {
@@ -48,6 +53,7 @@ interface Entry {
   runs: number;
   failures: number;
   retryAfters: number;
+  checkpoints: Map<string, Checkpoint>;
   abort?: AbortController;
 }
 
@@ -172,12 +178,14 @@ export class MemoryQueue implements Backend, TestQueue {
     return ids.map((id) => {
       const entry = this.#find(id);
       const { status } = entry.info;
+      const isRetry = action === 'retry' || action === 'restart';
       if (action === 'cancel' && !isFinished(status)) {
         this.#finish(entry, 'cancelled', null);
         entry.abort?.abort(new Aborted('cancelled', 'the job was cancelled'));
-      } else if (action === 'retry' && (status === 'failed' || status === 'cancelled')) {
+      } else if (isRetry && (status === 'failed' || status === 'cancelled')) {
         Object.assign(entry.info, { status: 'pending', error: null, finishedAt: null });
         entry.failures = 0;
+        if (action === 'restart') entry.checkpoints.clear();
       } else if (action === 'run-now' && status === 'pending') {
         entry.dueMs = this.#nowMs;
       } else {
@@ -189,6 +197,11 @@ export class MemoryQueue implements Backend, TestQueue {
 
   async why(id: string): Promise<string[]> {
     return [`The job is ${(await this.get(id)).info.status} in the test queue.`];
+  }
+
+  async checkpoints(id: string): Promise<Checkpoint[]> {
+    await Promise.resolve();
+    return [...this.#find(id).checkpoints.values()];
   }
 
   counts(queue: string): Promise<QueueCounts> {
@@ -291,6 +304,7 @@ export class MemoryQueue implements Backend, TestQueue {
       runs: 0,
       failures: 0,
       retryAfters: 0,
+      checkpoints: new Map(),
     };
     this.#entries.set(id, entry);
     if (job.batch !== undefined) this.#find(job.batch).inputs.push(entry);
@@ -338,6 +352,7 @@ export class MemoryQueue implements Backend, TestQueue {
       retries_left: (job.retries ?? 0) - entry.failures, keep_output: DATA_BYTES_MAX,
       retries: job.retries ?? 0, at_most_once: job.atMostOnce ?? false,
       slots: job.slots ?? 1, resources: this.#grant(job),
+      has_checkpoints: entry.checkpoints.size > 0,
     };
     const abort = (entry.abort = new AbortController());
     const deadline = performance.now() + (job.timeout ?? Infinity);
@@ -355,6 +370,10 @@ export class MemoryQueue implements Backend, TestQueue {
       inputs: () => Promise.resolve(entry.inputs.map(({ info: { id, status }, result }) => (
         { id, status, stdout: result }
       ))),
+      checkpoints: () => ({
+        read: () => this.checkpoints(job.id),
+        save: (write) => Promise.resolve().then(() => this.#save(entry, write)),
+      }),
     });
     const killAfterMs = job.killAfter ?? KILL_AFTER_MS_DEFAULT;
     const outcome = await unlessStuck(running, abort.signal, killAfterMs);
@@ -366,6 +385,23 @@ export class MemoryQueue implements Backend, TestQueue {
       this.#app.monitor.notify(abort.signal.reason, failedAttempt(assignment));
     }
     this.#settle(entry, abort.signal.aborted ? { error: timeoutMessage(assignment) } : outcome);
+  }
+
+  #save(entry: Entry, write: CheckpointWrite): void {
+    const { checkpoints, info } = entry;
+    const saved = { ...write, attempt: info.attempt, savedMs: this.#nowMs };
+    const all = [...checkpoints.values()].filter(({ name }) => name !== write.name).concat(saved);
+    const exceeded = (limit: string) => new Final(
+      `cannot save ${JSON.stringify(write.name)}, because a job may have at most ${limit}`,
+    );
+    if (all.length > CHECKPOINTS_MAX) {
+      throw exceeded(`${CHECKPOINTS_MAX} steps and cursors: use one cursor for a loop`);
+    }
+    if (all.reduce((sum, { value }) => sum + Buffer.byteLength(value), 0) > CHECKPOINT_BYTES_MAX) {
+      throw exceeded(`${CHECKPOINT_BYTES_MAX} bytes of saved values: save references to the data`);
+    }
+    if (checkpoints.get(write.name)?.value !== write.value) entry.failures = entry.retryAfters = 0;
+    checkpoints.set(write.name, saved);
   }
 
   #settle(entry: Entry, outcome: Outcome): void {

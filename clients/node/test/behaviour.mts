@@ -28,7 +28,7 @@ export async function failure(job: Job): Promise<JobInfo> {
 }
 
 /** Declares tasks in `queue`, and returns the checks to run once jobs are being served. */
-type Case = (app: App, queue: string) => () => Promise<void>;
+export type Case = (app: App, queue: string) => () => Promise<void>;
 
 export const CASES: Record<string, Case> = {
   'a handler gets its argument, and its result and log are stored': (app, queue) => {

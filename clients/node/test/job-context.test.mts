@@ -5,7 +5,7 @@ import { test } from 'node:test';
 
 import type { Handler, JobContext } from 'raftq';
 
-type Added = 'slots' | 'resources' | 'devices';
+type Added = 'slots' | 'resources' | 'devices' | 'step' | 'cursor';
 
 test('a handler accepts a hand-built context of 0.2.0', () => {
   const handler: Handler<number, number> = (value, job) => value + job.attempt;

@@ -1,6 +1,9 @@
 // Only compiled. tsc fails if it accepts a line after `@ts-expect-error`.
 
-import { type Aborted, App, type Handler, type Job, type Schema, type Task } from 'raftq';
+import {
+  type Aborted, App, type Handler, type Job, type JobContext, type RunningJob, type Schema,
+  type Task, currentJob,
+} from 'raftq';
 
 /** An exhaustive switch of a program that was written for 0.2.0. */
 export function mayRunElsewhere({ why }: Aborted): boolean {
@@ -82,6 +85,45 @@ export async function values(app: App, schema: Schema<{ id: number }>): Promise<
   // @ts-expect-error: wrong result
   declared.handle(() => 1);
   return [none, json, id, time];
+}
+
+/** A program for 0.2.0 can substitute a hand-built context for the current one. */
+export function substitute(built: JobContext): ReturnType<typeof currentJob>[] {
+  let job = currentJob();
+  job ??= built;
+  return [job, built];
+}
+
+export async function steps(job: RunningJob, tree: Json, loose: unknown): Promise<unknown[]> {
+  const row: { at: string } = await job.step('a', () => Promise.resolve({ at: new Date() }));
+  const none: null = await job.step('b', () => Promise.resolve());
+  const found: number | null = await job.step('c', () => [1].find(Boolean));
+  const json: Json = await job.step('d', () => tree);
+  await job.step('e', () => loose);
+  await job.step('f', () => Promise.reject(new Error('no')));
+  const inner: number | undefined = await currentJob<RunningJob>()?.step('g', () => 1);
+  const rows = await job.cursor('rows', 0);
+  await rows.save(rows.value + 1);
+  const page = await job.cursor<string | null>('page', null);
+  await page.save('next');
+  const since = await job.cursor('since', new Date());
+  await since.save(new Date(since.value.trim()));
+  const state = await job.cursor('state', { done: false, seen: [1] });
+  await state.save({ ...state.value, done: true });
+
+  // @ts-expect-error: a Response cannot be stored
+  await job.step('h', () => fetch('url'));
+  // @ts-expect-error: a bigint cannot be stored, even if it is optional
+  await job.step('i', (): { rows: { id?: bigint }[] } => ({ rows: [] }));
+  // @ts-expect-error: a Set cannot be stored
+  await job.cursor('j', new Set<string>());
+  // @ts-expect-error: the work has already started
+  await job.step('k', Promise.resolve(1));
+  // @ts-expect-error: the cursor is a number
+  await rows.save('1');
+  // @ts-expect-error: a Date returns as a string
+  const date: Date = await job.step('l', () => new Date());
+  return [row, none, found, json, inner, date];
 }
 
 /** These compiled with 0.2.0. ESLint fails unless each is deprecated. */

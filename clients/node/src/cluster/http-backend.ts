@@ -4,13 +4,16 @@ import type {
   Accepted, Backend, Cron, FailureWatch, JobAction, JobFilter, NewJob, QueueCounts, StoredCron,
   StoredJob,
 } from '../backend.js';
+import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
 import { watchFailures } from './failures.js';
-import { type JobBody, cronBody, jobLine, rulesBody, stored } from './job-format.js';
+import {
+  type CheckpointsBody, type JobBody, checkpointsOf, cronBody, jobLine, rulesBody, stored,
+} from './job-format.js';
 import { NeedsChecker, isSized } from './needs.js';
 import { SubmitQueue } from './submit-queue.js';
-import type { Transport } from './transport.js';
+import { type Transport, isUnknownPath, needsUpgrade } from './transport.js';
 import { Waiters } from './waiters.js';
 
 const PAGE_JOBS = 1000;
@@ -106,9 +109,10 @@ export class HttpBackend implements Backend {
   async act(action: JobAction, ids: string[]): Promise<(string | null)[]> {
     type Results = { jobs: { error?: string }[] };
     const reasons: (string | null)[] = [];
+    const [verb, mode] = action === 'restart' ? ['retry', { restart: true }] : [action, {}];
     for (let start = 0; start < ids.length; start += ACTION_IDS_MAX) {
-      const body = { ids: ids.slice(start, start + ACTION_IDS_MAX) };
-      const { jobs } = await this.#transport.request<Results>('POST', `jobs:${action}`, { body });
+      const body = { ids: ids.slice(start, start + ACTION_IDS_MAX), ...mode };
+      const { jobs } = await this.#transport.request<Results>('POST', `jobs:${verb}`, { body });
       for (const job of jobs) reasons.push(job.error ?? null);
     }
     return reasons;
@@ -118,6 +122,12 @@ export class HttpBackend implements Backend {
     type Why = { reasons: { text: string }[] };
     const { reasons } = await this.#transport.request<Why>('GET', `jobs/${id}/why`);
     return reasons.map((reason) => reason.text);
+  }
+
+  async checkpoints(id: string): Promise<Checkpoint[]> {
+    const body = await this.#ifSupported<CheckpointsBody>('GET', `jobs/${id}/checkpoints`);
+    if (!body) throw needsUpgrade('steps and cursors');
+    return checkpointsOf(body);
   }
 
   async counts(queue: string): Promise<QueueCounts> {
@@ -155,6 +165,15 @@ export class HttpBackend implements Backend {
 
   watchFailures(watch: FailureWatch): Promise<{ done: Promise<void> }> {
     return watchFailures(this.#transport, watch);
+  }
+
+  async #ifSupported<T>(method: string, path: string, body?: object): Promise<T | undefined> {
+    try {
+      return await this.#transport.request<T>(method, path, { body });
+    } catch (error) {
+      if (isUnknownPath(error)) return undefined;
+      throw error;
+    }
   }
 
   async #ifFound<T>(method: string, path: string): Promise<T | undefined> {

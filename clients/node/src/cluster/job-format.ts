@@ -1,8 +1,9 @@
-// Converts jobs, crons and rules to and from the JSON of the HTTP API.
+// Converts jobs, checkpoints, crons and rules to and from the JSON of the HTTP API.
 
 import {
   type Cron, DATA_BYTES_MAX, type JobStatus, type NewJob, type StoredJob,
 } from '../backend.js';
+import type { Checkpoint } from '../checkpoints.js';
 import { visibleMeta } from '../meta.js';
 import type { CheckedRules } from '../options.js';
 import { isEmpty } from '../resources.js';
@@ -26,6 +27,16 @@ export interface JobBody {
   created_ms: number;
   started_ms: number | null;
   finished_ms: number | null;
+}
+
+export interface CheckpointsBody {
+  checkpoints: (Pick<Checkpoint, 'name' | 'kind' | 'attempt'> & {
+    value?: string;
+    value_base64?: string;
+    version?: number;
+    saved_ms: number;
+    duration_ms?: number;
+  })[];
 }
 
 /** Returns a job in the format of a batch line. */
@@ -83,6 +94,14 @@ export function stored(job: JobBody): StoredJob {
     after: job.after ?? [],
     isBatch: job.members !== undefined,
   };
+}
+
+export function checkpointsOf({ checkpoints }: CheckpointsBody): Checkpoint[] {
+  return checkpoints.map(({ name, kind, attempt, version, ...it }) => {
+    const value = it.value ?? Buffer.from(it.value_base64 ?? '', 'base64').toString();
+    const times = { savedMs: it.saved_ms, durationMs: it.duration_ms };
+    return { name, kind, value, version, attempt, ...times };
+  });
 }
 
 export function cronBody({ schedule, tz, missed, job }: Cron): Record<string, unknown> {

@@ -81,6 +81,17 @@ export function isDenial(code: string): boolean {
   return code === 'UNAUTHENTICATED' || code === 'PERMISSION_DENIED';
 }
 
+/** Returns whether the node is too old to have the requested route. */
+export function isUnknownPath(error: unknown): boolean {
+  if (!(error instanceof RaftqError)) return false;
+  return error.code === 'NOT_FOUND' && error.message.startsWith('unknown path');
+}
+
+export function needsUpgrade(feature: string): RaftqError {
+  const message = `${feature} need cluster level 8, but the node is older: upgrade all nodes`;
+  return new RaftqError('FAILED_PRECONDITION', message);
+}
+
 function bodyEncoder(body: unknown): Message['encodeBody'] {
   const encode = (value: unknown) => Buffer.from(JSON.stringify(value));
   if (typeof body === 'function') return () => encode((body as () => unknown)());

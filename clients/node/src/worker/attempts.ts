@@ -1,8 +1,8 @@
 // The attempts that a worker holds: their slots, leases, timeouts, aborts and logs.
 
 import {
-  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, failedAttempt, isFailure, label,
-  outputBytesMax, timeoutMessage,
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, type RetryBudget, failedAttempt, isFailure,
+  label, outputBytesMax, timeoutMessage,
 } from '../attempt.js';
 import { durationText } from '../duration.js';
 import type { AbortCause } from '../errors.js';
@@ -177,6 +177,11 @@ export class Attempts {
   progress(key: string, percent: number, note: string): void {
     const attempt = this.#running.get(key);
     if (attempt && !attempt.aborted) this.#reporter.progress(attempt.job, percent, note);
+  }
+
+  revised(key: string, budget: RetryBudget): void {
+    const attempt = this.#running.get(key);
+    if (attempt) Object.assign(attempt.job, budget);
   }
 
   finished(key: string, outcome: Outcome): void {

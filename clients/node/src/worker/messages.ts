@@ -5,7 +5,7 @@
 
 import type { MessagePort } from 'node:worker_threads';
 
-import type { Assignment, Outcome } from '../attempt.js';
+import type { Assignment, Outcome, RetryBudget } from '../attempt.js';
 import type { Connection } from '../cluster/transport.js';
 import type { AbortCause } from '../errors.js';
 import type { FailedAttempt } from '../monitor.js';
@@ -38,6 +38,7 @@ export type ToProtocol =
   | { type: 'started'; key: string }
   | { type: 'log'; key: string; text: string; omitted: number }
   | { type: 'progress'; key: string; percent: number; note: string }
+  | { type: 'revised'; key: string; budget: RetryBudget }
   | { type: 'finished'; key: string; outcome: Outcome }
   | { type: 'uncaught'; key: string; message: string }
   /** `hasSuspects`: the process must exit after an error that any running job may have caused. */

@@ -144,6 +144,8 @@ export class Protocol {
         return this.#attempts.log(message.key, message.text, message.omitted);
       case 'progress':
         return this.#attempts.progress(message.key, message.percent, message.note);
+      case 'revised':
+        return this.#attempts.revised(message.key, message.budget);
       case 'finished':
         return this.#attempts.finished(message.key, message.outcome);
       case 'uncaught':

@@ -16,6 +16,7 @@ import { Aborted, Final, RaftqError } from '../errors.js';
 import { META_APP, readInternal } from '../meta.js';
 import { type CheckedWork, WORKER_QUEUES_MAX, type WorkerState } from '../options.js';
 import type { Registry } from '../registry.js';
+import { ClusterStore } from './checkpoint-store.js';
 import {
   PULSE_MS, type Settings, type ThreadData, type ToProtocol, type ToRunner,
 } from './messages.js';
@@ -174,6 +175,9 @@ class Runner {
       log: (text) => outbox.log(text),
       progress: (percent, note) => outbox.progress(percent, note),
       inputs,
+      checkpoints: (until) =>
+        new ClusterStore(this.#transport, job, until, (text) => this.#app.monitor.warn(text)),
+      revised: (budget) => this.send({ type: 'revised', key, budget }),
       declined: (reason) => this.#noteDeclined(job, reason),
       uncaught: (error) => this.#uncaught(key, job, outbox, error),
     });

@@ -1,0 +1,162 @@
+// Steps and cursors, with which a handler resumes where an earlier attempt stopped (docs/steps.md).
+
+import { handlerFunction, text } from './check.js';
+import { Final, messageOf } from './errors.js';
+import { type Converted, type Stored, fromJson, toJson } from './json.js';
+
+const VALUE_BYTES_MAX = 64 << 10;
+
+const checkName = text(128);
+
+/** The type of a step's or cursor's value after it has passed through JSON. */
+export type Saved<T> = Stored<Converted<T>>;
+
+/** A position in a loop that outlives the attempt. */
+export interface Cursor<T> {
+  /** The last saved value, or else the initial one. */
+  readonly value: Saved<T>;
+  /** Replaces the value, and resolves once a majority of the nodes has stored it. */
+  readonly save: (value: T | Saved<T>) => Promise<void>;
+}
+
+/** A step or cursor, as it is sent to a queue. */
+export interface CheckpointWrite {
+  name: string;
+  kind: 'step' | 'cursor';
+  value: string;
+  /** Rises with every save of a cursor. */
+  version?: number | undefined;
+  durationMs?: number | undefined;
+}
+
+export interface Checkpoint extends CheckpointWrite {
+  /** The attempt that saved the value. */
+  attempt: number;
+  savedMs: number;
+}
+
+/** Where an attempt's checkpoints are kept. */
+export interface CheckpointStore {
+  read(): Promise<Checkpoint[]>;
+  save(write: CheckpointWrite): Promise<void>;
+}
+
+/** What the checkpoints need from their attempt. */
+export interface Owner {
+  /** Throws if the attempt was aborted or has ended. */
+  checkRunning(): void;
+  /** Receives the checkpoints of earlier attempts. */
+  loaded(saved: Checkpoint[]): void;
+  /** A new step or a changed cursor has restored the job's retries. */
+  progressed(): void;
+}
+
+/** Runs an action whose failure would only repeat in a retry. */
+function orFinal<T>(action: () => T, prefix = ''): T {
+  try {
+    return action();
+  } catch (cause) {
+    throw new Final(prefix + messageOf(cause));
+  }
+}
+
+function label(kind: CheckpointWrite['kind'], name: string): string {
+  return `${kind} ${JSON.stringify(name)}`;
+}
+
+function encode(what: string, value: unknown): string {
+  const limits = { bytesMax: VALUE_BYTES_MAX, isResult: true };
+  return orFinal(() => toJson(value, `cannot save ${what}`, 'value', limits));
+}
+
+function decode(what: string, json: string): unknown {
+  return orFinal(() => fromJson(json), `cannot read ${what} as JSON: `);
+}
+
+/** The steps and cursors of one attempt. */
+export class Checkpoints {
+  readonly #store: CheckpointStore;
+  readonly #owner: Owner;
+  /** The names of this attempt's cursors, and of its running and finished steps. */
+  readonly #used = new Set<string>();
+  /** What earlier attempts have saved. It is read at the first use. */
+  #earlier: Promise<Map<string, Checkpoint>> | undefined;
+
+  constructor(store: CheckpointStore, owner: Owner) {
+    this.#store = store;
+    this.#owner = owner;
+  }
+
+  async step(name: string, work: unknown): Promise<unknown> {
+    const run = orFinal(() => handlerFunction(work, 'job.step: `work`'));
+    const earlier = await this.#claim('step', name);
+    const what = label('step', name);
+    if (earlier) return decode(what, earlier.value);
+    const started = performance.now();
+    let value: string;
+    try {
+      // An earlier step may have blocked the event loop since the claim.
+      this.#owner.checkRunning();
+      value = encode(what, await run());
+    } catch (error) {
+      this.#used.delete(name);
+      throw error;
+    }
+    const durationMs = Math.round(performance.now() - started);
+    await this.#save({ name, kind: 'step', value, durationMs }, true);
+    return decode(what, value);
+  }
+
+  async cursor(name: string, initial: unknown): Promise<Cursor<unknown>> {
+    const earlier = await this.#claim('cursor', name);
+    const what = label('cursor', name);
+    let [last, version] = [earlier?.value, earlier?.version ?? 0];
+    let previous: Promise<unknown> = Promise.resolve();
+    const cursor = {
+      value: decode(what, last ?? encode(what, initial)),
+      save: async (given: unknown) => {
+        const value = encode(what, given);
+        // The cluster rejects a save that a later one has overtaken.
+        const saving = previous.then(async () => {
+          await this.#save({ name, kind: 'cursor', value, version: ++version }, value !== last);
+          last = value;
+          cursor.value = decode(what, value);
+        });
+        previous = saving.catch(() => undefined);
+        return saving;
+      },
+    };
+    return cursor;
+  }
+
+  /** Marks a name as used, and returns what an earlier attempt has saved under it. */
+  async #claim(kind: CheckpointWrite['kind'], name: string): Promise<Checkpoint | undefined> {
+    orFinal(() => checkName(name, `job.${kind}: \`name\``));
+    this.#earlier ??= this.#store.read().then((saved) => {
+      this.#owner.loaded(saved);
+      return new Map(saved.map((each) => [each.name, each]));
+    });
+    const earlier = (await this.#earlier).get(name);
+    this.#owner.checkRunning();
+    if (earlier && earlier.kind !== kind) {
+      throw new Final(
+        `${JSON.stringify(name)} was saved as a ${earlier.kind}: use another name, or discard ` +
+          "the job's checkpoints with `raftq dead retry --restart`",
+      );
+    }
+    if (this.#used.has(name)) {
+      throw new Final(
+        `the name ${JSON.stringify(name)} is used twice in this attempt: give each step and ` +
+          "cursor its own name, for example with the loop's item in it",
+      );
+    }
+    this.#used.add(name);
+    return earlier;
+  }
+
+  async #save(write: CheckpointWrite, isProgress: boolean): Promise<void> {
+    this.#owner.checkRunning();
+    await this.#store.save(write);
+    if (isProgress) this.#owner.progressed();
+  }
+}

@@ -1,0 +1,72 @@
+// Reads and saves an attempt's checkpoints in the cluster, and waits through outages.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { type Assignment, label } from '../attempt.js';
+import type { Checkpoint, CheckpointStore, CheckpointWrite } from '../checkpoints.js';
+import { type CheckpointsBody, checkpointsOf } from '../cluster/job-format.js';
+import {
+  type Transport, isDenial, isTemporary, isUnknownPath, needsUpgrade,
+} from '../cluster/transport.js';
+import { Final, RaftqError } from '../errors.js';
+
+const RETRY_MS = 250;
+
+export class ClusterStore implements CheckpointStore {
+  readonly #transport: Transport;
+  readonly #job: Assignment;
+  readonly #signal: AbortSignal;
+  readonly #warn: (message: string) => void;
+  #hasWarned = false;
+
+  /** `signal` must abort when the attempt is aborted or has ended. */
+  constructor(
+    transport: Transport,
+    job: Assignment,
+    signal: AbortSignal,
+    warn: (message: string) => void,
+  ) {
+    this.#transport = transport;
+    this.#job = job;
+    this.#signal = signal;
+    this.#warn = warn;
+  }
+
+  async read(): Promise<Checkpoint[]> {
+    const { id, fence, has_checkpoints } = this.#job;
+    if (!has_checkpoints) return [];
+    const path = `jobs/${id}/checkpoints?fence=${fence}`;
+    return checkpointsOf(await this.#request<CheckpointsBody>('GET', path));
+  }
+
+  async save({ kind, durationMs, ...write }: CheckpointWrite): Promise<void> {
+    const { id, fence } = this.#job;
+    const body = { fence, ...write, duration_ms: durationMs };
+    await this.#request('POST', `jobs/${id}:save-${kind}`, body);
+  }
+
+  async #request<T>(method: string, path: string, body?: object): Promise<T> {
+    for (const signal = this.#signal; ;) {
+      try {
+        return await this.#transport.request<T>(method, path, { body, signal });
+      } catch (error) {
+        signal.throwIfAborted();
+        if (!(error instanceof RaftqError)) throw error;
+        this.#checkRetryable(error);
+      }
+      await sleep(RETRY_MS, undefined, { signal }).catch(() => undefined);
+    }
+  }
+
+  #checkRetryable(error: RaftqError): void {
+    const { code, message } = error;
+    if (code === 'ALREADY_EXISTS' || code === 'INVALID_ARGUMENT') throw new Final(message);
+    if (isUnknownPath(error)) throw needsUpgrade('steps and cursors');
+    // The attempt was withdrawn. The next heartbeat aborts it, with the right reason.
+    if (code === 'STALE_FENCE' || code === 'NOT_FOUND') return;
+    // A denial lasts until the worker has its new token, or has exited.
+    if (!isTemporary(code) && !isDenial(code)) throw error;
+    if (!this.#hasWarned) this.#warn(`${label(this.#job)} is waiting for the cluster: ${message}`);
+    this.#hasWarned = true;
+  }
+}
