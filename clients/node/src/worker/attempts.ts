@@ -9,6 +9,7 @@ import type { AbortCause } from '../errors.js';
 import { JobLog } from '../job-log.js';
 import { type Grant, devicesOf } from '../resources.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS, abortAfterMs } from './lease.js';
+import type { Logged } from './live-logs.js';
 import { PULSE_MS, type Settings, type ToRunner } from './messages.js';
 import type { AttemptId, Reporter } from './reporter.js';
 
@@ -170,8 +171,13 @@ export class Attempts {
     if (attempt) attempt.leaseMs = Math.max(attempt.leaseMs, leaseMs);
   }
 
+  /** Returns an attempt that has started, and has not been reported. */
+  find(key: string): Logged | undefined {
+    return this.#running.get(key) ?? this.#returned.get(key);
+  }
+
   log(key: string, text: string, omitted: number): void {
-    (this.#running.get(key) ?? this.#returned.get(key))?.log.append(text, omitted);
+    this.find(key)?.log.append(text, omitted);
   }
 
   progress(key: string, percent: number, note: string): void {

@@ -13,6 +13,7 @@ import { isEmpty } from '../resources.js';
 import { Attempts } from './attempts.js';
 import { newLeaseClock } from './lease-clock.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS } from './lease.js';
+import { LiveLogs } from './live-logs.js';
 import type { Settings, ToProtocol, ToRunner } from './messages.js';
 import { type Registered, Registrar, type Withdrawn } from './registrar.js';
 import { type Refill, Reporter } from './reporter.js';
@@ -283,6 +284,7 @@ export class Protocol {
     while (this.#needsSession()) {
       const registered = await this.#register();
       if (!registered) return;
+      if (!this.#session) this.#serveLogs();
       const session = this.#begin(registered);
       void this.#reserve(session);
       await this.#until(() => session.isOver || this.#isLeaving);
@@ -290,6 +292,11 @@ export class Protocol {
         await this.#until(() => this.#reporter.isIdle, FLUSH_MS);
       }
     }
+  }
+
+  /** Must follow the first registration, because the leader rejects an unknown worker. */
+  #serveLogs(): void {
+    void new LiveLogs(this.#settings, (key) => this.#attempts.find(key)).serve();
   }
 
   /** Retries while the cluster is unavailable. Returns nothing if the worker must stop. */
