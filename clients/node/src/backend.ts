@@ -2,6 +2,7 @@
 
 import type { Checkpoint } from './checkpoints.js';
 import type { CheckedRules, CheckedSubmit } from './options.js';
+import type { Workflow } from './workflow.js';
 
 /** Maximum size of an argument, and of a result and its log together. */
 export const DATA_BYTES_MAX = 1 << 20;
@@ -134,6 +135,9 @@ export interface Backend {
   why(id: string): Promise<string[]>;
   /** Returns a job's steps and cursors, in the order of their first saves. */
   checkpoints(id: string): Promise<Checkpoint[]>;
+  workflow(id: string): Promise<Workflow>;
+  /** Returns the number of changed jobs, or nothing if the cluster does not know workflows. */
+  actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number | undefined>;
   counts(queue: string): Promise<QueueCounts>;
   setPaused(queue: string, isPaused: boolean): Promise<void>;
   setRules(queue: string, rules: CheckedRules): Promise<void>;

@@ -23,3 +23,4 @@ export type { Amount, Grant, Resources } from './resources.js';
 export type { Schema } from './schema.js';
 export type { DeclaredTask, Handler, Task, TaskHandler } from './task.js';
 export type { TestQueue } from './testing.js';
+export type { Workflow, WorkflowStage } from './workflow.js';

@@ -1,7 +1,7 @@
 // The handle through which an application follows a submitted job.
 
 import {
-  type Backend, type CheckpointInfo, type JobInfo, type StoredJob, isFinished,
+  type Backend, type CheckpointInfo, type JobAction, type JobInfo, type StoredJob, isFinished,
 } from './backend.js';
 import { checked } from './check.js';
 import type { Duration } from './duration.js';
@@ -9,6 +9,7 @@ import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
 import { firstFailure, incompleteSteps } from './flow-inputs.js';
 import { fromJson } from './json.js';
 import { RESULT, RETRY, TIMER_MS_MAX } from './options.js';
+import type { Workflow } from './workflow.js';
 
 /** Time for the last response after the timeout of `result()`. */
 const RESPONSE_MS = 1000;
@@ -46,7 +47,7 @@ export class Job<R = unknown> {
   /**
    * Waits for the job, through all of its retries, and returns its result.
    *
-   * @throws {JobFailed} if the job failed or was cancelled. In a flow, `cause` is the failed step.
+   * @throws {JobFailed} if the job failed or was cancelled. In a flow, `cause` is the failed job.
    * @throws {ResultTimeout} after `timeout`. By default there is no limit.
    */
   async result(
@@ -100,18 +101,15 @@ export class Job<R = unknown> {
   /** Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. */
   async cancel(): Promise<boolean> {
     await this.#checkTask();
-    return this.#cancel([this.id]);
-  }
-
-  /** Like `cancel()`, but also cancels the unfinished steps before the job. */
-  async cancelFlow(): Promise<boolean> {
-    const steps = await incompleteSteps(this.#backend, await this.#get());
-    return this.#cancel(steps.map((step) => step.id));
+    await this.#backend.act('cancel', [this.id]);
+    const { status } = await this.info();
+    if (isFinished(status)) return status === 'cancelled';
+    throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
   }
 
   /**
    * Runs a failed or cancelled job again. `restart` discards its saved steps and cursors. After an
-   * earlier job has failed, use `retryFlow()`.
+   * earlier job has failed, use `retryWorkflow()`.
    */
   async retry(options?: { restart?: boolean | undefined }): Promise<void> {
     const action = checked('job.retry', options, RETRY).restart ? 'restart' : 'retry';
@@ -119,17 +117,25 @@ export class Job<R = unknown> {
     throwIfRejected(await this.#backend.act(action, [this.id]));
     if (!cause) return;
     this.#backend.warn(
-      `job ${this.id} waits until its ${cause.status} step ${cause.id} is retried too: ` +
-        'use retryFlow() to retry all steps',
+      `job ${this.id} waits until its ${cause.status} input ${cause.id} is retried too: ` +
+        'use retryWorkflow() to retry all of them',
     );
   }
 
-  /** Like `retry()`, but also retries the failed and cancelled steps before the job. */
-  async retryFlow(): Promise<void> {
-    const steps = await incompleteSteps(this.#backend, await this.#get());
-    const ids = steps.filter((step) => isFinished(step.status)).map((step) => step.id);
-    // If nothing can be retried, the cluster explains why.
-    throwIfRejected(await this.#backend.act('retry', ids.length > 0 ? ids : [this.id]));
+  /** Summarizes all jobs that are connected to this one, in either direction. Needs level 8. */
+  async workflow(): Promise<Workflow> {
+    await this.#checkTask();
+    return this.#backend.workflow(this.id);
+  }
+
+  /** Retries the failed and cancelled jobs of the `workflow()`, and returns their number. */
+  retryWorkflow(): Promise<number> {
+    return this.#actOnWorkflow('retry');
+  }
+
+  /** Cancels the unfinished jobs of the `workflow()`, and returns their number. */
+  cancelWorkflow(): Promise<number> {
+    return this.#actOnWorkflow('cancel');
   }
 
   /** Skips the job's remaining delay or backoff. */
@@ -138,11 +144,22 @@ export class Job<R = unknown> {
     throwIfRejected(await this.#backend.act('run-now', [this.id]));
   }
 
-  async #cancel(ids: string[]): Promise<boolean> {
-    await this.#backend.act('cancel', ids);
-    const { status } = await this.info();
-    if (isFinished(status)) return status === 'cancelled';
-    throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
+  async #actOnWorkflow(action: 'cancel' | 'retry'): Promise<number> {
+    await this.#checkTask();
+    // An old cluster cannot find the jobs after this one.
+    return (await this.#backend.actOnWorkflow(action, this.id)) ?? this.#actOnFlow(action);
+  }
+
+  /** Applies an action to this job and the earlier jobs of its flow, and returns their number. */
+  async #actOnFlow(action: JobAction): Promise<number> {
+    const isCancel = action === 'cancel';
+    const ids = (await incompleteSteps(this.#backend, await this.#get()))
+      .filter(({ status }) => status !== 'completed' && isFinished(status) !== isCancel)
+      .map(({ id }) => id);
+    const reasons = await this.#backend.act(action, ids);
+    // A job may finish before its cancellation.
+    if (!isCancel) throwIfRejected(reasons);
+    return reasons.filter((reason) => reason === null).length;
   }
 
   async #get(signal?: AbortSignal): Promise<StoredJob> {

@@ -20,6 +20,7 @@ import { visibleMeta } from './meta.js';
 import { TIMER_MS_MAX } from './options.js';
 import type { Registry } from './registry.js';
 import type { Grant } from './resources.js';
+import { type Vertex, type Workflow, connected, summarize } from './workflow.js';
 
 /** Maximum attempts in one call, so that a task that keeps submitting itself fails its test. */
 const ATTEMPTS_MAX = 100_000;
@@ -42,9 +43,8 @@ export interface TestQueue {
   close(): void;
 }
 
-interface Entry {
+interface Entry extends Vertex {
   job: NewJob;
-  info: JobInfo;
   result: string;
   dueMs: number;
   inputs: Entry[];
@@ -90,6 +90,7 @@ export class MemoryQueue implements Backend, TestQueue {
   readonly #watches: FailureWatch[] = [];
   #nowMs = Date.now();
   #fence = 0;
+  #finishes = 0;
 
   constructor(app: Registry, resources: Grant, close: () => void) {
     this.#app = app;
@@ -204,6 +205,16 @@ export class MemoryQueue implements Backend, TestQueue {
     return [...this.#find(id).checkpoints.values()];
   }
 
+  async workflow(id: string): Promise<Workflow> {
+    await Promise.resolve();
+    return summarize(this.#connected(id));
+  }
+
+  async actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number> {
+    const reasons = await this.act(action, this.#connected(id).map(({ job }) => job.id));
+    return reasons.filter((reason) => reason === null).length;
+  }
+
   counts(queue: string): Promise<QueueCounts> {
     const counts = { pending: 0, held: 0, running: 0, completed: 0, failed: 0, cancelled: 0 };
     for (const entry of this.#entries.values()) {
@@ -254,6 +265,10 @@ export class MemoryQueue implements Backend, TestQueue {
     return entry;
   }
 
+  #connected(id: string): Entry[] {
+    return connected([...this.#entries.values()], this.#find(id));
+  }
+
   /** Returns a job's resources. Throws if the job could never start. */
   #grant({ need = {} }: NewJob): Grant {
     return Object.fromEntries(Object.entries(need).map(([name, amount]) => {
@@ -301,6 +316,7 @@ export class MemoryQueue implements Backend, TestQueue {
       inputs: (job.after ?? []).map((each) => this.#find(each)),
       isBatch: isOpenBatch,
       isOpenBatch,
+      finishOrder: 0,
       runs: 0,
       failures: 0,
       retryAfters: 0,
@@ -424,7 +440,8 @@ export class MemoryQueue implements Backend, TestQueue {
     }
   }
 
-  #finish({ info }: Entry, status: JobInfo['status'], error: string | null): void {
-    Object.assign(info, { status, error, finishedAt: this.now });
+  #finish(entry: Entry, status: JobInfo['status'], error: string | null): void {
+    Object.assign(entry.info, { status, error, finishedAt: this.now });
+    entry.finishOrder = ++this.#finishes;
   }
 }

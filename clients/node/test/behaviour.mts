@@ -221,7 +221,8 @@ export const CASES: Record<string, Case> = {
       assert.equal(await mail.job(id).result(), 'mailed bob');
 
       await assert.rejects(bill.job(id).result(), { code: 'NOT_FOUND' });
-      for (const method of ['info', 'why', 'cancel', 'retry', 'runNow'] as const) {
+      const added = ['checkpoints', 'workflow', 'retryWorkflow', 'cancelWorkflow'] as const;
+      for (const method of ['info', 'why', 'cancel', 'retry', 'runNow', ...added] as const) {
         await assert.rejects(bill.job(waiting.id)[method](), { code: 'NOT_FOUND' });
       }
       assert.equal((await waiting.info()).status, 'pending');
@@ -280,7 +281,7 @@ export const CASES: Record<string, Case> = {
     };
   },
 
-  'a failed flow names its cause, and retryFlow() repeats the failed steps': (app, queue) => {
+  'a failed flow names its cause, and retryWorkflow() repeats the failed jobs': (app, queue) => {
     const runs: number[] = [];
     let isBroken = true;
     const label = app.task('label', { queue }, (n: number) => {
@@ -300,10 +301,48 @@ export const CASES: Record<string, Case> = {
         assert.equal(error.cause?.job.error, 'Final: no such address');
         assert.match(error.message, /\(text\) failed.*\(label\) failed: Final: no such address/);
         isBroken = false;
-        await job.retryFlow();
+        assert.equal(await job.retryWorkflow(), 3);
         assert.equal(await job.result({ timeout: '1m' }), `${length} labels`);
         assert.deepEqual([0, 1].map((n) => runs.filter((it) => it === n).length), [1, 2]);
       }
+    };
+  },
+
+  'a workflow is read and repaired from any of its jobs': (app, queue) => {
+    let isBroken = true;
+    const label = app.task('label', { queue }, (n: number) => {
+      if (n === 1 && isBroken) throw new Final('no such address');
+      return n;
+    });
+    const echo = app.task('echo', { queue }, (value: unknown) => value);
+    const counts = (completed: number, failed: number) =>
+      ({ pending: 0, running: 0, completed, failed, cancelled: 0 });
+    return async () => {
+      const other = await echo.submit('other', { delay: '1d' });
+      await other.cancel();
+      const [good, bad] = [app.job(randomUUID()), app.job(randomUUID())];
+      const labels = app.all([good, bad].map(({ id }, n) => label.with(n, { id })));
+      const middle = app.job(randomUUID());
+      const last = await labels.pipe(echo, { id: middle.id }).pipe(echo).submit();
+      await Promise.all([good.result(), failure(last)]);
+      const error = 'Final: no such address';
+      assert.deepEqual(await good.workflow(), {
+        counts: counts(1, 3),
+        firstFailure: { id: bad.id, name: 'label', status: 'failed', error },
+        stages: [
+          { name: 'label', depth: 0, counts: counts(1, 1), job: bad.id, after: [] },
+          { name: 'echo', depth: 1, counts: counts(0, 1), job: middle.id, after: [0] },
+          { name: 'echo', depth: 2, counts: counts(0, 1), job: last.id, after: [1] },
+        ],
+        omittedStages: 0,
+        isTooLarge: false,
+      });
+      isBroken = false;
+      assert.equal(await good.retryWorkflow(), 3);
+      assert.deepEqual(await last.result(), [0, 1]);
+      assert.deepEqual([await good.retryWorkflow(), await good.cancelWorkflow()], [0, 0]);
+      assert.equal((await last.workflow()).firstFailure, null);
+      assert.deepEqual((await other.workflow()).counts, { ...counts(0, 0), cancelled: 1 });
     };
   },
 
@@ -320,19 +359,19 @@ export const CASES: Record<string, Case> = {
       await first.cancel();
       await failure(last);
       await last.retry();
-      assert.match(warnings.join(), new RegExp(`cancelled step ${first.id}.*retryFlow`));
+      assert.match(warnings.join(), new RegExp(`cancelled input ${first.id}.*retryWorkflow`));
       await first.retry();
     };
   },
 
-  'cancelFlow() cancels every unfinished step of a flow': (app, queue) => {
+  'cancelWorkflow() cancels every unfinished job of a flow': (app, queue) => {
     const echo = app.task('echo', { queue }, (value: unknown) => value);
     return async () => {
       const other = await echo.submit('other', { delay: '1d' });
       const fanIn = (length: number) =>
         echo.map(new Array<number>(length).keys(), { delay: '1d' }).pipe(echo);
       const job = await app.all([fanIn(2), fanIn(65)]).pipe(echo).pipe(echo).submit();
-      assert.equal(await job.cancelFlow(), true);
+      assert.equal(await job.cancelWorkflow(), 71);
       assert.equal((await other.info()).status, 'pending');
       const { pending, cancelled, failed } = await app.queue(queue).counts();
       assert.deepEqual([pending, cancelled, failed], [1, 71, 0]);

@@ -7,6 +7,7 @@ import type {
 import type { Checkpoint } from '../checkpoints.js';
 import { RaftqError } from '../errors.js';
 import type { CheckedRules } from '../options.js';
+import type { Workflow } from '../workflow.js';
 import { watchFailures } from './failures.js';
 import {
   type CheckpointsBody, type JobBody, checkpointsOf, cronBody, jobLine, rulesBody, stored,
@@ -28,6 +29,12 @@ interface CronBody {
   next_ms: number | null;
   source: string | null;
   options?: { meta?: Record<string, string> };
+}
+
+interface WorkflowBody extends Pick<Workflow, 'counts' | 'stages'> {
+  first_failure: Workflow['firstFailure'];
+  omitted_stages: number;
+  too_large: boolean;
 }
 
 function storedCron({ name, spec, tz, next_ms, source, options }: CronBody): StoredCron {
@@ -128,6 +135,18 @@ export class HttpBackend implements Backend {
     const body = await this.#ifSupported<CheckpointsBody>('GET', `jobs/${id}/checkpoints`);
     if (!body) throw needsUpgrade('steps and cursors');
     return checkpointsOf(body);
+  }
+
+  async workflow(id: string): Promise<Workflow> {
+    const body = await this.#ifSupported<WorkflowBody>('GET', `workflows/${id}`);
+    if (!body) throw needsUpgrade('workflows');
+    const { counts, stages, first_failure: firstFailure, omitted_stages: omittedStages } = body;
+    return { counts, firstFailure, stages, omittedStages, isTooLarge: body.too_large };
+  }
+
+  async actOnWorkflow(action: 'cancel' | 'retry', id: string): Promise<number | undefined> {
+    const path = `workflows/${id}:${action}`;
+    return (await this.#ifSupported<{ changed: number }>('POST', path, {}))?.changed;
   }
 
   async counts(queue: string): Promise<QueueCounts> {
