@@ -38,7 +38,7 @@ export class Flow<out R> {
     return pipe(this.#submitter, this.step, task, options);
   }
 
-  /** Submits the jobs, and returns the last one. */
+  /** Submits the jobs, and returns the last one. Its `retry()` and `cancel()` apply to all. */
   async submit(): Promise<Job<R>> {
     const [job] = await this.#submitter.submit([this.step]);
     return job as Job<R>;

@@ -35,11 +35,14 @@ export class Job<R = unknown> {
   readonly #backend: Backend;
   /** The task that the job must belong to, if the application supplied the id. */
   readonly #task: string | undefined;
+  /** The submit of a chain or fan-in returned this handle, so it stands for all of its jobs. */
+  readonly #isFlow: boolean;
 
   /** @internal */
-  constructor(backend: Backend, id: string, created: boolean, task?: string) {
+  constructor(backend: Backend, id: string, created: boolean, task?: string, isFlow = false) {
     this.#backend = backend;
     this.#task = task;
+    this.#isFlow = isFlow;
     this.id = id;
     this.created = created;
   }
@@ -98,21 +101,26 @@ export class Job<R = unknown> {
     ));
   }
 
-  /** Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. */
+  /**
+   * Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. The
+   * handle from a flow's `submit()` also cancels the flow's other unfinished jobs.
+   */
   async cancel(): Promise<boolean> {
     await this.#checkTask();
-    await this.#backend.act('cancel', [this.id]);
+    await (this.#isFlow ? this.#actOnFlow('cancel') : this.#backend.act('cancel', [this.id]));
     const { status } = await this.info();
     if (isFinished(status)) return status === 'cancelled';
     throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
   }
 
   /**
-   * Runs a failed or cancelled job again. `restart` discards its saved steps and cursors. After an
-   * earlier job has failed, use `retryWorkflow()`.
+   * Runs a failed or cancelled job again. `restart` discards its saved steps and cursors. The
+   * handle from a flow's `submit()` retries all such jobs of the flow.
    */
   async retry(options?: { restart?: boolean | undefined }): Promise<void> {
     const action = checked('job.retry', options, RETRY).restart ? 'restart' : 'retry';
+    // If nothing can be retried, the cluster explains why below.
+    if (this.#isFlow && (await this.#actOnFlow(action)) > 0) return;
     const cause = await firstFailure(this.#backend, await this.#get()).catch(() => undefined);
     throwIfRejected(await this.#backend.act(action, [this.id]));
     if (!cause) return;

@@ -198,9 +198,9 @@ export class Submitter {
     const ids = steps.map((step) => plan.add(step));
     const backend = this.backend();
     const accepted = await this.#withHooks(plan, () => execute(backend, plan));
-    return ids.map((planned) => {
+    return ids.map((planned, index) => {
       const { id, created } = accepted.get(planned) as Accepted;
-      return new Job(backend, id, created);
+      return new Job(backend, id, created, undefined, steps[index]?.from !== undefined);
     });
   }
 

@@ -346,13 +346,14 @@ export const CASES: Record<string, Case> = {
     };
   },
 
-  'cancel() and retry() affect only their own job': (app, queue) => {
+  'cancel() and retry() of a handle from an id affect only that job': (app, queue) => {
     const warnings: string[] = [];
     app.onError((error) => warnings.push(String(error)));
     const echo = app.task('echo', { queue }, (value: unknown) => value);
     return async () => {
       const first = app.job(randomUUID());
-      const last = await echo.with(1, { id: first.id, delay: '1d' }).pipe(echo).submit();
+      const flow = echo.with(1, { id: first.id, delay: '1d' }).pipe(echo);
+      const last = echo.job((await flow.submit()).id);
       await last.cancel();
       assert.equal((await first.info()).status, 'pending');
       await last.retry();
@@ -361,6 +362,32 @@ export const CASES: Record<string, Case> = {
       await last.retry();
       assert.match(warnings.join(), new RegExp(`cancelled input ${first.id}.*retryWorkflow`));
       await first.retry();
+    };
+  },
+
+  "cancel() and retry() of a flow's handle affect all of its jobs": (app, queue) => {
+    let runs = 0;
+    const flaky = app.task('flaky', { queue }, async (_: void, job) => {
+      const run = await job.step('count', () => ++runs);
+      if (run === 1) throw new Error('the first run');
+      return run;
+    });
+    const echo = app.task('echo', { queue }, (value: unknown) => value);
+    return async () => {
+      const failed = await flaky.with().pipe(echo).pipe(echo).submit();
+      await failure(failed);
+      await failed.retry();
+      await assert.rejects(failed.result({ timeout: '1m' }), /the first run/);
+      await failed.retry({ restart: true });
+      assert.equal(await failed.result({ timeout: '1m' }), 2);
+      await assert.rejects(failed.retry(), { code: 'FAILED_PRECONDITION' });
+      assert.equal(await failed.cancel(), false);
+
+      const waiting = await echo.map([1, 2], { delay: '1d' }).pipe(echo).submit();
+      assert.equal(await waiting.cancel(), true);
+      assert.equal((await waiting.workflow()).counts.cancelled, 3);
+      await waiting.retry();
+      assert.equal((await waiting.workflow()).counts.pending, 3);
     };
   },
 
