@@ -1,12 +1,15 @@
 // The handle through which an application follows a submitted job.
 
-import { type Backend, type JobInfo, type StoredJob, isFinished } from './backend.js';
+import {
+  type Backend, type CheckpointInfo, type JobAction, type JobInfo, type StoredJob, isFinished,
+} from './backend.js';
 import { checked } from './check.js';
 import type { Duration } from './duration.js';
 import { JobFailed, RaftqError, ResultTimeout, messageOf } from './errors.js';
+import { firstFailure, incompleteSteps } from './flow-inputs.js';
 import { fromJson } from './json.js';
-import { RESULT, TIMER_MS_MAX } from './options.js';
-import { firstFailure, incompleteSteps } from './steps.js';
+import { RESULT, RETRY, TIMER_MS_MAX } from './options.js';
+import type { Workflow } from './workflow.js';
 
 /** Time for the last response after the timeout of `result()`. */
 const RESPONSE_MS = 1000;
@@ -14,6 +17,14 @@ const RESPONSE_MS = 1000;
 function throwIfRejected(reasons: (string | null)[]): void {
   const reason = reasons.find(Boolean);
   if (reason) throw new RaftqError('FAILED_PRECONDITION', reason);
+}
+
+function jsonOrText(text: string): unknown {
+  try {
+    return fromJson(text);
+  } catch {
+    return text;
+  }
 }
 
 /** A submitted job whose result has the type `R`. */
@@ -24,11 +35,14 @@ export class Job<R = unknown> {
   readonly #backend: Backend;
   /** The task that the job must belong to, if the application supplied the id. */
   readonly #task: string | undefined;
+  /** The submit of a chain or fan-in returned this handle, so it stands for all of its jobs. */
+  readonly #isFlow: boolean;
 
   /** @internal */
-  constructor(backend: Backend, id: string, created: boolean, task?: string) {
+  constructor(backend: Backend, id: string, created: boolean, task?: string, isFlow = false) {
     this.#backend = backend;
     this.#task = task;
+    this.#isFlow = isFlow;
     this.id = id;
     this.created = created;
   }
@@ -36,7 +50,7 @@ export class Job<R = unknown> {
   /**
    * Waits for the job, through all of its retries, and returns its result.
    *
-   * @throws {JobFailed} if the job failed or was cancelled. In a flow, `cause` is the failed step.
+   * @throws {JobFailed} if the job failed or was cancelled. In a flow, `cause` is the failed job.
    * @throws {ResultTimeout} after `timeout`. By default there is no limit.
    */
   async result(
@@ -78,35 +92,58 @@ export class Job<R = unknown> {
     return this.#backend.why(this.id);
   }
 
-  /** Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. */
+  /** Returns the job's saved steps and cursors, in the order of their first saves. */
+  async checkpoints(): Promise<CheckpointInfo[]> {
+    await this.#checkTask();
+    const saved = await this.#backend.checkpoints(this.id);
+    return saved.map(({ name, kind, value, attempt, savedMs, durationMs = null }) => (
+      { name, kind, value: jsonOrText(value), attempt, savedAt: new Date(savedMs), durationMs }
+    ));
+  }
+
+  /**
+   * Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. The
+   * handle from a flow's `submit()` also cancels the flow's other unfinished jobs.
+   */
   async cancel(): Promise<boolean> {
     await this.#checkTask();
-    return this.#cancel([this.id]);
+    await (this.#isFlow ? this.#actOnFlow('cancel') : this.#backend.act('cancel', [this.id]));
+    const { status } = await this.info();
+    if (isFinished(status)) return status === 'cancelled';
+    throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
   }
 
-  /** Like `cancel()`, but also cancels the unfinished steps before the job. */
-  async cancelFlow(): Promise<boolean> {
-    const steps = await incompleteSteps(this.#backend, await this.#get());
-    return this.#cancel(steps.map((step) => step.id));
-  }
-
-  /** Runs a failed or cancelled job again. After an earlier step has failed, use `retryFlow()`. */
-  async retry(): Promise<void> {
+  /**
+   * Runs a failed or cancelled job again. `restart` discards its saved steps and cursors. The
+   * handle from a flow's `submit()` retries all such jobs of the flow.
+   */
+  async retry(options?: { restart?: boolean | undefined }): Promise<void> {
+    const action = checked('job.retry', options, RETRY).restart ? 'restart' : 'retry';
+    // If nothing can be retried, the cluster explains why below.
+    if (this.#isFlow && (await this.#actOnFlow(action)) > 0) return;
     const cause = await firstFailure(this.#backend, await this.#get()).catch(() => undefined);
-    throwIfRejected(await this.#backend.act('retry', [this.id]));
+    throwIfRejected(await this.#backend.act(action, [this.id]));
     if (!cause) return;
     this.#backend.warn(
-      `job ${this.id} waits until its ${cause.status} step ${cause.id} is retried too: ` +
-        'use retryFlow() to retry all steps',
+      `job ${this.id} waits until its ${cause.status} input ${cause.id} is retried too: ` +
+        'use retryWorkflow() to retry all of them',
     );
   }
 
-  /** Like `retry()`, but also retries the failed and cancelled steps before the job. */
-  async retryFlow(): Promise<void> {
-    const steps = await incompleteSteps(this.#backend, await this.#get());
-    const ids = steps.filter((step) => isFinished(step.status)).map((step) => step.id);
-    // If nothing can be retried, the cluster explains why.
-    throwIfRejected(await this.#backend.act('retry', ids.length > 0 ? ids : [this.id]));
+  /** Summarizes all jobs that are connected to this one, in either direction. Needs level 8. */
+  async workflow(): Promise<Workflow> {
+    await this.#checkTask();
+    return this.#backend.workflow(this.id);
+  }
+
+  /** Retries the failed and cancelled jobs of the `workflow()`, and returns their number. */
+  retryWorkflow(): Promise<number> {
+    return this.#actOnWorkflow('retry');
+  }
+
+  /** Cancels the unfinished jobs of the `workflow()`, and returns their number. */
+  cancelWorkflow(): Promise<number> {
+    return this.#actOnWorkflow('cancel');
   }
 
   /** Skips the job's remaining delay or backoff. */
@@ -115,11 +152,22 @@ export class Job<R = unknown> {
     throwIfRejected(await this.#backend.act('run-now', [this.id]));
   }
 
-  async #cancel(ids: string[]): Promise<boolean> {
-    await this.#backend.act('cancel', ids);
-    const { status } = await this.info();
-    if (isFinished(status)) return status === 'cancelled';
-    throw new RaftqError('FAILED_PRECONDITION', `job ${this.id} was not cancelled: try again`);
+  async #actOnWorkflow(action: 'cancel' | 'retry'): Promise<number> {
+    await this.#checkTask();
+    // An old cluster cannot find the jobs after this one.
+    return (await this.#backend.actOnWorkflow(action, this.id)) ?? this.#actOnFlow(action);
+  }
+
+  /** Applies an action to this job and the earlier jobs of its flow, and returns their number. */
+  async #actOnFlow(action: JobAction): Promise<number> {
+    const isCancel = action === 'cancel';
+    const ids = (await incompleteSteps(this.#backend, await this.#get()))
+      .filter(({ status }) => status !== 'completed' && isFinished(status) !== isCancel)
+      .map(({ id }) => id);
+    const reasons = await this.#backend.act(action, ids);
+    // A job may finish before its cancellation.
+    if (!isCancel) throwIfRejected(reasons);
+    return reasons.filter((reason) => reason === null).length;
   }
 
   async #get(signal?: AbortSignal): Promise<StoredJob> {

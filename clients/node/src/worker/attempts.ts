@@ -1,14 +1,15 @@
 // The attempts that a worker holds: their slots, leases, timeouts, aborts and logs.
 
 import {
-  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, failedAttempt, isFailure, label,
-  outputBytesMax, timeoutMessage,
+  type Assignment, KILL_AFTER_MS_DEFAULT, type Outcome, type RetryBudget, failedAttempt, isFailure,
+  label, outputBytesMax, timeoutMessage,
 } from '../attempt.js';
 import { durationText } from '../duration.js';
 import type { AbortCause } from '../errors.js';
 import { JobLog } from '../job-log.js';
 import { type Grant, devicesOf } from '../resources.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS, abortAfterMs } from './lease.js';
+import type { Logged } from './live-logs.js';
 import { PULSE_MS, type Settings, type ToRunner } from './messages.js';
 import type { AttemptId, Reporter } from './reporter.js';
 
@@ -170,13 +171,23 @@ export class Attempts {
     if (attempt) attempt.leaseMs = Math.max(attempt.leaseMs, leaseMs);
   }
 
+  /** Returns an attempt that has started, and has not been reported. */
+  find(key: string): Logged | undefined {
+    return this.#running.get(key) ?? this.#returned.get(key);
+  }
+
   log(key: string, text: string, omitted: number): void {
-    (this.#running.get(key) ?? this.#returned.get(key))?.log.append(text, omitted);
+    this.find(key)?.log.append(text, omitted);
   }
 
   progress(key: string, percent: number, note: string): void {
     const attempt = this.#running.get(key);
     if (attempt && !attempt.aborted) this.#reporter.progress(attempt.job, percent, note);
+  }
+
+  revised(key: string, budget: RetryBudget): void {
+    const attempt = this.#running.get(key);
+    if (attempt) Object.assign(attempt.job, budget);
   }
 
   finished(key: string, outcome: Outcome): void {
