@@ -26,7 +26,7 @@ use crate::wire::rights;
 /// starts at one tick and doubles.
 const BEGIN_STEP_MAX: Duration = Duration::from_millis(100);
 
-/// How long the leader waits for a command worker to start polling, as it does after an election.
+/// How long the leader waits for a worker to start polling, as it does after an election.
 const WORKER_ARRIVAL: Duration = Duration::from_millis(500);
 
 /// A waiting reader checks this often whether an external worker has started to serve output.
@@ -195,7 +195,8 @@ impl<'a> Reading<'a> {
             return self.ask_leader().await;
         }
         let relay = self.ctx.lanes.output_relay();
-        if is_running && matches!(job.body, Some(Body::Command(_))) {
+        // A payload worker need not serve output at all, so only a waiting reader waits for it.
+        if is_running && (self.asked.wait_ms > 0 || matches!(job.body, Some(Body::Command(_)))) {
             relay.wait_for(worker, WORKER_ARRIVAL).await;
         }
         let from = if is_asked { self.asked.from } else { 0 };

@@ -166,7 +166,7 @@ class ClusterStore:
 
     def _call(self, kind: int, body: Map) -> Map:
         """Even a cancelled attempt gets one try: while its worker is stopping, the cluster still
-        accepts the work that the attempt has finished."""
+        accepts the cursor at which the attempt has stopped."""
         job, worker, timeout = self._job, self._job._worker, FIRST_TIMEOUT_S
         while True:
             try:

@@ -214,8 +214,9 @@ class JobHandle(Generic[R]):
     def retry(self, *, restart: bool = False) -> bool:
         """Runs a failed or cancelled job again. Returns False if there was nothing to retry.
 
-        A job with inputs is retried as by `retry_workflow`, because it would otherwise wait for a
-        failed input forever. Saved steps and cursors are kept, unless `restart` is set.
+        If the job failed because of an input, or was cancelled and has inputs, this calls
+        `retry_workflow`, because the job could otherwise wait forever. Saved steps and cursors are
+        kept, unless `restart` is set.
         """
         self._check_task()
         backend = self._app._backend()
@@ -223,7 +224,8 @@ class JobHandle(Generic[R]):
         if job["status"] not in _UNSUCCESSFUL:
             return False
         options = job.get("options") or {}
-        if options.get("after") or options.get("hold"):
+        may_wait = job["status"] == "cancelled" or is_consequence(job.get("error") or "")
+        if may_wait and (options.get("after") or options.get("hold")):
             return retry_workflow(backend, self._id, restart) > 0
         result = backend.retry([self._id], restart)[self._id]
         if isinstance(result, RaftqError) and self.status in _UNSUCCESSFUL:

@@ -48,7 +48,7 @@ class Ledger:
             if inspect.iscoroutine(value):
                 value.close()
                 raise Final(f"step {name!r} is async: use `await job.astep(...)`")
-            write, value = _finished(codec, value, started)
+            write, value = self._finished(codec, value, started)
         self.write(write)
         return value
 
@@ -62,7 +62,7 @@ class Ledger:
             value = function(*args, **kwargs)
             if inspect.isawaitable(value):
                 value = await value
-            write, value = _finished(codec, value, started)
+            write, value = self._finished(codec, value, started)
         await self.offload(lambda: self.write(write))
         return value
 
@@ -148,12 +148,12 @@ class Ledger:
                 self._used.remove(name)
             raise
 
-
-def _finished(codec: ValueCodec, value: object, started: float) -> tuple[Write, Any]:
-    """Returns a step's write, and its value as a later attempt would see it."""
-    duration_ms = round((time.monotonic() - started) * 1000)
-    data = codec.encode(value)
-    return Write("step", codec.name, data, duration_ms=duration_ms), codec.decode(data)
+    def _finished(self, codec: ValueCodec, value: object, started: float) -> tuple[Write, Any]:
+        """Returns a step's write, and its value as a later attempt would see it."""
+        self._check_running()  # The function may have returned early because of a cancellation.
+        duration_ms = round((time.monotonic() - started) * 1000)
+        data = codec.encode(value)
+        return Write("step", codec.name, data, duration_ms=duration_ms), codec.decode(data)
 
 
 class Cursor(Generic[T]):

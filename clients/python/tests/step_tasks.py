@@ -204,10 +204,12 @@ async def apause(path: Path) -> int:
 @app.task(tags=["other"], kill_after="1m")
 def wind_down(path: Path) -> None:
     job = raftq.current()
+    rows = job.cursor("rows", 0)
 
     def first() -> None:
         note(path, "first")
         until(job.cancelled, "the worker to stop")
+        rows.save(7)
 
     job.step("first", first)
     job.step("second", note, path, "second")

@@ -185,10 +185,10 @@ class InCluster(Everywhere, ClusterCase):
             self.assertEqual(job.result(DEADLINE_S), 1)
             self.assertEqual(words(path), ["first", "saving", "second"])
 
-    def test_a_stopping_worker_saves_the_step_that_it_has_finished(self):
+    def test_a_stopping_worker_saves_a_cursor_but_not_an_interrupted_step(self):
         worker = self.cluster.start_worker("other", "step_tasks", "--tag=other", "--grace=1ms")
         path, job = self.paused(tasks.wind_down)
         worker.send_signal(signal.SIGTERM)
         worker.wait(DEADLINE_S)
-        self.assertEqual([each.name for each in job.checkpoints()], ["first"])
+        self.assertEqual([(each.name, each.value) for each in job.checkpoints()], [("rows", 7)])
         self.assertEqual(words(path), ["first"])
