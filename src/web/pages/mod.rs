@@ -6,6 +6,7 @@
 mod actions;
 mod assets;
 mod charts;
+mod compression;
 mod layout;
 mod live;
 pub(crate) mod route;

@@ -13,7 +13,7 @@ use crate::web::pages::views::{
     queues, workers,
 };
 use crate::web::pages::widgets::links::DOTS_PREFIX;
-use crate::web::pages::{BacklogHistory, actions, assets, live};
+use crate::web::pages::{BacklogHistory, actions, assets, compression, live};
 use crate::web::request::Call;
 use crate::web::response::see_other;
 use crate::web::site::not_allowed;
@@ -30,8 +30,10 @@ pub(in crate::web) async fn answer(call: Call, backlog: Arc<BacklogHistory>) -> 
         return assets::answer(hash, name);
     }
     let frame = Frame::new(&call);
+    let may_compress = compression::is_accepted(&call.headers);
     let page = page(call, &segments, backlog).await;
-    page.unwrap_or_else(|refusal| layout::error_page(&frame, &refusal))
+    let page = page.unwrap_or_else(|refusal| layout::error_page(&frame, &refusal));
+    if may_compress { compression::compress(page).await } else { page }
 }
 
 async fn page(
