@@ -72,6 +72,24 @@ impl Machine {
         self.inputs_of(job).chain(self.readers_of(job)).next().is_some()
     }
 
+    /// Returns the failure that keeps a job from running: the first among its direct and indirect
+    /// inputs. The search passes only through jobs that have not run either.
+    pub(crate) fn failed_input<'a>(&'a self, job: &'a Job) -> Option<&'a Job> {
+        let (mut open, mut seen, mut found) = (vec![job], BTreeSet::new(), Vec::new());
+        let mut budget = WORKFLOW_JOBS_MAX;
+        while let Some(reader) = open.pop() {
+            for input in self.inputs_of(reader).take(budget) {
+                budget -= 1;
+                if input.status != Status::Completed && seen.insert(input.sequence) {
+                    found.push(input);
+                    open.extend((input.ended_waiting() || input.is_held()).then_some(input));
+                }
+            }
+        }
+        // A job that failed because of an input explains nothing.
+        first_failure(&found).filter(|it| it.status == Status::Cancelled || !it.ended_waiting())
+    }
+
     /// Iterates over a job's prerequisites, and the members of its batch.
     fn inputs_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a Job> {
         let members = job.members().map(|_| self.relations.members_after(job.id, job.sequence));

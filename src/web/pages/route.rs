@@ -10,7 +10,7 @@ use crate::net::http::messages::Response;
 use crate::web::pages::layout::{self, Frame};
 use crate::web::pages::views::{
     batch, cluster, cron, cron_form, crons, failed, job, jobs, log, new_job, overview, queue,
-    queues, workers,
+    queues, tasks, workers, workflow,
 };
 use crate::web::pages::widgets::links::DOTS_PREFIX;
 use crate::web::pages::{BacklogHistory, actions, assets, compression, live};
@@ -52,6 +52,8 @@ async fn page(
         ["jobs", id] => job::page(call, parse(id)?).await,
         ["jobs", id, "body"] => job::download_body(call, parse(id)?).await,
         ["batches", id] => batch::page(call, parse(id)?).await,
+        ["workflows", id] => workflow::page(call, parse(id)?).await,
+        ["tasks"] => tasks::page(call).await,
         ["failed"] => failed::page(call).await,
         ["queues"] => queues::page(call).await,
         ["queues", name] => queue::page(call, parse(name)?, backlog).await,

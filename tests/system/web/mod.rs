@@ -6,3 +6,4 @@ mod pages;
 mod request_keys;
 mod results;
 mod schema;
+mod task_pages;

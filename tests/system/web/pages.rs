@@ -53,7 +53,7 @@ fn text_of_users_is_never_markup() {
 }
 
 /// Returns the links of a page as absolute paths.
-fn links(page: &str, text: &str) -> Vec<String> {
+pub(super) fn links(page: &str, text: &str) -> Vec<String> {
     let found = text.split("<a ").skip(1).filter_map(|rest| {
         let (tag, _) = rest.split_once('>')?;
         let (_, link) = tag.split_once("href=\"")?;
@@ -231,12 +231,12 @@ fn buttons_work_without_the_script() {
     }
 }
 
-fn post(addr: &str, form: &str) -> http::Answer {
+pub(super) fn post(addr: &str, form: &str) -> http::Answer {
     http::request(addr, "POST", "/do", &["Content-Type: application/x-www-form-urlencoded"], form)
 }
 
 /// Returns the keys of a page's table rows.
-fn rows(addr: &str, page: &str) -> Vec<String> {
+pub(super) fn rows(addr: &str, page: &str) -> Vec<String> {
     let text = get(addr, page).text();
     let rows = text.split("<tr data-key=\"").skip(1);
     rows.map(|row| row.split('"').next().unwrap().to_owned()).collect()

@@ -22,6 +22,7 @@ pub(crate) fn tests() -> Vec<Test> {
             log_goes_on_without_a_gap_when_the_leader_and_then_its_own_node_are_killed,
             three_reasons_are_named_and_their_buttons_solve_them,
             every_page_fits_a_phone_and_runs_no_scripts_of_others,
+            cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it,
             page_refreshes_and_supports_the_keyboard,
             typed_text_stays_and_output_follows_while_the_page_changes,
             selected_rows_stay_in_place_and_change_only_after_a_confirmation,
@@ -96,6 +97,9 @@ fn every_page_fits_a_phone_and_runs_no_scripts_of_others() {
     let ids = write_everywhere(&cluster);
     let mut pages: Vec<String> = PAGES.iter().map(ToString::to_string).collect();
     pages.extend(ids.iter().map(|id| format!("/jobs/{id}")));
+    let reader =
+        ["submit", "--after", &ids.join(","), "--meta", &format!("task={HOSTILE}"), "--", "true"];
+    pages.extend(["/tasks".into(), format!("/workflows/{}", cluster.ok(&reader).trim())]);
     pages.extend(["/crons/hostile".into(), format!("/jobs?text={}", http_query(HOSTILE))]);
     browser.emulate_phone(PHONE_WIDTH);
     let off_screen = format!(
@@ -120,6 +124,39 @@ fn every_page_fits_a_phone_and_runs_no_scripts_of_others() {
     }
     let shown = browser.run("return document.querySelector('tbody').textContent");
     assert!(shown.as_str().unwrap().contains("<img src=x"), "{shown}");
+}
+
+fn cause_of_a_failed_workflow_is_shown_and_one_action_repairs_it() {
+    let browser = Browser::start();
+    let cluster = Cluster::start("web repair", 1, &[]);
+    let album = ["batch", "open", "--after-failed", "fail", "--meta", "task=album", "--", "true"];
+    let album = cluster.ok(&album).trim().to_owned();
+    let last = cluster.ok(&["submit", "--after", &album, "--meta", "task=publish", "--", "true"]);
+    let fixed = cluster.dir().join("fixed");
+    let broken = json!(["sh", "-c", r#"test -e "$0" || { echo disk full; false; }"#, fixed]);
+    let line = |n| {
+        let command = if n == 700 { broken.clone() } else { json!(["true"]) };
+        json!({"command": command, "in-batch": album, "meta": {"task": "resize"}}).to_string()
+            + "\n"
+    };
+    let lines: String = (0..998).map(line).collect();
+    assert!(cluster.raftq_in(&["submit", "--batch", "-"], lines.as_bytes()).status.success());
+    cluster.ok(&["batch", "close", &album]);
+    cluster.raftq(&["wait", last.trim()]);
+
+    browser.open(&format!("http://{}/jobs/{}", cluster.addr(1), last.trim()));
+    browser.until(&shows("#cause .summary", "disk full"));
+    browser.click("document.querySelector('#workflow a')");
+    browser.until(&shows("#progress", "997 of 1,000 jobs completed in 3 stages"));
+    browser.until(&shows("#cause .summary", "disk full"));
+    let stages = "return [...document.querySelectorAll('.stage h3')].map((it) => it.textContent)";
+    assert_eq!(browser.run(stages), json!(["resize", "album", "publish"]));
+    std::fs::write(&fixed, "").unwrap();
+    browser.press("Retry what failed\u{2026}");
+    browser.press("Retry 3 jobs");
+    browser.until(&shows("#progress", "1,000 of 1,000 jobs completed"));
+    assert_eq!(browser.run("return document.querySelector('#cause')"), Value::Null);
+    assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
 fn page_refreshes_and_supports_the_keyboard() {

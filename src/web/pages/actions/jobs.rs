@@ -30,15 +30,18 @@ const EXAMPLES: usize = 5;
 pub(crate) enum Operation {
     RunNow,
     Retry,
+    /// A retry that discards the checkpoints.
+    Restart,
     Cancel,
     Purge,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 4] = [Self::RunNow, Self::Retry, Self::Cancel, Self::Purge];
+    /// The operations that a list of jobs offers.
+    pub(crate) const BULK: [Self; 4] = [Self::RunNow, Self::Retry, Self::Cancel, Self::Purge];
 
     pub(super) fn parse(action: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|operation| operation.action() == action)
+        Self::BULK.into_iter().chain([Self::Restart]).find(|operation| operation.action() == action)
     }
 
     /// Returns the name in forms.
@@ -46,6 +49,7 @@ impl Operation {
         match self {
             Self::RunNow => "run-now",
             Self::Retry => "retry",
+            Self::Restart => "restart",
             Self::Cancel => "cancel",
             Self::Purge => "purge",
         }
@@ -55,6 +59,7 @@ impl Operation {
         match self {
             Self::RunNow => "Run now",
             Self::Retry => "Retry",
+            Self::Restart => "Restart",
             Self::Cancel => "Cancel",
             Self::Purge => "Delete",
         }
@@ -64,31 +69,33 @@ impl Operation {
         let status = state.status();
         match self {
             Self::RunNow => matches!(state, State::Scheduled | State::Retrying),
-            Self::Retry => matches!(status, Status::Failed | Status::Cancelled),
+            Self::Retry | Self::Restart => matches!(status, Status::Failed | Status::Cancelled),
             Self::Cancel => !status.is_final(),
             Self::Purge => status.is_final(),
         }
     }
 
     pub(crate) fn is_destructive(self) -> bool {
-        matches!(self, Self::Cancel | Self::Purge)
+        matches!(self, Self::Restart | Self::Cancel | Self::Purge)
     }
 
-    fn result(self, count: usize) -> String {
-        let jobs = jobs(count as u64);
+    pub(super) fn result(self, count: u64) -> String {
+        let jobs = jobs(count);
         match self {
             Self::RunNow => format!("Delay skipped for {jobs}."),
             Self::Retry => format!("{jobs} requeued."),
+            Self::Restart => format!("{jobs} restarted."),
             Self::Cancel => format!("{jobs} cancelled."),
             Self::Purge => format!("{jobs} deleted."),
         }
     }
 
     /// States [`Self::applies_to`] for users.
-    fn rule(self) -> &'static str {
+    pub(super) fn rule(self) -> &'static str {
         match self {
             Self::RunNow => "Only scheduled and retrying jobs can be run now.",
             Self::Retry => "Only failed and cancelled jobs can be retried.",
+            Self::Restart => "Only failed and cancelled jobs can be restarted.",
             Self::Cancel => "Only pending and running jobs can be cancelled.",
             Self::Purge => "Only finished jobs can be deleted.",
         }
@@ -107,6 +114,10 @@ impl Operation {
                  Pauses and limits still apply."
             }
             Self::Retry => "Each job is requeued with a full set of retries.",
+            Self::Restart => {
+                "The saved steps and cursors are deleted, so every step runs again. To continue \
+                 after the last saved step, use Retry instead."
+            }
             Self::Cancel => "Running attempts are stopped. You can retry a cancelled job later.",
             Self::Purge => "Deleting a job also deletes its output. This cannot be undone.",
         };
@@ -305,13 +316,14 @@ pub(super) async fn perform(
     let results: Vec<Result<(), Refusal>> = match operation {
         Operation::RunNow => client.run_now(&ids).await?,
         Operation::Retry => retry(call, &ids).await?,
+        Operation::Restart => client.restart(&ids).await?,
         Operation::Cancel => {
             client.cancel(&ids).await?.into_iter().map(|it| it.map(drop)).collect()
         }
         Operation::Purge => client.purge(&ids).await?,
     };
     let done = results.iter().filter(|result| result.is_ok()).count();
-    let message = operation.result(done);
+    let message = operation.result(done as u64);
     let own_id = back.split(['?', '#']).next().and_then(|page| page.rsplit('/').next());
     let is_own_page = own_id.and_then(|id| id.parse().ok()).is_some_and(|id: JobId| ids == [id]);
     match results.into_iter().find_map(Result::err) {

@@ -7,6 +7,7 @@ mod confirmation;
 mod jobs;
 mod settings;
 mod submit;
+mod workflow;
 
 use hyper::StatusCode;
 use hyper::header::{ACCEPT, HOST, HeaderValue, REFERER};
@@ -14,6 +15,8 @@ use maud::html;
 
 use self::confirmation::Confirmation;
 pub(crate) use self::jobs::Operation;
+use self::workflow::WorkflowAction;
+pub(crate) use self::workflow::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
 use crate::format::input_limits::abridged;
 use crate::jobs::access::Right;
 use crate::net::http::messages::Response;
@@ -51,7 +54,8 @@ enum Outcome {
 /// Returns the right that the leader requires for an action.
 pub(crate) fn required_right(action: &str) -> Right {
     match action {
-        "submit" | "run-now" | "retry" | "cancel" | "close" => Right::Submit,
+        "submit" | "run-now" | "retry" | "restart" | "cancel" | "close" | RETRY_WORKFLOW
+        | CANCEL_WORKFLOW => Right::Submit,
         _ => Right::Admin,
     }
 }
@@ -162,15 +166,19 @@ async fn perform(
         return jobs::confirm_matching(call, frame, form, operation).await.map(Outcome::Confirm);
     }
     if let Some(action) = form.text("ask")? {
-        let confirmation = match Operation::parse(&action) {
-            Some(operation) => jobs::confirm_selected(call, form, operation).await,
-            None => settings::confirm(form, &action),
+        let confirmation = match (Operation::parse(&action), WorkflowAction::parse(&action)) {
+            (Some(operation), _) => jobs::confirm_selected(call, form, operation).await,
+            (None, Some(action)) => action.confirm(call, form).await,
+            (None, None) => settings::confirm(form, &action),
         };
         return confirmation.map(Outcome::Confirm);
     }
     let action = required(form.text("do")?, "do")?;
     if let Some(operation) = Operation::parse(&action) {
         return jobs::perform(call, frame, form, operation, back).await;
+    }
+    if let Some(action) = WorkflowAction::parse(&action) {
+        return action.perform(call, form).await;
     }
     match action.as_str() {
         "submit" => submit::job(call, form).await,

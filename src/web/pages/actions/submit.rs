@@ -10,6 +10,7 @@ use crate::jobs::job::NewJob;
 use crate::net::replica_queries;
 use crate::types::{CronName, JobId};
 use crate::web::pages::actions::{Outcome, required};
+use crate::web::pages::widgets::body::TASK_INPUT;
 use crate::web::pages::widgets::job_fields;
 use crate::web::pages::widgets::links::cron_path;
 use crate::web::query::Query;
@@ -31,6 +32,14 @@ pub(super) async fn job(call: &Call, form: &mut Query) -> Result<Outcome, Refusa
         }
     };
     form.end()?;
+    if let Some(options) = job.options.as_ref().filter(|it| it.after.is_empty() && !it.hold)
+        && options.meta.get(TASK_INPUT).is_some()
+    {
+        return Err(Refusal::invalid(format!(
+            "the job has the metadata `{TASK_INPUT}` but no inputs, so its task would receive \
+             nothing: remove that entry, and put the argument in the payload"
+        )));
+    }
     let (id, key) = (job.id, job.options.as_ref().and_then(|options| options.unique.clone()));
     let result = call.client().submit(job).await?;
     // If the client library had to resend the job, the job exists under its own id.

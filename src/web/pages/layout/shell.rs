@@ -16,6 +16,7 @@ use crate::web::response;
 pub(crate) enum Tab {
     Overview,
     Jobs,
+    Tasks,
     Failed,
     Queues,
     Workers,
@@ -26,9 +27,10 @@ pub(crate) enum Tab {
 }
 
 /// Each tab's name, path, and shortcut key after `g`.
-const TABS: [(Tab, &str, &str, &str); 8] = [
+const TABS: [(Tab, &str, &str, &str); 9] = [
     (Tab::Overview, "Overview", "./", "o"),
     (Tab::Jobs, "Jobs", "jobs", "j"),
+    (Tab::Tasks, "Tasks", "tasks", "t"),
     (Tab::Failed, "Failed", "failed", "f"),
     (Tab::Queues, "Queues", "queues", "q"),
     (Tab::Workers, "Workers", "workers", "w"),

@@ -8,6 +8,7 @@ use crate::jobs::terminal::{Colours, readable};
 use crate::queue::job::Job;
 use crate::queue::payload_store::Kept;
 use crate::types::{Millis, QueueName};
+use crate::web::pages::widgets::body::task_name;
 
 /// Maximum number of recent failures that are grouped.
 pub(crate) const GROUPED_MAX: usize = 5000;
@@ -22,6 +23,7 @@ const SEPARATORS: &str = ",;()[]{}<>\"'`=";
 
 /// Failed jobs of one queue with the same cause.
 pub(crate) struct Group<'a> {
+    /// See [`cause`].
     pub(crate) cause: String,
     pub(crate) count: u64,
     pub(crate) newest: &'a Job,
@@ -73,9 +75,14 @@ fn lines(text: &str) -> impl DoubleEndedIterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty())
 }
 
-/// Returns what a failure has in common with similar ones: its exit code, and its summary without
-/// the parts that differ from job to job.
+/// Returns what a failure has in common with similar ones: its task and its [`pattern`].
 pub(crate) fn cause(job: &Job) -> Option<String> {
+    let pattern = pattern(job)?;
+    Some(task_name(job.options()).map(|task| format!("{task}: {pattern}")).unwrap_or(pattern))
+}
+
+/// Returns a failure's exit code, and its summary without the parts that differ from job to job.
+pub(crate) fn pattern(job: &Job) -> Option<String> {
     let text = masked(&summary(job)?);
     Some(match job.ending.as_ref().and_then(|ending| ending.exit_code) {
         Some(code) => format!("{text} (exit code {code})"),

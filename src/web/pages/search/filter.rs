@@ -1,17 +1,18 @@
 //! The filter of the jobs page. It extends the API's filter with states and errors.
 
+use std::ops::ControlFlow;
+
 use crate::format::times;
 use crate::jobs::job::Status;
-use crate::jobs::text_search::{self, Text};
-use crate::queue::job::{Job, Kind};
+use crate::jobs::text_search;
+use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;
-use crate::web::pages::widgets::body::task_name;
-
 use crate::web::api;
 use crate::web::pages::layout::Zone;
-use crate::web::pages::search::scan::{Budget, Found, find};
-use crate::web::pages::search::{State, failure};
+use crate::web::pages::search::scan::{Budget, Found, find, scan};
+use crate::web::pages::search::text::SearchText;
+use crate::web::pages::search::{Count, State, failure};
 use crate::web::query::Query;
 use crate::wire::message::Refusal;
 
@@ -75,8 +76,7 @@ pub(crate) struct JobFilter {
     pub(crate) base: Filter,
     pub(crate) state: Option<State>,
     pub(crate) terms: Terms,
-    /// Text in the command, the payload, the task name, the group, the cron's name or an error.
-    text: Option<Text>,
+    text: Option<SearchText>,
     /// See [`failure::cause`].
     cause: Option<String>,
 }
@@ -92,8 +92,8 @@ impl JobFilter {
         let terms = Terms::peek(query, &FILTER_NAMES);
         let state = query.by("status", parse_state)?;
         let status = state.map(|state| state.map_or(Status::Pending, State::status));
-        let text =
-            query.by("text", |text| text_search::fault(text).map_or(Ok(Text::new(text)), Err))?;
+        let text = query
+            .by("text", |text| text_search::fault(text).map_or(Ok(SearchText::new(text)), Err))?;
         let since = query.by("since", |time| zone.parse_past(time))?;
         let until = query.by("until", |time| zone.parse_past(time))?;
         let cause = query.text("cause")?;
@@ -140,10 +140,36 @@ impl JobFilter {
         find(machine, &base, budget, None, |job| eligible(job) && self.matches(job))
     }
 
+    /// Counts the jobs that would match in each of [`State::ALL`].
+    pub(crate) fn counts(&self, machine: &Machine) -> [Count; State::ALL.len()] {
+        let mut counts = State::ALL.map(|state| (state, Count { value: 0, is_partial: false }));
+        let exists = |status: &Status| machine.count(*status, self.base.queue.as_ref()) > 0;
+        // With one scan per status, many completed jobs cannot hide the older failed ones.
+        for status in Status::ALL.into_iter().filter(exists) {
+            let filter = Filter { status: Some(status), after: None, ..self.base.clone() };
+            let mut left = machine.count(status, self.base.queue.as_ref());
+            let rest = scan(machine, &filter, Budget::COUNT, |job| {
+                let own = counts.iter_mut().find(|(state, _)| *state == State::of(job));
+                if let Some((_, count)) = own.filter(|_| self.matches_in_any_state(job)) {
+                    count.value += 1;
+                }
+                left = left.saturating_sub(1);
+                if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+            for (_, count) in counts.iter_mut().filter(|(state, _)| state.status() == status) {
+                count.is_partial = rest.is_some();
+            }
+        }
+        counts.map(|(_, count)| count)
+    }
+
     fn matches(&self, job: &Job) -> bool {
-        self.state.is_none_or(|state| State::of(job) == state)
-            && self.cause.as_ref().is_none_or(|cause| failure::cause(job).as_ref() == Some(cause))
-            && self.text.as_ref().is_none_or(|text| contains(job, text))
+        self.state.is_none_or(|state| State::of(job) == state) && self.matches_in_any_state(job)
+    }
+
+    fn matches_in_any_state(&self, job: &Job) -> bool {
+        self.cause.as_ref().is_none_or(|cause| failure::cause(job).as_ref() == Some(cause))
+            && self.text.as_ref().is_none_or(|text| text.is_in(job))
     }
 }
 
@@ -155,17 +181,4 @@ fn parse_state(name: &str) -> Result<Option<State>, String> {
     State::ALL.into_iter().find(|state| state.name() == name).map(Some).ok_or_else(|| {
         format!("expected one of pending, {}", State::ALL.map(State::name).join(", "))
     })
-}
-
-fn contains(job: &Job, text: &Text) -> bool {
-    let is_in = |other: &str| text.is_in_payload(other.as_bytes());
-    task_name(job.options()).is_some_and(is_in)
-        || job.group().is_some_and(|group| is_in(group.as_str()))
-        || job.options().cron.as_ref().is_some_and(|cron| is_in(cron.name.as_str()))
-        || job.ending.as_ref().and_then(|ending| ending.error.as_deref()).is_some_and(is_in)
-        || failure::summary(job).is_some_and(|summary| is_in(&summary))
-        || job.whole().is_some_and(|body| match job.kind {
-            Kind::Command => text.is_in_words(&body),
-            Kind::Payload => text.is_in_payload(&body),
-        })
 }

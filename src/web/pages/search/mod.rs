@@ -3,10 +3,17 @@
 mod failing_cron;
 pub(crate) mod failure;
 mod filter;
+mod outline;
 mod scan;
+mod stalled;
 mod state;
+mod tasks;
+mod text;
 
 pub(crate) use self::failing_cron::Failing;
 pub(crate) use self::filter::{FILTER_NAMES, JobFilter, Terms};
+pub(crate) use self::outline::{Node, outline, urgency};
 pub(crate) use self::scan::{Budget, Found, related};
-pub(crate) use self::state::{State, StateCounts, find_queue, ready_since};
+pub(crate) use self::stalled::{Stalled, awaits_retry};
+pub(crate) use self::state::{Count, State, StateCounts, find_queue, ready_since};
+pub(crate) use self::tasks::{TaskSample, TaskStatistics};

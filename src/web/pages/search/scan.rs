@@ -30,12 +30,20 @@ impl Budget {
     /// For each of up to five scans for the dependents of a job or the members of a batch.
     pub(crate) const RELATED: Self = Self { candidates: 10_000, time: Duration::from_millis(75) };
 
+    /// For each of the five scans that count a filter's matches, one per status.
+    pub(crate) const COUNT: Self = Self { candidates: 50_000, time: Duration::from_millis(50) };
+
     /// For counting the jobs of a bulk action.
     pub(crate) const CONFIRMATION: Self =
         Self { candidates: usize::MAX, time: Duration::from_secs(2) };
 
     /// For finding those jobs again, even if the node has become busier.
     pub(crate) const ACTION: Self = Self { candidates: usize::MAX, time: Duration::from_secs(8) };
+
+    #[cfg(test)]
+    pub(super) fn untimed(candidates: usize) -> Self {
+        Self { candidates, time: Duration::from_secs(3600) }
+    }
 }
 
 /// The result of a search.
@@ -143,7 +151,7 @@ mod tests {
         let command = Command::SubmitJob((1..=1500).map(job).collect());
         let mut machine = Machine::new();
         machine.apply(Index(1), &Stamped { now: Millis(1), command });
-        let budget = Budget { candidates: STEP, time: Duration::from_secs(3600) };
+        let budget = Budget::untimed(STEP);
         let search = |after, limit, total| {
             let filter = Filter { after, limit, ..Filter::default() };
             let matches = |job: &Job| [id(7), id(1000), id(1001)].contains(&job.id);

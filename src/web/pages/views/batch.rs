@@ -14,7 +14,8 @@ use crate::web::pages::search::{Budget, JobFilter, Terms};
 use crate::web::pages::widgets::buttons::confirmed;
 use crate::web::pages::widgets::display::{badge, jobs, number, short};
 use crate::web::pages::widgets::job_table;
-use crate::web::pages::widgets::links::{breadcrumb, list_url};
+use crate::web::pages::widgets::links::{breadcrumb, list_url, workflow_url};
+use crate::web::pages::widgets::states::stacked_bar;
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
@@ -39,9 +40,12 @@ pub(crate) async fn page(call: Call, id: JobId) -> Result<Response, Refusal> {
                 @else if !counts.is_done() { (badge("running", "In progress")) }
                 @else if counts.ended_badly() > 0 { (badge("failed", "Finished with failures")) }
                 @else { (badge("completed", "Completed")) }
-                @if !counts.closed { div .actions {
-                    (confirmed(frame, "Close batch", "close", &[("id", &id.to_string())]))
-                } }
+                div .actions {
+                    a .button href=(workflow_url(frame, id)) { "View workflow" }
+                    @if !counts.closed {
+                        (confirmed(frame, "Close batch", "close", &[("id", &id.to_string())]))
+                    }
+                }
             }
             (progress(counts))
             section #callback { h2 { "Callback" } (job_table::table(frame, &[&**callback])) }
@@ -60,10 +64,6 @@ fn progress(counts: &Members) -> Markup {
         ("cancelled", counts.cancelled),
         ("unfinished", counts.open),
     ];
-    let starts = parts.into_iter().scan(0, |end, (name, count)| {
-        *end += count;
-        Some((name, *end - count, count))
-    });
     html! {
         section #progress .card {
             div .title {
@@ -72,12 +72,7 @@ fn progress(counts: &Members) -> Markup {
                     span class=(name) { (number(count)) " " (name) }
                 } }
             }
-            svg .stack viewBox={ "0 0 " (total.max(1)) " 1" } preserveAspectRatio="none"
-                aria-hidden="true" {
-                @for (name, start, count) in starts {
-                    rect class=(name) x=(start) width=(count) height="1" {}
-                }
-            }
+            (stacked_bar(&parts))
         }
     }
 }

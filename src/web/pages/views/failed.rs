@@ -8,11 +8,12 @@ use crate::types::QueueName;
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
 use crate::web::pages::search::Terms;
 use crate::web::pages::search::failure::{self, GROUPED_MAX, Group};
+use crate::web::pages::widgets::body::task_name;
 use crate::web::pages::widgets::buttons::{button, confirmed};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{hidden_heading, jobs, number};
 use crate::web::pages::widgets::job_table;
-use crate::web::pages::widgets::links::{list_url, status_url, to_queue};
+use crate::web::pages::widgets::links::{list_url, status_url, to_queue, workflow_url};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
@@ -55,8 +56,8 @@ pub(super) fn by_cause(seen: &Seen<'_>, frame: &Frame, queue: Option<&QueueName>
             h2 { "Failures by cause" }
             @if !groups.is_empty() { div .table { table .cards {
                 thead { tr {
-                    th .end { "Jobs" } th { "Error" } th { "Queue" } th .end { "Last failure" }
-                    (hidden_heading("Actions"))
+                    th .end { "Jobs" } th { "Task and error" } th { "Queue" }
+                    th .end { "Last failure" } (hidden_heading("Actions"))
                 } }
                 tbody data-hold {
                     @for group in groups.iter().take(GROUPS_SHOWN) { (row(frame, group, is_complete)) }
@@ -82,13 +83,22 @@ fn row(frame: &Frame, group: &Group<'_>, is_complete: bool) -> Markup {
     let label = if is_complete { format!("Retry {}", jobs(*count)) } else { "Retry all".into() };
     // The next row moves up after a retry, so a repeated click must not retry all of its jobs.
     let button = if *count > 1 || !is_complete { confirmed } else { button };
-    let example = failure::summary(newest).filter(|summary| !cause.starts_with(summary.as_str()));
+    let pattern = failure::pattern(newest).unwrap_or_default();
+    let example = failure::summary(newest).filter(|summary| !pattern.starts_with(summary.as_str()));
     html! {
         tr data-key={ (newest.queue) " " (cause) } {
             td .end .error .fit data-label="jobs" { strong { (number(*count)) } }
             td .main {
-                a href=(list_url(frame, &terms.with("cause", cause))) { code { (cause) } }
-                @if let Some(example) = example { div .detail { "Latest: " (example) } }
+                a href=(list_url(frame, &terms.with("cause", cause))) {
+                    @if let Some(task) = task_name(newest.options()) { bdi .task { (task) } " " }
+                    code { (pattern) }
+                }
+                @if newest.ended_waiting() {
+                    div .detail {
+                        "Failed while waiting for its inputs. "
+                        a href=(workflow_url(frame, newest.id)) { "View the latest workflow" }
+                    }
+                } @else if let Some(example) = example { div .detail { "Latest: " (example) } }
             }
             td .nowrap data-label="queue" { (to_queue(frame, &newest.queue)) }
             td .end { (frame.when(failure::finished(newest))) }

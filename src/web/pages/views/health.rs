@@ -6,12 +6,13 @@ use crate::format::lease::detached_counts;
 use crate::jobs::reason::Reason;
 use crate::types::{JobId, Millis, QueueName};
 use crate::web::pages::layout::{Frame, Seen};
-use crate::web::pages::search::{Failing, failure};
+use crate::web::pages::search::{Failing, Stalled, failure};
 use crate::web::pages::views::crons::alerts;
 use crate::web::pages::views::wait_reasons;
+use crate::web::pages::widgets::body::task_name;
 use crate::web::pages::widgets::buttons::{button, confirmed};
 use crate::web::pages::widgets::display::{count, jobs, number};
-use crate::web::pages::widgets::links::{job_url, to_cron, to_queue, to_worker};
+use crate::web::pages::widgets::links::{job_url, to_cron, to_queue, to_worker, workflow_url};
 use crate::wire::health;
 
 /// Maximum queues to inspect.
@@ -94,8 +95,8 @@ pub(super) fn work(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
         let checked = number(QUEUES_MAX as u64);
         found.push(warn(html! { "Only the first " (checked) " queues were checked." }));
     }
+    found.extend(stalled(seen, frame));
     found.extend(failures(seen, frame));
-
     found
 }
 
@@ -137,18 +138,52 @@ fn stuck_job(seen: &Seen<'_>, frame: &Frame, queue: &QueueName, id: JobId) -> Op
     }))
 }
 
+/// Reports the pending jobs that no worker's code can run, and those that wait for a failed job.
+fn stalled(seen: &Seen<'_>, frame: &Frame) -> Vec<Finding> {
+    let Stalled { declined, blocked, is_partial } = Stalled::find(seen.machine);
+    let amount = |count| format!("{}{}", if is_partial { "at least " } else { "" }, jobs(count));
+    let declined = declined.into_iter().map(|(task, (count, job))| {
+        bad(html! {
+            span {
+                "Workers keep declining " (amount(count)) " of task " bdi { (task) } " in queue "
+                (to_queue(frame, &job.queue)) ". Deploy a worker that can run it: "
+                code .error { (failure::summary(job).unwrap_or_default()) }
+            }
+            a .button .small href=(job_url(frame, job.id)) { "View job" }
+        })
+    });
+    let blocked = blocked.map(|(count, job)| {
+        bad(html! {
+            span {
+                "A failed or cancelled input blocks " (amount(count))
+                (if count == 1 { ", " } else { ", such as " }) bdi { (job.stage_name()) }
+                " in queue " (to_queue(frame, &job.queue)) ". Retry the input, or cancel the rest."
+            }
+            a .button .small href=(workflow_url(frame, job.id)) { "View workflow" }
+        })
+    });
+    declined.chain(blocked).collect()
+}
+
 fn failures(seen: &Seen<'_>, frame: &Frame) -> Option<Finding> {
     let since = Millis(frame.now.0.saturating_sub(RECENT_MS));
     let newest = seen.machine.failures().take(FAILURES_MAX).map(|job| &**job);
     let groups = failure::groups(newest.take_while(|job| failure::finished(job) >= since));
     let total: u64 = groups.iter().map(|group| group.count).sum();
-    let largest = groups.first()?;
+    // A job that failed because of an input does not have the real error.
+    let ran = |group: &failure::Group<'_>| !group.newest.ended_waiting();
+    let largest = groups.iter().find(|group| ran(group)).or(groups.first())?;
     Some(warn(html! {
         span {
             @if total >= FAILURES_MAX as u64 { "At least " }
             (jobs(total)) " failed in the last hour"
-            @if groups.len() > 1 && largest.count == 1 { ", each with a different error." } @else {
+            @if groups.len() > 1 && groups.len() as u64 == total && groups.iter().all(ran) {
+                ", each with a different cause."
+            } @else {
                 @if groups.len() > 1 { ". The most common error affects " (jobs(largest.count)) }
+                @if let Some(task) = task_name(largest.newest.options()) {
+                    " of task " bdi { (task) }
+                }
                 " in queue " (to_queue(frame, &largest.newest.queue))
                 @if largest.count > 1 { ", for example" } ": "
                 code .error { (failure::summary(largest.newest).unwrap_or_default()) }

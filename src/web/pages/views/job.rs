@@ -20,20 +20,20 @@ use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Index, JobId, Millis};
-use crate::web::pages::actions::Operation;
+use crate::web::pages::actions::{Operation, RETRY_WORKFLOW};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw};
-use crate::web::pages::search::{State, failure};
+use crate::web::pages::search::{State, awaits_retry};
 use crate::web::pages::views::job_output::{self, LiveOutput};
-use crate::web::pages::views::{job_relations, wait_reasons};
-use crate::web::pages::widgets::buttons::{confirmed, primary};
+use crate::web::pages::views::{job_checkpoints, job_relations, wait_reasons};
+use crate::web::pages::widgets::buttons::{button, confirmed, confirmed_primary, primary};
 use crate::web::pages::widgets::copy_commands::Equivalent;
 use crate::web::pages::widgets::display::{count, meter, number, sentence, short};
 use crate::web::pages::widgets::job_table::duration_ms;
 use crate::web::pages::widgets::links::{
-    breadcrumb, cron_path, to_batch, to_cron, to_group, to_job, to_queue, to_worker,
+    breadcrumb, cron_path, to_batch, to_cron, to_group, to_job, to_queue, to_worker, workflow_url,
 };
 use crate::web::pages::widgets::states::state_badge;
-use crate::web::pages::widgets::{body, options};
+use crate::web::pages::widgets::{body, failure_box, options};
 use crate::web::request::Call;
 use crate::web::response;
 use crate::wire::message::Refusal;
@@ -89,16 +89,26 @@ fn content(
     let effective = job.effective_options();
     let effective = effective.as_deref().unwrap_or(Options::NONE);
     let is_detached = seen.machine.leases().detachment(job.id).is_some();
+    let is_in_workflow = seen.machine.is_in_workflow(job);
+    let is_stalled = awaits_retry(seen.machine, job);
+    let cause =
+        (is_stalled || job.ended_waiting()).then(|| seen.machine.failed_input(job)).flatten();
+    let has_only_inputs = body::has_no_argument(job) && body::input_in_words(job).is_some();
+    let checkpoints = job.checkpoints();
     let page = html! {
         (breadcrumb(frame, "jobs", "Jobs", &short(job.id)))
         div .title {
             h1 { (body::job_label(job)) }
             (state_badge(State::of(job)))
-            (actions(frame, job))
+            (actions(frame, job, is_in_workflow, !checkpoints.is_empty()))
         }
         div .columns {
             div {
-                (error(frame, job))
+                @if is_in_workflow { (workflow(frame, job, is_stalled)) }
+                @if let Some(cause) = cause {
+                    (failure_box::of_other(frame, cause, "An earlier job did not complete"))
+                }
+                (failure_box::own(frame, job))
                 (cron_hint(seen, frame, job))
                 @if let Some(progress) = progress.filter(|_| job.status == Status::Running) {
                     p #progress .card .progress {
@@ -108,7 +118,10 @@ fn content(
                 }
                 (wait_reasons::section(seen, frame, job))
                 (job_output::section(frame, job, live, is_detached))
+                (job_checkpoints::section(frame, job.id, &checkpoints))
+                (job_relations::input(frame, job))
                 @match job.unpacked() {
+                    Some(_) if has_only_inputs => {},
                     Some(whole) => (body::section(&whole, Some(&body_url))),
                     None => p .notice { (sentence(&no_payload(seen.machine, job.id).message)) },
                 }
@@ -126,16 +139,22 @@ fn content(
     Content::live(body::task_name(job.options()).map_or(preview, String::from), page)
 }
 
-fn actions(frame: &Frame, job: &Job) -> Markup {
+fn actions(frame: &Frame, job: &Job, is_in_workflow: bool, has_checkpoints: bool) -> Markup {
     let (id, state) = (job.id.to_string(), State::of(job));
-    let may_duplicate =
-        frame.allows(Right::Submit) && (job.kind == Kind::Payload || frame.allows_commands());
+    let may_duplicate = frame.allows(Right::Submit)
+        && (job.kind == Kind::Payload || frame.allows_commands())
+        && body::input_in_words(job).is_none();
     html! {
         div .actions {
             @for operation in [Operation::RunNow, Operation::Retry] {
+                @let is_likely = operation == Operation::RunNow || !is_in_workflow;
+                @let button = if is_likely { primary } else { button };
                 @if operation.applies_to(state) {
-                    (primary(frame, operation.label(), operation.action(), &[("id", &id)]))
+                    (button(frame, operation.label(), operation.action(), &[("id", &id)]))
                 }
+            }
+            @if has_checkpoints && Operation::Restart.applies_to(state) {
+                (confirmed(frame, "Restart", Operation::Restart.action(), &[("id", &id)]))
             }
             @if may_duplicate {
                 a .button href={ "new?like=" (id) } title="Edit and submit a copy" { "Duplicate" }
@@ -149,25 +168,18 @@ fn actions(frame: &Frame, job: &Job) -> Markup {
     }
 }
 
-/// Renders why the job, or the last attempt of a pending job, did not succeed.
-fn error(frame: &Frame, job: &Job) -> Markup {
-    let Some(summary) = failure::summary(job) else { return html! {} };
-    let last = job.extra.as_ref().and_then(|extra| extra.past.back());
-    let (title, text, at) = match (&job.ending, last) {
-        (Some(ending), _) => {
-            let title = if job.status == Status::Failed { "Error" } else { "Cancelled" };
-            (title.to_owned(), ending.error.as_deref().unwrap_or_default(), ending.finished_ms)
-        }
-        (None, Some(past)) => {
-            (format!("Attempt {} failed", past.attempt), &*past.error, past.ended_ms)
-        }
-        (None, None) => return html! {},
-    };
+/// Links to the job's workflow. Retrying only the job would leave the later jobs failed.
+fn workflow(frame: &Frame, job: &Job, is_stalled: bool) -> Markup {
     html! {
-        section #error .failure .neutral[job.status == Status::Cancelled] {
-            div .title { h2 { (title) } span .dim { (frame.when(at)) } }
-            p .summary { (summary) }
-            @if !text.is_empty() && text.trim() != summary { pre tabindex="0" { (text) } }
+        div #workflow .card .title {
+            span { "This job is part of a workflow." }
+            div .actions {
+                a .button href=(workflow_url(frame, job.id)) { "View workflow" }
+                @if is_stalled || Operation::Retry.applies_to(State::of(job)) {
+                    @let id = job.id.to_string();
+                    (confirmed_primary(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
+                }
+            }
         }
     }
 }

@@ -1,4 +1,6 @@
 //! A job's output: stored with a finished or retrying job, or fetched from the node that runs it.
+//!
+//! A task's output is shown as its result and its log.
 
 use std::time::Duration;
 
@@ -7,11 +9,12 @@ use maud::{Markup, html};
 
 use crate::client::output::Heard;
 use crate::jobs::job::Status;
-use crate::queue::job::Job;
+use crate::jobs::output_layout::Stream;
+use crate::queue::job::{Job, Kind};
 use crate::types::JobId;
 use crate::web::pages::layout::Frame;
-use crate::web::pages::widgets::ansi;
 use crate::web::pages::widgets::display::size;
+use crate::web::pages::widgets::{ansi, body};
 use crate::web::request::Call;
 
 /// How long the page waits for the node that runs the job.
@@ -68,12 +71,27 @@ pub(super) fn section(
     live: Option<&LiveOutput>,
     is_detached: bool,
 ) -> Markup {
+    let is_task = job.kind == Kind::Payload && body::task_name(job.options()).is_some();
+    let has_result = is_task && job.status == Status::Completed;
+    if let Some(view) = has_result.then(|| job.with_output(job.view_here(false))).flatten() {
+        let url = format!("{}api/v1/jobs/{}/result?partial=true", frame.up, job.id);
+        let url = frame.is_live().then_some(url.as_str());
+        let log = view.layout.only(Stream::Stderr, &view.output);
+        let is_cut = view.layout.has_gap(Stream::Stderr);
+        let shown = Shown { title: "Log", bytes: &log, is_cut, absence: "Nothing was logged." };
+        return html! {
+            (body::data_section("result", "Result", &view.stdout(), url))
+            @if view.is_stdout_cut() { p .notice { "The result was truncated." } }
+            (render(frame, job, &shown, false))
+        };
+    }
     let kept = job.kept_output().map(|kept| (kept.read(), kept.is_cut));
     let (bytes, is_cut, absence) = match (&kept, &job.ending, live) {
         (Some((Some(bytes), is_cut)), ..) => (&**bytes, *is_cut, NOT_KEPT),
         (Some((None, _)), ..) => {
             (&[][..], false, "The output cannot be read from this node's disk.")
         }
+        (None, Some(_), _) if job.run.is_none() => return html! {},
         (None, Some(ending), _) => (ending.output(), ending.output_cut, "No output."),
         (None, None, _) if job.status == Status::Pending => return html! {},
         (None, None, None) if !frame.is_live() => {
@@ -90,9 +108,24 @@ pub(super) fn section(
             (live.bytes.as_slice(), live.is_cut, absence)
         }
     };
+    let is_behind = job.status == Status::Running && live.is_some_and(|live| !live.is_current);
+    let title = if is_task { "Log" } else { "Output" };
+    render(frame, job, &Shown { title, bytes, is_cut, absence }, is_behind)
+}
+
+/// The contents of the box.
+struct Shown<'a> {
+    title: &'a str,
+    bytes: &'a [u8],
+    is_cut: bool,
+    /// The text that replaces empty `bytes`.
+    absence: &'a str,
+}
+
+fn render(frame: &Frame, job: &Job, shown: &Shown<'_>, is_behind: bool) -> Markup {
+    let Shown { title, bytes, is_cut, absence } = *shown;
     let start = bytes.len().saturating_sub(SHOWN_BYTES_MAX);
     let (shown, is_partial) = (bytes.get(start..).unwrap_or_default(), is_cut || start > 0);
-    let is_behind = job.status == Status::Running && live.is_some_and(|live| !live.is_current);
     let last = job.extra.as_ref().and_then(|extra| extra.past.back());
     let was_interrupted = last.is_some_and(|past| past.attempt == job.attempt);
     let length = job.fence().and_then(|fence| job.usage(fence).output_bytes);
@@ -100,7 +133,7 @@ pub(super) fn section(
     html! {
         section #job-output {
             div .title {
-                h2 { "Output" @if job.status == Status::Pending {
+                h2 { (title) @if job.status == Status::Pending {
                     " of the " (if was_interrupted { "interrupted" } else { "failed" }) " attempt"
                 } }
                 @if !shown.is_empty() { div .actions {

@@ -5,11 +5,30 @@ use maud::{Markup, html};
 use crate::queue::job::Job;
 use crate::web::pages::layout::{Frame, Seen};
 use crate::web::pages::search::related;
+use crate::web::pages::widgets::body::input_in_words;
 use crate::web::pages::widgets::display::count;
 use crate::web::pages::widgets::job_table;
+use crate::web::pages::widgets::links::job_url;
 
 /// Maximum dependents to list.
 const DEPENDENTS_MAX: usize = 50;
+
+/// Says where the argument of a task in a chain or fan-in comes from.
+pub(super) fn input(frame: &Frame, job: &Job) -> Markup {
+    let url = match (job.members(), job.options().after.as_slice()) {
+        (Some(_), _) => frame.link(&format!("batches/{}", job.id)),
+        (None, [only]) => job_url(frame, *only),
+        (None, _) => "#prerequisites".into(),
+    };
+    html! {
+        @if let Some(input) = input_in_words(job) {
+            section #input {
+                h2 { "Input" }
+                p .card { "The task receives the " a href=(url) { (input) } "." }
+            }
+        }
+    }
+}
 
 pub(super) fn prerequisites(seen: &Seen<'_>, frame: &Frame, job: &Job) -> Markup {
     let ids = &job.options().after;

@@ -8,10 +8,9 @@ use crate::net::replica_queries;
 use crate::types::JobId;
 use crate::web::pages::actions::{Operation, required_right};
 use crate::web::pages::layout::{Content, Frame, Seen, Tab, draw, error_page_with};
-use crate::web::pages::search::{FILTER_NAMES, Found, JobFilter, State, StateCounts, Terms};
+use crate::web::pages::search::{Count, FILTER_NAMES, Found, JobFilter, State, StateCounts, Terms};
 use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::copy_commands::Equivalent;
-use crate::web::pages::widgets::display::number;
 use crate::web::pages::widgets::links::list_url;
 use crate::web::pages::widgets::{job_table, states};
 use crate::web::request::Call;
@@ -100,6 +99,17 @@ fn content(seen: &Seen<'_>, frame: &Frame, filter: &JobFilter) -> Content {
     let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.of(state));
     let total = count.filter(|count| !count.is_partial).map(|count| count.value);
     let found = filter.page(seen.machine, total);
+    let by_state = match &counts {
+        Some(counts) => State::ALL.map(|state| counts.of(state)),
+        None => filter.counts(seen.machine),
+    };
+    let all = counts.as_ref().map_or_else(
+        || Count {
+            value: by_state.iter().map(|count| count.value).sum(),
+            is_partial: by_state.iter().any(|count| count.is_partial),
+        },
+        |counts| Count { value: counts.total(), is_partial: false },
+    );
     let body = html! {
         div .title {
             h1 { "Jobs" }
@@ -107,8 +117,13 @@ fn content(seen: &Seen<'_>, frame: &Frame, filter: &JobFilter) -> Content {
                 div .actions { a .button .primary href="jobs/new" { "New job" } }
             }
         }
-        (tabs(frame, filter, counts.as_ref()))
+        (tabs(frame, filter, all, &by_state))
         @if let Some(counts) = &counts { (states::partial_note(counts)) }
+        @else if all.is_partial {
+            p #partial-counts .note {
+                "Counts with + are partial, because not all jobs were examined."
+            }
+        }
         (filter_form(frame, &filter.terms, false))
         (chips(frame, filter))
         div #list { (list(frame, filter, &found)) }
@@ -119,22 +134,19 @@ fn content(seen: &Seen<'_>, frame: &Frame, filter: &JobFilter) -> Content {
     Content::live(title, body)
 }
 
-fn tabs(frame: &Frame, filter: &JobFilter, counts: Option<&StateCounts<'_>>) -> Markup {
+fn tabs(frame: &Frame, filter: &JobFilter, all: Count, by_state: &[Count]) -> Markup {
     html! {
         nav #states .tabs aria-label="Job status" {
             a href=(list_url(frame, &filter.terms.without("status")))
                 aria-current=[filter.base.status.is_none().then_some("page")] {
-                "All"
-                @if let Some(counts) = counts { " " span .count { (number(counts.total())) } }
+                "All " span .count { (all) }
             }
-            @for state in State::ALL {
+            @for (state, count) in State::ALL.into_iter().zip(by_state) {
                 a href=(list_url(frame, &filter.terms.with("status", state.name())))
                     aria-current=[(filter.state == Some(state)).then_some("page")]
                     title=(state.description()) {
                     (state.label())
-                    @if let Some(count) = counts.map(|counts| counts.of(state)) {
-                        " " span .count .bad[state == State::Failed && count.value > 0] { (count) }
-                    }
+                    " " span .count .bad[state == State::Failed && count.value > 0] { (count) }
                 }
             }
         }
@@ -157,7 +169,7 @@ fn filter_form(frame: &Frame, terms: &Terms, has_error: bool) -> Markup {
                     aria-label=[has_error.then_some(name)];
             }
             input .grow name="text" value=(terms.value("text")) aria-label="Text"
-                placeholder="Text in command, payload, task, group, cron or error" autocomplete="off";
+                placeholder="Text in command, payload, metadata, group or error" autocomplete="off";
             input name="queue" value=(terms.value("queue")) aria-label="Queue"
                 placeholder="Queue" autocomplete="off";
             details .menu open[has_error] {
@@ -211,7 +223,7 @@ fn list(frame: &Frame, filter: &JobFilter, found: &Found<'_>) -> Markup {
         frame.allows(required_right(operation.action()))
             && State::ALL.into_iter().any(|it| filter.admits(it) && operation.applies_to(it))
     };
-    let operations: Vec<Operation> = Operation::ALL.into_iter().filter(is_offered).collect();
+    let operations: Vec<Operation> = Operation::BULK.into_iter().filter(is_offered).collect();
     if operations.is_empty() {
         return job_table::table(frame, &found.jobs);
     }

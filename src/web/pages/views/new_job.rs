@@ -8,6 +8,7 @@ use crate::net::http::messages::Response;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::JobId;
 use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::widgets::body::input_in_words;
 use crate::web::pages::widgets::job_fields::{self, Template};
 use crate::web::pages::widgets::links::{breadcrumb, job_url, to_job};
 use crate::web::request::Call;
@@ -19,6 +20,12 @@ pub(crate) async fn page(mut call: Call) -> Result<Response, Refusal> {
         frame.require(Right::Submit)?;
         let Some(id) = like else { return Ok(content(frame, None)) };
         let job = seen.machine.job(id).ok_or_else(|| no_such_job(seen.machine, id))?;
+        if let Some(input) = input_in_words(job) {
+            return Err(Refusal::failed_precondition(format!(
+                "job {id} cannot be duplicated, because it receives the {input} and a copy would \
+                 not: retry the job, or submit its workflow again"
+            )));
+        }
         let body = job.unpacked().ok_or_else(|| no_payload(seen.machine, id))?;
         let template = Template { queue: &job.queue, body: &body, options: job.options() };
         Ok(content(frame, Some((id, &template))))
@@ -63,6 +70,11 @@ fn not_copied(options: &Options) -> Markup {
     let omitted: Vec<&str> =
         omitted.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect();
     html! {
-        @if !omitted.is_empty() { p .notice .wide { "Not copied: " (omitted.join(", ")) "." } }
+        @if !omitted.is_empty() { p .notice .wide {
+            "Not copied: " (omitted.join(", ")) "."
+            @if options.hold || !options.after.is_empty() {
+                " The copy does not wait for those jobs, and cannot read their results."
+            }
+        } }
     }
 }

@@ -7,10 +7,13 @@ use crate::format::display::{command_line, quote};
 use crate::jobs::job::Body;
 use crate::jobs::options::Options;
 use crate::queue::job::{Job, Kind};
-use crate::web::pages::widgets::display::{number, size};
+use crate::web::pages::widgets::display::{jobs, number, size};
 
 /// The metadata entry in which the task libraries store a task's name.
 pub(crate) const TASK: &str = "task";
+
+/// The metadata entry that marks a task whose argument is made of the results of its inputs.
+pub(crate) const TASK_INPUT: &str = "task_input";
 
 /// Bytes of a command or payload that a preview shows.
 const PREVIEW_BYTES: usize = 120;
@@ -38,7 +41,30 @@ pub(crate) fn job_label(job: &Job) -> Markup {
 
 /// Returns the start of a job's command or payload. Never reads from disk.
 pub(crate) fn job_preview(job: &Job) -> String {
+    if has_no_argument(job) {
+        return input_in_words(job).map(|input| format!("({input})")).unwrap_or_default();
+    }
     preview(job.kind, job.body.start(), job.body.len())
+}
+
+/// Returns whether a job's payload is what the task libraries send in place of an argument.
+pub(crate) fn has_no_argument(job: &Job) -> bool {
+    let is_task = job.kind == Kind::Payload && task_name(job.options()).is_some();
+    is_task && matches!(job.body.start(), b"null" | b"{}")
+}
+
+/// Describes the argument that a task receives from its inputs, if any.
+pub(crate) fn input_in_words(job: &Job) -> Option<String> {
+    job.options().meta.get(TASK_INPUT)?;
+    let members = job.members().map_or(0, |members| members.submitted());
+    Some(match job.options().after.as_slice().len() as u64 + members {
+        1 => "result of the previous job".into(),
+        inputs => format!("results of {}", jobs(inputs)),
+    })
+}
+
+pub(crate) fn payload_preview(bytes: &[u8]) -> String {
+    preview(Kind::Payload, bytes, bytes.len())
 }
 
 pub(crate) fn body_preview(body: &Body) -> String {
@@ -48,7 +74,7 @@ pub(crate) fn body_preview(body: &Body) -> String {
             let start: Vec<u8> = bytes.skip(1).take(PREVIEW_BYTES + 1).collect();
             preview(Kind::Command, &start, start.len())
         }
-        Body::Payload(bytes) => preview(Kind::Payload, bytes, bytes.len()),
+        Body::Payload(bytes) => payload_preview(bytes),
     }
 }
 
@@ -80,10 +106,17 @@ pub(crate) fn as_text(payload: &[u8]) -> Option<&str> {
 
 /// Renders a command or payload. `url` serves all of it, for the Copy and Download buttons.
 pub(crate) fn section(body: &Body, url: Option<&str>) -> Markup {
-    let (title, text) = match body {
-        Body::Command(words) => ("Command", Ok(command_line(words))),
-        Body::Payload(bytes) => ("Payload", as_text(bytes).map(String::from).ok_or(bytes)),
-    };
+    match body {
+        Body::Command(words) => {
+            data_section("body", "Command", command_line(words).as_bytes(), url)
+        }
+        Body::Payload(bytes) => data_section("body", "Payload", bytes, url),
+    }
+}
+
+/// Renders the start of some text, JSON or binary data, as for [`section`].
+pub(crate) fn data_section(id: &str, title: &str, bytes: &[u8], url: Option<&str>) -> Markup {
+    let text = as_text(bytes).ok_or(bytes);
     let (shown, shown_len, len) = match &text {
         Ok(text) => {
             let start = text.get(..text.floor_char_boundary(SHOWN_BYTES_MAX)).unwrap_or_default();
@@ -93,7 +126,7 @@ pub(crate) fn section(body: &Body, url: Option<&str>) -> Markup {
         Err(bytes) => (hex(bytes), bytes.len().min(HEX_BYTES), bytes.len()),
     };
     html! {
-        section #body {
+        section id=(id) {
             div .title {
                 h2 { (title) }
                 span .dim { (size(len as u64)) @if text.is_err() { ", binary" } }

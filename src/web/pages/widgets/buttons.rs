@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::web::pages::actions::required_right;
+use crate::web::pages::actions::{CANCEL_WORKFLOW, required_right};
 use crate::web::pages::layout::Frame;
 
 type Fields<'a> = &'a [(&'a str, &'a str)];
@@ -19,10 +19,22 @@ pub(crate) fn primary(frame: &Frame, label: &str, action: &str, fields: Fields<'
 
 /// Renders a button that asks for confirmation first.
 pub(crate) fn confirmed(frame: &Frame, label: &str, action: &str, fields: Fields<'_>) -> Markup {
-    let is_destructive = matches!(action, "cancel" | "purge" | "remove-cron" | "forget-worker");
+    let is_destructive =
+        matches!(action, "cancel" | CANCEL_WORKFLOW | "purge" | "remove-cron" | "forget-worker");
     let button = html! {
         button .danger[is_destructive] name="ask" value=(action) { (label) "\u{2026}" }
     };
+    form(frame, action, fields, &button)
+}
+
+/// Like [`confirmed`], for the most likely action of a page.
+pub(crate) fn confirmed_primary(
+    frame: &Frame,
+    label: &str,
+    action: &str,
+    fields: Fields<'_>,
+) -> Markup {
+    let button = html! { button .primary name="ask" value=(action) { (label) "\u{2026}" } };
     form(frame, action, fields, &button)
 }
 

@@ -1,10 +1,11 @@
-//! The paths of jobs, batches, queues and crons, and links to them.
+//! The paths of jobs, batches, workflows, queues and crons, and links to them.
 
 use maud::{Markup, html};
 
 use crate::types::{CronName, GroupName, JobId, QueueName, WorkerId};
 use crate::web::pages::layout::Frame;
 use crate::web::pages::search::Terms;
+use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::display::short;
 
 /// Precedes the names `.` and `..` in a path, because a browser would resolve them.
@@ -44,6 +45,21 @@ pub(crate) fn to_job(frame: &Frame, id: JobId) -> Markup {
 
 pub(crate) fn to_batch(frame: &Frame, callback: JobId) -> Markup {
     html! { a .mono href=(frame.link(&format!("batches/{callback}"))) { (short(callback)) } }
+}
+
+/// Returns the URL of the workflow that a job is in.
+pub(crate) fn workflow_url(frame: &Frame, job: JobId) -> String {
+    frame.link(&format!("workflows/{job}"))
+}
+
+/// Returns the URL of a workflow's list of the jobs that match `terms`.
+pub(crate) fn workflow_jobs_url(frame: &Frame, job: JobId, terms: &Terms) -> String {
+    frame.link(&format!("workflows/{job}?{}", terms.query())) + "#members"
+}
+
+/// Returns the filter for the jobs of a task.
+pub(crate) fn task_terms(task: &str) -> Terms {
+    Terms::default().with("meta", format!("{TASK}={task}"))
 }
 
 pub(crate) fn to_queue(frame: &Frame, queue: &QueueName) -> Markup {

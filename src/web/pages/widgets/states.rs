@@ -1,4 +1,4 @@
-//! Shows job states: as a badge, and as tiles with counts.
+//! Shows job states: as a badge, as a bar, and as tiles with counts.
 
 use maud::{Markup, html};
 
@@ -10,6 +10,27 @@ use crate::web::pages::widgets::links::status_url;
 
 pub(crate) fn state_badge(state: State) -> Markup {
     badge(state.name(), state.label())
+}
+
+/// Renders a bar with one segment for each tone and count. A small segment is widened to 2%, so
+/// that one failure among many jobs is visible.
+pub(crate) fn stacked_bar(parts: &[(&str, u64)]) -> Markup {
+    let width_min = parts.iter().map(|(_, count)| count).sum::<u64>() / 50;
+    let widths =
+        parts.iter().filter(|it| it.1 > 0).map(|&(tone, count)| (tone, count.max(width_min)));
+    let total: u64 = widths.clone().map(|(_, width)| width).sum();
+    let starts = widths.scan(0, |end, (tone, width)| {
+        *end += width;
+        Some((tone, *end - width, width))
+    });
+    html! {
+        svg .stack viewBox={ "0 0 " (total.max(1)) " 1" } preserveAspectRatio="none"
+            aria-hidden="true" {
+            @for (tone, start, width) in starts {
+                rect class=(tone) x=(start) width=(width) height="1" {}
+            }
+        }
+    }
 }
 
 /// Renders one tile per state, each of which links to its jobs.

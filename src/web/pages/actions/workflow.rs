@@ -1,0 +1,121 @@
+//! Retries or cancels a workflow as a whole.
+
+use maud::html;
+
+use crate::jobs::job::Status;
+use crate::net::replica_queries;
+use crate::queue::query::workflow::{Stage, status_counts};
+use crate::replica::reads::from_image::no_such_job;
+use crate::types::JobId;
+use crate::web::pages::actions::{Confirmation, Operation, Outcome, required};
+use crate::web::pages::widgets::display::{count, jobs};
+use crate::web::query::Query;
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+pub(crate) const RETRY_WORKFLOW: &str = "retry-workflow";
+pub(crate) const CANCEL_WORKFLOW: &str = "cancel-workflow";
+
+/// Maximum stages that a confirmation lists.
+const STAGES_SHOWN: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WorkflowAction {
+    Retry,
+    Cancel,
+}
+
+impl WorkflowAction {
+    pub(super) fn parse(action: &str) -> Option<Self> {
+        [Self::Retry, Self::Cancel].into_iter().find(|it| it.name() == action)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Retry => RETRY_WORKFLOW,
+            Self::Cancel => CANCEL_WORKFLOW,
+        }
+    }
+
+    fn operation(self) -> Operation {
+        match self {
+            Self::Retry => Operation::Retry,
+            Self::Cancel => Operation::Cancel,
+        }
+    }
+
+    /// Counts the jobs of a stage that the action changes.
+    fn targets(self, stage: &Stage<'_>) -> u64 {
+        let statuses = match self {
+            Self::Retry => [Status::Failed, Status::Cancelled],
+            Self::Cancel => [Status::Pending, Status::Running],
+        };
+        let counts = status_counts(&stage.jobs);
+        statuses.into_iter().map(|status| counts.of(status)).sum()
+    }
+
+    fn consequence(self) -> &'static str {
+        match self {
+            Self::Retry => {
+                "Every job of the workflow that has failed or was cancelled is requeued, and waits \
+                 for its inputs again. Completed jobs and saved steps do not run again."
+            }
+            Self::Cancel => {
+                "Every unfinished job of the workflow is cancelled, and running attempts are \
+                 stopped. You can retry the workflow later."
+            }
+        }
+    }
+
+    pub(super) async fn confirm(
+        self,
+        call: &Call,
+        form: &mut Query,
+    ) -> Result<Confirmation, Refusal> {
+        let id: JobId = required(form.get("id")?, "id")?;
+        form.end()?;
+        replica_queries::look(&call.ctx, move |look| {
+            let graph = look.machine.workflow(id).ok_or_else(|| no_such_job(&look.machine, id))?;
+            let stages = graph.stages.iter().map(|stage| (stage.name, self.targets(stage)));
+            self.confirmation(id, &stages.filter(|(_, targets)| *targets > 0).collect::<Vec<_>>())
+        })
+        .await?
+    }
+
+    /// `stages` has the name and the number of targets of each affected stage.
+    fn confirmation(self, id: JobId, stages: &[(&str, u64)]) -> Result<Confirmation, Refusal> {
+        let operation = self.operation();
+        if stages.is_empty() {
+            return Err(Refusal::invalid(format!("Nothing to do. {}", operation.rule())));
+        }
+        let explanation = html! {
+            p { (self.consequence()) }
+            ul .examples {
+                @for (name, targets) in stages.iter().take(STAGES_SHOWN) {
+                    li .line { bdi .task { (name) } " " span .dim { (jobs(*targets)) } }
+                }
+                @if stages.len() > STAGES_SHOWN { li .dim {
+                    @let more = (stages.len() - STAGES_SHOWN) as u64;
+                    "and " (count(more, "more stage", "more stages"))
+                } }
+            }
+        };
+        let total = stages.iter().map(|(_, targets)| targets).sum();
+        Ok(Confirmation {
+            label: format!("{} {}", operation.label(), jobs(total)),
+            explanation,
+            is_destructive: operation.is_destructive(),
+            fields: vec![("id", id.to_string()), ("do", self.name().into())],
+        })
+    }
+
+    pub(super) async fn perform(self, call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
+        let id: JobId = required(form.get("id")?, "id")?;
+        form.end()?;
+        let changed = match self {
+            Self::Retry => call.client().retry_workflow(id).await?,
+            Self::Cancel => call.client().cancel_workflow(id).await?,
+        };
+        Ok(Outcome::Done(self.operation().result(changed)))
+    }
+}

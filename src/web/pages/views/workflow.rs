@@ -1,0 +1,194 @@
+//! The page for a workflow: its first failure, a graph of its stages, and its jobs.
+
+use std::ops::RangeInclusive;
+
+use maud::{Markup, html};
+
+use crate::jobs::job::Status;
+use crate::jobs::reason::roughly;
+use crate::jobs::workflow::{StatusCounts, WORKFLOW_JOBS_MAX};
+use crate::net::http::messages::Response;
+use crate::queue::job::Job;
+use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure, status_counts};
+use crate::replica::reads::from_image::no_such_job;
+use crate::types::JobId;
+use crate::web::pages::actions::{CANCEL_WORKFLOW, RETRY_WORKFLOW};
+use crate::web::pages::layout::{Content, Frame, Tab, draw};
+use crate::web::pages::search::{Terms, outline, urgency};
+use crate::web::pages::widgets::buttons::{confirmed, confirmed_primary};
+use crate::web::pages::widgets::copy_commands::{Equivalent, Historical};
+use crate::web::pages::widgets::display::{badge, count, jobs, number, short};
+use crate::web::pages::widgets::links::{breadcrumb, workflow_jobs_url};
+use crate::web::pages::widgets::{failure_box, job_table, workflow_graph};
+use crate::web::query::Query;
+use crate::web::request::Call;
+use crate::wire::message::Refusal;
+
+/// Jobs per page.
+const SHOWN: usize = 25;
+
+/// Which of the workflow's jobs are listed below the graph.
+struct Selection {
+    terms: Terms,
+    depths: Option<RangeInclusive<u32>>,
+    stage: Option<String>,
+    status: Option<Status>,
+    skip: usize,
+}
+
+impl Selection {
+    fn parse(query: &mut Query) -> Result<Self, Refusal> {
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-')?;
+            Some(first.parse().ok()?..=last.parse().ok()?)
+        };
+        let status = |name: &str| Status::ALL.into_iter().find(|it| it.as_str() == name);
+        Ok(Self {
+            terms: Terms::peek(query, &["depth", "stage", "status"]),
+            depths: query
+                .by("depth", |it| range(it).ok_or("expected a range such as 0-2".into()))?,
+            stage: query.text("stage")?,
+            status: query.by("status", |it| status(it).ok_or("expected a job status".into()))?,
+            skip: query.get("skip")?.unwrap_or(0),
+        })
+    }
+
+    /// Returns all selected jobs, starting with those that hold up the workflow.
+    fn jobs<'a>(&self, graph: &WorkflowGraph<'a>) -> Vec<&'a Job> {
+        let is_selected = |stage: &&Stage<'a>| {
+            self.depths.as_ref().is_none_or(|depths| depths.contains(&stage.depth))
+                && self.stage.as_ref().is_none_or(|name| stage.name == name)
+        };
+        let all = graph.stages.iter().filter(is_selected).flat_map(|stage| &stage.jobs).copied();
+        let mut jobs: Vec<&Job> =
+            all.filter(|job| self.status.is_none_or(|status| job.status == status)).collect();
+        jobs.sort_by_key(|job| urgency(job));
+        jobs
+    }
+}
+
+pub(crate) async fn page(mut call: Call, id: JobId) -> Result<Response, Refusal> {
+    let selection = Selection::parse(&mut call.query)?;
+    draw(call, Tab::Jobs, move |seen, frame| {
+        let graph = seen.machine.workflow(id).ok_or_else(|| no_such_job(seen.machine, id))?;
+        Ok(content(frame, id, &graph, &selection))
+    })
+    .await
+}
+
+fn content(frame: &Frame, id: JobId, graph: &WorkflowGraph<'_>, selection: &Selection) -> Content {
+    let (counts, name) = (status_counts(&graph.jobs), name(graph));
+    let (command, route) = (format!("workflow show {id}"), format!("workflows/{id}"));
+    let body = html! {
+        (breadcrumb(frame, &format!("jobs/{id}"), &format!("Job {}", short(id)), "Workflow"))
+        div .title {
+            h1 { (name) }
+            (verdict(counts))
+            @if !graph.is_too_large { (actions(frame, id, counts)) }
+        }
+        @if graph.is_too_large {
+            p .notice {
+                "More than " (jobs(WORKFLOW_JOBS_MAX as u64)) " are connected, and only the "
+                "nearest are shown. Retry or cancel them by queue or by batch."
+            }
+        }
+        @if let Some(job) = first_failure(&graph.jobs) {
+            (failure_box::of_other(frame, job, "First failure"))
+            @if job.status == Status::Failed && job.ended_waiting() {
+                p .notice { "This job never ran, and none of its stored inputs is failed now." }
+            }
+        }
+        section #stages {
+            div .title { h2 { "Stages" } span #progress .dim { (progress(frame, graph, counts)) } }
+            (workflow_graph::render(frame, id, &outline(graph, id)))
+        }
+        (list(frame, id, selection, &selection.jobs(graph)))
+        (Equivalent { historical: Historical::Neither, ..Equivalent::new(&command, &route) }
+            .render(frame))
+    };
+    Content::live(format!("Workflow {name}"), body)
+}
+
+/// Names a workflow after its first and last stages.
+fn name(graph: &WorkflowGraph<'_>) -> String {
+    let [first, last] = [graph.stages.first(), graph.stages.last()].map(|it| Some(it?.name));
+    let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
+    if first == last { first.into() } else { format!("{first} \u{2192} {last}") }
+}
+
+fn verdict(counts: StatusCounts) -> Markup {
+    match (counts.pending + counts.running, counts.failed, counts.cancelled) {
+        (0, 0, 0) => badge("completed", "Completed"),
+        (0, 0, _) => badge("cancelled", "Cancelled"),
+        (0, ..) => badge("failed", "Failed"),
+        (_, 0, _) => badge("running", "In progress"),
+        _ => badge("warn", "In progress, with failures"),
+    }
+}
+
+fn actions(frame: &Frame, id: JobId, counts: StatusCounts) -> Markup {
+    let (id, retryable) = (id.to_string(), counts.failed + counts.cancelled);
+    let unfinished = counts.pending + counts.running;
+    html! {
+        div .actions {
+            @if retryable > 0 {
+                (confirmed_primary(frame, "Retry what failed", RETRY_WORKFLOW, &[("id", &id)]))
+            }
+            @if unfinished > 0 {
+                (confirmed(frame, "Cancel the rest", CANCEL_WORKFLOW, &[("id", &id)]))
+            }
+        }
+    }
+}
+
+fn progress(frame: &Frame, graph: &WorkflowGraph<'_>, counts: StatusCounts) -> Markup {
+    let end = |job: &&Job| job.ending.as_ref().map_or(frame.now, |ending| ending.finished_ms);
+    let start = graph.jobs.first().map(|job| job.created_ms);
+    html! {
+        (number(counts.completed)) " of " (jobs(counts.total())) " completed in "
+        (count(graph.stages.len() as u64, "stage", "stages")) "."
+        @if let Some((start, end)) = start.zip(graph.jobs.iter().map(end).max()) {
+            " Submitted " (frame.when(start))
+            @if counts.pending + counts.running == 0 { ", took " (roughly(end.since(start))) }
+            "."
+        }
+    }
+}
+
+fn list(frame: &Frame, id: JobId, selection: &Selection, selected: &[&Job]) -> Markup {
+    let Selection { terms, stage, status, skip, depths } = selection;
+    let rest = selected.get(*skip..).unwrap_or_default();
+    let shown = rest.get(..SHOWN).unwrap_or(rest);
+    let link = |terms: &Terms| workflow_jobs_url(frame, id, terms);
+    html! {
+        section #members {
+            div .title {
+                h2 { "Jobs" }
+                span .dim { (number(selected.len() as u64)) }
+                @if depths.is_some() || stage.is_some() {
+                    a .tag href=(link(&terms.without("depth").without("stage")))
+                        title="Remove this filter" {
+                        @if let Some(stage) = stage { "stage: " bdi { (stage) } }
+                        @else { "depth: " (terms.value("depth")) }
+                        " \u{d7}"
+                    }
+                }
+                @if let Some(status) = status {
+                    a .tag href=(link(&terms.without("status"))) title="Remove this filter" {
+                        "status: " (status.as_str()) " \u{d7}"
+                    }
+                }
+            }
+            @if shown.is_empty() { p .empty { "No matching jobs." } }
+            @else { (job_table::table(frame, shown)) }
+            div .paging {
+                @if *skip > 0 { a .button href=(link(terms)) { "First page" } }
+                @if rest.len() > SHOWN {
+                    a .button rel="next" href=(link(&terms.with("skip", skip + SHOWN))) {
+                        "Next \u{2192}"
+                    }
+                }
+            }
+        }
+    }
+}
