@@ -10,10 +10,10 @@ use crate::net::http::messages::Response;
 use crate::web::pages::layout::{self, Frame};
 use crate::web::pages::views::{
     batch, cluster, cron, cron_form, crons, failed, job, jobs, log, new_job, overview, queue,
-    queues, workers,
+    queues, tasks, workers, workflow,
 };
 use crate::web::pages::widgets::links::DOTS_PREFIX;
-use crate::web::pages::{BacklogHistory, actions, assets, live};
+use crate::web::pages::{BacklogHistory, actions, assets, compression, live};
 use crate::web::request::Call;
 use crate::web::response::see_other;
 use crate::web::site::not_allowed;
@@ -30,8 +30,10 @@ pub(in crate::web) async fn answer(call: Call, backlog: Arc<BacklogHistory>) -> 
         return assets::answer(hash, name);
     }
     let frame = Frame::new(&call);
+    let may_compress = compression::is_accepted(&call.headers);
     let page = page(call, &segments, backlog).await;
-    page.unwrap_or_else(|refusal| layout::error_page(&frame, &refusal))
+    let page = page.unwrap_or_else(|refusal| layout::error_page(&frame, &refusal));
+    if may_compress { compression::compress(page).await } else { page }
 }
 
 async fn page(
@@ -50,6 +52,8 @@ async fn page(
         ["jobs", id] => job::page(call, parse(id)?).await,
         ["jobs", id, "body"] => job::download_body(call, parse(id)?).await,
         ["batches", id] => batch::page(call, parse(id)?).await,
+        ["workflows", id] => workflow::page(call, parse(id)?).await,
+        ["tasks"] => tasks::page(call).await,
         ["failed"] => failed::page(call).await,
         ["queues"] => queues::page(call).await,
         ["queues", name] => queue::page(call, parse(name)?, backlog).await,
