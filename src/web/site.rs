@@ -209,8 +209,8 @@ fn job_of_route(own: JobId, method: &Method, path: &str) -> Option<JobId> {
     let (id, action) = path.split_at(path.find(['/', ':']).unwrap_or(path.len()));
     let id: JobId = id.parse().ok()?;
     let actions: &[&str] = match *method {
-        Method::POST if id == own => &[":progress"],
-        Method::GET | Method::HEAD if id == own => &["", "/inputs"],
+        Method::POST if id == own => &[":progress", ":save-step", ":save-cursor"],
+        Method::GET | Method::HEAD if id == own => &["", "/inputs", "/checkpoints"],
         Method::GET | Method::HEAD => &["/result", "/output"],
         _ => &[],
     };

@@ -111,7 +111,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: raftq}
       containers:
         - name: raftq
-          image: raftq:0.2.0
+          image: raftq:0.3.0
           # No commands here: when one process of a container runs out of memory, Kubernetes kills them all.
           command: [sh, -e, /etc/raftq/start.sh, --slots, "0"]
           env:
@@ -193,7 +193,7 @@ spec:
       containers:
         # No probes: a worker accepts no connections from the network, and must outlast an outage of the voters.
         - name: raftq
-          image: raftq:0.2.0
+          image: raftq:0.3.0
           command: [raftq, worker, --config, /etc/raftq/worker.toml]
           env:
             - {name: RAFTQ_CA, value: /secret/ca.crt}

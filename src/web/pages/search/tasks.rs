@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use crate::jobs::dependencies::workflow::StatusCounts;
 use crate::jobs::job::Status;
-use crate::jobs::workflow::StatusCounts;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
 use crate::queue::query::list::Filter;

@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 
 use maud::{Markup, html};
 
+use crate::jobs::dependencies::workflow::{StatusCounts, WORKFLOW_JOBS_MAX};
 use crate::jobs::job::Status;
 use crate::jobs::reason::roughly;
-use crate::jobs::workflow::{StatusCounts, WORKFLOW_JOBS_MAX};
 use crate::net::http::messages::Response;
 use crate::queue::job::Job;
 use crate::queue::query::workflow::{Stage, WorkflowGraph, first_failure, status_counts};
