@@ -637,7 +637,6 @@ impl Client {
     }
 
     /// Returns the address at which the leader was last found.
-    #[cfg(feature = "server")]
     pub(crate) fn known_leader(&self) -> Option<Addr> {
         self.pool.cluster().leader().cloned()
     }

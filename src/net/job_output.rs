@@ -11,7 +11,6 @@ use futures::future::{Either, select};
 use crate::jobs::access::Pass;
 use crate::jobs::change::Position;
 use crate::jobs::job::{Body, JobView, Status};
-use crate::jobs::output_layout::Stream;
 use crate::net::output_source::Printed;
 use crate::net::replica_queries;
 use crate::net::session::{admission, forward};
@@ -53,6 +52,8 @@ enum Relayed {
     Output(Output),
     /// The worker's command is about to start, or has ended.
     NotRunning,
+    /// The worker's handler has ended, and the reader has all of its log.
+    LogEnded,
     /// The worker serves no live output, or cannot be reached.
     Unavailable,
 }
@@ -111,7 +112,7 @@ impl<'a> Reading<'a> {
         {
             return Ok(output);
         }
-        let mut step = Duration::from_millis(TICK_MS);
+        let (mut step, mut has_log) = (Duration::from_millis(TICK_MS), false);
         loop {
             let (job, index) = self.job().await?;
             let is_asked = job.fence.is_some() && job.fence == self.asked.fence;
@@ -119,6 +120,10 @@ impl<'a> Reading<'a> {
             let place = self.place(&job);
             let relayed = match self.relay(&job, &place).await? {
                 Relayed::Output(output) => return Ok(output),
+                Relayed::LogEnded => {
+                    has_log = is_asked;
+                    Relayed::NotRunning
+                }
                 relayed @ (Relayed::NotRunning | Relayed::Unavailable) => relayed,
             };
             // A reader that has seen live output must not be told that there is none.
@@ -126,6 +131,7 @@ impl<'a> Reading<'a> {
                 || is_asked && (self.asked.from > 0 || self.asked.over);
             let mut pause = self.left();
             match &place {
+                Place::Ended if has_log && is_asked => return Ok(self.result(&job)),
                 Place::Ended => return Ok(self.kept(&job)),
                 Place::There(_) if is_read => {}
                 Place::There(_) => return Ok(Self::shown(&job, &place)),
@@ -203,6 +209,9 @@ impl<'a> Reading<'a> {
         let Some(printed) = relay.read(worker, (job.id, fence), from, self.left()).await else {
             return Ok(Relayed::Unavailable);
         };
+        if printed == Printed::Nothing {
+            return Ok(Relayed::LogEnded);
+        }
         Ok(Self::live(printed, fence, worker.clone())?.map_or(Relayed::NotRunning, Relayed::Output))
     }
 
@@ -312,24 +321,31 @@ impl<'a> Reading<'a> {
         }
     }
 
+    /// Returns a finished job's result to a reader that has all of the handler's log.
+    fn result(&self, job: &JobView) -> Output {
+        let (from, bytes, cut) = (self.asked.from, job.stdout(), job.is_stdout_cut());
+        Output {
+            from,
+            bytes,
+            cut,
+            source: Source::Kept,
+            over: true,
+            ..Self::shown(job, &Place::Ended)
+        }
+    }
+
     /// Returns the stored output of a finished job.
     fn kept(&self, job: &JobView) -> Output {
         let end = job.output.len() as u64;
         let is_asked = job.fence.is_some() && job.fence == self.asked.fence;
+        // A handler's live log is not a prefix of its stored output, so the offset is of no use.
         let is_handler = matches!(job.body, Some(Body::Payload(_))) && job.exit_code.is_none();
-        if is_handler && is_asked && !self.asked.over && self.asked.from > 0 && !job.output_cut {
-            // A handler's live output is its log, so the rest of the log precedes the result.
-            let log = job.layout.only(Stream::Stderr, &job.output);
-            let rest = usize::try_from(self.asked.from).ok().and_then(|from| log.get(from..));
-            let bytes = [rest.unwrap_or_default(), &job.stdout()].concat().into();
-            let (from, shown) = (self.asked.from, Self::shown(job, &Place::Ended));
-            return Output { from, bytes, source: Source::Kept, over: true, ..shown };
-        }
+        let cut = job.output_cut || is_handler && is_asked && self.asked.from > 0;
         let from = match (is_asked, self.asked.over) {
             (true, true) => end,
             // Truncated output has no known offset, so the next match arm returns all of the stored
             // output.
-            (true, false) if !job.output_cut => self.asked.from.min(end),
+            (true, false) if !cut => self.asked.from.min(end),
             (true | false, _) => 0,
         };
         let start = usize::try_from(from).unwrap_or(usize::MAX).min(job.output.len());
@@ -338,7 +354,7 @@ impl<'a> Reading<'a> {
             bytes: job.output.slice(start..),
             source: Source::Kept,
             over: true,
-            cut: job.output_cut,
+            cut,
             ..Self::shown(job, &Place::Ended)
         }
     }

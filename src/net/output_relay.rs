@@ -197,6 +197,7 @@ impl OutputRelay {
         Some(match found {
             Found::Output => Printed::Bytes { attempt, from, bytes, over },
             Found::Nothing => Printed::Unknown,
+            Found::Ended => Printed::Nothing,
             Found::Busy => Printed::Busy,
         })
     }

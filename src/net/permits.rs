@@ -122,7 +122,10 @@ impl Readers {
     pub fn of(&self, request: &Request) -> &Images {
         let has_payloads = matches!(
             request.plain(),
-            Request::GetJob { .. } | Request::Reserve { .. } | Request::ReadInputs(_)
+            Request::GetJob { .. }
+                | Request::Reserve { .. }
+                | Request::ReadInputs(_)
+                | Request::ReadCheckpoints { fence: Some(_), .. }
         );
         if has_payloads { &self.payloads } else { &self.lists }
     }

@@ -13,6 +13,8 @@ import { Cluster, latch, quiet, stopAll, until, work } from './support.mjs';
 after(stopAll);
 const cluster = await Cluster.start(1);
 Object.assign(process.env, cluster.env);
+// A stall of the machine must not restart a job.
+await cluster.cli('cluster', 'limits', '--lease', '5m');
 
 /** A string with this many bytes of JSON. */
 const sized = (bytes: number) => 'x'.repeat(bytes - 2);

@@ -34,7 +34,7 @@ test('a log is visible while its task runs, and a follower then gets the result'
   await follower.printed('two\n');
   finish();
   assert.equal(await follower.exited, 0);
-  assert.equal(follower.output, 'één\ntwo\nthree\n"the result"\n');
+  assert.equal(follower.output.replace(/^raftq: .*\n/gm, ''), 'één\ntwo\nthree\n"the result"\n');
 });
 
 test('a follower gets the end of a long log, and the size of the gap', async (t) => {

@@ -17,7 +17,13 @@ from ._errors import JobCancelled, JobFailed, ResultTimeout, failed_prerequisite
 from ._meta import visible
 from ._options import Duration, delay_ms
 from ._signature import arguments_of
-from ._workflow_info import WorkflowInfo, cancel_workflow, read_workflow, retry_workflow
+from ._workflow_info import (
+    WorkflowInfo,
+    cancel_workflow,
+    check_inputs,
+    read_workflow,
+    retry_workflow,
+)
 
 if TYPE_CHECKING:
     from ._app import App
@@ -214,19 +220,15 @@ class JobHandle(Generic[R]):
     def retry(self, *, restart: bool = False) -> bool:
         """Runs a failed or cancelled job again. Returns False if there was nothing to retry.
 
-        If the job failed because of an input, or was cancelled and has inputs, this calls
-        `retry_workflow`, because the job could otherwise wait forever. Saved steps and cursors are
-        kept, unless `restart` is set.
+        Saved steps and cursors are kept, unless `restart` is set. Raises Refused if the job would
+        wait for a failed or cancelled input: use `retry_workflow` for such a job.
         """
         self._check_task()
         backend = self._app._backend()
         job = backend.get(self._id)
         if job["status"] not in _UNSUCCESSFUL:
             return False
-        options = job.get("options") or {}
-        may_wait = job["status"] == "cancelled" or is_consequence(job.get("error") or "")
-        if may_wait and (options.get("after") or options.get("hold")):
-            return retry_workflow(backend, self._id, restart) > 0
+        check_inputs(backend, job)
         result = backend.retry([self._id], restart)[self._id]
         if isinstance(result, RaftqError) and self.status in _UNSUCCESSFUL:
             raise result

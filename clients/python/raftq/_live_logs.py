@@ -131,7 +131,7 @@ class LiveLogs:
         attempt.was_read = True
         start, data = attempt.log.since(read.body["from"])
         if not data and attempt.has_ended:
-            return {"found": "nothing"}
+            return {"found": "ended"}
         if not data and time.monotonic() < read.deadline:
             return None
         return {"found": "output", "attempt": attempt.number, "from": start, "bytes": data}

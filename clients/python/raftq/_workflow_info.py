@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+import contextlib
 from dataclasses import dataclass
 
 from ._backend import Backend
@@ -10,6 +11,9 @@ from ._core import FAILED_PRECONDITION, Map, RaftqError, Refused
 
 # Running jobs can add jobs, so a workflow is read again until nothing is left to cancel.
 CANCEL_PASSES_MAX = 16
+
+# In the error of a job that fails at its retry.
+_PURGED_INPUT = "was purged and is not known to have completed"
 
 
 @dataclass(frozen=True)
@@ -87,12 +91,32 @@ def retry_workflow(backend: Backend, job_id: bytes, restart: bool) -> int:
     results = backend.retry(ids, restart)
     rejected = {each: it for each, it in results.items() if isinstance(it, RaftqError)}
     count = len(ids) - len(rejected)
+    after = backend.workflow(job_id)
     # Another client may have retried or purged a job, which is not an error.
-    for each in backend.workflow(job_id)["retryable"] if rejected else ():
+    for each in after["retryable"]:
         if error := rejected.get(each):
             text = f"retried {count} of {len(ids)} jobs, but not job {each.hex()}: {error.args[0]}"
             raise Refused(text, error.code, error.name)
+    if (first := after.get("first_failure")) and _PURGED_INPUT in first["error"]:
+        raise _refusal(f"job {first['id'].hex()} failed again: {first['error']}")
     return count
+
+
+def check_inputs(backend: Backend, job: Map) -> None:
+    """Raises Refused if a retry of only this job would wait for a failed or cancelled input."""
+    options = job.get("options") or {}
+    if options.get("after_failed", "run" if options.get("hold") else "fail") == "run":
+        return
+    failed = backend.failed_member(job["id"]) if options.get("hold") else None
+    for each in options.get("after", ()):
+        with contextlib.suppress(Refused):  # The input was purged, which the cluster handles.
+            if not failed and backend.get(each)["status"] in ("failed", "cancelled"):
+                failed = each
+    if failed:
+        raise _refusal(
+            f"job {job['id'].hex()} was not retried, because it would wait for job {failed.hex()}, "
+            "which did not complete: use retry_workflow(), or retry that job first"
+        )
 
 
 def cancel_workflow(backend: Backend, job_id: bytes) -> int:

@@ -43,19 +43,21 @@ class Everywhere:
             self.assertEqual(asyncio.run(tasks.app.job(cause.job_id).aretry_workflow()), 3)
             self.settled(job)
             gate.touch()
-            self.assertTrue(job.retry())
+            self.assertRaisesRegex(raftq.Refused, "use retry_workflow", job.retry)
+            self.assertEqual(job.retry_workflow(), 3)
             self.assertEqual(job.result(DEADLINE_S), count * (count + 1))
             self.assertEqual((job.retry(), job.retry_workflow()), (False, 0))
             self.assertIsNone(job.workflow().first_failure)
 
-    def test_the_last_job_of_a_large_fan_in_retries_the_workflow(self):
+    def test_a_large_fan_in_is_retried_and_restarted(self):
         gate = self.new_path()
         job = tasks.check.map(range(70), gate).then(tasks.total).submit()
         self.settled(job)
         gate.touch()
-        self.assertTrue(job.retry())
+        self.assertRaisesRegex(raftq.Refused, "use retry_workflow", job.retry)
+        self.assertEqual(job.retry_workflow(), 3)
         self.assertEqual(self.settled(job).error, "closed")  # Its step has saved that.
-        self.assertTrue(job.retry(restart=True))
+        self.assertEqual(job.retry_workflow(restart=True), 2)
         self.assertEqual(job.result(DEADLINE_S), sum(range(70)))
 
     def test_more_jobs_than_fit_into_one_request(self):
@@ -84,7 +86,8 @@ class Everywhere:
         job.cancel_workflow()
         self.addCleanup(step.submit().cancel)
         self.assertRaisesRegex(raftq.Refused, "key", first.retry)
-        self.assertRaisesRegex(raftq.Refused, f"1 of 2 jobs, but not job {first.id}", job.retry)
+        text = f"1 of 2 jobs, but not job {first.id}"
+        self.assertRaisesRegex(raftq.Refused, text, job.retry_workflow)
 
     def test_a_handle_of_another_task_changes_nothing(self):
         job = tasks.double.options(delay="1h").submit(1)

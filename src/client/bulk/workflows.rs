@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::client::client::{Client, misplaced};
 use crate::client::error::Error;
-use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
+use crate::jobs::dependencies::workflow::{PURGED_INPUT, WORKFLOW_JOBS_MAX, Workflow};
 use crate::types::JobId;
 use crate::wire::message::{Refusal, Reply, Request};
 
@@ -31,23 +31,23 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
-    /// because of its unique key. The other jobs are retried all the same.
+    /// because of its unique key or a purged prerequisite. The other jobs are retried all the same.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
         let ids = self.whole_workflow(id).await?.retryable;
         let results = self.retry(&ids).await?;
         let count = results.iter().flatten().count();
-        if count < ids.len() {
-            // Somebody else may have retried or purged a job, which is not an error.
-            let left = BTreeSet::from_iter(self.workflow(id).await?.retryable);
-            let mut rejected = ids.iter().zip(results).filter_map(|(id, it)| Some((id, it.err()?)));
-            if let Some((id, refusal)) = rejected.find(|(id, _)| left.contains(id)) {
-                let message = format!(
-                    "retried {count} of {} jobs, but not job {id}: {}",
-                    ids.len(),
-                    refusal.message
-                );
-                return Err(rejection(Refusal { message, ..refusal }));
-            }
+        let Workflow { retryable, first_failure, .. } = self.workflow(id).await?;
+        // Another client may have retried or purged a job, which is not an error.
+        let left = BTreeSet::from_iter(retryable);
+        let mut rejected = ids.iter().zip(results).filter_map(|(id, it)| Some((id, it.err()?)));
+        if let Some((id, refusal)) = rejected.find(|(id, _)| left.contains(id)) {
+            let (all, why) = (ids.len(), &refusal.message);
+            let message = format!("retried {count} of {all} jobs, but not job {id}: {why}");
+            return Err(rejection(Refusal { message, ..refusal }));
+        }
+        if let Some(first) = first_failure.filter(|it| it.error.contains(PURGED_INPUT)) {
+            let message = format!("job {} failed again: {}", first.id, first.error);
+            return Err(rejection(Refusal::failed_precondition(message)));
         }
         Ok(count as u64)
     }

@@ -71,7 +71,7 @@ impl LiveLogs {
         let (from, bytes) =
             live.log.lock().unwrap_or_else(PoisonError::into_inner).since(read.from);
         if bytes.is_empty() && lingering.contains_key(&read.fence) {
-            return read.answer(Found::Nothing);
+            return read.answer(Found::Ended);
         }
         OutputAnswer { attempt: live.attempt, from, bytes, ..read.answer(Found::Output) }
     }

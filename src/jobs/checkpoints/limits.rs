@@ -5,9 +5,11 @@ pub(crate) const NAME_BYTES_MAX: usize = 128;
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum number of checkpoints per job.
+#[cfg(any(feature = "json", feature = "server"))]
 pub(crate) const CHECKPOINTS_MAX: usize = 1000;
 
 /// Maximum size of all values of one job.
+#[cfg(any(feature = "json", feature = "server"))]
 pub(crate) const JOB_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) fn name_fault(name: &str) -> Option<String> {
@@ -31,6 +33,7 @@ pub(crate) fn value_fault(kind: &str, name: &str, bytes: usize) -> Option<String
 }
 
 /// Returns an error message if a save would leave a job with this many checkpoints and bytes.
+#[cfg(any(feature = "json", feature = "server"))]
 pub(crate) fn totals_fault(name: &str, count: usize, value_bytes: usize) -> Option<String> {
     let (limit, advice) = if count > CHECKPOINTS_MAX {
         (format!("{CHECKPOINTS_MAX} steps and cursors"), "use one cursor for a loop")
@@ -43,6 +46,7 @@ pub(crate) fn totals_fault(name: &str, count: usize, value_bytes: usize) -> Opti
 }
 
 /// Returns the error for a name that one attempt uses twice.
+#[cfg(any(feature = "json", feature = "server"))]
 pub(crate) fn used_twice(name: &str) -> String {
     format!(
         "the name {name:?} is used twice in this attempt: give each step and cursor its own name, \

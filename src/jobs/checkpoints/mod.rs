@@ -106,6 +106,7 @@ pub struct CheckpointWrite {
 }
 
 impl CheckpointWrite {
+    #[cfg(any(feature = "json", feature = "server"))]
     pub(crate) fn new((job, fence): (JobId, Fence), operation: Operation, name: &str) -> Self {
         let (name, value) = (name.into(), Bytes::new());
         Self { job, fence, operation, name, value, version: 0, call: 0, duration_ms: None }
@@ -125,6 +126,7 @@ impl CheckpointWrite {
 }
 
 /// Returns the error for a name that was saved as the other kind.
+#[cfg(any(feature = "json", feature = "server"))]
 pub(crate) fn other_kind(saved: &Checkpoint) -> String {
     format!(
         "{:?} was saved as a {}: use another name, or discard the job's checkpoints with `raftq \

@@ -9,6 +9,9 @@ use crate::types::{JobId, QueueName};
 /// Maximum number of jobs in a workflow. All their ids fit in one response.
 pub(crate) const WORKFLOW_JOBS_MAX: usize = 100_000;
 
+/// In the error of a job that fails at its retry, because of a prerequisite.
+pub(crate) const PURGED_INPUT: &str = "was purged and is not known to have completed";
+
 /// Maximum number of stages in a response.
 #[cfg(feature = "server")]
 pub(crate) const STAGES_MAX: usize = 500;

@@ -66,6 +66,8 @@ pub(crate) enum Found {
     Output,
     /// The worker has no output buffer for the attempt.
     Nothing,
+    /// A handler has ended, and the reader has all of its log.
+    Ended,
     /// The worker has too many concurrent reads.
     Busy,
 }

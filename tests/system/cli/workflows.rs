@@ -52,6 +52,18 @@ fn a_job_that_cannot_be_retried_is_reported() {
 }
 
 #[test]
+fn a_purged_prerequisite_is_reported() {
+    let cluster = Cluster::start("workflow purged", 1, &[]);
+    let first = submit(&cluster, &[], "false");
+    let second = submit(&cluster, &["--after", &first], "true");
+    cluster.raftq(&["wait", &second]);
+    cluster.ok(&["dead", "purge", &first]);
+    let retry = cluster.raftq(&["workflow", "retry", &second]);
+    let error = String::from_utf8_lossy(&retry.stderr);
+    assert!(!retry.status.success() && error.contains("--ignore-after"), "{error}");
+}
+
+#[test]
 fn more_jobs_than_one_request_holds_are_cancelled_and_retried() {
     let cluster = Cluster::start("workflow large", 1, &[]);
     let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();

@@ -94,7 +94,7 @@ export class LiveLogs {
     this.#reads--;
   }
 
-  /** Returns nothing once the attempt has ended and the reader has all of its log. */
+  /** Returns the answer to a read, or nothing if this worker does not have the log. */
   async #awaitLines({ id, fence, from, wait_ms }: Read): Promise<object | undefined> {
     const key = String(fence);
     for (const deadline = performance.now() + wait_ms; ;) {
@@ -104,7 +104,7 @@ export class LiveLogs {
       const now = performance.now();
       this.#recent.set(key, { job, log, until: now + LINGER_MS });
       const { start, bytes } = log.since(from);
-      if (bytes.length === 0 && !running) return undefined;
+      if (bytes.length === 0 && !running) return { ended: true };
       if (bytes.length > 0 || now >= deadline) {
         return { attempt: job.attempt, from: start, log_base64: bytes.toString('base64') };
       }

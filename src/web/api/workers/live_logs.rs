@@ -97,10 +97,13 @@ pub(in crate::web::api) struct AnswerBody {
     /// The offset of the piece. It exceeds the read's offset if the worker has dropped lines.
     #[serde(default)]
     from: Option<Number>,
-    /// Up to 256 KiB, which may be empty. Omit this if the attempt is not running.
+    /// Up to 256 KiB, which may be empty. Omit this if the worker does not have the log.
     #[serde(default)]
     #[schemars(with = "Option<schema::Base64>")]
     log_base64: Option<String>,
+    /// The attempt has ended, and the reader has all of its log. Excludes `log_base64`.
+    #[serde(default)]
+    ended: bool,
 }
 
 pub(in crate::web::api) async fn answer(
@@ -109,9 +112,16 @@ pub(in crate::web::api) async fn answer(
 ) -> Result<Json<Empty>, Refusal> {
     let worker: WorkerId = call.name()?;
     call.query.end()?;
-    let AnswerBody { ticket, attempt, from, log_base64 } = body;
+    let AnswerBody { ticket, attempt, from, log_base64, ended } = body;
     let ticket = ticket.parse().map_err(|error| Refusal::invalid(format!("ticket: {error}")))?;
-    let found = if log_base64.is_some() { Found::Output } else { Found::Nothing };
+    let found = match (&log_base64, ended) {
+        (Some(_), true) => {
+            return Err(Refusal::invalid("specify `log_base64` or `ended`, not both"));
+        }
+        (Some(_), false) => Found::Output,
+        (None, true) => Found::Ended,
+        (None, false) => Found::Nothing,
+    };
     let bytes = decoded(&log_base64.unwrap_or_default()).map_err(Refusal::invalid)?;
     if bytes.len() > ANSWER_BYTES_MAX {
         let text = format!("the piece has {} bytes; the limit is {ANSWER_BYTES_MAX}", bytes.len());
