@@ -24,7 +24,7 @@ const SHARED_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Drafts<W> {
     jobs: Draft<NewJob, Submit<W>>,
     updates: Draft<AttemptReport, Report<W>>,
-    checkpoints: Draft<CheckpointWrite, W>,
+    checkpoints: Draft<CheckpointWrite, Report<W>>,
 }
 
 impl<W> Default for Drafts<W> {
@@ -127,7 +127,7 @@ impl<W> Replica<W> {
         if let Some(refusal) = refusal.or_else(|| self.no_disk_for_checkpoint(bytes)) {
             return self.refuse(waiter, refusal);
         }
-        self.drafts.checkpoints.requests.push(waiter);
+        self.drafts.checkpoints.requests.push(Report { waiter, count: 1 });
         self.drafts.checkpoints.add(write, bytes, arrived);
         if self.drafts.checkpoints.is_full() {
             self.propose_checkpoints();
@@ -184,7 +184,7 @@ impl<W> Replica<W> {
     fn propose_checkpoints(&mut self) {
         let draft = std::mem::take(&mut self.drafts.checkpoints);
         if let Some(arrived) = draft.arrived {
-            let waits = Waits::Checkpoints(draft.requests);
+            let waits = Waits::Reports(draft.requests);
             self.propose(Command::WriteCheckpoints(draft.items), arrived, waits);
         }
     }

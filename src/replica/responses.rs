@@ -79,9 +79,9 @@ impl<W> Replica<W> {
             (Waits::Reports(reports), Some(Outcome::Updated(results))) => {
                 self.answer_reports(reports, results);
             }
-            (Waits::Checkpoints(waiters), Some(Outcome::Checkpoints(results))) => {
-                assert_eq!(waiters.len(), results.len(), "each write has an outcome");
-                for (waiter, result) in waiters.into_iter().zip(results) {
+            (Waits::Reports(writes), Some(Outcome::Checkpoints(results))) => {
+                assert_eq!(writes.len(), results.len(), "each write has an outcome");
+                for (Report { waiter, .. }, result) in writes.into_iter().zip(results) {
                     self.answer(waiter, outcomes::checkpoint_written(result));
                 }
             }

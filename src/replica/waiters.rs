@@ -25,7 +25,7 @@ pub enum Submit<W> {
     },
 }
 
-/// A request that reports job results. Other requests may share its entry.
+/// A request that reports job results or writes a checkpoint. Other requests may share its entry.
 #[derive(Debug)]
 pub struct Report<W> {
     pub waiter: W,
@@ -41,7 +41,6 @@ pub enum Waits<W> {
     Nobody,
     Submits(Vec<Submit<W>>),
     Reports(Vec<Report<W>>),
-    Checkpoints(Vec<W>),
     /// An atomic submit.
     Atomic {
         waiter: W,
@@ -83,7 +82,6 @@ impl<W> Waits<W> {
                 submits.into_iter().map(waiter).collect()
             }
             Self::Reports(reports) => reports.into_iter().map(|report| report.waiter).collect(),
-            Self::Checkpoints(waiters) => waiters,
             Self::Atomic { waiter, .. }
             | Self::Registration { waiter, .. }
             | Self::Cron { waiter, .. }
