@@ -56,6 +56,14 @@ void describe('a crash', { concurrency: 3 }, () => {
     assert.doesNotMatch(worker.output, /hunter2|exiting/);
   });
 
+  test('with a closed stderr still ends the process', async () => {
+    const { worker, faulty, finish } = await setUp('closed');
+    worker.closeOutput();
+    await failure(await faulty.submit('timer'));
+    await finish();
+    assert.equal(await worker.exited, 1);
+  });
+
   test('by an uncaught exception fails only its job, and the others finish first', async () => {
     const { worker, faulty, finish } = await setUp('exception');
     const { error, logs } = await failure(await faulty.submit('timer'));

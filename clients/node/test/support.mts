@@ -103,6 +103,11 @@ export class Process {
     });
   }
 
+  /** Stops reading, as a log shipper that has died does. */
+  closeOutput(): void {
+    for (const stream of [this.#child.stdout, this.#child.stderr]) stream?.destroy();
+  }
+
   signal(signal: NodeJS.Signals): void {
     this.#child.kill(signal);
   }

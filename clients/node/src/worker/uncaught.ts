@@ -42,6 +42,8 @@ function monitor(error: unknown, origin: string): void {
     const isCharged = host?.uncaught?.({ error, ...text, isHandled: false });
     const isFromJob = isCharged !== undefined;
     if (isFromJob && isRejection) return;
+    // If stderr is a closed pipe, each of these messages would raise the next uncaught error.
+    if (!mustExit) process.stderr.on('error', () => undefined);
     console.error(`raftq: exiting after an ${isFromJob ? text.summary : text.trace}`);
     mustExit = true;
     process.exitCode = 1;
