@@ -40,7 +40,7 @@ const EXIT_CANNOT_EXECUTE: u8 = 126;
         the saved output.\n\n\
         A step runs at least once: if the host dies before the save, the step runs again. Local \
         files do not follow a job to another host. Use `set -e`, so that the script stops when a \
-        step fails.\n\n\
+        step fails. Put a pipeline inside COMMAND, because a saved step reads no input.\n\n\
         The exit code is that of COMMAND, or 1 if the step was not saved. While the cluster is \
         unavailable, this waits. A step that receives SIGTERM waits for COMMAND, and is not \
         saved.\n\n\
@@ -70,7 +70,8 @@ pub struct StepArgs {
         owns the job. While the cluster is unavailable, this waits.\n\n\
         Example:\n  \
         rows=$(raftq cursor rows --default 0)\n  \
-        while ./import --skip \"$rows\" --count 5000; do\n    \
+        while [ \"$rows\" -lt \"$total\" ]; do\n    \
+        ./import --skip \"$rows\" --count 5000\n    \
         rows=$((rows + 5000)); raftq cursor rows \"$rows\"\n  \
         done"
 )]
@@ -119,7 +120,7 @@ pub(super) fn step(args: &StepArgs, session: &Session, out: &mut Out) -> Result<
     };
     if code == 0 {
         if let Some(fault) = value_fault("step", &args.name, output_bytes) {
-            let hint = "If the script does not need the output, use: raftq step NAME --stream";
+            let hint = "If the output is only a log, use: raftq step NAME --stream";
             return Err(attempt.fail_permanently(fault).hint(hint));
         }
         let duration = clock::monotonic().saturating_sub(started);

@@ -6,7 +6,7 @@ use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, Purpose};
 use crate::cli::support::output::{Column, Out, Table};
 use crate::cli::support::session::Session;
-use crate::format::display::{counted_jobs, grouped, plain};
+use crate::format::display::{grouped, plain};
 use crate::format::job_references::Named;
 use crate::format::shapes::workflow::{WorkflowChangedShape, WorkflowShape, counts_in_words};
 use crate::jobs::dependencies::workflow::{WORKFLOW_JOBS_MAX, Workflow};
@@ -83,7 +83,7 @@ fn show_count(id: JobId, count: u64, session: &Session, out: &mut Out) -> Result
 
 fn show(workflow: &Workflow, session: &Session, out: &mut Out) -> Result<(), Failure> {
     let counts = workflow.counts;
-    out.line(&format!("{}: {}", counted_jobs(counts.total()), counts_in_words(counts)))?;
+    out.line(&format!("jobs: {}", counts_in_words(counts)))?;
     if let Some(first) = &workflow.first_failure {
         let (name, error) = (plain(&first.name), plain(&first.error));
         out.line(&format!("first {}: {name}, job {}: {error}", first.status.as_str(), first.id))?;

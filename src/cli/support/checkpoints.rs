@@ -50,5 +50,11 @@ pub(in crate::cli) fn show(checkpoints: &[Checkpoint], out: &mut Out) -> Result<
         ]);
     }
     out.line("")?;
-    table.write(out, true)
+    table.write(out, true)?;
+    match checkpoints.iter().map(|saved| saved.attempt).max() {
+        Some(attempt @ 2..) => out.line(&format!(
+            "A new step or a changed cursor restores all retries. Attempt {attempt} saved last."
+        )),
+        Some(_) | None => Ok(()),
+    }
 }
