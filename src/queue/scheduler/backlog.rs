@@ -44,6 +44,8 @@ struct OpenLine<'a> {
     worker: Option<WorkerId>,
     /// The line's jobs fit nowhere now, and `worker` is one that could be reserved.
     is_reserving: bool,
+    /// A reservation later in the round may take `worker` away.
+    may_lose_worker: bool,
     turn: Recency,
     ungrouped: Cursor<'a>,
     /// The groups that this round has not examined, in turn order.
@@ -171,6 +173,7 @@ impl<'a> Backlog<'a> {
                 pool,
                 worker: None,
                 is_reserving: false,
+                may_lose_worker: false,
                 turn: Recency::Applied(line.turn()),
                 ungrouped,
                 unexamined: line.groups().iter().peekable(),
@@ -205,7 +208,8 @@ impl<'a> Backlog<'a> {
             line.is_reserving = line.worker.is_none();
             line.worker = line.worker.take().or_else(|| workers.reservable(line.pool));
             line.worker.take_if(|_| quota.withholds_from(line.lane));
-            if line.worker.is_some() {
+            if let Some(worker) = &line.worker {
+                line.may_lose_worker = workers.is_reservable(worker);
                 line.find_group(quota, self.proposed);
             }
             line.worker.is_some() && line.key().is_some()
@@ -240,7 +244,7 @@ impl<'a> Backlog<'a> {
     /// - A line for the same worker loses its turn with this start, unless the queue is wide and
     ///   the line has several tags.
     /// - A line for other workers gets its own start later in the round, unless the queue reaches
-    ///   its limit first.
+    ///   its limit first or its worker is reserved first.
     /// - See also [`Lane::outweighs`].
     fn lines_with_turn_for<'b>(
         &'b self,
@@ -248,7 +252,8 @@ impl<'a> Backlog<'a> {
     ) -> impl Iterator<Item = &'b OpenLine<'a>> {
         let may_run_out = self.may_run_out == Some(true);
         let is_wide = self.machine.indexes.wide().contains_key(&next.lane.queue);
-        let worker = next.worker.as_ref().filter(|_| may_run_out || is_wide);
+        let may_lose_worker = self.lines.iter().any(|line| line.may_lose_worker);
+        let worker = next.worker.as_ref().filter(|_| may_run_out || is_wide || may_lose_worker);
         let worker = worker.and_then(|id| self.machine.worker(id));
         let lines = self.lines.iter().filter(move |line| next.lane.outweighs(line.lane, is_wide));
         lines.filter(move |line| match worker {
@@ -258,7 +263,7 @@ impl<'a> Backlog<'a> {
                     || line.lane.class.tags.as_slice().len() <= 1
                     || line.lane.class == next.lane.class
             }
-            Some(_) => !may_run_out,
+            Some(_) => !may_run_out && !line.may_lose_worker,
         })
     }
 

@@ -46,6 +46,8 @@ struct Candidate {
     has_suspect: bool,
     /// What proposals and reservations leave. The amounts are omitted if no pool needs them.
     room: Room,
+    /// Whether a sized job could reserve the worker in this round.
+    is_reservable: bool,
     is_reserved: bool,
 }
 
@@ -189,17 +191,26 @@ impl<'a> Workers<'a> {
         room.slots = standing.load.slots - standing.load.running;
         let may_reserve = self.has_sizes && !is_planted(Bug::NoReservation);
         let attainable = if may_reserve { self.attainable(worker) } else { Room::default() };
+        let mut is_reservable = false;
         for pool in &mut self.pools {
             let Demand { class, size, .. } = pool.demand;
             if worker.takes(class) && self.machine.is_large_enough(worker, size) {
                 pool.workers.push(Reverse(standing.clone()));
                 if !size.is_plain() && attainable.fits(size) {
                     pool.reservable.push(worker.id.clone());
+                    is_reservable = true;
                 }
             }
         }
         let incarnation = worker.incarnation;
-        let candidate = Candidate { incarnation, standing, has_suspect, room, is_reserved: false };
+        let candidate = Candidate {
+            incarnation,
+            standing,
+            has_suspect,
+            room,
+            is_reservable,
+            is_reserved: false,
+        };
         self.candidates.insert(worker.id.clone(), candidate);
     }
 
@@ -214,6 +225,11 @@ impl<'a> Workers<'a> {
             }
         }
         room
+    }
+
+    /// Returns whether a sized job could reserve this examined worker during the round.
+    pub(super) fn is_reservable(&self, worker: &WorkerId) -> bool {
+        self.has_sizes && self.candidates.get(worker).is_some_and(|it| it.is_reservable)
     }
 
     /// Returns any worker that a pool could reserve. Call this when [`Workers::best`] found none.

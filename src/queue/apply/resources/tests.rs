@@ -14,7 +14,7 @@ use crate::queue::machine::Machine;
 use crate::queue::scheduler::{Proposed, place, schedule};
 use crate::queue::snapshot::restore::Restore;
 use crate::queue::{codec, step_counter};
-use crate::types::{Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{GroupName, Incarnation, Index, JobId, Level, Millis, QueueName, WorkerId};
 
 /// A state machine that is checked, and restored from its image, after every entry.
 struct Rig {
@@ -232,6 +232,39 @@ fn small_starts_on_other_workers_do_not_use_up_the_turn_of_a_large_job() {
     }
     rig.submit("other", sized(1, "gpu=1"));
     assert_eq!(rig.start(), []);
+}
+
+#[test]
+fn turn_of_a_job_behind_a_reservation_does_not_starve_other_workers_jobs() {
+    // The rivals of the payloads are a group of their queue, and then another queue.
+    for (rival_queue, group) in [("q", GroupName::new("g").ok()), ("other", None)] {
+        let mut rig = Rig::new(&[("a", 2, "")]);
+        rig.apply(Command::RegisterWorker(Registration {
+            worker: name("payloads"),
+            incarnation: Incarnation(9),
+            slots: 1,
+            serves: Serves::Payloads(["other", "q"].map(|it| QueueName::new(it).unwrap()).into()),
+            tags: Tags::default(),
+            gave_up: None,
+        }));
+        rig.submit("q", Options::default());
+        rig.start();
+        let mut payloads = |queue, options: Options| {
+            let job =
+                |_| NewJob { body: Body::Payload("x".into()), ..rig.job(queue, options.clone()) };
+            let jobs = [(); 4].map(job);
+            rig.apply(Command::SubmitJob(jobs.to_vec()));
+            jobs.map(|job| job.id)
+        };
+        let own = payloads("q", Options::default());
+        let rivals = payloads(rival_queue, Options { group, ..Options::default() });
+        rig.submit("q", sized(2, ""));
+        rig.submit("q", Options::default());
+        for job in own.into_iter().zip(rivals).flat_map(<[JobId; 2]>::from) {
+            assert_eq!(rig.start(), [job], "{rival_queue}");
+            rig.finish(job);
+        }
+    }
 }
 
 #[test]
