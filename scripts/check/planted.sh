@@ -49,6 +49,7 @@ model_too=" old-term-commit change-uncommitted "
 
 # The simulator rarely produces the situation that these bugs need, so a unit test must fail instead.
 declare -A unit_tests=(
+    [bulk-in-list-order]=queue::apply::bulk::tests::result_equals_that_of_one_entry
     [bulk-notifies-early]=queue::apply::bulk::tests::result_equals_that_of_one_entry
     [neighbour-blamed]=worker::supervisor::tests::worker_blames_a_job_on_probation_only_if_the_cluster_cannot
     [place-ignores-reservation]=queue::apply::resources::tests::reservation_leaves_the_rest_to_other_jobs_and_is_explained
