@@ -9,6 +9,7 @@ use futures::FutureExt;
 
 use crate::support::gate::{Gate, runner, submit};
 use crate::support::harness::{Cluster, until};
+use crate::support::http::get;
 
 /// A running `raftq logs` process and its output.
 struct Following {
@@ -227,27 +228,28 @@ fn output_flood_is_bounded_and_gaps_are_reported() {
 }
 
 #[test]
-fn library_worker_output_appears_on_completion() {
+fn library_worker_log_is_live_and_its_result_follows() {
     let cluster = Cluster::start("logs own", 3, &[]);
     let gate = Gate::new(&cluster, "gate");
-    let id = cluster.ok(&["submit", "--queue", "own", "--payload", "x"]).trim().to_owned();
+    let job = ["submit", "--queue", "own", "--payload", "x", "--keep-output", "1KiB"];
+    let id = cluster.ok(&job).trim().to_owned();
     let client = raftq::Client::builder().seeds(cluster.addrs().split(',')).build().unwrap();
     let wait = gate.shell();
-    // A library worker serves no live output.
-    let worker = raftq::Worker::new(&client).queue_blocking("own", move |_, _| {
-        Command::new("sh").args(["-c", &wait]).status().map(|_| "hidden\ndone\n")
+    let worker = raftq::Worker::new(&client).queue_blocking("own", move |job, _| {
+        job.log("<halfway>");
+        Command::new("sh").args(["-c", &wait]).status().map(|_| "done\n")
     });
     let (stop, stopped) = futures::channel::oneshot::channel::<()>();
     let worker = async_std::task::spawn(worker.run_until(stopped.map(drop)));
-    until("it runs", || (cluster.json(&["get", &id])["status"] == "running").then_some(()));
-    let now = cluster.raftq(&["logs", &id]);
-    assert!(now.stdout.is_empty() && now.status.success());
-    let told = String::from_utf8_lossy(&now.stderr).into_owned();
-    assert!(told.contains("appears when it finishes"), "{told}");
-    let following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    let mut following = Following::begin(&cluster.addrs(), &["-f", &id]);
+    assert_eq!(following.line(), "<halfway>\n");
+    until("the job's page shows the log", || {
+        let page = get(cluster.addr(2), &format!("/jobs/{id}")).text();
+        page.contains("&lt;halfway&gt;").then_some(())
+    });
     gate.open();
     let (text, told, code) = following.end();
-    assert_eq!((text.as_slice(), code), (&b"hidden\ndone\n"[..], Some(0)), "{told}");
+    assert_eq!((text.as_slice(), code), (&b"done\n"[..], Some(0)), "{told}");
     drop(stop);
     async_std::task::block_on(worker).unwrap();
 }

@@ -94,8 +94,11 @@ fn requests() -> Vec<Request> {
             requests.entry((request.kind(), request.call().needs)).or_insert(request);
         }
     }
-    let without_fence = Request::ReadInputs(ReadInputs::new(JobId([1; 16]), None));
-    requests.into_values().chain([without_fence]).collect()
+    let without_fence = [
+        Request::ReadInputs(ReadInputs::new(JobId([1; 16]), None)),
+        Request::ReadCheckpoints { id: JobId([1; 16]), fence: None, name: None },
+    ];
+    requests.into_values().chain(without_fence).collect()
 }
 
 /// Returns the requests in a row of the table of roles in `wire-spec.md`.

@@ -249,6 +249,20 @@ fn steps_are_listed_as_text_and_a_restart_discards_them() {
 }
 
 #[test]
+fn log_of_a_worker_without_live_logs_appears_on_completion() {
+    let cluster = Cluster::start("web no live log", 1, &[]);
+    let id = submit(&cluster, [task("fetch", "1")]).remove(0);
+    work(&cluster, 1, |_| {
+        let now = cluster.raftq(&["logs", &id]);
+        let message = String::from_utf8_lossy(&now.stderr);
+        assert!(now.stdout.is_empty() && now.status.success(), "{message}");
+        assert!(message.contains("appears when it finishes"), "{message}");
+        json!({"output": "done\n"})
+    });
+    assert_eq!(cluster.ok(&["logs", &id]), "done\n");
+}
+
+#[test]
 fn job_list_is_compressed_on_request() {
     let cluster = Cluster::start("web gzip", 1, &[]);
     let ids = submit(&cluster, (0..100).map(|n| task("resize", &n.to_string())));
