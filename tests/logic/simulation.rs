@@ -74,7 +74,7 @@ fn faulty_worlds_preserve_invariants() {
 }
 
 /// Regression cases that once found a bug: seed, nodes, world.
-const ONCE_RED: [(u64, u64, u64); 8] = [
+const ONCE_RED: [(u64, u64, u64); 9] = [
     (81, 5, 0),
     (20, 7, 0),
     (5_000_022, 3, 20),
@@ -82,6 +82,7 @@ const ONCE_RED: [(u64, u64, u64); 8] = [
     (1000, 3, 256),
     (1000, 3, 1084),
     (7001, 3, 229),
+    (7101, 3, 4763),
     (7102, 3, 1826),
 ];
 

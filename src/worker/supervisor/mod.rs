@@ -240,6 +240,7 @@ impl Supervisor {
             self.pass_lease(now);
             self.watch_guard(now);
             self.start_pending(now);
+            self.save_new_incarnation();
         }
         self.close(now);
         std::mem::take(&mut self.actions)

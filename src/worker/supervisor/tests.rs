@@ -202,6 +202,25 @@ fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
 }
 
 #[test]
+fn incarnation_that_registers_during_a_shutdown_is_saved() {
+    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    let saves = |worker: &mut Supervisor, now| -> Vec<_> {
+        let leavers = |action| {
+            let Action::Keep(saved) = action else { return None };
+            Some(saved.unwrap().leavers())
+        };
+        worker.step(Moment(now)).into_iter().filter_map(leavers).collect()
+    };
+    let first = worker.incarnation();
+    worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
+    assert_eq!(saves(&mut worker, 1), [[first]]);
+    // The worker's lease expires, and the leased command needs a new incarnation.
+    assert_eq!(saves(&mut worker, 2500), [[first, worker.incarnation()]]);
+    assert_ne!(worker.incarnation(), first);
+    assert!(saves(&mut worker, 2501).is_empty());
+}
+
+#[test]
 fn worker_blames_a_job_on_probation_only_if_the_cluster_cannot() {
     crate::seeded_bugs::plant_for_test();
     for (supports_leases, blamed) in [(false, 1), (true, 2)] {
