@@ -33,7 +33,7 @@ const STAGES_MAX = 500;
 export interface Vertex {
   info: JobInfo;
   inputs: Vertex[];
-  /** Orders the finished jobs, because the queue's clock stands still while jobs run. */
+  /** Orders the finished jobs, because the queue's clock does not advance while jobs run. */
   finishOrder: number;
 }
 

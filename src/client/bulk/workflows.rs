@@ -31,7 +31,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::workflow`], and [`Error::Refused`] if a job cannot be retried, for example
-    /// because of its unique key or a purged prerequisite. The other jobs are retried all the same.
+    /// because of its unique key or a purged prerequisite. The other jobs are still retried.
     pub async fn retry_workflow(&self, id: JobId) -> Result<u64, Error> {
         let ids = self.whole_workflow(id).await?.retryable;
         let results = self.retry(&ids).await?;

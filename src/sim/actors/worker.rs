@@ -392,8 +392,8 @@ impl Worker {
         };
         let (running, has_ended) = (process.running(is_awake, local), process.has_ended());
         calls.into_iter().for_each(|call| self.call(call, now, recorder));
-        let begun = self.follow(running, now, holders);
-        for (job, fence, _) in self.running.iter().filter(|it| begun.contains(&it.1)) {
+        let started = self.follow(running, now, holders);
+        for (job, fence, _) in self.running.iter().filter(|it| started.contains(&it.1)) {
             self.leases.started(*fence);
             self.steps.start(*job, *fence, now, &mut self.rng);
         }
@@ -405,7 +405,7 @@ impl Worker {
             self.die(now, until, recorder, holders);
             self.home.iter_mut().for_each(|home| home.has_stopped = with_node);
         }
-        Ok(begun)
+        Ok(started)
     }
 
     /// Records which attempts may be lost before the worker's next step.
@@ -419,13 +419,13 @@ impl Worker {
         self.leases.expose(self.running.iter().map(|(_, fence, _)| *fence), until);
     }
 
-    /// Checks its running attempts. The attempts in `begun` have just started.
-    pub fn hold(&self, begun: &[Fence], holders: &mut Holders) -> Result<(), Violation> {
+    /// Checks its running attempts. The attempts in `started` have just started.
+    pub fn hold(&self, started: &[Fence], holders: &mut Holders) -> Result<(), Violation> {
         if u32::try_from(self.running.len()).is_ok_and(|count| count > self.profile.slots) {
             return Err(format!("{} runs more jobs than it has slots", self.profile.worker));
         }
         let mut attended = self.running.iter().filter(|(.., is_attended)| *is_attended);
-        attended.try_for_each(|(job, fence, _)| match begun.contains(fence) {
+        attended.try_for_each(|(job, fence, _)| match started.contains(fence) {
             true => holders.begin(self.number, *job, *fence),
             false => holders.hold(self.number, *job, *fence),
         })

@@ -1,6 +1,6 @@
 // Serves the logs of running attempts to `raftq logs` and the pages (wire-spec.md, SERVE_OUTPUT).
 //
-// An attempt that nobody reads costs nothing here, because reads look up the attempts.
+// An attempt without readers costs nothing here, because reads look up the attempts.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
