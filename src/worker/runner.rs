@@ -220,6 +220,7 @@ impl Runner {
             cgroups,
             sent_reserve: None,
             pending_save: None,
+            saves: Arc::default(),
         };
         let (run, task) = driver.run(messages, Arc::clone(&status)).remote_handle();
         tasks::spawn(run);
@@ -292,6 +293,8 @@ struct Driver {
     sent_reserve: Option<u64>,
     /// The pending write of the saved reports.
     pending_save: Option<JoinHandle<()>>,
+    /// The number of requested writes. Only the latest of those that wait for the disk is made.
+    saves: Arc<AtomicU64>,
 }
 
 impl Driver {
@@ -421,10 +424,14 @@ impl Driver {
     /// Writes or removes the saved reports in the background, after any earlier write.
     fn save_reports(&mut self, reports: Option<SavedReports>) {
         let Some(dir) = self.config.notes.clone() else { return };
-        let before = self.pending_save.take();
+        let (before, saves) = (self.pending_save.take(), Arc::clone(&self.saves));
+        let number = saves.fetch_add(1, Ordering::Relaxed) + 1;
         self.pending_save = Some(tasks::spawn(async move {
             if let Some(before) = before {
                 before.await;
+            }
+            if saves.load(Ordering::Relaxed) != number {
+                return;
             }
             let write = move || match &reports {
                 Some(reports) => saved_reports::write(&dir, reports),

@@ -1,6 +1,8 @@
 //! Protocol inputs that only command workers receive. They come from the guard, the replica and the
 //! previous process.
 
+use std::collections::BTreeSet;
+
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{Stop, StopReason, WorkerProtocol};
@@ -89,6 +91,11 @@ impl WorkerProtocol {
         if let Some(attempt) = running.or(self.ending.get_mut(&fence).map(|it| &mut it.attempt)) {
             attempt.usage = usage;
         }
+    }
+
+    /// Returns the attempts whose reports no leader has acknowledged.
+    pub(crate) fn unreported_fences(&self) -> BTreeSet<Fence> {
+        self.pending_reports().map(|it| it.update.fence).collect()
     }
 
     /// Returns the plain results that no leader has acknowledged.

@@ -163,6 +163,8 @@ pub(crate) struct Supervisor {
     /// Whether the previous process's saved reports are still on disk.
     has_inherited: bool,
     stop: Option<shutdown::Stop>,
+    /// The incarnations and attempts in the reports that this process last saved.
+    saved: Option<(Vec<Incarnation>, BTreeSet<Fence>)>,
     /// The guard must exit by this deadline, which is set once the protocol has stopped.
     closing: Option<Moment>,
     stepped: Moment,
@@ -207,6 +209,7 @@ impl Supervisor {
             last_start: Moment(0),
             has_inherited,
             stop: None,
+            saved: None,
             closing: None,
             stepped: now,
             actions: Vec::new(),
@@ -240,7 +243,7 @@ impl Supervisor {
             self.pass_lease(now);
             self.watch_guard(now);
             self.start_pending(now);
-            self.save_new_incarnation();
+            self.save_changes();
         }
         self.close(now);
         std::mem::take(&mut self.actions)

@@ -7,7 +7,7 @@
 //! jobs therefore do not lose an attempt.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -28,9 +28,6 @@ const FORMAT: u32 = 1;
 
 /// The checksum is little-endian.
 const CRC_BYTES: usize = 4;
-
-/// Maximum file size. The limit allows one maximum-size report from every slot.
-const BYTES_MAX: u64 = 64 << 20;
 
 /// The reports and leave requests that the leader has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,9 +113,9 @@ pub(in crate::worker) fn read(dir: &Path) -> Option<SavedReports> {
 }
 
 fn load(path: &Path) -> io::Result<Option<SavedReports>> {
-    let mut bytes = Vec::new();
-    match File::open(path) {
-        Ok(file) => file.take(BYTES_MAX).read_to_end(&mut bytes)?,
+    // The file is no larger than the reports that the previous process held in memory.
+    let bytes = match fs::read(path) {
+        Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
@@ -174,6 +171,16 @@ mod tests {
         remove(&dir).unwrap();
         remove(&dir).unwrap();
         assert_eq!(read(&dir), None);
+        fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn many_large_results_are_read_whole() {
+        let (dir, mut saved) = (folder("parting-large"), parting());
+        saved.reports[0].verdict.output = vec![b'x'; 1 << 20].into();
+        saved.reports = vec![saved.reports[0].clone(); 65];
+        write(&dir, &saved).unwrap();
+        assert!(read(&dir) == Some(saved));
         fs::remove_dir_all(dir).unwrap();
     }
 

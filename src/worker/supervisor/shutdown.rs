@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::client::worker_protocol::Source;
-use crate::types::Incarnation;
 use crate::worker::clock::Moment;
 use crate::worker::guard::KILL_GRACE;
 use crate::worker::guard_protocol::Order;
@@ -32,8 +31,6 @@ pub(super) struct Stop {
     /// Whether cleanup must fit in the grace period. A node sets this flag, because it may be
     /// killed when its grace period ends.
     is_strict: bool,
-    /// The newest incarnation in the saved reports.
-    saved: Option<Incarnation>,
 }
 
 impl Stop {
@@ -55,22 +52,21 @@ impl Supervisor {
         if self.stop.is_some() {
             return;
         }
-        let is_strict = self.source == Source::Replica;
-        let stop = Stop { began: now, grace, is_strict, saved: self.protocol.unparted().pop() };
+        let stop = Stop { began: now, grace, is_strict: self.source == Source::Replica };
         let last_kill = self.attempts.values().map(|it| stop.signals(it.kill_after()).1).max();
         self.protocol.stop_commands(now.after(grace), last_kill.unwrap_or(now).after(GONE_TIME));
         self.stop = Some(stop);
-        // Save now, so that the next process knows about the stop even if this process is killed.
-        self.actions.push(Action::Keep(self.parting()));
     }
 
-    /// Saves again if the worker registers during its shutdown. The next process must deregister
-    /// that incarnation too, or its jobs would use up an attempt.
-    pub(super) fn save_new_incarnation(&mut self) {
-        let Some(stop) = &mut self.stop else { return };
-        let newest = self.protocol.unparted().pop();
-        if newest > stop.saved {
-            stop.saved = newest;
+    /// Keeps the saved reports current during a shutdown, because the process can be killed at any
+    /// time. Commands finish meanwhile, and the worker may have to register again.
+    pub(super) fn save_changes(&mut self) {
+        if self.stop.is_none() {
+            return;
+        }
+        let current = Some((self.protocol.unparted(), self.protocol.unreported_fences()));
+        if self.saved != current {
+            self.saved = current;
             self.actions.push(Action::Keep(self.parting()));
         }
     }
@@ -121,8 +117,7 @@ mod tests {
     #[test]
     fn command_that_needs_long_to_clean_up_is_asked_early_in_the_grace_of_its_node() {
         let signals = |is_strict, grace_ms, kill_after_ms: Option<u64>| {
-            let grace = Duration::from_millis(grace_ms);
-            let stop = Stop { began: Moment(0), grace, is_strict, saved: None };
+            let stop = Stop { began: Moment(0), grace: Duration::from_millis(grace_ms), is_strict };
             let (term, kill) = stop.signals(kill_after_ms.map(Duration::from_millis));
             (term.0, kill.0)
         };

@@ -77,6 +77,14 @@ fn registration(worker: &mut Supervisor, now: Moment) -> (Ask, Vec<Fence>) {
     found.expect("the worker registers")
 }
 
+/// Steps the worker, and returns the reports that it saves.
+fn save(worker: &mut Supervisor, now: u64) -> Option<SavedReports> {
+    worker.step(Moment(now)).into_iter().find_map(|action| {
+        let Action::Keep(saved) = action else { return None };
+        saved
+    })
+}
+
 /// Simulates a minute without a leader, with a guard that responds until `freezes_at`. Returns the
 /// time of the first `wanted` action.
 fn when(worker: &mut Supervisor, freezes_at: u64, wanted: fn(&Action) -> bool) -> Option<u64> {
@@ -196,28 +204,40 @@ fn refused_start_is_unstarted_and_a_saved_interruption_is_no_failure() {
         worker.handle_input(Input::Guard(Event::Ended { fence, verdict, taken: true }), Moment(1));
     }
     worker.handle_input(Input::Stop(Duration::ZERO), Moment(1));
-    let Some(Action::Keep(Some(saved))) = worker.actions.pop() else { panic!("nothing is saved") };
-    let steps: Vec<_> = saved.into_reports().iter().map(|report| report.next).collect();
+    let steps: Vec<_> =
+        save(&mut worker, 1).unwrap().into_reports().iter().map(|report| report.next).collect();
     assert_eq!(steps, [NextStep::Unstarted, NextStep::Interrupted]);
 }
 
 #[test]
 fn incarnation_that_registers_during_a_shutdown_is_saved() {
     let mut worker = with_leases(Source::Replica, &[LEASE]);
-    let saves = |worker: &mut Supervisor, now| -> Vec<_> {
-        let leavers = |action| {
-            let Action::Keep(saved) = action else { return None };
-            Some(saved.unwrap().leavers())
-        };
-        worker.step(Moment(now)).into_iter().filter_map(leavers).collect()
-    };
     let first = worker.incarnation();
     worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
-    assert_eq!(saves(&mut worker, 1), [[first]]);
+    assert_eq!(save(&mut worker, 1).unwrap().leavers(), [first]);
     // The worker's lease expires, and the leased command needs a new incarnation.
-    assert_eq!(saves(&mut worker, 2500), [[first, worker.incarnation()]]);
+    assert_eq!(save(&mut worker, 2500).unwrap().leavers(), [first, worker.incarnation()]);
     assert_ne!(worker.incarnation(), first);
-    assert!(saves(&mut worker, 2501).is_empty());
+    assert_eq!(save(&mut worker, 2501), None);
+}
+
+#[test]
+fn result_that_arises_during_a_shutdown_is_saved_at_once() {
+    let mut worker = with_leases(Source::Replica, &[LEASE, LEASE]);
+    worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
+    assert_eq!(save(&mut worker, 1).unwrap().count(), 0);
+    let (fence, verdict) = (Fence(7), Verdict::failed("no".into()));
+    worker.handle_input(Input::Guard(Event::Ended { fence, verdict, taken: false }), Moment(2));
+    assert_eq!(save(&mut worker, 2).unwrap().into_reports()[0].update.fence, fence);
+}
+
+#[test]
+fn crash_during_a_shutdown_is_not_saved_as_a_clean_stop() {
+    let mut worker = with_leases(Source::Replica, &[LEASE]);
+    worker.handle_input(Input::Stop(Duration::from_secs(60)), Moment(1));
+    assert!(save(&mut worker, 1).is_some());
+    worker.handle_input(Input::GuardGone("killed".into()), Moment(2));
+    assert!(worker.step(Moment(2)).iter().any(|action| matches!(action, Action::Keep(None))));
 }
 
 #[test]
