@@ -9,8 +9,13 @@ use crate::types::{JobId, QueueName};
 /// Maximum number of jobs in a workflow. All their ids fit in one response.
 pub(crate) const WORKFLOW_JOBS_MAX: usize = 100_000;
 
-/// In the error of a job that fails at its retry, because of a prerequisite.
+/// In the error of a job that no retry can repair, because of a prerequisite or a batch member.
 pub(crate) const PURGED_INPUT: &str = "was purged and is not known to have completed";
+
+/// Returns the error of `job`, whose `input` was purged.
+pub(crate) fn purged_input(input: &str, job: JobId) -> String {
+    format!("{input} {PURGED_INPUT}; to run this job anyway: raftq dead retry --ignore-after {job}")
+}
 
 /// Maximum number of stages in a response.
 #[cfg(feature = "server")]

@@ -1,6 +1,7 @@
 //! Links jobs to their prerequisites and batches, and propagates results.
 
 use crate::jobs::command::{CloseOutcome, Event, SubmitOutcome, Untied};
+use crate::jobs::dependencies::workflow::purged_input;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::options::Options;
@@ -281,7 +282,10 @@ impl Machine {
             let counts_members = self.level >= Level::ORDERING;
             return self.change(callback, |job| job.release_callback(counts_members));
         }
-        let reason = format!("{bad} of the {all} jobs of its batch failed or were cancelled");
+        let mut reason = format!("{bad} of the {all} jobs of its batch failed or were cancelled");
+        if self.level >= Level::RESILIENCE && job.constraints().has_lost_member {
+            reason = purged_input(&format!("{reason}, and one of them"), callback);
+        }
         self.end_by(callback, policy, &reason, events);
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::command::{ChangeError, Event, PurgeOutcome, RetryOutcome, UpdateOutcome};
-use crate::jobs::dependencies::workflow::PURGED_INPUT;
+use crate::jobs::dependencies::workflow::purged_input;
 use crate::jobs::job::{EXIT_TRY_LATER, Status};
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
 use crate::jobs::options::{Options, RETRIES_MAX};
@@ -258,10 +258,7 @@ impl Machine {
     /// Fails retried jobs, each of which is paired with its purged prerequisite.
     fn fail_orphans(&mut self, orphans: Vec<(JobId, JobId)>, events: &mut Vec<Event>) {
         for (id, prerequisite) in orphans {
-            let reason = format!(
-                "prerequisite {prerequisite} {PURGED_INPUT}; to run this job anyway: raftq dead \
-                 retry --ignore-after {id}"
-            );
+            let reason = purged_input(&format!("prerequisite {prerequisite}"), id);
             self.end(id, End::decided(Status::Failed, &reason), events);
         }
     }

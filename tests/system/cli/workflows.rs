@@ -64,6 +64,22 @@ fn a_purged_prerequisite_is_reported() {
 }
 
 #[test]
+fn a_purged_batch_member_is_reported() {
+    let cluster = Cluster::start("workflow purged member", 1, &[]);
+    let callback = cluster.ok(&["batch", "open", "--after-failed", "fail", "--", "true"]);
+    let callback = callback.trim();
+    let member = submit(&cluster, &["--in-batch", callback], "false");
+    cluster.ok(&["batch", "close", callback]);
+    cluster.raftq(&["wait", callback]);
+    cluster.ok(&["dead", "purge", &member]);
+    let retry = cluster.raftq(&["workflow", "retry", callback]);
+    let error = String::from_utf8_lossy(&retry.stderr);
+    assert!(!retry.status.success() && error.contains("--ignore-after"), "{error}");
+    cluster.ok(&["dead", "retry", "--ignore-after", callback]);
+    cluster.ok(&["wait", callback]);
+}
+
+#[test]
 fn more_jobs_than_one_request_holds_are_cancelled_and_retried() {
     let cluster = Cluster::start("workflow large", 1, &[]);
     let client = Client::builder().seeds([cluster.addr(1)]).build().unwrap();
