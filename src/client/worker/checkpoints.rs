@@ -129,13 +129,14 @@ impl Context {
             return Err(Failure::final_(fault));
         }
         let ledger = self.ledger();
-        if self.has_checkpoints() && ledger.state().saved.is_none() {
-            let (id, fence) = (self.id(), Some(self.fence()));
-            ledger.load(self.ask(Request::ReadCheckpoints { id, fence, name: None }).await?);
+        // On a slow link, a response with all checkpoints would time out again and again.
+        if self.has_checkpoints() {
+            let (id, fence, name) = (self.id(), Some(self.fence()), Some(name.into()));
+            ledger.load(self.ask(Request::ReadCheckpoints { id, fence, name }).await?);
         }
         self.check_not_abandoned()?;
         let mut state = ledger.state();
-        let saved = state.saved.get_or_insert_default().get(name).cloned();
+        let saved = state.saved.get(name).cloned();
         if let Some(saved) = saved.as_ref().filter(|saved| saved.kind != kind) {
             return Err(Failure::final_(other_kind(saved)));
         }
@@ -160,7 +161,7 @@ impl Context {
         let CheckpointWrite { operation, name, value, version, duration_ms, fence, .. } = write;
         let (kind, attempt, saved_ms) = (operation.kind(), self.attempt(), Millis(0));
         let (name, mut state) = (name.to_string(), self.ledger().state());
-        let saved = state.saved.get_or_insert_default();
+        let saved = &mut state.saved;
         let is_progress = saved.get(&name).is_none_or(|former| former.value != value);
         let new = Checkpoint { name, kind, value, attempt, fence, saved_ms, duration_ms, version };
         saved.insert(new.name.clone(), new);
@@ -172,7 +173,7 @@ impl Context {
     fn fault_in_test(&self, write: &CheckpointWrite) -> Option<String> {
         let InputSource::Fixed(_) = self.source() else { return None };
         let state = self.ledger().state();
-        let others = state.saved.iter().flatten().filter(|(name, _)| **name != *write.name);
+        let others = state.saved.iter().filter(|(name, _)| **name != *write.name);
         let bytes: usize = others.clone().map(|(_, saved)| saved.value.len()).sum();
         totals_fault(&write.name, others.count() + 1, bytes + write.value.len())
     }

@@ -11,8 +11,8 @@ pub(super) struct Ledger(Mutex<State>);
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// `None` until the checkpoints of earlier attempts are read.
-    pub(super) saved: Option<BTreeMap<String, Checkpoint>>,
+    /// The checkpoints that this attempt has read or saved.
+    pub(super) saved: BTreeMap<String, Checkpoint>,
     /// The names of this attempt's cursors, and of its running and finished steps.
     pub(super) used: BTreeSet<String>,
     pub(super) has_progress: bool,
@@ -29,12 +29,14 @@ impl Ledger {
     }
 
     pub(super) fn saved(&self) -> BTreeMap<String, Checkpoint> {
-        self.state().saved.clone().unwrap_or_default()
+        self.state().saved.clone()
     }
 
-    /// Sets the checkpoints of earlier attempts, unless they are known.
+    /// Adds checkpoints of earlier attempts, unless they are known.
     pub(super) fn load(&self, saved: impl IntoIterator<Item = Checkpoint>) {
-        let by_name = || saved.into_iter().map(|it| (it.name.clone(), it)).collect();
-        self.state().saved.get_or_insert_with(by_name);
+        let mut state = self.state();
+        for checkpoint in saved {
+            state.saved.entry(checkpoint.name.clone()).or_insert(checkpoint);
+        }
     }
 }
