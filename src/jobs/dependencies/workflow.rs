@@ -13,6 +13,7 @@ pub(crate) const WORKFLOW_JOBS_MAX: usize = 100_000;
 pub(crate) const PURGED_INPUT: &str = "was purged and is not known to have completed";
 
 /// Returns the error of `job`, whose `input` was purged.
+#[cfg(feature = "server")]
 pub(crate) fn purged_input(input: &str, job: JobId) -> String {
     format!("{input} {PURGED_INPUT}; to run this job anyway: raftq dead retry --ignore-after {job}")
 }
