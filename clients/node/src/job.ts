@@ -103,7 +103,8 @@ export class Job<R = unknown> {
 
   /**
    * Cancels the job, and aborts its `job.signal`. Returns false if it had completed or failed. The
-   * handle from a flow's `submit()` also cancels the flow's other unfinished jobs.
+   * handle from a flow's `submit()` also cancels the flow's other unfinished jobs, whatever it
+   * returns.
    */
   async cancel(): Promise<boolean> {
     await this.#checkTask();

@@ -209,6 +209,16 @@ test('a save outlasts the request timeout, and a lost response', async (t) => {
   assert.ok(!relay.calls.some(({ url }) => url.includes('/checkpoints')));
 });
 
+test('a job resumes although its checkpoints take longer than the request timeout', async (t) => {
+  const { relay, task } = await behindRelay(t, 'slow', async (job) => {
+    await job.step('first', () => null);
+    if (job.attempt === 1) throw new Error('again');
+  });
+  relay.isSlow = ({ url }) => url.includes('/checkpoints');
+  const job = await task.submit(undefined, { retries: 1, backoff: 1, lease: '1m' });
+  assert.equal(await job.result({ timeout: '1m' }), 1);
+});
+
 test('a save after a cancellation throws the reason of the abort', async (t) => {
   const cancel = ({ id }: RunningJob) => new App().job(id).cancel();
   const { relay, seen, task } = await behindRelay(t, 'cancel', cancel);

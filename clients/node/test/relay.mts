@@ -1,8 +1,9 @@
 // A relay between a worker and a node, which a test can disconnect or make respond differently.
 
-import { request as forward } from 'node:http';
+import { type ServerResponse, request as forward } from 'node:http';
 import { text } from 'node:stream/consumers';
 import type { TestContext } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { serve } from './support.mjs';
 
@@ -30,7 +31,18 @@ export interface Relay {
   rewrite?: (call: Call) => string;
   /** Returns whether to forward the request, but drop its response. */
   isUnanswered?: (call: Call) => boolean;
+  /** Returns whether the response takes 4 s to transfer. */
+  isSlow?: (call: Call) => boolean;
   close(): Promise<void>;
+}
+
+async function trickle(response: ServerResponse, body: string): Promise<void> {
+  const size = body.length / 40;
+  for (let part = 0; part < 40; part++) {
+    response.write(body.slice(Math.round(part * size), Math.round((part + 1) * size)));
+    await sleep(100);
+  }
+  response.end();
 }
 
 export async function startRelay(t: TestContext, node: string): Promise<Relay> {
@@ -52,7 +64,10 @@ export async function startRelay(t: TestContext, node: string): Promise<Relay> {
     const headers = { ...request.headers, 'host': node, 'content-length': Buffer.byteLength(sent) };
     forward(`http://${node}${url}`, { method, headers }, (answer) => {
       answer.on('data', (chunk: Buffer) => (relay.hasSeenLease ||= chunk.includes('"leases":[{')));
-      if (!isUnanswered) answer.pipe(response.writeHead(answer.statusCode ?? 502));
+      if (isUnanswered) return;
+      response.writeHead(answer.statusCode ?? 502);
+      if (relay.isSlow?.(call)) void text(answer).then((it) => trickle(response, it));
+      else answer.pipe(response);
     }).on('error', () => response.destroy()).end(sent);
   }, () => undefined));
   let closing: Promise<void> | undefined;

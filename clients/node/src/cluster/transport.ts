@@ -41,6 +41,8 @@ export interface RequestOptions {
   isUrgent?: boolean;
   /** The request changes nothing, although it is not a GET. */
   isRead?: boolean;
+  /** The response can be large, so only a pause in its transfer is a timeout. */
+  isLarge?: boolean;
   /** Called after each try that may have taken effect. */
   onUnknown?: () => void;
   signal?: AbortSignal | undefined;
@@ -52,6 +54,7 @@ interface Message {
   encodeBody: () => Buffer | undefined;
   signal: AbortSignal | undefined;
   isRead: boolean;
+  isLarge: boolean;
   onUnknown: (() => void) | undefined;
 }
 
@@ -179,8 +182,9 @@ export class Transport {
   async request<T>(method: string, path: string, options: RequestOptions = {}): Promise<T> {
     const { waitMs = 0, timeoutMs = this.#connection.requestMs, isUrgent, signal } = options;
     const deadline = performance.now() + timeoutMs + waitMs;
-    const { body, isRead = method === 'GET', onUnknown } = options;
-    const message = { method, path, encodeBody: bodyEncoder(body), signal, isRead, onUnknown };
+    const { body, isRead = method === 'GET', isLarge = false, onUnknown } = options;
+    const encodeBody = bodyEncoder(body);
+    const message = { method, path, encodeBody, signal, isRead, isLarge, onUnknown };
     const send = () => this.#failOver(message, waitMs, timeoutMs, deadline);
     if (isUrgent || waitMs > 0) return (await send()) as T;
     if (!(await this.#permits.acquire(timeoutMs, signal))) {
@@ -248,7 +252,7 @@ export class Transport {
   #exchange(
     { host, port, prefix }: Address,
     token: string | undefined,
-    { method, path, encodeBody, signal }: Message,
+    { method, path, encodeBody, signal, isLarge }: Message,
     timeoutMs: number,
   ): Promise<Exchange> {
     return new Promise((resolve) => {
@@ -291,6 +295,7 @@ export class Transport {
         let bytes = 0;
         response.on('error', fail);
         response.on('data', (chunk: Buffer) => {
+          if (isLarge && !state.isSettled) timer.refresh();
           bytes += chunk.length;
           if (bytes > RESPONSE_BYTES_MAX) fail('the response is too large');
           else chunks.push(chunk);

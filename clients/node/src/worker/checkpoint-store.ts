@@ -6,7 +6,7 @@ import { type Assignment, label } from '../attempt.js';
 import type { Checkpoint, CheckpointStore, CheckpointWrite } from '../checkpoints.js';
 import { type CheckpointsBody, checkpointsOf } from '../cluster/job-format.js';
 import {
-  type Transport, isDenial, isTemporary, isUnknownPath, needsUpgrade,
+  type RequestOptions, type Transport, isDenial, isTemporary, isUnknownPath, needsUpgrade,
 } from '../cluster/transport.js';
 import { Final, RaftqError } from '../errors.js';
 
@@ -36,19 +36,19 @@ export class ClusterStore implements CheckpointStore {
     const { id, fence, has_checkpoints } = this.#job;
     if (!has_checkpoints) return [];
     const path = `jobs/${id}/checkpoints?fence=${fence}`;
-    return checkpointsOf(await this.#request<CheckpointsBody>('GET', path));
+    return checkpointsOf(await this.#request<CheckpointsBody>('GET', path, { isLarge: true }));
   }
 
   async save({ kind, durationMs, ...write }: CheckpointWrite): Promise<void> {
     const { id, fence } = this.#job;
     const body = { fence, ...write, duration_ms: durationMs };
-    await this.#request('POST', `jobs/${id}:save-${kind}`, body);
+    await this.#request('POST', `jobs/${id}:save-${kind}`, { body });
   }
 
-  async #request<T>(method: string, path: string, body?: object): Promise<T> {
+  async #request<T>(method: string, path: string, options: RequestOptions): Promise<T> {
     for (const signal = this.#signal; ;) {
       try {
-        return await this.#transport.request<T>(method, path, { body, signal });
+        return await this.#transport.request<T>(method, path, { ...options, signal });
       } catch (error) {
         signal.throwIfAborted();
         if (!(error instanceof RaftqError)) throw error;
