@@ -41,6 +41,9 @@ CHECKPOINT_BYTES_MAX = 1 << 20
 # The timeout of a request doubles from this value, so that a frozen leader is soon given up.
 FIRST_TIMEOUT_S = 1.5
 
+# The longest timeout of a read, whose response can have 1 MiB.
+READ_TIMEOUT_MAX_S = 60.0
+
 # The pause before a request is repeated while the cluster is unavailable.
 RETRY_PAUSE_S = 0.1
 
@@ -168,9 +171,10 @@ class ClusterStore:
         """Even a cancelled attempt gets one try: while its worker is stopping, the cluster still
         accepts the cursor at which the attempt has stopped."""
         job, worker, timeout = self._job, self._job._worker, FIRST_TIMEOUT_S
+        longest = READ_TIMEOUT_MAX_S if kind == READ_CHECKPOINTS else TRY_SECONDS
         while True:
             try:
-                return self._client.call(kind, body, timeout)
+                return self._client.call(kind, body, timeout, one_try=timeout)
             except RaftqError as error:
                 if error.code in (ALREADY_EXISTS, INVALID_ARGUMENT):
                     raise Final(error.args[0]) from None
@@ -185,4 +189,4 @@ class ClusterStore:
                 _warn("checkpoints", f"job {job.id.hex()} is waiting for the cluster: {error}")
                 time.sleep(max(RETRY_PAUSE_S, error.retry_after or 0))
             self._client._leader = worker._leader  # Heartbeats find a new leader first.
-            timeout = min(2 * timeout, TRY_SECONDS)
+            timeout = min(2 * timeout, longest)

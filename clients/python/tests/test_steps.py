@@ -4,11 +4,13 @@ import asyncio
 import signal
 import threading
 from datetime import timedelta
+from unittest import mock
 from uuid import UUID
 
 import raftq
 import step_tasks as tasks
-from step_support import ClusterCase, MemoryCase, words
+from raftq._checkpoints import ClusterStore
+from step_support import Case, ClusterCase, MemoryCase, words
 from support import DEADLINE_S, until
 
 RESULTS = {
@@ -145,6 +147,19 @@ class InMemory(Everywhere, MemoryCase):
         threading.Thread(target=cancel).start()
         self.assertRaises(raftq.JobCancelled, job.result)
         self.assertEqual((words(path), job.checkpoints()), (["first", "saving", "ended"], []))
+
+
+class OnSlowLink(Case):
+    def test_a_read_gets_the_time_that_its_response_needs(self):
+        def call(_kind, _body, timeout, one_try):
+            self.assertLess(client.call.call_count, 10)
+            if min(timeout, one_try) < 40:
+                raise raftq.RaftqError("timed out", raftq.UNAVAILABLE, "UNAVAILABLE")
+            return {"checkpoints": [{"name": "saved"}]}
+
+        client = mock.Mock(**{"call.side_effect": call})
+        job = mock.Mock(id=bytes(16), **{"cancelled.return_value": False})
+        self.assertEqual(ClusterStore(client, job).read(), [{"name": "saved"}])
 
 
 class InCluster(Everywhere, ClusterCase):
