@@ -2,7 +2,7 @@
 //!
 //! The short versions mostly wait for the nodes' timeouts, so they run together.
 //! `scripts/faults/hostile.sh` sets `RAFTQ_HOSTILE=full` for a million malformed frames and ten
-//! thousand idle connections, one test at a time.
+//! thousand idle connections (2,500 with TLS), one test at a time.
 
 mod attacks;
 
@@ -64,7 +64,7 @@ impl Size {
     }
 }
 
-fn size() -> Size {
+fn size(is_encrypted: bool) -> Size {
     if std::env::var("RAFTQ_HOSTILE").is_ok_and(|it| it == "full") {
         return Size {
             frames: 1_000_000,
@@ -73,7 +73,8 @@ fn size() -> Size {
             silent: 2000,
             slow: 300,
             readers: 40,
-            idle: 10_000,
+            // A connection through the TLS tunnel takes three descriptors of this process.
+            idle: if is_encrypted { 2500 } else { 10_000 },
             peers: 5000,
             pause: Duration::ZERO,
             is_full: true,
@@ -226,7 +227,7 @@ fn hostile_tls_clients_harm_no_others() {
 }
 
 fn harm_nobody(is_encrypted: bool) {
-    let size = size();
+    let size = size(is_encrypted);
     let reserved = size.reserve_machine();
     // The two short tests together open about 4,000 descriptors.
     let files = getrlimit(Resource::Nofile);
