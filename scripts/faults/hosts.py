@@ -348,18 +348,17 @@ def soak(binary: str, minutes: float) -> None:
             surviving = [it for it in long if not cluster.job(it)["worker"].endswith(str(killed))]
             cluster.kill(killed)
             time.sleep(10)
-            # The node may need a snapshot, which shares the leader's link with the load.
-            began = time.monotonic()
-            cluster.start(killed, wait_s=600)
-            took = time.monotonic() - began
-            print(f"  the killed node is ready after {took:.0f} s", flush=True)
-            time.sleep(max(minutes * 20 - took, 0))
+            # The leader does not slow down for this node, so it may lag while the link is full.
+            cluster.launch(killed)
+            time.sleep(minutes * 20)
         for submitter in submitters:
             submitter.result()
         cluster.show_status()
         print(f"  {len(acknowledged)} jobs acknowledged, in term {cluster.status()['term']}")
         require(not cluster.exited(), "no node has exited")
         until("every job has run", 600, lambda: acknowledged <= set(ran.read_text().split()))
+        cluster.wait_until_ready(300)
+        print("  ok: the killed node has caught up", flush=True)
         attempts = [cluster.job(it)["attempt"] for it in surviving]
         require(set(attempts) == {1}, f"none of {len(attempts)} surviving long jobs has restarted")
         until("no problem remains", 60, lambda: cluster.run("cluster", "status").returncode == 0)

@@ -154,13 +154,19 @@ class Cluster(ExitStack):
         self.callback(process.kill)
         return process
 
-    def start(self, *nodes: int, wait_s: float = 60) -> None:
+    def start(self, *nodes: int) -> None:
+        self.launch(*nodes)
+        self.wait_until_ready(60)
+
+    def launch(self, *nodes: int) -> None:
         peers = ",".join(f"{node}=10.68.0.{node}:7101" for node in self.ids)
         for node in nodes or self.ids:
             where = ["--listen", "0.0.0.0:7101", "--data", self.disk(node) / "data"]
             member = ["--id", node, "--peers", peers, "--insecure", "--slots", self.slots]
             self.nodes[node] = self.spawn(node, "node", *where, *member, *self.flags)
-        self.ok("cluster", "ready", "--wait", "--timeout", f"{wait_s:.0f}s")
+
+    def wait_until_ready(self, seconds: int) -> None:
+        self.ok("cluster", "ready", "--wait", "--timeout", f"{seconds}s")
 
     def kill(self, *nodes: int) -> None:
         for node in nodes or self.ids:
