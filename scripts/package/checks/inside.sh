@@ -81,6 +81,7 @@ same "$(raftq result "$job"), $(wc -l <"$gate/ran") run" "raftq-commands /var/li
 eventually fails systemctl --quiet is-active raftq-commands
 
 step "P5: the package is installed again while commands run"
+pid=$(unit MainPID)
 hold_commands
 package --install new.deb
 hello
